@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -129,6 +130,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
 		DialTimeout: cfg.DialTimeout, RequestTimeout: cfg.RequestTimeout, MetadataMaxAge: cfg.MetadataMaxAge,
 		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Versions: clientVersions, IntN: c.random.intN,
+		Pace:           memnet.Pace(cfg.Network),
 		RefreshBackoff: func(n int) time.Duration { return c.backoffUpTo(n, cfg.RetryBackoffMax/4) },
 		CodeError:      func(code kerr.Code) transport.CodeError { return Error(code) },
 		OpError:        func(op, subject, detail string, err error) error { return &OpError{op, subject, detail, err} },

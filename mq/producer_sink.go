@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -232,13 +233,15 @@ func (p *Producer) metadataChanged() {
 
 // expire fails the records that pass DeliveryTimeout, until the producer is closed.
 func (p *Producer) expire() {
-	tick := time.NewTicker(max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond))
+	period, pace := max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond), memnet.Pace(p.c.cfg.Network)
+	tick := time.NewTimer(period)
 	defer tick.Stop()
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
 		case now := <-tick.C:
+			pace.Reset(tick, period)
 			for _, t := range *p.topics.Load() {
 				for _, pp := range *t.partitions.Load() {
 					pp.expire(now)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
@@ -214,7 +215,8 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	defer t.Stop()
 	var probe redial.Probe
 	defer probe.Stop()
-	for pinged, probed := int64(0), int64(0); ; {
+	pace, dozed := memnet.Pace(cn.c.cfg.Network), false
+	for pinged, probed, resumed := int64(0), int64(0), int64(0); ; {
 		select {
 		case <-cn.stop:
 			return
@@ -224,13 +226,16 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 		case <-t.C:
 		}
 		now := cn.age()
-		unheard := time.Duration(now - cn.lastRead.Load())
+		if dozed { // in a test whose servers were silent for as long as this client
+			resumed = now
+		}
+		unheard := time.Duration(now - max(cn.lastRead.Load(), resumed))
 		idle := time.Duration(now - cn.lastWrite.Load())
 		if unheard >= 2*third {
 			cn.fail(fmt.Errorf("nothing heard for %v", unheard))
 			return
 		}
-		if idle >= 2*third && cn.writing.Load() { // cheaper than a deadline for each write
+		if min(idle, time.Duration(now-resumed)) >= 2*third && cn.writing.Load() { // cheaper than a deadline for each write
 			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
 			return
 		}
@@ -252,7 +257,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			cn.wakeIdle()
 			idle = 0
 		}
-		t.Reset(min(beat.Within(min(ping-idle, lookPeriod)), 2*third-unheard))
+		dozed = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), 2*third-unheard))
 	}
 }
 

@@ -11,10 +11,19 @@ import (
 // MemoryNetwork is an in-process Network with named hosts, connections with bounded buffers, and fault injection for
 // tests. Used directly it is the host program's view, which reaches every host; servers and brokers dial from their own
 // hosts. Its methods are safe for concurrent use.
-type MemoryNetwork struct{ net *memnet.Network }
+type MemoryNetwork struct {
+	net *memnet.Network
+	memoryHandle
+}
+
+// memoryHandle lets the servers and clients on a network find what a test has attached to it.
+type memoryHandle = memnet.Handle
 
 // NewMemoryNetwork returns an empty network. Hosts need not be declared.
-func NewMemoryNetwork() *MemoryNetwork { return &MemoryNetwork{net: memnet.New()} }
+func NewMemoryNetwork() *MemoryNetwork {
+	n := memnet.New()
+	return &MemoryNetwork{n, n.Handle()}
+}
 
 // Listen listens on address ("host:port") in this process.
 func (m *MemoryNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {

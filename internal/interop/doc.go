@@ -28,6 +28,7 @@
 //	security       TLS, SASL, ACLs, limits
 //	faults         kills, rolling restarts and upgrades under load
 //	sicknode       one sick node of three: cut links, and full, frozen and damaged disks
+//	testkit        mqtest and zktest under other clients, and the same suite with kfake
 //	console        the page, in a browser
 //
 // Package harness starts servers for all of them, and stories has the client programs in other languages. A test's

@@ -20,12 +20,12 @@ var layers = map[string][]string{
 	"internal/tidy":               {},
 	"zk":                          {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
 	"zk/recipes":                  {"zk", "internal/base/retry", "internal/base/wake"},
-	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
-	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "wal/vfs", "internal/base/retry"},
+	"zk/zktest":                   {"internal/testtools/inject", "internal/base/memnet", "zk/internal/intercept", "zk/internal/jute", "internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
+	"mq":                          {"internal/base/memnet", "internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
+	"mq/mqtest":                   {"internal/testtools/inject", "internal/base/memnet", "mq/internal/backend", "mq/internal/group", "mq/internal/intercept", "mq/internal/kerr", "internal/testtools/testwatch", "mq", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/manage", "mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
-	"mq/internal/api":             {"mq/internal/manage", "mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/api":             {"mq/internal/intercept", "mq/internal/manage", "mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
 	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "mq/internal/share", "wal", "internal"},
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/logdir", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base/owner"},
@@ -64,6 +64,8 @@ var layers = map[string][]string{
 
 	"mq/console":             {"mq/internal/manage", "internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/faultproxy", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/faultproxy": {"zk"},
+	"mq/internal/intercept":  {"mq/internal/kerr", "mq/internal/wire"},
+	"zk/internal/intercept":  {"zk/internal/jute"},
 
 	"mq/periodic": {"mq", "internal/base/retry"},
 
@@ -93,7 +95,7 @@ var layers = map[string][]string{
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/manage": {"mq/internal/kerr", "mq/internal/share", "mq/internal/wire"},
-	"mq/internal/queues": {"mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+	"mq/internal/queues": {"internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 
 	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},

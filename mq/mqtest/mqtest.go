@@ -1,53 +1,71 @@
-// Package mqtest starts a cluster for a test in one line, and injects faults into it.
-//
-//	c := mqtest.Start(t)
-//	client := c.Connect()
-//	c.Kill(c.Leader("orders", 0))
-//	c.Network.Partition(mqtest.Host(1), mqtest.Host(2))
-//	c.HangDisk(3) // or FillDisk, until HealDisk
-//
-// Brokers and their ensemble are in this process and in memory, end with the test, and work inside and outside of
-// testing/synctest bubbles. A third-party client whose dialer can be set reaches them through Network.DialContext. A
-// method that fails ends the test.
 package mqtest
 
 import (
 	"cmp"
 	"context"
+	"reflect"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/intercept"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// patience is the timeout of each step of a test; inside a synctest bubble it is virtual time.
-const patience = 30 * time.Second
-
-// Cluster is a test's cluster. Call its methods only from the test's goroutine.
+// Cluster is a test's cluster. Call its methods only from the test's goroutine, or from Fault.Handle.
 type Cluster struct {
 	*mq.Cluster
 	// Network is what everything runs on: broker N is the host mq-N, server N of the ensemble the host zk-N, and
 	// clients made by Connect are the host "". Its methods inject faults.
 	Network *zk.MemoryNetwork
+	// Patience is how long each method may take or wait; inside a synctest bubble it is virtual time. 0: 30 s.
+	Patience time.Duration
 
-	t testing.TB
+	t      testing.TB
+	faults inject.Set[*Request, Fault]
+	client atomic.Pointer[mq.Client] // see own
+}
+
+// realPorts marks the configuration of RealPorts.
+type realPorts struct{ mq.Network }
+
+// RealPorts is the option of Start that gives brokers and servers TCP ports of 127.0.0.1, for code that takes only
+// addresses and for other processes:
+//
+//	c := mqtest.Start(t, mqtest.RealPorts()) // or Start(t, cfg, mqtest.RealPorts())
+//	brokers := c.Addrs()
+//
+// A broker keeps its port when it restarts. All faults work as before, and such clients are the host "" of Network. It
+// cannot be used inside a synctest bubble.
+func RealPorts() mq.ClusterConfig { return mq.ClusterConfig{Network: realPorts{}} }
+
+// configOf returns the first configuration that says more than RealPorts, and whether any says that.
+func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, exposed bool) {
+	for _, c := range slices.Backward(all) {
+		if _, marked := c.Network.(realPorts); marked {
+			exposed, c.Network = true, nil
+		}
+		if !reflect.ValueOf(c).IsZero() {
+			cfg = c
+		}
+	}
+	return cfg, exposed
 }
 
 // Start starts a cluster, by default of three brokers and three servers. A Network in the configuration must be a
-// *zk.MemoryNetwork. Without a Logger the log goes to the test's output, which go test prints on failure or with -v.
-// Leaks that CheckClosed would find are logged there too.
+// *zk.MemoryNetwork. Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the
+// first warnings. Leaks that CheckClosed would find are logged too.
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
-	var c mq.ClusterConfig
-	if len(cfg) > 0 {
-		c = cfg[0]
-	}
+	c, exposed := configOf(cfg)
 	tc := &Cluster{t: t}
 	switch n := c.Network.(type) {
 	case nil:
@@ -56,8 +74,10 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	case *zk.MemoryNetwork:
 		tc.Network = n
 	default:
-		t.Fatalf("mqtest: Network is a %T, not a *zk.MemoryNetwork", n)
+		t.Fatalf("mqtest: Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
 	}
+	inject.Prepare(t, memnet.Of(tc.Network), exposed)
+	memnet.Attach[intercept.Hook](memnet.Of(tc.Network), hook{tc})
 	testwatch.Watch(t, false)
 	log, mute := testwatch.Logger(t)
 	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
@@ -70,6 +90,9 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 		t.Fatalf("mqtest: %v", err)
 	}
 	t.Cleanup(func() {
+		if client := tc.client.Load(); client != nil {
+			_ = client.Close() // its brokers may be gone
+		}
 		if err := tc.Close(); err != nil {
 			t.Errorf("mqtest: close: %v", err)
 		}
@@ -84,8 +107,14 @@ func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 // context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(c.t.Context()), patience)
+	c.wake()
+	return context.WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
 }
+
+func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
+
+// wake ends the doze of an idle cluster.
+func (c *Cluster) wake() { memnet.Pace(c.Network).Wake() }
 
 // Host is the name of a broker's host on Network.
 func Host(id int32) string { return "mq-" + strconv.Itoa(int(id)) }
@@ -145,8 +174,9 @@ func (c *Cluster) Isolate(id int32) {
 	}
 }
 
-// Heal ends every partition and delay, and every fault of a broker's disk.
+// Heal ends every partition and delay, every fault of a broker's disk, and every injected fault that has an effect.
 func (c *Cluster) Heal() {
+	c.faults.Heal()
 	c.Network.Heal()
 	for _, id := range c.IDs() {
 		c.HealDisk(id)
@@ -200,7 +230,7 @@ func (c *Cluster) mustKnow(id int32) {
 func (c *Cluster) WaitLeader(topic string, partition int32, but ...int32) int32 {
 	c.t.Helper()
 	leader := int32(-1)
-	c.wait("a leader of "+topic+"-"+strconv.Itoa(int(partition)), func() bool {
+	c.wait("a leader", topic, partition, func() bool {
 		leader = c.Leader(topic, partition)
 		if slices.Contains(but, leader) {
 			return false
@@ -213,19 +243,20 @@ func (c *Cluster) WaitLeader(topic string, partition int32, but ...int32) int32 
 // WaitInSync waits until a partition has this many in-sync replicas.
 func (c *Cluster) WaitInSync(topic string, partition int32, n int) {
 	c.t.Helper()
-	c.wait(strconv.Itoa(n)+" in-sync replicas of "+topic+"-"+strconv.Itoa(int(partition)), func() bool {
+	c.wait(strconv.Itoa(n)+" in-sync replicas", topic, partition, func() bool {
 		return len(c.InSync(topic, partition)) == n
 	})
 }
 
-// wait polls until ok holds.
-func (c *Cluster) wait(what string, ok func() bool) {
+// wait polls until ok holds of a partition.
+func (c *Cluster) wait(what, topic string, partition int32, ok func() bool) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
 	for !ok() {
 		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
-			c.t.Fatalf("mqtest: no %s within %v", what, patience)
+			c.t.Fatalf("mqtest: waited %v for %s of %s-%d: the leader is %d, and %v are in sync",
+				c.patience(), what, topic, partition, c.Leader(topic, partition), c.InSync(topic, partition))
 		}
 	}
 }

@@ -3,7 +3,9 @@ package mqtest_test
 import (
 	"fmt"
 	"io"
+	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -19,15 +21,29 @@ import (
 type overheard struct {
 	*testing.T
 	output, said strings.Builder
+	failed       bool
 }
 
-func (o *overheard) Output() io.Writer                 { return &o.output }
-func (o *overheard) Logf(format string, args ...any)   { fmt.Fprintf(&o.said, format+"\n", args...) }
-func (o *overheard) Errorf(format string, args ...any) { o.Logf("error: "+format, args...) }
+func (o *overheard) Output() io.Writer               { return &o.output }
+func (o *overheard) Logf(format string, args ...any) { fmt.Fprintf(&o.said, format+"\n", args...) }
+
+func (o *overheard) Errorf(format string, args ...any) {
+	o.Logf("error: "+format, args...)
+	o.failed = true
+}
+
+func (o *overheard) Fatalf(format string, args ...any) { o.Errorf(format, args...); runtime.Goexit() }
+func (o *overheard) Fatal(args ...any)                 { o.Fatalf("%s", fmt.Sprint(args...)) }
+func (o *overheard) Failed() bool                      { return o.failed }
 
 func overhear(t *testing.T, fn func(t *overheard)) (output, said string) {
 	var o overheard
-	synctest.Test(t, func(t *testing.T) { o.T = t; fn(&o) })
+	synctest.Test(t, func(t *testing.T) {
+		o.T = t
+		var ended sync.WaitGroup
+		ended.Go(func() { fn(&o) }) // Fatalf ends only this goroutine
+		ended.Wait()
+	})
 	return o.output.String(), o.said.String()
 }
 
@@ -45,6 +61,7 @@ func TestLogOfAKill(t *testing.T) {
 		c.Restart(1)
 		c.Kill(2)
 		c.Restart(2)
+		t.failed = true
 	})
 	require.Empty(t, said)
 	require.Contains(t, output, "msg=listening broker=3 listener=PLAINTEXT address=mq-3:9092")
@@ -76,7 +93,7 @@ func TestForgottenEnsemble(t *testing.T) {
 		zktest.Start(t)
 		e, _ = zk.StartEnsemble(t.Context(), zk.EnsembleConfig{})
 	})
-	require.Contains(t, output, "address=zk-2:2181")
+	require.Regexp(t, `^the servers logged \d+ lines, which a failing test prints\n$`, output)
 	require.Regexp(t, `^the ensemble started at \S*watch_test.go:\d+ was not closed\n$`, said)
 	_, said = overhear(t, func(t *overheard) {
 		zktest.CheckClosed(t)

@@ -1,33 +1,95 @@
 package zktest_test
 
 import (
-	"context"
+	"errors"
 	"fmt"
-	"log"
+	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// An ensemble takes writes while the disk of a follower hangs. In a test, [zktest.Start] and [zktest.Ensemble.HangDisk]
-// do the same.
-func Example_hangingDisk() {
-	ctx := context.Background()
-	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer ensemble.Close()
-	sick := ensemble.Leader()%3 + 1
-	cfg := ensemble.ClientConfig()
-	cfg.Servers = []string{cfg.Servers[sick%3]} // another server
-	client, err := zk.Connect(ctx, cfg)
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer client.Close()
+// The next two writes to a znode get an error code. In these examples example.Test stands for a test function.
+func ExampleEnsemble_Inject() {
+	example.Test(func(t *testing.T) {
+		e := zktest.Start(t)
+		e.Put("/config", "old")
+		fault := e.Inject(zktest.Set, zktest.Fault{Path: "/config", Times: 2, Err: zk.ErrBadVersion})
 
-	ensemble.Disk(sick).Hang()
-	fmt.Println(client.Create(ctx, "/config", nil, zk.Persistent))
+		client := e.Connect()
+		for range 3 {
+			_, err := client.Set(t.Context(), "/config", []byte("new"), zk.AnyVersion)
+			fmt.Println(errors.Is(err, zk.ErrBadVersion))
+		}
+		e.WaitData("/config", "new")
+		fmt.Println(fault.Hits())
+	})
 	// Output:
-	// /config <nil>
+	// true
+	// true
+	// false
+	// 2
+}
+
+// The trap of every lock: the znode is created, and the client does not learn its name.
+func ExampleEnsemble_Inject_lostResponse() {
+	example.Test(func(t *testing.T) {
+		e := zktest.Start(t)
+		e.Put("/locks", "")
+		e.Inject(zktest.Create, zktest.Fault{Path: "/locks", LoseResponse: true})
+
+		_, err := e.Connect().Create(t.Context(), "/locks/l-", nil, zk.EphemeralSequential)
+		fmt.Println(errors.Is(err, zk.ErrConnectionLoss), e.WaitChildren("/locks", 1))
+	})
+	// Output: true [l-0000000000]
+}
+
+// A slow server, in virtual time.
+func ExampleEnsemble_Inject_delay() {
+	example.Test(func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			e := zktest.Start(t)
+			e.Inject(zktest.AnyOp, zktest.Fault{Delay: time.Second, Times: zktest.Always})
+			client, began := e.Connect(), time.Now()
+			_, err := client.Exists(t.Context(), "/")
+			fmt.Println(err, time.Since(began).Round(time.Second))
+		})
+	})
+	// Output: <nil> 1s
+}
+
+// A client that takes only addresses connects over TCP, and loses its session.
+func ExampleEnsemble_ExpireSession() {
+	example.Test(func(t *testing.T) {
+		e := zktest.Start(t, zktest.RealPorts())
+		client, err := zk.Connect(t.Context(), zk.ClientConfig{Servers: e.Addrs()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		fmt.Println(client.Create(t.Context(), "/leader", nil, zk.Ephemeral))
+
+		e.ExpireSession(client.SessionID())
+		e.WaitGone("/leader")
+		<-client.Done()
+		fmt.Println(errors.Is(client.Err(), zk.ErrSessionExpired))
+	})
+	// Output:
+	// /leader <nil>
+	// true
+}
+
+// An ensemble takes writes while the disk of a follower hangs.
+func Example_hangingDisk() {
+	example.Test(func(t *testing.T) {
+		e := zktest.Start(t)
+		sick := e.Leader()%3 + 1
+		client := e.ConnectTo(sick%3 + 1)
+		e.HangDisk(sick)
+		fmt.Println(client.Create(t.Context(), "/config", nil, zk.Persistent))
+	})
+	// Output: /config <nil>
 }

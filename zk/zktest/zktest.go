@@ -9,6 +9,8 @@
 //
 // # Faults
 //
+//   - Requests of any client: [Ensemble.Inject] fails, delays, holds or drops them, or loses their replies, and counts
+//     the hits. [Ensemble.ExpireSession] ends any session.
 //   - Servers: [Ensemble.Kill], [Ensemble.Restart], [Ensemble.Isolate],
 //     [Ensemble.Partition].
 //   - Their disks: [Ensemble.SlowDisk], [Ensemble.FailDisk], [Ensemble.HangDisk], [Ensemble.FillDisk],
@@ -16,26 +18,32 @@
 //   - Clients, made by [Ensemble.Connect] or [Ensemble.ConnectConfig], each a host of its own: [Ensemble.CutOff],
 //     [Ensemble.Reset], [Ensemble.LoseReply], [Ensemble.Expire].
 //   - [Ensemble.Heal] ends all that can be ended; Ensemble.Memory has the network's own faults.
+//
+// # Fixtures and checks
+//
+// [Ensemble.Put] writes a znode. [Ensemble.WaitData], [Ensemble.WaitChildren] and [Ensemble.WaitGone] wait for one, and
+// show what was there instead. [RealPorts] serves clients that take only addresses. The manual is zk/docs/testing.md.
 package zktest
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 )
-
-// stepTimeout is the timeout of each step of a test; inside a synctest bubble it is virtual time.
-const stepTimeout = 30 * time.Second
 
 // Ensemble is a test's ensemble. Only the test's goroutine may call its methods; those of Memory are safe anywhere.
 type Ensemble struct {
@@ -43,10 +51,40 @@ type Ensemble struct {
 	// Memory is the network that it is on; server N is the host zk-N, and the
 	// clients made by Connect are hosts of their own, see ClientHost.
 	Memory *zk.MemoryNetwork
+	// Patience is how long each method may take or wait; inside a synctest bubble it is virtual time. 0: 30 s.
+	Patience time.Duration
 
 	t       testing.TB
 	disks   disks
 	clients map[*zk.Client]string // their hosts
+	hook    hook
+	client  *zk.Client // see own
+}
+
+// realPorts marks the configuration of RealPorts.
+type realPorts struct{ zk.Network }
+
+// RealPorts is the option of Start that gives the servers TCP ports of 127.0.0.1, for code that takes only addresses
+// and for other processes:
+//
+//	e := zktest.Start(t, zktest.RealPorts()) // or Start(t, cfg, zktest.RealPorts())
+//	servers := e.Addrs()
+//
+// A server keeps its port when it restarts. All faults work as before, and such clients are the host "" of Memory. It
+// cannot be used inside a synctest bubble.
+func RealPorts() zk.EnsembleConfig { return zk.EnsembleConfig{Network: realPorts{}} }
+
+// configOf returns the first configuration that says more than RealPorts, and whether any says that.
+func configOf(all []zk.EnsembleConfig) (cfg zk.EnsembleConfig, exposed bool) {
+	for _, c := range slices.Backward(all) {
+		if _, marked := c.Network.(realPorts); marked {
+			exposed, c.Network = true, nil
+		}
+		if !reflect.ValueOf(c).IsZero() {
+			cfg = c
+		}
+	}
+	return cfg, exposed
 }
 
 // disks holds the faults injected into the servers' disks. The servers' goroutines read it.
@@ -60,14 +98,11 @@ type disks struct {
 // Start starts an ensemble, of three servers unless the configuration says otherwise, and returns when every server
 // serves clients. A Network in it must be a *zk.MemoryNetwork.
 //
-// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What
-// CheckClosed would find is named there, too.
+// Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the first warnings. Leaks
+// that CheckClosed would find are logged too.
 func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Helper()
-	var c zk.EnsembleConfig
-	if len(cfg) > 0 {
-		c = cfg[0]
-	}
+	c, exposed := configOf(cfg)
 	e := &Ensemble{t: t, clients: make(map[*zk.Client]string)}
 	e.disks.slow = make(map[int64]time.Duration)
 	e.disks.fail = make(map[int64]error)
@@ -80,8 +115,11 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	case *zk.MemoryNetwork:
 		e.Memory = n
 	default:
-		t.Fatalf("zktest: Network is a %T, not a *zk.MemoryNetwork", n)
+		t.Fatalf("zktest: Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
 	}
+	inject.Prepare(t, memnet.Of(e.Memory), exposed)
+	e.hook.wake, e.hook.expires = memnet.Pace(e.Memory).Wake, map[int64]func(context.Context, int64) bool{}
+	memnet.Attach[intercept.Hook](memnet.Of(e.Memory), &e.hook)
 	testwatch.Watch(t, false)
 	log, mute := testwatch.Logger(t)
 	defer t.Cleanup(mute) // runs first: the servers' shutdown is not part of the test's log
@@ -103,8 +141,11 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(e.t.Context()), stepTimeout)
+	e.hook.wake()
+	return context.WithTimeout(context.WithoutCancel(e.t.Context()), e.patience())
 }
+
+func (e *Ensemble) patience() time.Duration { return cmp.Or(e.Patience, 30*time.Second) }
 
 // Connect opens a client that is closed with the test.
 func (e *Ensemble) Connect() *zk.Client {
@@ -235,8 +276,9 @@ func (e *Ensemble) LoseReply(c *zk.Client) {
 	}
 }
 
-// Heal ends every partition, delay, and fault of a disk.
+// Heal ends every partition, delay, and fault of a disk, and every injected fault that has an effect.
 func (e *Ensemble) Heal() {
+	e.hook.faults.Heal()
 	e.Memory.Heal()
 	for _, id := range e.IDs() {
 		e.HealDisk(id)
@@ -330,7 +372,7 @@ func (e *Ensemble) Expire(c *zk.Client) {
 	}
 	session := c.Session()
 	for {
-		thief, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(host + "-thief"), Session: &session})
+		thief, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost), Session: &session})
 		if errors.Is(err, zk.ErrSessionExpired) {
 			return
 		}
@@ -351,7 +393,7 @@ func (e *Ensemble) WaitLeader(but ...int64) int64 {
 			return id
 		}
 		if retry.Sleep(ctx, 5*time.Millisecond) != nil {
-			e.t.Fatalf("zktest: no leader but %v within %v", but, stepTimeout)
+			e.t.Fatalf("zktest: no leader but %v within %v", but, e.patience())
 		}
 	}
 }

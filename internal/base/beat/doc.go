@@ -11,13 +11,14 @@ const Rest = 100 * time.Millisecond
 type Timer struct {
 	*time.Timer
 	period time.Duration
+	pace   *Pace
 }
 
 // New returns a running timer.
-func New(period time.Duration) Timer { return Timer{time.NewTimer(until(period)), period} }
+func New(period time.Duration) Timer { return (*Pace)(nil).New(period) }
 
 // Again restarts a timer that has fired.
-func (t Timer) Again() { t.Reset(until(t.period)) }
+func (t Timer) Again() { t.pace.Reset(t.Timer, until(t.period)) }
 
 // until returns the time to the next multiple of period. It skips one that is very near: if the wall clock lags, that
 // is the instant for which the timer has just fired.

@@ -52,6 +52,7 @@ func (n *Network) setLinks(change func(*link), ds ...direction) {
 }
 
 func (n *Network) reshapeLocked() {
+	n.holdPaceLocked()
 	for c := range n.mu.conns {
 		n.shapeLocked(c)
 	}
@@ -70,6 +71,7 @@ func (n *Network) Reset(a, b string) {
 func (n *Network) Down(host string) {
 	n.mu.Lock()
 	n.mu.down[host] = true
+	n.holdPaceLocked()
 	var ls []*listener
 	for _, l := range n.mu.listeners {
 		if l.host == host {
@@ -89,12 +91,14 @@ func (n *Network) Up(host string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.mu.down, host)
+	n.holdPaceLocked()
 	n.mu.cond.Broadcast()
 }
 
 // CutAfter resets each existing connection between a and b after count more bytes from a to b, for example in the
 // middle of a frame.
 func (n *Network) CutAfter(a, b string, count int64) {
+	Pace(n).Wake()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.mu.conns {
@@ -108,6 +112,7 @@ func (n *Network) CutAfter(a, b string, count int64) {
 }
 
 func (n *Network) resetWhere(match func(*conn) bool) {
+	Pace(n).Wake()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.mu.conns {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"strconv"
 	"sync"
@@ -30,9 +31,11 @@ type Network struct {
 		links     map[direction]link
 		down      map[string]bool
 		nextPort  int
+		exposure  *exposure // nil unless Expose is in force
 	}
-	pool    *workers.Pool // runs the callbacks of nowait.Reader
-	backOff atomic.Bool   // see BackOff
+	pool     *workers.Pool // runs the callbacks of nowait.Reader
+	backOff  atomic.Bool   // see BackOff
+	attached sync.Map      // see Attach
 }
 
 // direction is one way between two hosts.
@@ -140,6 +143,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	if n.mu.down[owner] {
 		return nil, opError("listen", network, addr, syscall.ENETDOWN)
 	}
+	asked := addr
 	for free := addr.Port == 0; free; {
 		addr.Port = n.portLocked()
 		_, free = n.mu.listeners[addr.String()]
@@ -147,9 +151,12 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	if _, taken := n.mu.listeners[addr.String()]; taken {
 		return nil, opError("listen", network, addr, syscall.EADDRINUSE)
 	}
-	l := &listener{net: n, addr: addr, host: owner}
+	l := &listener{net: n, addr: addr, name: addr, host: owner}
 	l.cond.L = &l.mu
-	n.mu.listeners[addr.String()] = l
+	if err := n.exposeLocked(l, asked); err != nil {
+		return nil, err
+	}
+	n.mu.listeners[l.name.String()], n.mu.listeners[l.addr.String()] = l, l
 	n.mu.cond.Broadcast()
 	return l, nil
 }
@@ -251,7 +258,9 @@ func (n *Network) forget(c *conn) {
 type listener struct {
 	net  *Network
 	addr Addr
+	name Addr // the same as addr, unless the listener is exposed
 	host string
+	tcp  net.Listener // nil unless it is exposed
 
 	mu     sync.Mutex
 	cond   sync.Cond
@@ -300,10 +309,11 @@ func (l *listener) Close() error {
 	l.mu.Unlock()
 
 	l.net.mu.Lock()
-	if l.net.mu.listeners[l.addr.String()] == l {
-		delete(l.net.mu.listeners, l.addr.String())
-	}
+	maps.DeleteFunc(l.net.mu.listeners, func(_ string, other *listener) bool { return other == l })
 	l.net.mu.Unlock()
+	if l.tcp != nil {
+		_ = l.tcp.Close() // the end of Expose may have closed it
+	}
 	for _, c := range waiting {
 		c.reset()
 	}

@@ -6,7 +6,6 @@ package testwatch
 import (
 	"fmt"
 	"io"
-	"log/slog"
 	"regexp"
 	"runtime"
 	"runtime/debug"
@@ -19,34 +18,9 @@ import (
 type Test interface {
 	Cleanup(func())
 	Errorf(format string, args ...any)
+	Failed() bool
 	Logf(format string, args ...any)
 	Output() io.Writer
-}
-
-// output drops what comes after the end of the test, where writing would panic.
-type output struct {
-	mu sync.Mutex
-	w  io.Writer
-}
-
-func (o *output) Write(p []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.w.Write(p)
-}
-
-// Logger writes to the test's output until mute is called, which must happen before the test ends. A benchmark, whose
-// output is always printed, gets no log.
-func Logger(t Test) (log *slog.Logger, mute func()) {
-	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
-		return nil, func() {}
-	}
-	o := &output{w: t.Output()}
-	return slog.New(slog.NewTextHandler(o, nil)), func() {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.w = io.Discard
-	}
 }
 
 type started struct {

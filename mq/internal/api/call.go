@@ -53,6 +53,8 @@ type call struct {
 	held int64
 	// relayed is what a relay response holds of relays.buffered.
 	relayed int64
+	// captured takes the response instead of the connection, if a test's hook has made the call.
+	captured chan []byte
 }
 
 // errNoTopics is the result of a ZooKeeper client's hello at the wrong port, which parses as an empty Produce.

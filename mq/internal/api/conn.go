@@ -65,13 +65,14 @@ type conn struct {
 
 	mu struct {
 		sync.Mutex
-		queue    []*call // in order; the head is the next to be written
-		due      []*call // scratch space of the goroutine that writes
-		unsent   int     // bytes of done calls in queue
-		writing  bool
-		closed   bool
-		draining bool      // no more requests are read
-		muted    time.Time // a quota suspends reading until then
+		queue     []*call // in order; the head is the next to be written
+		due       []*call // scratch space of the goroutine that writes
+		unsent    int     // bytes of done calls in queue
+		writing   bool
+		closed    bool
+		draining  bool      // no more requests are read
+		muted     time.Time // a quota suspends reading until then
+		interrupt func()    // ends the wait of a test's hook; may be nil
 	}
 	ready  *sync.Cond // the head of the queue is done, or the connection is closed
 	shrunk *sync.Cond // the queue has become shorter
@@ -105,6 +106,7 @@ func (c *conn) close() {
 // closeLocked closes the connection, and drops the responses that wait to be written.
 func (c *conn) closeLocked() {
 	c.mu.closed = true
+	c.interruptLocked()
 	_ = c.nc.Close()
 	for _, cl := range c.mu.queue {
 		if cl.done {
@@ -120,6 +122,7 @@ func (c *conn) closeLocked() {
 func (c *conn) drain() {
 	c.mu.Lock()
 	c.mu.draining = true
+	c.interruptLocked()
 	c.mu.Unlock()
 	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
 	c.shrunk.Broadcast()
@@ -169,6 +172,10 @@ func (c *conn) poll(fn func()) {
 
 // finish queues a call's response. With inline, the calling goroutine writes it if no earlier response is pending.
 func (c *conn) finish(cl *call, inline bool) {
+	if cl.captured != nil {
+		cl.capture()
+		return
+	}
 	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
 	c.mu.Lock()
 	cl.done = true

@@ -116,6 +116,9 @@ func (r *reader) readOne() error {
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)
+	if r.s.cfg.Pace != nil && !routine(key) {
+		r.s.cfg.Pace.Wake()
+	}
 	// The connection holds no shared budget while it waits for its own responses.
 	r.frameSince.Store(0)
 	r.cutWaiting()
@@ -229,6 +232,11 @@ func (r *reader) handle(a *api) error {
 	}
 	r.clientID = cl.clientID
 	cl.kind, cl.arrived = min(cl.key.Int16(), relayKind), time.Since(r.s.meter.began)
+	if r.s.cfg.Hook != nil {
+		if taken, err := r.intercept(cl, body); taken {
+			return err
+		}
+	}
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
@@ -58,6 +59,9 @@ type Config struct {
 	// FollowerFetched is called for each request of a follower's fetch session. When its result changes, the session
 	// shows all open fetches to their replicas again. It may be nil.
 	FollowerFetched func() (round int64)
+	// Pace and Hook are nil outside of tests.
+	Pace *beat.Pace
+	Hook intercept.Hook
 	// Logger logs misbehaving connections and denied requests.
 	Logger *slog.Logger
 }
@@ -178,11 +182,12 @@ func (s *Server) Connections() int {
 
 // janitor closes the connections that are idle, do not authenticate in time, or stall in a request or a response.
 func (s *Server) janitor() {
-	t := beat.New(janitorPeriod)
+	t := s.cfg.Pace.New(janitorPeriod)
 	defer t.Stop()
 	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
 	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
 	for {
+		began, dozing := time.Now(), s.cfg.Pace.Dozing()
 		select {
 		case <-s.ctx.Done():
 			return
@@ -195,6 +200,9 @@ func (s *Server) janitor() {
 		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
 		}
 		for c := range s.mu.conns {
+			if dozing && c.lastFrame.Load() < now-1 { // it was idle for all the ticks that were left out
+				c.lastFrame.Add(min(0, 1-int64(time.Since(began)/janitorPeriod)))
+			}
 			if why, level := c.overdue(now, idle, stall); why != "" {
 				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
 				c.close()

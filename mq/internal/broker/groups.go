@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -66,7 +67,7 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 				groups.ForgetTopic(now, topic, at)
 			}
 		},
-		Ticked: g.countMetadata,
+		Ticked: g.countMetadata, Pace: memnet.Pace(b.cfg.Network),
 		Logger: b.cfg.Logger.With("topic", backend.OffsetsTopic),
 	})
 	return g

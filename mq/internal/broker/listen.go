@@ -11,10 +11,12 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -104,7 +106,8 @@ func (b *Broker) serve() {
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
-		IsPass:        b.isPass,
+		IsPass: b.isPass,
+		Pace:   memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
 	}, parts)
 	for _, l := range b.bound {

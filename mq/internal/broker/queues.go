@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -36,6 +37,7 @@ func startQueues(b *parts) *queueHost {
 	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
+		Pace:        memnet.Pace(b.cfg.Network),
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q

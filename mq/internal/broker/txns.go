@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
@@ -37,6 +38,7 @@ func newTxnCoordinator(b *parts) *txnCoordinator {
 		New:        func() *txn.Transactions { return txn.New(cfg) },
 		Effect:     func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },
 		Replicated: true, // markers cannot be taken back
+		Pace:       memnet.Pace(b.cfg.Network),
 		Logger:     b.cfg.Logger.With("topic", backend.TxnTopic),
 	})
 	t.markers = peer.NewSender(b.ctx, b.dialer, b.view.Image, sendMarkers)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
@@ -24,6 +25,8 @@ type Config[M fsm.Machine] struct {
 	Effect func(s *Shard[M], effect any)
 	// Ticked is called after each tick of all machines. It may be nil.
 	Ticked func()
+	// Pace stretches the ticks of an idle test, but not beyond a machine's deadline. It may be nil.
+	Pace   *beat.Pace
 	Logger *slog.Logger
 }
 

@@ -46,7 +46,7 @@ func (c *Coordinator[M]) tick() {
 			c.cfg.Ticked()
 		}
 		if len(shards) > 0 {
-			t.Reset(untilTick(due))
+			c.cfg.Pace.ResetWithin(t, untilTick(due), time.Duration(min(due-time.Now().UnixMilli(), beat.RoundMax.Milliseconds()))*time.Millisecond)
 		} else {
 			t.Stop()
 		}

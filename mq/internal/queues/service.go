@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -68,6 +69,7 @@ type Config struct {
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
 	Logger        *slog.Logger
+	Pace          *beat.Pace // nil outside of tests
 }
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
@@ -118,7 +120,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 		store.TopicExists = func(id layout.ID) bool { return cfg.Cluster.Image().TopicByID(id) != nil }
 		return store
 	}
-	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Pace: cfg.Pace, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)
 	return s

@@ -40,9 +40,10 @@ func (c *compactionProgress) with(fn func(*CompactionStats)) {
 
 // compact compacts one log after the other.
 func (h *Host) compact() {
-	tick := time.NewTicker(CompactPeriod)
+	tick := time.NewTimer(CompactPeriod)
 	defer tick.Stop()
 	for woken(h, tick.C) {
+		h.pace.Reset(tick, CompactPeriod)
 		all, dirty := h.toCompact(), int64(0)
 		for _, p := range all {
 			dirty += p.log.DirtyBytes()

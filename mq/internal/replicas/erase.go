@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
@@ -44,7 +43,7 @@ func (h *Host) noteEraseWait(s *brokercfg.TopicSettings) {
 
 // erase takes deleted records out of the files: those of one log after the other, and then those of the journals.
 func (h *Host) erase() {
-	tick := beat.New(erasePeriod)
+	tick := h.pace.New(erasePeriod)
 	defer tick.Stop()
 	var journalsErased time.Time
 	for woken(h, tick.C) {

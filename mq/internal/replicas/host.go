@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
@@ -41,6 +43,8 @@ type Hooks struct {
 // Host owns a broker's replicas. It opens, configures and closes them as the image says, ticks them, and runs one
 // fetcher for each broker that leads some of them.
 type Host struct {
+	pace *beat.Pace // nil outside of tests
+
 	// Hooks are set before Start.
 	Hooks
 
@@ -116,6 +120,7 @@ type Host struct {
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
 	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.wakeMarks, h.applying = make(chan struct{}, 1), make(chan struct{}, 1)
+	h.pace = memnet.Pace(cfg.Network)
 	h.wakeStale, h.wakeOpens = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.moves.wake, h.moves.lock = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)

@@ -109,6 +109,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 			f.disconnect()
 			_ = retry.Sleep(ctx, fetchRetryPause)
 		}
+		f.host.pace.Rest(ctx)
 	}
 }
 

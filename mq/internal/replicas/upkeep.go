@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -26,12 +25,13 @@ const (
 // tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
 // log must not keep other leaders from noticing that a follower lags.
 func (h *Host) tick() {
-	tick, watchdog := beat.New(replicaTick), newWatchdog(h)
+	tick, watchdog := h.pace.New(replicaTick), newWatchdog(h)
 	defer tick.Stop()
 	for woken(h, tick.C) {
 		tick.Again()
 		watchdog.check(int(h.ticks.Add(1)))
 		for p := range h.behind.take() {
+			h.pace.Wake()
 			p.mu.Lock()
 			p.mu.behind = false // drainLocked sets it again if a follower still lags
 			p.mu.Unlock()
@@ -42,13 +42,14 @@ func (h *Host) tick() {
 
 // upkeep writes checkpoints and applies retention.
 func (h *Host) upkeep() {
-	checkpoint, retention := time.NewTicker(CheckpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
+	checkpoint, retention := time.NewTimer(CheckpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
 	defer checkpoint.Stop()
 	defer retention.Stop()
 	h.expireSetAside() // a process may not live until the first check
 	for {
 		select {
 		case <-checkpoint.C:
+			h.pace.Reset(checkpoint, CheckpointPeriod)
 			h.checkpoint()
 			h.syncHardened()
 		case <-retention.C:
@@ -62,7 +63,7 @@ func (h *Host) upkeep() {
 
 // flush syncs the logs of topics that set flush.ms.
 func (h *Host) flush() {
-	tick := beat.New(flushPeriod)
+	tick := h.pace.New(flushPeriod)
 	defer tick.Stop()
 	for woken(h, tick.C) {
 		tick.Again()
@@ -138,6 +139,7 @@ const (
 // logs with the most unsettled bytes go first.
 func (h *Host) settleLogs() {
 	for retry.Sleep(h.ctx, SettlePeriod) == nil {
+		h.pace.Rest(h.ctx)
 		h.saveLastAppends()
 		due := map[*Replica]int64{}
 		for _, p := range h.All() {

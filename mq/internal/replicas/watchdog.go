@@ -99,6 +99,9 @@ func (w *watchdog) check(now int) {
 	changed = changed || w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
 	w.diagnosis = &img.Diagnosis
 	troubled := w.lapsed || w.unconfirmed > 1 || w.diskFault() != "" || !img.Diagnosis.Empty()
+	if troubled {
+		w.pace.Wake()
+	}
 	due := changed || (troubled || w.troubled) && now-w.visitedAt >= visitTicks
 	if due {
 		w.troubled, w.visitedAt = troubled, now

@@ -180,14 +180,17 @@ func (c *Cluster) run() {
 // that broker died there would be no other to ask.
 func (c *Cluster) awaitDue(ctx context.Context) {
 	age := time.After(c.pool.cfg.MetadataMaxAge)
-	var poll <-chan time.Time
-	if len(c.View().Brokers) == 1 {
-		poll = time.Tick(wire.LookoutMillis * time.Millisecond)
+	const period = wire.LookoutMillis * time.Millisecond
+	timer := time.NewTimer(period)
+	defer timer.Stop()
+	if len(c.View().Brokers) != 1 {
+		timer.Stop()
 	}
 	for {
 		select {
-		case <-poll:
+		case <-timer.C:
 			c.pollBrokers()
+			c.pool.cfg.Pace.Reset(timer, period)
 			continue
 		case <-c.wake:
 		case <-age:

@@ -22,6 +22,8 @@ import (
 // Config is what the transport needs from a client. Only TLS and SASL may be nil, and nothing has a default. Fields
 // without a comment are those of mq.ClientConfig.
 type Config struct {
+	Pace *beat.Pace // nil outside of tests
+
 	Seeds []string // as ParseSeeds returns them
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	TLS   *tls.Config
@@ -195,7 +197,7 @@ func (p *Pool) onFail(c *Conn, err error) {
 // brokers of silent ones probed.
 func (p *Pool) watch() {
 	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
-	tick := beat.New(period)
+	tick := p.cfg.Pace.New(period)
 	defer tick.Stop()
 	for checked := time.Now(); ; {
 		select {

@@ -49,6 +49,7 @@ type Transactions struct {
 	parked []*parked // of all transactions, oldest first
 	loaded bool
 	lookAt int64
+	quiet  bool // the last look found no open transaction
 }
 
 // entry is a transaction as of its latest replicated record.
@@ -106,8 +107,9 @@ func (m *Transactions) Tick(now int64) {
 	if now < m.lookAt {
 		return
 	}
-	m.lookAt = now + lookPeriod
+	m.lookAt, m.quiet = now+lookPeriod, true
 	for _, e := range m.all {
+		m.quiet = m.quiet && e.next == nil && e.State != Ongoing
 		switch {
 		case e.next != nil:
 		case e.State == Ongoing && now-e.Start > e.Timeout:
@@ -250,7 +252,7 @@ func (m *Transactions) List() []Transaction {
 
 // Due implements fsm.Timed.
 func (m *Transactions) Due() int64 {
-	if len(m.all) == 0 {
+	if len(m.all) == 0 || m.quiet {
 		return math.MaxInt64
 	}
 	return m.lookAt

@@ -31,8 +31,8 @@ const (
 )
 
 // Send writes heartbeats to conn until that fails or ctx ends. While budget blocks, Send repeats the last one.
-func Send(ctx context.Context, conn net.Conn, budget func() int64) {
-	tick := beat.New(Period)
+func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, budget func() int64) {
+	tick := pace.New(Period)
 	defer tick.Stop()
 	var b [heartbeatBytes]byte
 	for next := budget(); ; next = repeatDuring(conn, b[:], budget) {
@@ -82,10 +82,12 @@ type Watcher struct {
 	Unheard func()
 	// Overdue is called as often while a peer that sends them has been silent for three Periods, and less than Silence.
 	Overdue func()
+	// Pace may be nil. While it dozes, so does the peer, and silence does not count.
+	Pace *beat.Pace
 }
 
 // Watch returns when the connection ends, or when a peer that sends heartbeats has been silent for too long.
-func (w Watcher) Watch(conn net.Conn) error {
+func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 	silence := max(w.Silence, silenceMin)
 	var b [heartbeatBytes]byte
 	for have, missed, sends := 0, time.Duration(0), false; missed < silence; {
@@ -101,6 +103,8 @@ func (w Watcher) Watch(conn net.Conn) error {
 		case err == nil:
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return err
+		case ctx.Err() == nil && w.Pace.Rest(ctx):
+			missed = 0
 		case sends:
 			if missed += step; missed >= silenceMin && missed < silence {
 				w.Overdue()

@@ -18,12 +18,12 @@ func TestWatchEndsWhenHeartbeatsStop(t *testing.T) {
 			near, far := net.Pipe()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/2)
 			defer cancel()
-			go Send(ctx, far, func() int64 { return -7 })
+			go Send(ctx, far, nil, func() int64 { return -7 })
 			var last time.Time
 			err := Watcher{Silence: silence, Overdue: func() {}, Heard: func(budget int64) {
 				require.EqualValues(t, -7, budget)
 				last = time.Now()
-			}}.Watch(near)
+			}}.Watch(t.Context(), near)
 			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 			require.Error(t, ctx.Err(), "the peer was given up while it sent heartbeats")
 			require.Equal(t, max(silence, silenceMin), time.Since(last), "virtual time")
@@ -37,13 +37,13 @@ func TestHeartbeatsGoOnWhileTheDiskHangs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/4)
 		defer cancel()
 		var calls, last int64
-		go Send(ctx, far, func() int64 {
+		go Send(ctx, far, nil, func() int64 {
 			if calls++; calls == 2 {
 				<-ctx.Done()
 			}
 			return calls
 		})
-		require.ErrorIs(t, Watcher{Heard: func(budget int64) { last = budget }}.Watch(near), os.ErrDeadlineExceeded)
+		require.ErrorIs(t, Watcher{Heard: func(budget int64) { last = budget }}.Watch(t.Context(), near), os.ErrDeadlineExceeded)
 		require.Error(t, ctx.Err(), "the peer was given up while its disk hung")
 		require.Greater(t, last, int64(1))
 	})
@@ -54,7 +54,7 @@ func TestWatchKeepsAPeerOfAnEarlierRelease(t *testing.T) {
 		near, far := net.Pipe()
 		time.AfterFunc(time.Minute+Period, func() { _ = far.Close() })
 		unheard := 0
-		require.ErrorIs(t, Watcher{Unheard: func() { unheard++ }}.Watch(near), io.EOF)
+		require.ErrorIs(t, Watcher{Unheard: func() { unheard++ }}.Watch(t.Context(), near), io.EOF)
 		require.Equal(t, 40, unheard)
 	})
 }

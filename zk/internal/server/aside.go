@@ -404,6 +404,7 @@ func (s *Server) scrub() {
 	}
 	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
 	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
+		s.pace.Rest(s.ctx)
 		store := s.store.Load()
 		if found := store.Scrub(pace); len(found) > 0 {
 			s.inbox.push(event{kind: eventCall, call: func(s *loop) {

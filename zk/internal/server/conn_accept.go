@@ -84,6 +84,7 @@ func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot, o
 	}
 	c.close(err)
 	s.unregister(c)
+	s.pace.WakeFor(c.timeout) // its session may expire
 	c.abandonQueue()
 	why := c.closeReason()
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {

@@ -166,6 +166,16 @@ func (q *requestReader) handle(frame []byte) error {
 			return err
 		}
 	}
+	if q.c.s.hook != nil {
+		if taken, err := q.intercept(&h, &body); taken {
+			return err
+		}
+	}
+	return q.dispatch(h, body)
+}
+
+// dispatch executes a request.
+func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
 	if q.c.readOnly && !isRead(h.Op) && h.Op != jute.OpAuth && h.Op != jute.OpSASL {
 		return q.handleReadOnly(&h)
 	}

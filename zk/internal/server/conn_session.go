@@ -24,6 +24,9 @@ var (
 
 // openSession makes a new session, or moves one here, and answers the client.
 func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRequest) error {
+	if !s.interceptHello(c, hello) {
+		return errInjected
+	}
 	readOnly, err := s.waitServing(ctx, hello.ReadOnly)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"math"
 	"slices"
 	"time"
@@ -302,6 +303,28 @@ func (s *loop) expireSessions() {
 		s.log.Info("session expired", "session", sessionID(id))
 		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})
 	}
+}
+
+// expireNow ends a session for a test, see intercept.Hook. Any goroutine may call it.
+func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
+	if s.locals.has(session) {
+		s.locals.remove(session)
+		s.endSession(session, errSessionClosed)
+		return true
+	}
+	known := make(chan bool, 1)
+	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+		global := s.isGlobal(session)
+		if known <- global; global && s.lead != nil {
+			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: session})
+		}
+	}})
+	select {
+	case existed = <-known:
+	case <-s.ctx.Done():
+	case <-ctx.Done():
+	}
+	return existed
 }
 
 // onRole handles a change of this server's role.

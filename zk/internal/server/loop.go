@@ -18,7 +18,7 @@ const (
 // run is the goroutine that owns the protocol's state, the tree's writer side
 // and the table of requests. Everything else talks to it through the mailbox.
 func (s *loop) run() {
-	s.ticker = beat.New(s.tick)
+	s.ticker = s.pace.New(s.tick)
 	defer s.ticker.Stop()
 	var events []event
 	s.drain()
@@ -58,6 +58,9 @@ func (s *loop) run() {
 }
 
 func (s *loop) onEvent(e *event) {
+	if e.kind == eventSubmission || e.kind == eventPersisted {
+		s.pace.Wake()
+	}
 	switch e.kind {
 	case eventMessage:
 		s.peer.Step(*e.message)
@@ -249,7 +252,10 @@ func (s *Server) restTicks() int {
 func (s *loop) sleep() {
 	busy, n := s.busy, s.restTicks()
 	s.busy, s.rest = false, rest{}
-	if !busy && n > 1 {
+	if !s.role.Established || s.writing != nil || s.aside.isOpen() {
+		s.pace.Wake()
+	}
+	if !busy && n > 1 && !s.pace.Dozing() { // servers that doze count one tick a round, all alike
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
 			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}

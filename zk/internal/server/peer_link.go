@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -44,6 +45,7 @@ type link struct {
 	network  Network
 	queueMax int
 	ledger   *space.Ledger
+	pace     *beat.Pace
 	silence  time.Duration // SyncLimit: how long the peer may be silent
 	heard    atomic.Bool   // frames of the peer have arrived since watch looked
 	log      *slog.Logger
@@ -87,7 +89,7 @@ func newLink(s *Server, spec ServerSpec) *link {
 		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *peerCard, error) {
 			return s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
 		},
-		card: &s.card,
+		card: &s.card, pace: s.pace,
 		said: func() string {
 			address, _ := s.said.Load(zab.ServerID(spec.ID))
 			text, _ := address.(string)
@@ -380,7 +382,7 @@ func (l *link) watch(ctx context.Context, conn net.Conn) {
 		if settled = time.Now(); !l.heard.Swap(false) && wrote {
 			suspect()
 		}
-	}}.Watch(conn)
+	}, Pace: l.pace}.Watch(ctx, conn)
 	l.log.Debug("connection to peer ended", "err", err)
 	_ = conn.Close() // drain may be blocked in a write
 	l.mu.Lock()

@@ -106,6 +106,7 @@ func newServer(cfg Config) *loop {
 	}}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.end = s.Close
+	s.joinTest(s.expireNow)
 	s.rand = rand.New(rand.NewPCG(binary.BigEndian.Uint64(s.randomBytes(8)), binary.BigEndian.Uint64(s.randomBytes(8))))
 	s.budget.max = int64(cfg.OutputBytesTotalMax)
 	s.requests = make(map[uint64]*submission)
@@ -314,6 +315,7 @@ func (s *Server) quiesce(ctx context.Context) {
 
 // Close stops the server at once and waits until it has. What was acknowledged is durable already. Idempotent.
 func (s *Server) Close() error {
+	s.pace.Wake()
 	s.stop(ErrServerClosed)
 	s.closeOnce.Do(func() {
 		s.closeErr = s.release()

@@ -12,11 +12,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 	"github.com/vivarium-go/vivarium/zk/internal/space"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
@@ -41,6 +43,8 @@ type Server struct {
 	stopLog func()
 	tick    time.Duration
 	started time.Time
+	pace    *beat.Pace     // nil outside of tests
+	hook    intercept.Hook // likewise
 
 	sessionClock atomic.Int64 // ns, see now
 	heard        atomic.Bool  // some conn.heard was set since touchSessions looked

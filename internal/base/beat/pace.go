@@ -1,0 +1,151 @@
+package beat
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// AwakeFor is how long timers keep their periods after the last activity.
+	AwakeFor = time.Minute
+	// A round lasts the time for which the cluster has dozed, divided by roundShare, within these bounds.
+	roundShare = 32
+	roundMin   = time.Second
+	// RoundMax is thus the most by which a timer is late.
+	RoundMax = 5 * time.Minute
+)
+
+// Pace lets a test's cluster doze, so that idle virtual time costs little. Once nothing has happened for AwakeFor, all
+// periodic timers that use the Pace fire together, once in each of a series of growing rounds. Servers count ticks to
+// judge one another, so to them the cluster merely runs in slow motion. Any activity restores every period at once.
+//
+// A nil Pace never dozes, and that is what servers have outside of tests. All methods are safe for concurrent use.
+type Pace struct {
+	mu       sync.Mutex
+	until    time.Time // when dozing begins
+	held     bool
+	roundEnd time.Time
+	// stretched has the timers that wait for roundEnd, with their own periods.
+	stretched map[*time.Timer]time.Duration
+	woken     chan struct{} // closed by Wake; nil if nobody rests
+}
+
+// NewPace returns a Pace that has just been woken.
+func NewPace() *Pace {
+	return &Pace{until: time.Now().Add(AwakeFor), stretched: map[*time.Timer]time.Duration{}}
+}
+
+// Wake reports activity.
+func (p *Pace) Wake() {
+	if p != nil {
+		p.WakeFor(0)
+	}
+}
+
+// WakeFor reports activity whose consequences take d longer than usual to play out.
+func (p *Pace) WakeFor(d time.Duration) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if until := time.Now().Add(AwakeFor + d); until.After(p.until) {
+		p.until = until
+	}
+	for t, period := range p.stretched {
+		t.Reset(period)
+		delete(p.stretched, t)
+	}
+	if p.woken != nil {
+		close(p.woken)
+	}
+	p.woken, p.roundEnd = nil, time.Time{}
+}
+
+// Hold keeps the cluster awake until it is called with false.
+func (p *Pace) Hold(held bool) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	p.held = held
+	p.mu.Unlock()
+	p.Wake()
+}
+
+// Dozing reports whether timers are being stretched.
+func (p *Pace) Dozing() bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.leftLocked() > 0
+}
+
+// leftLocked returns what is left of the round, or 0 while the cluster is awake.
+func (p *Pace) leftLocked() time.Duration {
+	now := time.Now()
+	if p.held || now.Before(p.until) {
+		return 0
+	}
+	if !now.Before(p.roundEnd) {
+		p.roundEnd = now.Add(min(max(now.Sub(p.until)/roundShare, roundMin), RoundMax)).Truncate(roundMin)
+		clear(p.stretched) // they are due
+	}
+	return p.roundEnd.Sub(now)
+}
+
+// Reset makes t fire after d, or at the end of the round if the cluster dozes and that is later. It reports whether it
+// has stretched d. Wake may reset such a timer to d even after it was stopped.
+func (p *Pace) Reset(t *time.Timer, d time.Duration) (stretched bool) {
+	return p.ResetWithin(t, d, RoundMax)
+}
+
+// ResetWithin is Reset for a timer that must fire within limit, which is d at least.
+func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched bool) {
+	if p == nil {
+		t.Reset(d)
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	long := min(p.leftLocked(), limit)
+	if t.Reset(max(d, long)); long > d {
+		p.stretched[t] = d
+	} else {
+		delete(p.stretched, t)
+	}
+	return long > d
+}
+
+// Rest waits until the round ends, the cluster wakes or ctx ends. If the cluster is awake it returns false at once.
+func (p *Pace) Rest(ctx context.Context) bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	left := p.leftLocked()
+	if left > 0 && p.woken == nil {
+		p.woken = make(chan struct{})
+	}
+	woken := p.woken
+	p.mu.Unlock()
+	if left == 0 {
+		return false
+	}
+	t := time.NewTimer(left)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-woken:
+	case <-ctx.Done():
+	}
+	return true
+}
+
+// New is the function New for a timer that dozes.
+func (p *Pace) New(period time.Duration) Timer {
+	return Timer{time.NewTimer(until(period)), period, p}
+}

@@ -1,0 +1,58 @@
+package memnet
+
+import "github.com/vivarium-go/vivarium/internal/base/beat"
+
+// Handle makes a type of another package that embeds it known to Of, without an exported method.
+type Handle struct{ net *Network }
+
+// Handle returns the network's handle.
+func (n *Network) Handle() Handle { return Handle{n} }
+
+func (h Handle) memory() *Network   { return h.net }
+func (h *Host) memory() *Network    { return h.net }
+func (n *Network) memory() *Network { return n }
+
+// Of returns the Network behind a Network, a Host or a Handle, and nil for anything else.
+func Of(network any) *Network {
+	if m, ok := network.(interface{ memory() *Network }); ok {
+		return m.memory()
+	}
+	return nil
+}
+
+// Attach leaves a value on a network, in place of an earlier one of its type. That is how a test's tools reach the
+// servers that start on it afterwards.
+func Attach[T any](n *Network, value T) { n.attached.Store((*T)(nil), value) }
+
+// Attached returns what Attach has left on a network. It returns the zero value if there is none, or if the network is
+// not in memory.
+func Attached[T any](network any) (value T) {
+	if n := Of(network); n != nil {
+		stored, _ := n.attached.Load((*T)(nil))
+		value, _ = stored.(T)
+	}
+	return value
+}
+
+// Pace returns the pace of the parties on a network, which is nil unless Doze was called.
+func Pace(network any) *beat.Pace { return Attached[*beat.Pace](network) }
+
+// Doze gives the network a pace, unless something listens on it already: all servers of a cluster must doze, or none.
+// Every fault of the network wakes them, and keeps them awake while it lasts.
+func (n *Network) Doze() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(n.mu.listeners) == 0 && Pace(n) == nil {
+		Attach(n, beat.NewPace())
+		n.holdPaceLocked()
+	}
+}
+
+// holdPaceLocked tells the pace whether a fault lasts.
+func (n *Network) holdPaceLocked() {
+	faulty := len(n.mu.down) > 0
+	for _, l := range n.mu.links {
+		faulty = faulty || l != link{}
+	}
+	Pace(n).Hold(faulty)
+}

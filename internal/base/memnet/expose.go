@@ -1,0 +1,89 @@
+package memnet
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"net"
+	"sync"
+)
+
+const loopback = "127.0.0.1"
+
+// exposure is the state of Expose.
+type exposure struct {
+	ctx     context.Context
+	wg      sync.WaitGroup
+	private int
+	ports   map[Addr]int // by the address that was asked for; guarded by Network.mu
+}
+
+// Expose gives each later listener a TCP port of 127.0.0.1, unless it asks for the port private. The listener reports
+// that as its address, and can be dialed under it both in memory and over TCP. A TCP connection is carried to the
+// listener from the host "", so faults apply to it. A listener that asks for the same address again gets the same port.
+//
+// stop closes the TCP ports and connections, and waits for their goroutines.
+func (n *Network) Expose(private int) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	e := &exposure{ctx: ctx, private: private, ports: map[Addr]int{}}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.exposure = e
+	return func() {
+		n.mu.Lock()
+		n.mu.exposure = nil
+		n.mu.Unlock()
+		cancel()
+		e.wg.Wait()
+	}
+}
+
+// exposeLocked opens a listener's TCP port, and changes its address to that. Binding a port does not block.
+func (n *Network) exposeLocked(l *listener, asked Addr) error {
+	e := n.mu.exposure
+	if e == nil || asked.Port == e.private {
+		return nil
+	}
+	port := e.ports[asked]
+	if asked.Host == loopback || asked.Host == "localhost" {
+		port = cmp.Or(port, asked.Port)
+	}
+	tcp, err := net.Listen("tcp", Addr{loopback, port}.String())
+	if err != nil {
+		return err
+	}
+	l.tcp, l.addr = tcp, Addr{loopback, tcp.Addr().(*net.TCPAddr).Port}
+	if asked.Port != 0 {
+		e.ports[asked] = l.addr.Port
+	}
+	e.wg.Go(func() {
+		defer context.AfterFunc(e.ctx, func() { _ = tcp.Close() })()
+		for {
+			outer, err := tcp.Accept()
+			if err != nil {
+				return
+			}
+			e.wg.Go(func() { n.carry(e.ctx, outer, l.addr) })
+		}
+	})
+	return nil
+}
+
+// carry copies between a TCP connection and a new one to addr, until the listener's end closes it or ctx ends.
+func (n *Network) carry(ctx context.Context, outer net.Conn, addr Addr) {
+	defer outer.Close()
+	inner, err := n.DialContext(ctx, "tcp", addr.String())
+	if err != nil {
+		return
+	}
+	end := func() { _, _ = inner.Close(), outer.Close() }
+	defer context.AfterFunc(ctx, end)()
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		_, _ = io.Copy(inner, outer)
+		inner.(*conn).out.finish() // a client may close its half, and still read the response
+	})
+	_, _ = io.Copy(outer, inner)
+	end()
+	sending.Wait()
+}

@@ -1,0 +1,38 @@
+// Package example gives the Examples of mqtest and zktest the *testing.T that they need.
+package example
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"testing"
+)
+
+// Test runs fn as a test, within an Example. What fn prints is the Example's output. The test's log is added to that
+// only if the test fails.
+func Test(fn func(t *testing.T)) {
+	log, err := os.CreateTemp("", "example")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer os.Remove(log.Name())
+	defer log.Close()
+	stdout, ran := os.Stdout, false
+	os.Stdout = log // RunTests reports to the file that is the standard output when it begins
+	all := func(pattern, _ string) (bool, error) {
+		return pattern != flag.Lookup("test.skip").Value.String() || pattern == "", nil
+	}
+	passed := testing.RunTests(all, []testing.InternalTest{{Name: "Example", F: func(t *testing.T) {
+		if !ran { // RunTests obeys -count
+			os.Stdout, ran = stdout, true
+			fn(t)
+			os.Stdout = log
+		}
+	}}})
+	if os.Stdout = stdout; !passed {
+		_, _ = log.Seek(0, io.SeekStart)
+		_, _ = io.Copy(stdout, log)
+	}
+}

@@ -1,0 +1,230 @@
+// Package inject keeps the faults that a test has injected with mqtest or zktest: which one a request hits, how often
+// each was hit, and what to say about one that never was.
+package inject
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+const (
+	// RequestsMax bounds the requests that a fault keeps.
+	RequestsMax = 10_000
+	// missesMax bounds the kinds of requests that a fault remembers not to have matched.
+	missesMax = 12
+)
+
+// Rule is the part of a fault that both protocols share. R is a request, and E what else the fault does to one.
+type Rule[R fmt.Stringer, E any] struct {
+	Name  string
+	Match func(R) bool // is called for one request at a time
+	// Skip matching requests pass, and the next Times are hit. 0: one, or all if the rule Observes; negative: all.
+	Skip, Times int
+	// Observes says that the rule has no effect. It leaves a request to later rules too, and need not be hit.
+	Observes bool
+	Optional bool // it need not be hit
+	Delay    time.Duration
+	Hold     bool
+	Effect   E
+}
+
+// Set is a test's faults, oldest first. Its methods are safe for concurrent use. The zero value is empty.
+type Set[R fmt.Stringer, E any] struct {
+	matching sync.Mutex // held by Hit, while the test's matchers run and may call any other method
+	mu       sync.Mutex
+	faults   []*Fault[R, E] // those that can still be hit, or may hold a request
+	armed    atomic.Int64   // how many can still be hit
+}
+
+// Fault is a rule in a set. Its methods are safe for concurrent use.
+type Fault[R fmt.Stringer, E any] struct {
+	Rule[R, E]
+	set     *Set[R, E]
+	t       testing.TB
+	removed chan struct{}
+
+	// The set's mutex guards these.
+	spent    bool
+	matches  int
+	hits     int
+	requests []R
+	misses   map[string]int
+}
+
+// Add injects a fault until it is removed or the test ends. If by then it was never hit, the test fails.
+func (s *Set[R, E]) Add(t testing.TB, rule Rule[R, E]) *Fault[R, E] {
+	t.Helper()
+	if rule.Times == 0 && !rule.Observes {
+		rule.Times = 1
+	}
+	f := &Fault[R, E]{Rule: rule, set: s, t: t, removed: make(chan struct{}), misses: map[string]int{}}
+	t.Cleanup(func() {
+		t.Helper()
+		f.Remove()
+		if f.Hits() == 0 && !f.Observes && !f.Optional && !t.Skipped() {
+			t.Errorf("%s was never hit; %s", f.Name, f.instead())
+		}
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.faults = append(s.faults, f)
+	s.armed.Add(1)
+	return f
+}
+
+// Armed reports whether any fault can still be hit.
+func (s *Set[R, E]) Armed() bool { return s.armed.Load() > 0 }
+
+func (s *Set[R, E]) all() []*Fault[R, E] {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.faults)
+}
+
+// Hit counts a request for every observer that it matches, and for the oldest other fault, which it returns.
+func (s *Set[R, E]) Hit(r R) (hit *Fault[R, E]) {
+	s.matching.Lock()
+	defer s.matching.Unlock()
+	for _, f := range s.all() {
+		if (hit == nil || f.Observes) && f.armed() && f.count(r, f.Match(r)) && !f.Observes {
+			hit = f
+		}
+	}
+	return hit
+}
+
+// Heal removes all faults but the observers.
+func (s *Set[R, E]) Heal() {
+	for _, f := range s.all() {
+		if !f.Observes {
+			f.Remove()
+		}
+	}
+}
+
+func (f *Fault[R, E]) armed() bool {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	return !f.spent
+}
+
+// count records a request, and reports whether it is a hit.
+func (f *Fault[R, E]) count(r R, matches bool) bool {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	if matches {
+		f.matches++
+	}
+	if !matches || f.matches <= f.Skip || f.spent {
+		if f.hits < max(f.Times, 1) || f.Times < 0 {
+			if kind := r.String(); f.misses[kind] > 0 || len(f.misses) < missesMax {
+				f.misses[kind]++
+			}
+		}
+		return false
+	}
+	if f.hits++; f.hits == f.Times {
+		f.spendLocked()
+	}
+	if len(f.requests) < RequestsMax {
+		f.requests = append(f.requests, r)
+	}
+	return true
+}
+
+func (f *Fault[R, E]) spendLocked() {
+	if !f.spent {
+		f.spent = true
+		f.set.armed.Add(-1)
+	}
+}
+
+// instead says which requests have come and did not hit the fault.
+func (f *Fault[R, E]) instead() string {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	var kinds []string
+	for _, kind := range slices.Sorted(maps.Keys(f.misses)) {
+		kinds = append(kinds, fmt.Sprintf("%s (%d)", kind, f.misses[kind]))
+	}
+	return "the requests that passed it: " + cmp.Or(strings.Join(kinds, ", "), "none")
+}
+
+// Pause waits out the fault's Delay and Hold, or until it is removed. It returns false if ctx ends first.
+func (f *Fault[R, E]) Pause(ctx context.Context) bool {
+	var delayed <-chan time.Time
+	switch {
+	case f.Delay > 0:
+		delayed = time.After(f.Delay)
+	case !f.Hold:
+		return true
+	}
+	select {
+	case <-delayed:
+	case <-f.removed:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// Remove ends the fault, and lets the requests that it holds go on. It may be called again.
+func (f *Fault[R, E]) Remove() {
+	s := f.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.Index(s.faults, f); i >= 0 {
+		s.faults = slices.Delete(s.faults, i, i+1)
+		f.spendLocked()
+		close(f.removed)
+	}
+}
+
+// Hits returns how many requests have hit the fault.
+func (f *Fault[R, E]) Hits() int {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	return f.hits
+}
+
+// Requests returns the first RequestsMax of them.
+func (f *Fault[R, E]) Requests() []R {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	return slices.Clone(f.requests)
+}
+
+// Wait waits until n requests have hit the fault, and ends the test if that takes longer than patience.
+func (f *Fault[R, E]) Wait(n int, patience time.Duration) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	for polls := 1; f.Hits() < n; polls++ {
+		if retry.Sleep(ctx, Poll.Delay(polls)) != nil {
+			f.t.Fatalf("%s has %d hits after %v, not %d; %s", f.Name, f.Hits(), patience, n, f.instead())
+		}
+	}
+}
+
+// Poll is how often a test that waits for a condition checks it.
+var Poll = retry.Backoff{First: time.Millisecond, Max: 50 * time.Millisecond}
+
+// Check returns what is wrong with the rule, or "".
+func (r *Rule[R, E]) Check() string {
+	switch {
+	case r.Skip < 0 || r.Delay < 0 || r.Times < -1:
+		return "Skip, Times or Delay is negative"
+	case r.Hold && r.Delay > 0:
+		return "Hold and Delay exclude each other"
+	}
+	return ""
+}

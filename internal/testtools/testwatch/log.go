@@ -1,0 +1,75 @@
+package testwatch
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"log/slog"
+	"runtime/debug"
+	"sync"
+)
+
+const (
+	// shownMax is how many warnings are printed while the test runs.
+	shownMax = 3
+	// keptBytesMax bounds the log that is kept for a failure. Beyond it the older half goes.
+	keptBytesMax = 1 << 20
+)
+
+// testLog keeps a log until the test's result is known.
+type testLog struct {
+	mu      sync.Mutex
+	out     io.Writer // nil after the end of the test, where writing would panic
+	kept    []byte
+	lines   int
+	shown   int
+	dropped bool
+}
+
+// Write takes one line.
+func (l *testLog) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.out == nil {
+		return len(line), nil
+	}
+	if len(l.kept) > keptBytesMax {
+		_, rest, _ := bytes.Cut(l.kept[len(l.kept)/2:], []byte("\n"))
+		l.kept, l.dropped = append(l.kept[:0], rest...), true
+	}
+	l.kept = append(l.kept, line...)
+	l.lines++
+	if _, rest, _ := bytes.Cut(line, []byte(" level=")); l.shown < shownMax && !bytes.HasPrefix(rest, []byte("INFO")) {
+		l.shown++
+		return l.out.Write(line)
+	}
+	return len(line), nil
+}
+
+// end prints the whole log if the test has failed, and otherwise says that there is more.
+func (l *testLog) end(failed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.lines == 0:
+	case !failed:
+		fmt.Fprintf(l.out, "the servers logged %d lines, which a failing test prints\n", l.lines)
+	case l.dropped:
+		fmt.Fprintf(l.out, "the end of the servers' log:\n%s", l.kept)
+	default:
+		fmt.Fprintf(l.out, "the servers' log:\n%s", l.kept)
+	}
+	l.out, l.kept = nil, nil
+}
+
+// Logger returns a log of which a passing test prints the first warnings, and a failing one everything. end must be
+// called before the test ends. A benchmark, whose output is always printed, gets no log.
+func Logger(t Test) (log *slog.Logger, end func()) {
+	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
+		return nil, func() {}
+	}
+	l := &testLog{out: t.Output()}
+	return slog.New(slog.NewTextHandler(l, nil)), func() {
+		l.end(t.Failed() || bytes.Contains(debug.Stack(), []byte("\npanic("))) // a panic fails the test only after its cleanups
+	}
+}

@@ -1,0 +1,173 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"regexp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+// routine reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
+func routine(key kmsg.Key) bool {
+	return key == kmsg.Fetch || key == kmsg.Metadata || key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+}
+
+// brokerClientID matches the client ids with which brokers call one another.
+var brokerClientID = regexp.MustCompile(`^(broker-\d+|vivarium-[a-z]+)$`)
+
+// intercept shows a client's request to the test's hook, and reports whether that has dealt with it.
+func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
+	hook := r.s.cfg.Hook
+	if !hook.Watching() || cl.key == keyRelay || !cl.api.serves(cl.version) || r.host != "localhost" && brokerClientID.MatchString(cl.clientID) {
+		return false, nil
+	}
+	if cl.steady {
+		body = cl.req.AppendTo(nil)
+	}
+	req := cl.key.Request()
+	req.SetVersion(cl.version)
+	if wire.Decode(req, slices.Clone(body)) != nil {
+		return false, nil // the ordinary path reports it
+	}
+	if fetch, ok := req.(*kmsg.FetchRequest); ok {
+		r.addSessionPartitions(fetch)
+	}
+	img := r.s.backend.Metadata.Image()
+	intercept.NameTopics(req, func(id [16]byte) string { return topicName(img, id) })
+	respond := hook.Intercept(&intercept.Request{
+		Broker: r.s.backend.Metadata.Self(), ClientID: cl.clientID, Body: req,
+		TopicID: func(name string) [16]byte {
+			id, _, _ := img.Topic(name)
+			return id
+		},
+	})
+	if respond == nil {
+		return false, nil
+	}
+	ctx, cancel := context.WithCancel(r.s.ctx)
+	defer cancel()
+	if !r.awaitSent(cancel) {
+		return true, net.ErrClosed
+	}
+	resp := respond(ctx, func(req kmsg.Request) kmsg.Response {
+		var resp kmsg.Response
+		if err == nil {
+			resp, err = r.serveCaptured(ctx, cl, req)
+		}
+		return resp
+	})
+	if resp == nil || r.enqueue(cl) != nil {
+		return true, net.ErrClosed
+	}
+	if intercept.Unanswered(req) {
+		cl.replyNothing()
+	} else {
+		cl.reply(resp)
+	}
+	return true, err
+}
+
+// awaitSent waits until the responses to all earlier requests are written. It returns false if the connection ends
+// first; if it ends later, interrupt is called.
+func (r *reader) awaitSent(interrupt func()) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for !r.mu.closed && (len(r.mu.queue) > 0 || r.mu.writing) {
+		r.shrunk.Wait()
+	}
+	r.mu.interrupt = interrupt
+	return !r.mu.closed && !r.mu.draining
+}
+
+func (c *conn) interruptLocked() {
+	if c.mu.interrupt != nil {
+		c.mu.interrupt()
+	}
+}
+
+// serveCaptured serves req in place of a call's own request, and returns the response instead of sending it. An error
+// ends the connection, after the response if there is one.
+func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Request) (kmsg.Response, error) {
+	cl := &call{
+		c: r.conn, api: outer.api, key: outer.key, version: outer.version, clientID: outer.clientID, flexible: outer.flexible,
+		kind: outer.kind, req: outer.key.Request(), inline: true, captured: make(chan []byte, 1),
+	}
+	cl.req.SetVersion(cl.version)
+	req.SetVersion(cl.version)
+	captured, resp := cl.captured, req.ResponseKind()
+	var err error
+	if cl.key == kmsg.ApiVersions {
+		err = cl.apiVersions(req.AppendTo(nil))
+	} else {
+		err = r.serve(cl, req.AppendTo(nil))
+	}
+	if err != nil && len(captured) == 0 {
+		return nil, err
+	}
+	select {
+	case <-ctx.Done():
+		return nil, net.ErrClosed
+	case frame := <-captured:
+		if len(frame) == 0 {
+			return resp, err
+		}
+		header := 8
+		if outer.flexible && outer.key != kmsg.ApiVersions {
+			header++
+		}
+		if err := wire.Decode(resp, frame[header:]); err != nil {
+			return nil, err
+		}
+		return resp, err
+	}
+}
+
+// capture hands the call's response to serveCaptured.
+func (cl *call) capture() {
+	var frame bytes.Buffer
+	if cl.writeTo(&frame) != nil {
+		cl.c.close() // a segment has gone, as it may before any write
+	}
+	cl.release()
+	cl.captured <- frame.Bytes()
+}
+
+// addSessionPartitions adds to an incremental fetch the partitions that it asks for without naming them. The request
+// means the same afterwards.
+func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
+	f := r.consumer
+	if f == nil || f.id != req.SessionID || req.SessionEpoch <= epochNewSession {
+		return
+	}
+	defer r.beginFetch().finish() // the turn protects f.parts
+	named := map[partitionRef]bool{}
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			named[partitionRef{topicRef{t.Topic, t.TopicID}, p.Partition}] = true
+		}
+	}
+	for _, t := range req.ForgottenTopics {
+		for _, index := range t.Partitions {
+			named[partitionRef{topicRef{t.Topic, t.TopicID}, index}] = true
+		}
+	}
+	for _, part := range f.parts {
+		if named[part.partitionRef] {
+			continue
+		}
+		i := slices.IndexFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return part.topicRef == topicRef{t.Topic, t.TopicID} })
+		if i < 0 {
+			i, req.Topics = len(req.Topics), append(req.Topics, kmsg.FetchRequestTopic{Topic: part.name, TopicID: part.id})
+		}
+		p, read := kmsg.NewFetchRequestTopicPartition(), &part.read
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = part.index, read.Offset, int32(read.MaxBytes)
+		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = read.CurrentEpoch, read.LastEpoch, read.LogStart
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
+	}
+}

@@ -1,0 +1,30 @@
+// Package mqtest starts a cluster for a test in one line, fills it, injects faults into it, and checks it.
+//
+//	c := mqtest.Start(t)
+//	c.Produce("orders", "one", "two")
+//	c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", LoseResponse: true})
+//	go service(c.Connect())
+//	c.WaitCaughtUp("billing")
+//	invoices := c.WaitRecords("invoices", 2)
+//
+// Brokers and their ensemble are in this process and in memory, and end with the test. A method that fails ends the
+// test, and says what it found instead. The manual is mq/docs/testing.md.
+//
+// # Faults
+//
+//   - Requests: [Cluster.Inject] fails, delays, holds, drops or rewrites them, or loses their responses.
+//   - Roles: [Cluster.MoveLeader], [Cluster.MoveCoordinator].
+//   - Brokers: [Cluster.Kill], [Cluster.Stop], [Cluster.Restart], [Cluster.Isolate].
+//   - Disks: [Cluster.HangDisk], [Cluster.FillDisk].
+//   - Links: the methods of Cluster.Network, such as Partition(mqtest.Host(1), mqtest.Host(2)).
+//
+// # Other clients
+//
+// A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
+// process, needs [RealPorts]. Inside a testing/synctest bubble franz-go and kafka-go work; sarama does not.
+//
+// # Time
+//
+// Inside a bubble, a cluster in which nothing has happened for a minute dozes: its periodic timers slow down, so that
+// time.Sleep can pass a week in about a second. Any request, write or fault restores them at once.
+package mqtest

@@ -1,0 +1,252 @@
+package mqtest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// AnyRequest makes Inject match requests of every type.
+const AnyRequest kmsg.Key = -1
+
+// Always, as Fault.Times, keeps a fault until it is removed.
+const Always = -1
+
+// Fault says which requests to hit, and what happens to them. A request must match every selector that is set. A Fault
+// without an effect only counts and keeps the requests.
+type Fault struct {
+	// Topic, Partitions and Group select the requests that name them, by name or by id. Err then fails only those
+	// entries of the request, and the broker serves the others.
+	Topic      string
+	Partitions []int32
+	Group      string
+	// Broker selects the requests to one broker, and ClientID those of one client.
+	Broker   int32
+	ClientID string
+	// When selects by anything else. It is called for one request at a time, and must neither block nor change it.
+	When func(r *Request) bool
+
+	// Skip is how many matching requests pass before the first is hit.
+	Skip int
+	// Times is how many are hit, or Always. 0: one; without an effect, all.
+	Times int
+	// Optional lets the test pass although the fault was never hit.
+	Optional bool
+
+	// Delay makes the request wait before anything else happens to it, and Hold does so until the fault is removed.
+	// Later requests of the same connection wait behind it.
+	Delay time.Duration
+	Hold  bool
+	// Err is the error code of the response, at the places where the request's type and version have one. The request
+	// has no effect, unless Applied is set. Convert another client's code with mq.Error(code). A Produce with acks=0
+	// has no response, so its connection is closed, as Kafka does.
+	Err     mq.Error
+	Applied bool
+	// Drop closes the connection instead of executing the request.
+	Drop bool
+	// LoseResponse executes the request, and closes the connection instead of responding.
+	LoseResponse bool
+	// Handle returns the response, or nil to close the connection. It may change r.Body, block, call r.Serve or
+	// r.Refuse and change their result, and call the Cluster's methods. It runs on a goroutine of its own, for several
+	// connections at once.
+	Handle func(r *Request) kmsg.Response
+}
+
+// Request is a client's request that a fault has hit.
+type Request struct {
+	Broker   int32
+	ClientID string
+	// Body is the decoded request, such as a *kmsg.ProduceRequest. Topics that it names by id have their names too. An
+	// incremental Fetch lists all partitions of its session.
+	Body kmsg.Request
+
+	topicID func(name string) [16]byte
+	// The other fields are set for Fault.Handle.
+	ctx    context.Context
+	serve  intercept.Serve
+	refuse func(mq.Error) kmsg.Response
+}
+
+// String returns the request's type, the groups and topics that it names, and its broker.
+func (r *Request) String() string {
+	return fmt.Sprintf("%s at broker %d", strings.Join(slices.Insert(intercept.Names(r.Body), 0, kmsg.NameForKey(r.Body.Key())), " "), r.Broker)
+}
+
+// Context ends when the broker closes the connection or stops. It is for Fault.Handle only.
+func (r *Request) Context() context.Context { return r.ctx }
+
+// Serve has the broker execute Body, and returns the response. It returns nil once Context has ended. It is for
+// Fault.Handle only.
+func (r *Request) Serve() kmsg.Response { return r.serve(r.Body) }
+
+// Refuse returns the response that Fault.Err would give. It is for Fault.Handle only.
+func (r *Request) Refuse(code mq.Error) kmsg.Response { return r.refuse(code) }
+
+// Injected is a fault in force. Its methods are safe for concurrent use, but only the test's goroutine may call Wait.
+type Injected struct {
+	c     *Cluster
+	fault *inject.Fault[*Request, Fault]
+}
+
+// Inject makes the brokers apply a fault to clients' requests of one type, or to AnyRequest:
+//
+//	c.Inject(kmsg.Produce, mqtest.Fault{Topic: "orders", Times: 2, Err: mq.ErrNotLeaderOrFollower})
+//
+// It spares the requests between brokers, and those of the Cluster's own fixtures and checks. A request that has
+// arrived already is not hit, such as a Fetch that waits for records. If several faults with an effect match, the
+// oldest applies. The test fails if such a fault was never hit, and shows the requests that came instead.
+func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
+	c.t.Helper()
+	f.Partitions = slices.Clone(f.Partitions)
+	rule := inject.Rule[*Request, Fault]{
+		Name: "mqtest: the fault for " + f.describe(key), Effect: f,
+		Skip: f.Skip, Times: f.Times, Optional: f.Optional, Delay: f.Delay, Hold: f.Hold,
+		Observes: f.Delay == 0 && !f.Hold && f.Err == 0 && !f.Drop && !f.LoseResponse && f.Handle == nil,
+		Match:    func(r *Request) bool { return (key == AnyRequest || r.Body.Key() == key.Int16()) && f.matches(r) },
+	}
+	wrong := rule.Check()
+	switch {
+	case key != AnyRequest && key.Request() == nil:
+		wrong = "there is no such request"
+	case f.Applied && f.Err == 0 && f.Handle == nil:
+		wrong = "Applied needs Err"
+	case len(slices.DeleteFunc([]bool{f.Err != 0, f.Drop, f.LoseResponse, f.Handle != nil}, func(set bool) bool { return !set })) > 1:
+		wrong = "Err, Drop, LoseResponse and Handle exclude one another"
+	}
+	if wrong != "" {
+		c.t.Fatalf("%s: %s", rule.Name, wrong)
+	}
+	if f.Broker != 0 {
+		c.mustKnow(f.Broker)
+	}
+	return &Injected{c, c.faults.Add(c.t, rule)}
+}
+
+// Hits returns how many requests the fault has hit, including those that it still holds.
+func (i *Injected) Hits() int { return i.fault.Hits() }
+
+// Requests returns those requests, up to the first 10,000.
+func (i *Injected) Requests() []*Request { return i.fault.Requests() }
+
+// Wait waits until the fault has hit n requests.
+func (i *Injected) Wait(n int) {
+	i.c.t.Helper()
+	i.fault.Wait(n, i.c.patience())
+}
+
+// Remove ends the fault. The requests that it holds or delays go on.
+func (i *Injected) Remove() { i.fault.Remove() }
+
+// describe names the request type and the selectors.
+func (f *Fault) describe(key kmsg.Key) string {
+	text := "any request"
+	if key != AnyRequest {
+		text = key.Name()
+	}
+	add := func(set bool, format string, value any) {
+		if set {
+			text += fmt.Sprintf(format, value)
+		}
+	}
+	add(f.Group != "", " of group %q", f.Group)
+	add(f.Topic != "", " of topic %q", f.Topic)
+	add(len(f.Partitions) > 0, " of partitions %v", f.Partitions)
+	add(f.ClientID != "", " from client %q", f.ClientID)
+	add(f.Broker != 0, " at broker %d", f.Broker)
+	return text
+}
+
+func (f *Fault) refusal(r *Request, code mq.Error) intercept.Refusal {
+	selector := intercept.Selector{Topic: f.Topic, Group: f.Group, Partitions: f.Partitions, TopicID: r.topicID(f.Topic)}
+	return intercept.Refusal{Selector: selector, Code: kerr.Code(code), Applied: f.Applied}
+}
+
+func (f *Fault) matches(r *Request) bool {
+	refusal := f.refusal(r, f.Err)
+	return (f.Broker == 0 || f.Broker == r.Broker) && (f.ClientID == "" || f.ClientID == r.ClientID) &&
+		refusal.Matches(r.Body) && (f.Err == 0 || refusal.Fits(r.Body)) && (f.When == nil || f.When(r))
+}
+
+// hook implements intercept.Hook.
+type hook struct{ c *Cluster }
+
+// Watching implements intercept.Hook.
+func (h hook) Watching() bool { return h.c.faults.Armed() }
+
+// Intercept implements intercept.Hook.
+func (h hook) Intercept(in *intercept.Request) func(context.Context, intercept.Serve) kmsg.Response {
+	if in.ClientID == ownClientID {
+		return nil
+	}
+	r := Request{Broker: in.Broker, ClientID: in.ClientID, Body: in.Body, topicID: in.TopicID}
+	hit := h.c.faults.Hit(new(r))
+	if hit == nil {
+		return nil
+	}
+	h.c.wake()
+	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
+		f := &hit.Effect
+		r.ctx, r.serve = ctx, serve
+		r.refuse = func(code mq.Error) kmsg.Response {
+			resp, err := f.refusal(&r, code).Refuse(r.Body, r.serve)
+			if err != nil {
+				h.c.t.Errorf("%s cannot fail version %d of %v: %v", hit.Name, r.Body.GetVersion(), &r, err)
+			}
+			return resp
+		}
+		switch {
+		case !hit.Pause(ctx) || f.Drop:
+			return nil
+		case f.Handle != nil:
+			return h.handle(&r, hit)
+		case f.Err != 0:
+			return r.Refuse(f.Err)
+		case f.LoseResponse:
+			r.Serve()
+			return nil
+		}
+		return r.Serve()
+	}
+}
+
+// handle runs Fault.Handle on a goroutine of its own, so that one which blocks or ends the test does not hold up the
+// end of a broker. The calling goroutine serves its requests.
+func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Response {
+	serve, key := r.serve, r.Body.Key()
+	requests, responses, done := make(chan kmsg.Request), make(chan kmsg.Response), make(chan kmsg.Response, 1)
+	r.serve = func(req kmsg.Request) kmsg.Response {
+		select {
+		case requests <- req:
+			return <-responses
+		case <-r.ctx.Done():
+			return nil
+		}
+	}
+	go func() {
+		defer close(done)
+		done <- hit.Effect.Handle(r)
+	}()
+	for {
+		select {
+		case req := <-requests:
+			responses <- serve(req)
+		case resp := <-done:
+			if resp != nil && resp.Key() != key {
+				h.c.t.Errorf("%s: Handle returned a %T", hit.Name, resp)
+				return nil
+			}
+			return resp
+		case <-r.ctx.Done():
+			return nil
+		}
+	}
+}

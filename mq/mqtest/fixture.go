@@ -1,0 +1,343 @@
+package mqtest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// ownClientID is the client id, and the host, of the fixtures and checks.
+	ownClientID = "mqtest"
+	// A failure shows at most shownMax records, and shownBytesMax bytes of each key and value.
+	shownMax, shownBytesMax = 20, 80
+	// readPause is how long a read waits for a record before it looks whether only markers and gaps were left.
+	readPause = 20 * time.Millisecond
+)
+
+// own returns the client of the fixtures and checks.
+func (c *Cluster) own(ctx context.Context) (*mq.Client, error) {
+	if client := c.client.Load(); client != nil {
+		return client, nil
+	}
+	client, err := c.ConnectWith(ctx, mq.ClientConfig{ClientID: ownClientID, Network: c.Network.Host(ownClientID)})
+	if err == nil && !c.client.CompareAndSwap(nil, client) {
+		_ = client.Close()
+	}
+	return c.client.Load(), err
+}
+
+// do runs one step with that client, and ends the test if it fails.
+func (c *Cluster) do(what string, step func(ctx context.Context, client *mq.Client) error) {
+	c.t.Helper()
+	ctx, cancel := c.context()
+	defer cancel()
+	client, err := c.own(ctx)
+	if err == nil {
+		err = step(ctx, client)
+	}
+	if err != nil {
+		c.t.Fatalf("mqtest: %s: %v", what, err)
+	}
+}
+
+// await repeats a check until it returns nil. Its error says what is there instead.
+func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.Client) error) {
+	c.t.Helper()
+	c.do(fmt.Sprintf("waited %v for %s", c.patience(), what), func(ctx context.Context, client *mq.Client) error {
+		var last error
+		for polls := 1; ; polls++ {
+			err := check(ctx, client)
+			if err == nil {
+				return nil
+			}
+			if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // or the check was cut short
+				last = err
+			}
+			if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
+				return last
+			}
+		}
+	})
+}
+
+// CreateTopic creates a topic with the cluster's default number of replicas. For more, see mq.Client.CreateTopic.
+func (c *Cluster) CreateTopic(name string, partitions int) {
+	c.t.Helper()
+	c.do("create topic", func(ctx context.Context, client *mq.Client) error {
+		return client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
+	})
+}
+
+// Produce writes one record for each value to partition 0 of a topic, like ProduceRecords.
+func (c *Cluster) Produce(topic string, values ...string) {
+	c.t.Helper()
+	records := make([]*mq.Record, len(values))
+	for i, v := range values {
+		records[i] = &mq.Record{Topic: topic, Value: []byte(v)}
+	}
+	c.ProduceRecords(records...)
+}
+
+// ProduceRecords writes records in order, and fills in their offsets. A record with a Key and Partition 0 goes where
+// mq.DefaultPartitioner puts it, and any other to its Partition. A missing topic is created with the cluster's
+// defaults.
+func (c *Cluster) ProduceRecords(records ...*mq.Record) {
+	c.t.Helper()
+	c.do("produce", func(ctx context.Context, client *mq.Client) error {
+		checked := map[string]bool{}
+		for _, r := range records {
+			if !checked[r.Topic] && c.InSync(r.Topic, 0) == nil {
+				if err := client.CreateTopic(ctx, mq.TopicSpec{Name: r.Topic}); err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
+					return err
+				}
+			}
+			checked[r.Topic] = true
+		}
+		p, err := client.NewProducer(mq.ProducerConfig{Partitioner: func(r *mq.Record, n, sticky int32) int32 {
+			if r.Key != nil && r.Partition == 0 {
+				return mq.DefaultPartitioner(r, n, sticky)
+			}
+			return r.Partition
+		}})
+		if err != nil {
+			return err
+		}
+		defer p.Close()
+		return p.SendSync(ctx, records...)
+	})
+}
+
+// Records returns what a topic holds now, ordered by partition and offset, without open and aborted transactions.
+func (c *Cluster) Records(topic string) []*mq.Record {
+	c.t.Helper()
+	var records []*mq.Record
+	c.do("read "+topic, func(ctx context.Context, client *mq.Client) error {
+		all, err := spans(ctx, client, topic)
+		if err == nil {
+			records, err = read(ctx, client, all)
+		}
+		return err
+	})
+	return records
+}
+
+// WaitRecords waits until a topic holds at least n records, and returns all of them, like Records.
+func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
+	c.t.Helper()
+	var records []*mq.Record
+	var known map[mq.TopicPartition]span // of records
+	c.await(fmt.Sprintf("%d records in %s", n, topic), func(ctx context.Context, client *mq.Client) error {
+		now, err := spans(ctx, client, topic)
+		if err == nil && !maps.Equal(now, known) {
+			records, err = read(ctx, client, now)
+		}
+		if known = now; err != nil {
+			known = nil
+			return err
+		}
+		if len(records) < n {
+			return fmt.Errorf("it has %d%s", len(records), show(records))
+		}
+		return nil
+	})
+	return records
+}
+
+// Values returns the records' values, for comparing them.
+func Values(records []*mq.Record) []string {
+	values := make([]string, len(records))
+	for i, r := range records {
+		values[i] = string(r.Value)
+	}
+	return values
+}
+
+// WaitCaughtUp waits until a group has committed every record of the topics. Without topics it checks those that the
+// group has committed or its members have been assigned, and waits until there is one.
+func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
+	c.t.Helper()
+	c.await("group "+group+" to catch up", func(ctx context.Context, client *mq.Client) error {
+		committed, err := client.CommittedOffsets(ctx, group)
+		if err != nil {
+			return err
+		}
+		info, err := client.DescribeGroup(ctx, group)
+		if err != nil && !errors.Is(err, mq.ErrGroupIDNotFound) {
+			return err
+		}
+		wanted := topics
+		if len(wanted) == 0 {
+			if wanted = topicsOf(info, committed); len(wanted) == 0 {
+				return fmt.Errorf("it has no offsets and no partitions; %s", describe(info))
+			}
+		}
+		for _, topic := range wanted {
+			left, err := uncommitted(ctx, client, topic, committed)
+			if err != nil {
+				return err
+			}
+			if len(left) > 0 {
+				return fmt.Errorf("%s; it has not committed these records of %s%s", describe(info), topic, show(left))
+			}
+		}
+		return nil
+	})
+}
+
+// uncommitted returns the first few records of each partition that follow a group's offsets.
+func uncommitted(ctx context.Context, client *mq.Client, topic string, committed map[mq.TopicPartition]mq.CommittedOffset) ([]*mq.Record, error) {
+	all, err := spans(ctx, client, topic)
+	if err != nil {
+		return nil, err
+	}
+	for tp, s := range all {
+		all[tp] = span{max(s.start, committed[tp].Offset), s.end, shownMax + 1}
+	}
+	return read(ctx, client, all) // the offsets alone would count the markers of transactions
+}
+
+// topicsOf returns the topics that a group consumes.
+func topicsOf(info mq.GroupInfo, committed map[mq.TopicPartition]mq.CommittedOffset) (topics []string) {
+	partitions := slices.Collect(maps.Keys(committed))
+	for _, m := range info.Members {
+		partitions = append(partitions, m.Assigned...)
+	}
+	for _, tp := range partitions {
+		topics = append(topics, tp.Topic)
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
+}
+
+// WaitMembers waits until a group has exactly n members and no rebalance is under way, and describes it.
+func (c *Cluster) WaitMembers(group string, n int) mq.GroupInfo {
+	c.t.Helper()
+	var info mq.GroupInfo
+	c.await(fmt.Sprintf("%d members of group %s", n, group), func(ctx context.Context, client *mq.Client) (err error) {
+		if info, err = client.DescribeGroup(ctx, group); err != nil && !errors.Is(err, mq.ErrGroupIDNotFound) {
+			return err
+		}
+		if len(info.Members) != n || n > 0 && info.State != "Stable" {
+			return errors.New(describe(info))
+		}
+		return nil
+	})
+	return info
+}
+
+// describe says what state a group is in.
+func describe(info mq.GroupInfo) string {
+	text := fmt.Sprintf("it is %s with %d members", cmp.Or(info.State, "unknown"), len(info.Members))
+	for _, m := range info.Members[:min(len(info.Members), shownMax)] {
+		text += fmt.Sprintf(", %s has %v", m.ClientID, m.Assigned)
+	}
+	return text
+}
+
+// WaitQueueEmpty waits until every message of a queue is handled or has become a dead letter, delayed ones included.
+// It returns the queue's counts.
+func (c *Cluster) WaitQueueEmpty(name string) mq.QueueInfo {
+	c.t.Helper()
+	var q mq.QueueInfo
+	c.await("queue "+name+" to be empty", func(ctx context.Context, client *mq.Client) error {
+		queues, err := client.Queues(ctx, name)
+		if err != nil {
+			return err
+		}
+		if q = queues[0]; q.Unfinished() > 0 {
+			return fmt.Errorf("it has %d ready, %d locked, %d retrying, %d blocked, %d delayed and %d dying messages, %d dead letters and %d receivers",
+				q.Ready, q.Locked, q.Retrying, q.Blocked, q.Delayed, q.Dying, q.Dead, q.Receivers)
+		}
+		return nil
+	})
+	return q
+}
+
+// span is the offsets of a partition from start to before end, and at most limit records of them unless that is 0.
+type span struct {
+	start, end int64
+	limit      int
+}
+
+// spans returns what can be read of a topic's partitions.
+func spans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPartition]span, error) {
+	starts, err := client.ListOffsets(ctx, topic, mq.OffsetEarliest)
+	if err != nil {
+		return nil, err
+	}
+	ends, err := client.ListStableOffsets(ctx, topic, mq.OffsetLatest)
+	all := map[mq.TopicPartition]span{}
+	for partition, end := range ends {
+		all[mq.TopicPartition{Topic: topic, Partition: partition}] = span{start: starts[partition].Offset, end: end.Offset}
+	}
+	return all, err
+}
+
+// read returns the committed records of spans, ordered by partition and offset.
+func read(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
+	open, counts := map[mq.TopicPartition]int64{}, map[mq.TopicPartition]int{}
+	for tp, s := range all {
+		if s.start < s.end {
+			open[tp] = s.start
+		}
+	}
+	if len(open) == 0 {
+		return nil, nil
+	}
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: maps.Clone(open), Isolation: mq.ReadCommitted, FetchWaitMax: readPause})
+	if err != nil {
+		return nil, err
+	}
+	defer consumer.Close()
+	for len(open) > 0 && ctx.Err() == nil {
+		pause, cancel := context.WithTimeout(ctx, readPause)
+		for r, err := range consumer.Records(pause) {
+			if err != nil {
+				cancel()
+				return nil, err
+			}
+			tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			if _, ok := open[tp]; ok && r.Offset < all[tp].end {
+				records = append(records, r)
+			}
+			if counts[tp]++; r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
+				delete(open, tp)
+			}
+			if len(open) == 0 {
+				break
+			}
+		}
+		cancel()
+		maps.DeleteFunc(open, func(tp mq.TopicPartition, _ int64) bool {
+			position, _ := consumer.Position(tp)
+			return position >= all[tp].end
+		})
+	}
+	if len(open) > 0 {
+		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(open)), ctx.Err())
+	}
+	slices.SortStableFunc(records, func(a, b *mq.Record) int { return cmp.Compare(a.Partition, b.Partition) })
+	return records, nil
+}
+
+// show lists records for a failure, one a line.
+func show(records []*mq.Record) string {
+	var b strings.Builder
+	for _, r := range records[:min(len(records), shownMax)] {
+		fmt.Fprintf(&b, "\n\tpartition %d offset %d: key %.*q value %.*q", r.Partition, r.Offset, shownBytesMax, r.Key, shownBytesMax, r.Value)
+	}
+	if len(records) > shownMax {
+		b.WriteString("\n\tand more")
+	}
+	return b.String()
+}

@@ -1,0 +1,130 @@
+package mqtest_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+const trouble = "WARN|ERROR|role|session|ISR| moved|a broker"
+
+// useEverything leaves behind a topic, a group, a transactional id, a queue and an open producer.
+func useEverything(t *testing.T, c *mqtest.Cluster) *mq.Producer {
+	client := c.Connect()
+	c.CreateTopic("t", 3)
+	c.Produce("t", "a")
+	require.NoError(t, client.CommitOffsets(t.Context(), "g", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "t"}: {Offset: 1}}))
+	transact(t, client, "t", nil)
+	q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "jobs"})
+	require.NoError(t, err)
+	require.NoError(t, q.Declare(t.Context()))
+	require.NoError(t, q.Send(t.Context(), &mq.Message{}))
+	for m, err := range q.Messages(t.Context()) {
+		require.NoError(t, err)
+		require.NoError(t, m.Settle(t.Context(), nil))
+		break
+	}
+	p, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+	require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t"}))
+	return p
+}
+
+// transact writes one record in a transaction, which is aborted if outcome is an error.
+func transact(t *testing.T, client *mq.Client, topic string, outcome error) {
+	p, err := client.NewProducer(mq.ProducerConfig{TransactionalID: "x"})
+	require.NoError(t, err)
+	defer p.Close()
+	require.ErrorIs(t, p.Transact(t.Context(), func(tx *mq.Transaction) error {
+		require.NoError(t, tx.Send(&mq.Record{Topic: topic, Value: []byte("in a transaction")}))
+		require.NoError(t, p.Flush(t.Context()))
+		return outcome
+	}), outcome)
+}
+
+// A dozing cluster suspects nobody, and is as quick as ever afterwards.
+func TestIdleCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := startLogged(t)
+		p := useEverything(t, c)
+		log.take(time.Second)
+		require.NotRegexp(t, trouble, log.take(3*time.Hour))
+		began := time.Now()
+		require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t"}))
+		require.Less(t, time.Since(began), 500*time.Millisecond)
+		require.NotRegexp(t, trouble, log.take(10*time.Second))
+	})
+}
+
+func BenchmarkIdleWeek(b *testing.B) {
+	for b.Loop() {
+		example.Test(func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				useEverything(t, mqtest.Start(t))
+				time.Sleep(7 * 24 * time.Hour)
+			})
+		})
+	}
+}
+
+func TestFailoverAfterADoze(t *testing.T) {
+	for name, fault := range map[string]func(*mqtest.Cluster, int32){
+		"kill":    (*mqtest.Cluster).Kill,
+		"isolate": (*mqtest.Cluster).Isolate,
+		"hang":    func(c *mqtest.Cluster, id int32) { c.Disk(id).Hang(); c.Produce("t", "b") },
+		"ensemble": func(c *mqtest.Cluster, id int32) {
+			_ = c.Ensemble().Kill(c.Ensemble().Leader())
+			c.Kill(id)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := mqtest.Start(t)
+				c.Produce("t", "a")
+				time.Sleep(7 * time.Minute)
+				former, began := c.Leader("t", 0), time.Now()
+				fault(c, former)
+				for leader := former; leader == former || leader < 0; leader = c.Leader("t", 0) { // WaitLeader would wake it
+					time.Sleep(100 * time.Millisecond)
+					require.Less(t, time.Since(began), 15*time.Second)
+				}
+			})
+		})
+	}
+}
+
+// Deadlines that fall into a doze are kept to the second.
+func TestDeadlinesInADoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		client := c.Connect()
+		c.CreateTopic("t", 1)
+		ask := func(req kmsg.Request) kmsg.Response {
+			resp, err := client.RoundTrip(t.Context(), c.Coordinator("g"), req)
+			require.NoError(t, err)
+			return resp
+		}
+		join := ask(&kmsg.JoinGroupRequest{Group: "g", SessionTimeoutMillis: 1_200_000, ProtocolType: "x", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}}}).(*kmsg.JoinGroupResponse)
+		ask(&kmsg.SyncGroupRequest{Group: "g", Generation: join.Generation, MemberID: join.MemberID})
+		gone := time.Now().Add(20 * time.Minute)
+		q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
+		require.NoError(t, err)
+		due := time.Now().Add(time.Hour)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Delay: time.Hour}))
+		require.Len(t, c.WaitMembers("g", 1).Members, 1)
+
+		time.Sleep(time.Until(gone) + time.Second)
+		info, err := client.DescribeGroup(t.Context(), "g")
+		require.NoError(t, err)
+		require.Empty(t, info.Members)
+		time.Sleep(time.Until(due) + time.Second)
+		require.Len(t, c.Records("t"), 1)
+	})
+}

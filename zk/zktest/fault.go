@@ -1,0 +1,266 @@
+package zktest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/intercept"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+)
+
+// Op is a type of request, under ZooKeeper's name. Those without a constant here can be spelled out, as Op("whoAmI").
+type Op string
+
+// The usual operations. Each covers all its variants, such as create2 and createTTL, and also matches inside a Multi.
+const (
+	AnyOp    Op = "any" // but Connect and Ping
+	Create   Op = "create"
+	Delete   Op = "delete"
+	Exists   Op = "exists"
+	Get      Op = "getData"
+	Set      Op = "setData"
+	Children Op = "getChildren"
+	Sync     Op = "sync"
+	Multi    Op = "multi"
+	Ping     Op = "ping"
+	Connect  Op = "createSession" // the handshake, also of a session that resumes
+	Close    Op = "closeSession"
+)
+
+// Always, as Fault.Times, keeps a fault until it is removed.
+const Always = -1
+
+// variants maps the codes that are another form of an operation to it.
+var variants = map[jute.OpCode]Op{
+	jute.OpCreate2: Create, jute.OpCreateContainer: Create, jute.OpCreateTTL: Create, jute.OpGetChildren2: Children,
+	jute.OpMultiRead: Multi, jute.OpSetWatches2: "setWatches",
+}
+
+func opOf(code jute.OpCode) Op { return cmp.Or(variants[code], Op(code.String())) }
+
+// exists reports whether clients can send the operation.
+func (o Op) exists() bool {
+	for code := jute.OpCloseSession; code <= jute.OpWhoAmI; code++ {
+		if opOf(code) == o && !strings.HasPrefix(string(o), "op") {
+			return true
+		}
+	}
+	return o == AnyOp
+}
+
+// Fault says which requests to hit, and what happens to them. A request must match every selector that is set. A Fault
+// without an effect only counts and keeps the requests.
+type Fault struct {
+	// Path selects the requests for a znode and for those below it.
+	Path string
+	// Session selects the requests of one session (zk.Client.SessionID), and Server those to one server.
+	Session, Server int64
+	// When selects by anything else. It is called for one request at a time, and must not block.
+	When func(r *Request) bool
+
+	// Skip is how many matching requests pass before the first is hit.
+	Skip int
+	// Times is how many are hit, or Always. 0: one; without an effect, all.
+	Times int
+	// Optional lets the test pass although the fault was never hit.
+	Optional bool
+
+	// Delay makes the request wait before anything else happens to it, and Hold does so until the fault is removed.
+	// The connection's later requests and pings wait behind it, so a client gives the connection up after two thirds of
+	// its session timeout.
+	Delay time.Duration
+	Hold  bool
+	// Err is the error code of the reply, and the request has no effect. In a Multi it is the result of the selected
+	// operation. Clients derive ErrConnectionLoss and ErrSessionExpired from the connection: use Drop and Expire.
+	Err zk.Error
+	// Drop closes the connection instead of executing the request.
+	Drop bool
+	// LoseResponse executes the request, and closes the connection instead of replying.
+	LoseResponse bool
+	// Expire ends the request's session instead of executing it.
+	Expire bool
+}
+
+// Request is a client's request that a fault has hit.
+type Request struct {
+	Server, Session int64
+	Op              Op
+	Path            string
+	Data            []byte // of Create and Set
+	// Ops has the operations of a Multi, which has no Path of its own.
+	Ops []Request
+}
+
+// String returns the request's operation and paths.
+func (r *Request) String() string {
+	text := string(r.Op) + " " + r.Path
+	for _, op := range r.Ops {
+		text += op.Path + " "
+	}
+	return strings.TrimSpace(text)
+}
+
+// effect is a fault with the operation that it is for.
+type effect struct {
+	Fault
+	op Op
+}
+
+// Injected is a fault in force. Its methods are safe for concurrent use, but only the test's goroutine may call Wait.
+type Injected struct {
+	e     *Ensemble
+	fault *inject.Fault[*Request, effect]
+}
+
+// Inject makes the servers apply a fault to the requests of any client, of one operation or AnyOp:
+//
+//	e.Inject(zktest.Create, zktest.Fault{Path: "/locks", LoseResponse: true})
+//
+// It spares the Ensemble's own fixtures and checks. If several faults with an effect match, the oldest applies. The
+// test fails if such a fault was never hit, and shows the requests that came instead.
+func (e *Ensemble) Inject(op Op, f Fault) *Injected {
+	e.t.Helper()
+	outcomes := len(slices.DeleteFunc([]bool{f.Err != 0, f.Drop, f.LoseResponse, f.Expire}, func(set bool) bool { return !set }))
+	rule := inject.Rule[*Request, effect]{
+		Name: strings.TrimSpace(fmt.Sprintf("zktest: the fault for %s %s", op, f.Path)), Effect: effect{f, op},
+		Skip: f.Skip, Times: f.Times, Optional: f.Optional, Delay: f.Delay, Hold: f.Hold,
+		Observes: f.Delay == 0 && !f.Hold && outcomes == 0,
+	}
+	rule.Match = rule.Effect.matches
+	wrong := rule.Check()
+	switch {
+	case !op.exists():
+		wrong = "there is no such operation"
+	case f.Path != "" && f.Path[0] != '/':
+		wrong = "Path does not begin with /"
+	case outcomes > 1:
+		wrong = "Err, Drop, LoseResponse and Expire exclude one another"
+	case op == Connect && outcomes > 0 && !f.Drop:
+		wrong = "a handshake can only be delayed, held or dropped"
+	}
+	if wrong != "" {
+		e.t.Fatalf("%s: %s", rule.Name, wrong)
+	}
+	if f.Server != 0 {
+		e.mustKnow(f.Server)
+	}
+	return &Injected{e, e.hook.faults.Add(e.t, rule)}
+}
+
+// Hits returns how many requests the fault has hit, including those that it still holds.
+func (i *Injected) Hits() int { return i.fault.Hits() }
+
+// Requests returns those requests, up to the first 10,000.
+func (i *Injected) Requests() []*Request { return i.fault.Requests() }
+
+// Wait waits until the fault has hit n requests.
+func (i *Injected) Wait(n int) {
+	i.e.t.Helper()
+	i.fault.Wait(n, i.e.patience())
+}
+
+// Remove ends the fault. The requests that it holds or delays go on.
+func (i *Injected) Remove() { i.fault.Remove() }
+
+func (f effect) matches(r *Request) bool {
+	return (f.Session == 0 || f.Session == r.Session) && (f.Server == 0 || f.Server == r.Server) &&
+		(f.picks(r.Op, r.Path) || f.within(r) >= 0) && (f.When == nil || f.When(r))
+}
+
+func (f effect) picks(op Op, path string) bool {
+	return (f.op == op || f.op == AnyOp && op != Ping && op != Connect) &&
+		(f.Path == "" || strings.HasPrefix(path+"/", strings.TrimSuffix(f.Path, "/")+"/") && path != "")
+}
+
+// within returns the index of the first operation of a Multi that the fault selects, or -1.
+func (f effect) within(r *Request) int {
+	return slices.IndexFunc(r.Ops, func(op Request) bool { return f.picks(op.Op, op.Path) || f.picks(Multi, op.Path) })
+}
+
+// hook implements intercept.Hook.
+type hook struct {
+	faults  inject.Set[*Request, effect]
+	wake    func()
+	mu      sync.Mutex
+	expires map[int64]func(context.Context, int64) bool // by server
+}
+
+// Started implements intercept.Hook.
+func (h *hook) Started(server int64, expire func(context.Context, int64) bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.expires[server] = expire
+}
+
+// Watching implements intercept.Hook.
+func (h *hook) Watching() bool { return h.faults.Armed() }
+
+// Intercept implements intercept.Hook.
+func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.Verdict {
+	if in.Host == ownHost {
+		return nil
+	}
+	r := &Request{Server: in.Server, Session: in.Session, Op: opOf(in.Type)}
+	for _, op := range in.Ops {
+		if r.Op == Multi {
+			r.Ops = append(r.Ops, Request{Server: r.Server, Session: r.Session, Op: opOf(op.Type), Path: op.Path, Data: op.Data})
+		} else {
+			r.Path, r.Data = op.Path, op.Data
+		}
+	}
+	hit := h.faults.Hit(r)
+	if hit == nil {
+		return nil
+	}
+	h.wake()
+	return func(ctx context.Context) intercept.Verdict {
+		f := hit.Effect
+		ended := !hit.Pause(ctx)
+		for f.Expire && ctx.Err() == nil && slices.Contains(h.expire(ctx, r.Session), r.Server) {
+			_ = retry.Sleep(ctx, expirePause)
+		}
+		return intercept.Verdict{Drop: ended || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.within(r)}
+	}
+}
+
+// expirePause is the time between two attempts to end a session.
+const expirePause = 5 * time.Millisecond
+
+// expire asks all servers to end a session, and returns those that still knew it.
+func (h *hook) expire(ctx context.Context, session int64) (servers []int64) {
+	h.mu.Lock()
+	expires := maps.Clone(h.expires)
+	h.mu.Unlock()
+	for server, expire := range expires {
+		if expire(ctx, session) {
+			servers = append(servers, server)
+		}
+	}
+	return servers
+}
+
+// ExpireSession ends the session of any client, also one of another library or process. When it returns, the leader
+// has deleted the session's ephemerals. The client is disconnected, and learns of the expiry when it reconnects.
+func (e *Ensemble) ExpireSession(id int64) {
+	e.t.Helper()
+	ctx, cancel := e.context()
+	defer cancel()
+	if len(e.hook.expire(ctx, id)) == 0 {
+		e.t.Fatalf("zktest: there is no session %#x", id)
+	}
+	e.await(fmt.Sprintf("session %#x to expire", id), func(ctx context.Context) error {
+		if leader, servers := e.Leader(), e.hook.expire(ctx, id); leader == 0 || slices.Contains(servers, leader) {
+			return fmt.Errorf("the leader is %d, and the servers %v know the session", leader, servers)
+		}
+		return nil
+	})
+}

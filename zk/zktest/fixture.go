@@ -1,0 +1,120 @@
+package zktest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// ownHost is the host of the fixtures and checks.
+const ownHost = "zktest"
+
+// await repeats a check until it returns nil. Its error says what is there instead.
+func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
+	e.t.Helper()
+	ctx, cancel := e.context()
+	defer cancel()
+	var last error
+	for polls := 1; ; polls++ {
+		err := check(ctx)
+		if err == nil {
+			return
+		}
+		if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // or the check was cut short
+			last = err
+		}
+		if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
+			e.t.Fatalf("zktest: waited %v for %s: %v", e.patience(), what, last)
+		}
+	}
+}
+
+// own returns the client of the fixtures and checks, up to date with the leader.
+func (e *Ensemble) own(ctx context.Context) (_ *zk.Client, err error) {
+	if e.client == nil || e.client.Err() != nil {
+		if e.client, err = zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost)}); err != nil {
+			return nil, err
+		}
+		client := e.client
+		e.t.Cleanup(func() { _ = client.Close() }) // its servers may be gone
+	}
+	return e.client, e.client.Sync(ctx, "/")
+}
+
+// Put gives a znode its data. It creates the znode and its parents as persistent ones if they are missing.
+func (e *Ensemble) Put(znode, data string) {
+	e.t.Helper()
+	ctx, cancel := e.context()
+	defer cancel()
+	client, err := e.own(ctx)
+	if err == nil {
+		err = client.EnsurePath(ctx, path.Dir(znode))
+	}
+	if err == nil {
+		_, err = client.Create(ctx, znode, []byte(data), zk.Persistent)
+	}
+	if errors.Is(err, zk.ErrNodeExists) {
+		_, err = client.Set(ctx, znode, []byte(data), zk.AnyVersion)
+	}
+	if err != nil {
+		e.t.Fatalf("zktest: put %s: %v", znode, err)
+	}
+}
+
+// WaitData waits until a znode has this data.
+func (e *Ensemble) WaitData(znode, want string) {
+	e.t.Helper()
+	e.await(fmt.Sprintf("%s to hold %.200q", znode, want), func(ctx context.Context) error {
+		client, err := e.own(ctx)
+		if err != nil {
+			return err
+		}
+		data, _, err := client.Get(ctx, znode)
+		if err == nil && string(data) != want {
+			return fmt.Errorf("it holds %.200q", data)
+		}
+		return err
+	})
+}
+
+// WaitChildren waits until a znode has exactly n children, and returns their names, sorted.
+func (e *Ensemble) WaitChildren(znode string, n int) (names []string) {
+	e.t.Helper()
+	e.await(fmt.Sprintf("%d children of %s", n, znode), func(ctx context.Context) error {
+		client, err := e.own(ctx)
+		if err != nil {
+			return err
+		}
+		names, _, err = client.Children(ctx, znode)
+		if slices.Sort(names); err == nil && len(names) != n {
+			return fmt.Errorf("it has %d: %q", len(names), names[:min(len(names), 20)])
+		}
+		return err
+	})
+	return names
+}
+
+// WaitGone waits until a znode does not exist.
+func (e *Ensemble) WaitGone(znode string) {
+	e.t.Helper()
+	e.await(znode+" to go", func(ctx context.Context) error {
+		client, err := e.own(ctx)
+		if err != nil {
+			return err
+		}
+		switch stat, err := client.Exists(ctx, znode); {
+		case err == nil:
+			return fmt.Errorf("it has %d children and the ephemeral owner %#x", stat.NumChildren, stat.EphemeralOwner)
+		case !errors.Is(err, zk.ErrNoNode):
+			return err
+		}
+		return nil
+	})
+}

@@ -1,0 +1,136 @@
+package zktest_test
+
+import (
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/zktest"
+)
+
+func TestEffects(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fault    zktest.Fault
+		err      error
+		children int
+	}{
+		"err":     {zktest.Fault{Err: zk.ErrNoAuth}, zk.ErrNoAuth, 0},
+		"drop":    {zktest.Fault{Drop: true}, zk.ErrConnectionLoss, 0},
+		"lose":    {zktest.Fault{LoseResponse: true}, zk.ErrConnectionLoss, 1},
+		"expire":  {zktest.Fault{Expire: true}, zk.ErrConnectionLoss, 0},
+		"skip":    {zktest.Fault{Skip: 1, Drop: true, Optional: true}, nil, 1},
+		"path":    {zktest.Fault{Path: "/a/b", Drop: true, Optional: true}, nil, 1},
+		"session": {zktest.Fault{Session: 1, Drop: true, Optional: true}, nil, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				e := zktest.Start(t)
+				client := e.Connect()
+				e.Inject(zktest.Create, tc.fault)
+				e.Put("/a", "") // is not hit
+				_, err := client.Create(t.Context(), "/a/bc", nil, zk.Persistent)
+				require.ErrorIs(t, err, tc.err)
+				time.Sleep(5 * time.Second)
+				e.WaitChildren("/a", tc.children)
+				require.Equal(t, tc.fault.Expire, client.Err() != nil)
+			})
+		})
+	}
+}
+
+func TestOperationOfAMulti(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		e.Put("/b", "old")
+		fault := e.Inject(zktest.Set, zktest.Fault{Path: "/b", Err: zk.ErrBadVersion})
+		results, err := e.Connect().Multi(t.Context(), zk.CreateOp("/a", nil, zk.Persistent), zk.SetOp("/b", []byte("new"), -1), zk.DeleteOp("/b", -1))
+		require.ErrorIs(t, err, zk.ErrBadVersion)
+		require.ErrorIs(t, results[1].Err, zk.ErrBadVersion)
+		require.ErrorIs(t, results[2].Err, zk.ErrRuntimeInconsistency)
+		require.Equal(t, "new", string(fault.Requests()[0].Ops[1].Data))
+		e.WaitGone("/a")
+		e.WaitData("/b", "old")
+	})
+}
+
+// Replies keep their order around a held request, and the handshake can be hit.
+func TestHoldAndHandshake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		refused := e.Inject(zktest.Connect, zktest.Fault{Times: 2, Drop: true})
+		client := e.Connect()
+		require.Equal(t, 2, refused.Hits())
+		held := e.Inject(zktest.AnyOp, zktest.Fault{Path: "/b", Hold: true})
+		done := make(chan string, 3)
+		for _, path := range []string{"/a", "/b", "/c"} {
+			client.Go(t.Context(), zk.CreateOp(path, nil, zk.Persistent), func(r zk.OpResult) { done <- r.Path })
+		}
+		require.Equal(t, "/a", <-done)
+		held.Wait(1)
+		e.WaitGone("/c")
+		e.Heal()
+		require.Equal(t, []string{"/b", "/c"}, []string{<-done, <-done})
+	})
+}
+
+// A session outlives a doze, and expires on time once its client is gone.
+func TestSessionsInADoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		client, watcher := e.ConnectConfig(zk.ClientConfig{SessionTimeout: 2 * time.Second}), e.Connect()
+		_, err := client.Create(t.Context(), "/e", nil, zk.Ephemeral)
+		require.NoError(t, err)
+		gone := make(chan zk.Event, 1)
+		_, err = watcher.Exists(t.Context(), "/e", zk.Watch(func(ev zk.Event) { gone <- ev }))
+		require.NoError(t, err)
+		connected := client.WhileConnected()
+		time.Sleep(24 * time.Hour)
+		require.NoError(t, connected.Err())
+		began := time.Now()
+		client.Abandon()
+		require.Equal(t, zk.EventDeleted, (<-gone).Type)
+		require.Less(t, time.Since(began), 3*time.Second)
+	})
+}
+
+func TestFailuresSayWhatWasThere(t *testing.T) {
+	for want, fail := range map[string]func(e *zktest.Ensemble){
+		`waited 30s for /a/b to hold "new": it holds "old"`: func(e *zktest.Ensemble) { e.WaitData("/a/b", "new") },
+		`waited 30s for 2 children of /a: it has 1: ["b"]`:  func(e *zktest.Ensemble) { e.WaitChildren("/a", 2) },
+		`waited 30s for /a to go: it has 1 children`:        func(e *zktest.Ensemble) { e.WaitGone("/a") },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			v := &victim{TB: t}
+			e := zktest.Start(v, zk.EnsembleConfig{Servers: 1})
+			e.Put("/a/b", "old")
+			go fail(e)
+			time.Sleep(31 * time.Second)
+			synctest.Wait()
+			require.Contains(t, v.said, want)
+		})
+	}
+}
+
+// A four-letter word's client closes its half of the connection before it reads.
+func TestRealPorts(t *testing.T) {
+	e := zktest.Start(t, zktest.RealPorts(), zk.EnsembleConfig{Servers: 1})
+	addrs := e.Addrs()
+	require.Len(t, addrs, 1)
+	e.Kill(1)
+	e.Restart(1)
+	require.Equal(t, addrs, e.Addrs())
+	conn, err := net.Dial("tcp", addrs[0])
+	require.NoError(t, err)
+	defer conn.Close()
+	_, err = conn.Write([]byte("srvr"))
+	require.NoError(t, err)
+	require.NoError(t, conn.(*net.TCPConn).CloseWrite())
+	text, err := io.ReadAll(conn)
+	require.NoError(t, err)
+	require.Contains(t, string(text), "Mode: ")
+}
