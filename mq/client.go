@@ -88,6 +88,8 @@ type Client struct {
 	inboxes sync.Map
 	alerts  alerts
 	stopLog func()
+	// isolating is set while one of the client's receivers runs suspects. See isolation.
+	isolating atomic.Bool
 
 	mu struct {
 		sync.Mutex

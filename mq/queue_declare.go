@@ -202,6 +202,8 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 	if !told {
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
+		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
+		r.noteDeliveriesMax(byName(entries).deliveriesMax())
 	}
 	if a.Levels = min(a.Levels, share.PrioritiesMax); a.Differences != "" && a.Differences != last.Differences {
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)

@@ -345,3 +345,33 @@ func TestQueueStaysDeclaredForOtherClients(t *testing.T) {
 		require.Equal(t, "orders", t.setting(share.KeyTopics))
 	})
 }
+
+func TestOneQueueOnManyTopics(t *testing.T) {
+	withLoggedQueues(t, 1, func(t *queueTest, _ *lines) {
+		for i := range 53 { // the last ones find the roster full
+			cfg := only("mail", fmt.Sprint(strings.Repeat("x", i/49*10_000), i))
+			cfg.Topic = fmt.Sprint("orders", i)
+			q := t.queue(cfg)
+			require.NoError(t, q.Send(t.ctx, &Message{Subject: "fax"}, &Message{Subject: "mail", Value: []byte("mail")}))
+			require.Equal(t, []string{"mail/1"}, t.receive(q, 50*time.Millisecond, nil), i)
+			require.Contains(t, t.setting(share.KeyTopics), cfg.Topic)
+			require.NoError(t, q.Close())
+		}
+		require.Contains(t, t.setting(share.KeyReceivers), "(others)")
+	})
+}
+
+func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
+	withLoggedQueues(t, 1, func(t *queueTest, log *lines) {
+		t.sendKinds("mail1")
+		require.Len(t, t.receive(t.queue(QueueConfig{}), time.Second, func(_ context.Context, m *Message) error {
+			if m.Deliveries == 5 {
+				t.set(share.KeyDeliveriesMax, "7")
+			}
+			return RetryAfter(0, nil)
+		}), 7)
+		logged := slices.DeleteFunc(log.take(), func(line string) bool { return !strings.Contains(line, "given up") })
+		require.Len(t, logged, 1)
+		require.Contains(t, logged[0], "deliveries=7")
+	})
+}

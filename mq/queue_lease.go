@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,10 +40,9 @@ type lease struct {
 	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	locked, retryAt time.Time
 	renewing        bool
-	unattended      bool        // the loop body of Messages has returned, so the lock is not renewed
-	uncounted       bool        // the release after leaseBackoff uses up no delivery
-	waited          bool        // it was waiting for a handler at the last tick
-	reported        atomic.Bool // as given up; a handler that overran its time has two verdicts
+	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
+	uncounted       bool // the release after leaseBackoff uses up no delivery
+	waited          bool // it was waiting for a handler at the last tick
 	ctx             leaseContext
 }
 
@@ -53,6 +53,9 @@ type verdict struct {
 	kind int8
 	share.Remark
 	renews *lease
+	// failed and failure are set for a failure that counts.
+	failed  *lease
+	failure error
 	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
 	result chan<- error
 	ctx    *leaseContext
@@ -153,8 +156,8 @@ func (l *lease) verdictOf(failure error) verdict {
 		return verdict{kind: share.Accept}
 	}
 	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
-	// The stop may have caused the failure, whatever its type. A handler that Shutdown lets finish can still reject.
-	if postponed(failure) || r.interrupted() || r.stopped() && !reject {
+	// The stop may have caused the failure, whatever its type. Reject counts unless it names the stop.
+	if postponed(failure) || !reject && (r.interrupted() || r.stopped()) || r.interrupted() && r.namesStop(failure) {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
 		}
@@ -163,23 +166,36 @@ func (l *lease) verdictOf(failure error) verdict {
 	if errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout) && !errors.Is(failure, errHandlerTimeout) {
 		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
 	}
-	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}}
+	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failed: l, failure: failure}
 	if reject {
 		v.kind = share.Reject
-	}
-	if l.givenUp(&v) && !l.reported.Swap(true) {
-		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", failure)
 	}
 	return v
 }
 
+// namesStop reports whether a failure wraps the error with which a stop ends contexts or calls.
+func (r *receiver) namesStop(failure error) bool {
+	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.caller.Err(), context.Cause(r.caller)}, func(stop error) bool { return errors.Is(failure, stop) })
+}
+
 func (l *lease) givenUp(v *verdict) bool {
-	return v.kind == share.Reject || !v.Untouched && l.deliveries == l.s.r.deliveriesMax
+	most := int(l.s.r.deliveriesMax.Load())
+	return v.kind == share.Reject || !v.Untouched && most > 0 && l.deliveries >= most
+}
+
+// reportLocked logs a message that a confirmed verdict has given up. The response has told the limit that applied.
+func (l *lease) reportLocked(v *verdict) {
+	if q := l.s.r.q; l.givenUp(v) {
+		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
+	}
 }
 
 // failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
 func (l *lease) failLocked(v verdict, postponed bool) {
 	r := l.s.r
+	if postponed && l == r.alone.lease { // a wait tells the broker that the handler has returned
+		v.Wait = max(v.Wait, 1)
+	}
 	switch {
 	case postponed && !r.vivarium:
 		v.finish(unsupported("Postpone"))
@@ -257,7 +273,11 @@ func (l *lease) countLocked(n int) {
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.overdue(now):
-		l.loseLocked()
+		forgotten, left := l.state == leaseHanded && l.unattended, l.s.lock-now.Sub(l.locked)
+		if l.loseLocked(); forgotten && l.s.notices && left > 0 { // a lock that runs out would pass for a crash, and not count
+			remark := share.Remark{Wait: millisUp(left), Reason: "Settle was not called in time"}
+			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark})
+		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.releaseLocked(l.uncounted)
 	case l.state == leaseFetched && l.s.r.vivarium && now.Sub(l.locked) >= min(l.s.lock/3, fetchedWaitMax):

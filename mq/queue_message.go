@@ -41,8 +41,9 @@ type Message struct {
 	Partition int32
 	Offset    int64
 	Timestamp time.Time
-	// Deliveries is a received message's delivery count, including this delivery. A delivery interrupted by a leader
-	// change counts only with QueueConfig.DurableLocks. The count stops at 32,766.
+	// Deliveries is a received message's delivery count, including this delivery. A delivery that a crash, a lost
+	// connection or a leader change cuts short counts only if the message ran alone, or with
+	// QueueConfig.DurableLocks. The count stops at 32,766.
 	Deliveries int
 
 	replyTo  string

@@ -106,7 +106,7 @@ func TestQueueDurableLocks(t *testing.T) {
 			require.True(t, working.TryLock(), "two handlers have the message")
 			id := t.cluster.Leader("orders", 0)
 			if t.pass(testLock / 2); m.Deliveries == 2 {
-				t.c.pool.Interrupt(m.lease.s.m.class)
+				m.lease.s.breakConnection()
 			} else {
 				require.NoError(t, t.cluster.Kill(id))
 				defer func() { require.NoError(t, t.cluster.Restart(t.ctx, id)) }()

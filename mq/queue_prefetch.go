@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 // A receiver fetches in one of two ways. While its handlers are quick, each session keeps its share of what share.Pace
@@ -61,6 +62,9 @@ func (s *shareSession) inFlightLocked() int { return len(s.held) - s.backingOff 
 // the handlers have run out of messages.
 func (s *shareSession) budgetLocked() int {
 	r := s.r
+	if r.alone.on {
+		return btoi(s.asksAloneLocked())
+	}
 	if s.conn == nil || s.fetch != nil || s.paused || s.lazy || r.stalled || len(s.wanted)+len(s.known) == 0 || r.stopped() {
 		return 0
 	}
@@ -84,7 +88,7 @@ func (s *shareSession) budgetLocked() int {
 // planLocked returns how many messages the session is to fetch now, which may be none.
 func (s *shareSession) planLocked() int {
 	budget := s.budgetLocked()
-	if s.r.aheadLocked() > 0 {
+	if s.r.aheadLocked() > 0 || s.r.alone.on {
 		return budget
 	}
 	if s.fetch == nil && len(s.wanted) > 0 && s.m.spaceLocked() <= 0 {
@@ -133,7 +137,10 @@ func (m *shareMember) askedLocked() bool {
 // unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message
 // or a poll can begin.
 func (s *shareSession) unwantedFetchLocked() bool {
-	return !s.fetch.cut && s.r.vivarium && (s.r.stopped() || s.turn < s.r.poll.from || s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0)
+	if s.fetch.cut || !s.r.vivarium || s.r.alone.asked == s {
+		return false
+	}
+	return s.r.stopped() || s.r.alone.on || s.turn < s.r.poll.from || s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0
 }
 
 // giveBackLocked runs at each tick. It releases the newest messages that no handler will take soon, once they have
@@ -176,6 +183,8 @@ type poll struct {
 func (r *receiver) emptyLocked() bool {
 	switch wait := r.q.cfg.WaitMax; {
 	case wait == 0:
+	case r.poll.from > 0 && r.alone.on: // a suspect comes only when the loop has settled what it has
+		return r.handed > 0
 	case r.poll.from > 0:
 		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })
 	case wait < 0:
@@ -218,3 +227,110 @@ func (m *shareMember) emptyLocked() bool {
 
 // polledLocked reports whether a poll waits for this session.
 func (s *shareSession) polledLocked() bool { return s.emptyIn < s.r.poll.from }
+
+// isolation is a receiver's state while it runs suspects: messages that may have ended a process (share/suspects.go).
+// When a broker reports one, the receiver gives back what it has fetched and waits for its handlers. Then it asks for
+// one suspect at a time, each after the verdict on the last is saved, until no broker has any.
+//
+// Only one receiver of a Client does so at a time. The others go on with their other messages meanwhile, because a
+// suspect's handler may wait for them.
+type isolation struct {
+	on    bool
+	since time.Time
+	asked *shareSession // its fetch of a suspect is in flight
+	lease *lease        // the suspect, until its verdict is saved
+}
+
+// companyWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the whole receiver.
+const companyWaitMax = 30 * time.Second
+
+// isolateLocked begins, continues or ends the isolation, after anything that it may have waited for.
+func (r *receiver) isolateLocked() {
+	a := &r.alone
+	if l := a.lease; l != nil && l.state >= leaseJudged && len(l.s.verdicts) == 0 && l.s.ack == nil {
+		a.lease = nil
+	}
+	if a.lease != nil || a.asked != nil {
+		return
+	}
+	next := r.suspiciousLocked()
+	switch {
+	case next != nil && a.on:
+		wake.Up(next.wake)
+		return
+	case next != nil && !r.stopped() && r.q.c.isolating.CompareAndSwap(false, true):
+		a.on, a.since = true, time.Now()
+		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name)
+	case next == nil && a.on:
+		a.on = false
+		r.q.c.isolating.Store(false)
+	default:
+		return
+	}
+	for _, m := range r.members {
+		m.giveAllBackLocked()
+		for _, s := range m.sessions {
+			s.expecting = time.Now()
+			wake.Up(s.wake)
+		}
+	}
+}
+
+// giveAllBackLocked releases the member's fetched messages, except a suspect.
+func (m *shareMember) giveAllBackLocked() {
+	for _, l := range m.ready {
+		if l.state == leaseFetched && l != m.r.alone.lease {
+			l.releaseLocked(true)
+		}
+	}
+}
+
+// suspiciousLocked returns the session to ask for the next suspect, or nil. Higher priorities go first.
+func (r *receiver) suspiciousLocked() (next *shareSession) {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if s.suspects && (next == nil || m.level > next.m.level || s.broker < next.broker) {
+				next = s
+			}
+		}
+	}
+	return next
+}
+
+// asksAloneLocked reports whether the session is to fetch a suspect now.
+func (s *shareSession) asksAloneLocked() bool {
+	r, a := s.r, &s.r.alone
+	quiet := r.idle == r.pace.Handlers && r.handed == 0 || r.idle > 0 && time.Since(a.since) >= companyWaitMax
+	return quiet && a.lease == nil && a.asked == nil && s.conn != nil && s.fetch == nil && !s.paused && !r.stopped() && r.suspiciousLocked() == s
+}
+
+// modeLocked returns the mode of the fetch that the session is about to send.
+func (s *shareSession) modeLocked() share.Mode {
+	switch {
+	case s.r.alone.on:
+		s.r.alone.asked = s
+		return share.Alone
+	case s.suspects:
+		return share.Beside
+	}
+	return share.Careful
+}
+
+// fetchedAloneLocked applies the result of a fetch to the isolation, once its messages are ready.
+func (s *shareSession) fetchedAloneLocked(h *fetchResult) {
+	a := &s.r.alone
+	if a.asked == s {
+		if a.asked, s.suspects = nil, len(h.leases)+len(h.passed) > 0; len(h.leases) > 0 {
+			a.lease = &h.leases[0]
+		}
+		if l := a.lease; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {
+			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String())
+		}
+	}
+	if a.on {
+		s.m.giveAllBackLocked()
+	}
+	if a.on || s.suspects {
+		s.r.isolateLocked()
+	}
+}

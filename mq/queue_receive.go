@@ -10,6 +10,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -30,8 +31,12 @@ import (
 //	Reject(err)         it is given up, and becomes a dead letter
 //
 // The message's lock is renewed while handle runs. The handler's context ends with ctx or Close, after
-// QueueConfig.HandlerTimeout, or with the cause ErrLockLost. Any failure after ctx has ended, or after Close has begun,
-// releases the message without using up a delivery. To let running handlers finish, call Shutdown and keep ctx alive.
+// QueueConfig.HandlerTimeout, or with the cause ErrLockLost. A failure after ctx has ended, or after Close has begun,
+// releases the message without using up a delivery. Only Reject still gives it up, unless it wraps the context's error
+// or ErrClosed. To let running handlers finish, call Shutdown and keep ctx alive.
+//
+// After a receiver or a broker has ended without warning, the messages that may have been in flight run one at a time.
+// Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
 //
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
 // to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
@@ -117,7 +122,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 type receiver struct {
 	q             *Queue
 	vivarium      bool            // see configsByName.vivarium
-	deliveriesMax int             // 0: not known
+	deliveriesMax atomic.Int32    // 0: not known
 	members       []*shareMember  // by priority; guarded by mu
 	agreed        share.Agreement // belongs to the member of priority 0
 	caller        context.Context
@@ -145,6 +150,7 @@ type receiver struct {
 	sessions int
 	fetches  int // numbers the sessions' turns
 	poll     poll
+	alone    isolation
 	pace     share.Pace
 	started  time.Time // the origin of pace's clock
 }
@@ -175,7 +181,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.combinesWishes()
-	r.deliveriesMax = configs.deliveriesMax()
+	r.noteDeliveriesMax(configs.deliveriesMax())
 	r.paceLocked() // not shared yet
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
@@ -221,6 +227,13 @@ func (r *receiver) settlingLocked() bool {
 	return false
 }
 
+// noteDeliveriesMax records the group's limit, unless that is 0.
+func (r *receiver) noteDeliveriesMax(limit int) {
+	if limit > 0 {
+		r.deliveriesMax.Store(int32(limit))
+	}
+}
+
 // stopped reports whether no more messages may be fetched or handed out.
 func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.open.Err() != nil }
 
@@ -256,7 +269,9 @@ func (r *receiver) end() error {
 	close(r.stopping)
 	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
 	r.wg.Wait()
-	r.cancelNet()
+	if r.cancelNet(); r.alone.on {
+		r.q.c.isolating.Store(false)
+	}
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class)
 	}
@@ -342,6 +357,12 @@ func (r *receiver) waitLocked() {
 
 // turnLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
 func (r *receiver) turnLocked() *shareMember {
+	if r.alone.on {
+		if l := r.alone.lease; l != nil && l.state == leaseFetched {
+			return l.s.m
+		}
+		return nil
+	}
 	var ready, expected uint
 	for level, m := range r.members {
 		if len(m.ready) > 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 const (
@@ -44,6 +45,8 @@ type shareSession struct {
 	turn                 int           // the value of receiver.fetches at its last fetch
 	emptyIn              int           // the turn of its last fetch that found nothing
 	notices              bool          // the broker sends share.NoticeTag
+	suspects             bool          // the broker has reported suspects
+	mode                 share.Mode    // that of the broker's session
 	trouble, partTrouble retry.Lasting // failures of the session, and of its partitions
 	verdicts             []verdict
 	lock                 time.Duration
@@ -123,6 +126,10 @@ func (s *shareSession) resetLocked(cause error) {
 		s.verdicts[i].finish(oneLine(ErrLockLost, cause))
 	}
 	s.verdicts, s.known, s.epoch, s.fetch, s.ack, s.expecting = nil, nil, 0, nil, nil, time.Time{}
+	if s.suspects, s.mode = false, share.Plain; s.r.alone.asked == s {
+		s.r.alone.asked = nil
+	}
+	s.r.isolateLocked()
 }
 
 // serve runs the session on one connection, and returns nil after an orderly close. It closes the connection, which
@@ -199,9 +206,11 @@ func (s *shareSession) tick() {
 		l.tickLocked(now)
 	}
 	s.r.updatePaceLocked()
-	s.giveBackLocked()
+	if s.giveBackLocked(); s.suspects || s.r.alone.on {
+		s.r.isolateLocked()
+	}
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
-	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for higher priorities
+	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // they may have waited long enough for higher priorities
 		s.r.changed.Broadcast()
 	}
 }
@@ -313,7 +322,27 @@ func (s *shareSession) acknowledgedLocked(call *shareCall, acked *kmsg.ShareAckn
 		}
 	}
 	s.ack = nil
-	return s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	if acked.UnknownTags.Len() > 0 {
+		s.noticeLocked(wire.Tagged(&acked.UnknownTags, share.NoticeTag))
+	}
+	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	if s.r.alone.on {
+		s.r.isolateLocked()
+	}
+	return err
+}
+
+// noticeLocked acts on the value of share.NoticeTag, which may be missing.
+func (s *shareSession) noticeLocked(value []byte) {
+	if len(value) == 0 {
+		return
+	}
+	n := share.ParseNotice(value)
+	s.notices, s.suspects = true, s.suspects || n.Suspects
+	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
+	if n.NoLetterTopic {
+		s.r.declareLettersAgain()
+	}
 }
 
 // finishCallLocked completes a call's verdicts. On an error, broker and session disagree about locks and must restart.
@@ -325,6 +354,9 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 		v := &call.verdicts[i]
 		cause := refused[v.Part]
 		if cause == nil {
+			if v.failed != nil {
+				v.failed.reportLocked(v)
+			}
 			if v.finish(nil); v.renews != nil {
 				v.renews.locked, v.renews.renewing = call.sent, false
 			}

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -29,8 +30,8 @@ func TestQueueFailureAfterStopDoesNotCount(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		cfg, killed := QueueConfig{DeliveriesMax: 1}, errors.New("signal: killed")
 		require.NoError(t, t.queue(cfg).Send(t.ctx, numbered(1)...))
-		for _, failure := range []error{killed, Reject(killed), RetryAfter(time.Millisecond, killed)} {
-			fail := func(ctx context.Context, _ *Message) error { <-ctx.Done(); return failure }
+		for _, failure := range []error{killed, RetryAfter(time.Millisecond, killed), nil} {
+			fail := func(ctx context.Context, _ *Message) error { <-ctx.Done(); return cmp.Or(failure, Reject(ctx.Err())) }
 			require.Equal(t, []string{"0/1"}, t.receive(t.queue(cfg), time.Second, fail), failure)
 			q := t.queue(cfg)
 			result := t.beginHandling(q, fail)
@@ -44,6 +45,16 @@ func TestQueueFailureAfterStopDoesNotCount(t *testing.T) {
 			cancel()
 		}
 		require.Equal(t, []string{"0/1"}, t.receive(t.queue(cfg), time.Second, nil))
+	})
+}
+
+func TestQueueRejectsAfterStop(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.ctx, numbered(1)...))
+		t.receive(q, time.Second, func(ctx context.Context, _ *Message) error { <-ctx.Done(); return Reject(errors.New("no address")) })
+		require.Empty(t, t.receive(q, time.Second, nil))
+		require.Len(t, t.records("dead"), 1)
 	})
 }
 

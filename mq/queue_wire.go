@@ -88,7 +88,7 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
-	case s.polledLocked() && s.r.vivarium:
+	case s.r.alone.on || s.polledLocked() && s.r.vivarium:
 		wait = 0
 	case s.polledLocked(): // Apache Kafka needs a moment to load a partition's state
 		wait = sessionTick
@@ -108,6 +108,10 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	if req.ShareSessionEpoch == 0 && s.r.vivarium {
 		s.r.addWish(&req.UnknownTags)
 		req.UnknownTags.Set(share.NoticeTag, []byte{0})
+	}
+	if mode := s.modeLocked(); mode != s.mode && s.r.vivarium {
+		s.mode = mode
+		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
 	}
 	s.r.fetches++
 	s.turn = s.r.fetches
@@ -175,13 +179,9 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
+	s.noticeLocked(h.notice)
 	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
-	}
-	if len(h.notice) > 0 {
-		if s.notices = true; h.notice[0]&share.NoticeNoLetterTopic != 0 {
-			s.r.declareLettersAgain()
-		}
 	}
 	if s.trouble = (retry.Lasting{}); len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // it has tried every partition
 		s.partTrouble = retry.Lasting{}
@@ -191,7 +191,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	}
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
-	} else if len(h.failed) == 0 && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
+	} else if len(h.failed) == 0 && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
 		if s.emptyIn = s.turn; s.r.poll.from > 0 {
 			s.r.changed.Broadcast()
 		}
@@ -208,6 +208,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		s.m.ready = append(s.m.ready, l)
 		s.r.changed.Signal()
 	}
+	s.fetchedAloneLocked(h)
 	s.lazy = s.m.level == 0 && len(h.leases) > 0 && s.expecting.IsZero() && s.r.idle <= len(s.m.ready)
 	if len(s.r.members) > 1 && s.expecting.IsZero() {
 		s.r.changed.Broadcast()

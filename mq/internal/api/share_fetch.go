@@ -72,6 +72,11 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
 	})
 	op.notice = op.Epoch == backend.ShareOpen && wire.Tagged(&req.UnknownTags, share.NoticeTag) != nil
+	if req.UnknownTags.Len() > 0 {
+		if mode := wire.Tagged(&req.UnknownTags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Alone {
+			op.Mode = share.Mode(mode[0])
+		}
+	}
 	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
 	acks := 0
 	for _, t := range req.Topics {
@@ -248,10 +253,8 @@ func (op *shareOp) respond() {
 func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
-	if op.NoLetterTopic {
-		resp.UnknownTags.Set(share.NoticeTag, []byte{share.NoticeNoLetterTopic})
-	} else if op.notice {
-		resp.UnknownTags.Set(share.NoticeTag, []byte{0})
+	if op.notice || op.Notice != (share.Notice{}) {
+		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
@@ -274,6 +277,9 @@ func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.Sh
 func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
 	resp := &op.acked
 	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	if op.Notice != (share.Notice{}) {
+		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
+	}
 	var nodes []kmsg.ShareFetchResponseNodeEndpoint
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {

@@ -95,8 +95,10 @@ type ShareRequest struct {
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
-	// NoLetterTopic is set by the exchange if dead letters of a partition wait for their topic.
-	NoLetterTopic bool
+	// Mode replaces the session's, unless it is share.Plain in a request that does not open the session.
+	Mode share.Mode
+	// Notice is set by the exchange.
+	Notice share.Notice
 }
 
 // ShareAcks is a partition that a request names, with its acknowledgements.

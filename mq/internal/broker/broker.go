@@ -183,6 +183,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		return nil
 	}
 	b.stopping.Store(true)
+	b.queues.Retire(ctx)
 	if b.cfg.ControlledShutdownEnable {
 		b.handOver(ctx)
 		b.linger(ctx)

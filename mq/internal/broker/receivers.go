@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -90,7 +89,11 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 			c.changes[key] = new(want[key])
 		}
 	}
-	topics := c.roster.TopicsWith(share.DeclaredTopics(img.GroupConfig(name), img.ClusterID), func(topic string) bool { return img.Topics[topic] != nil })
+	declared := share.DeclaredTopics(img.GroupConfig(name), img.ClusterID)
+	if own != nil { // a full roster does not list it
+		declared += "," + own.Topic
+	}
+	topics := c.roster.TopicsWith(declared, func(topic string) bool { return img.Topics[topic] != nil })
 	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: topics} {
 		if img.GroupConfig(name)[key] != value {
 			c.changes[key] = &value
@@ -108,9 +111,6 @@ func (g *groupCoordinator) updateRoster(ctx context.Context, name, member string
 	}
 	if len(c.changes) == 0 {
 		return backend.Outcome{Code: code}
-	}
-	if _, err := share.ParseRoster(share.JSON(c.roster)); err != nil {
-		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("the receivers of the queue have %v; declaring the queue drops those that have left", err)}
 	}
 	out := g.admin.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, c.changes, false, false)
 	switch out.Code {

@@ -369,6 +369,7 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 	if roster, err := share.ParseRoster(g.own[share.KeyReceivers]); err == nil && img.Wishes() {
 		s.Roster = roster
 	}
+	s.Backlogs = img.KeyBacklogs()
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {

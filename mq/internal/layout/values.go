@@ -82,6 +82,8 @@ type Features struct {
 	Management bool `json:"management,omitempty"`
 	// StagedDelays: it delivers the delayed messages of committed transactions.
 	StagedDelays bool `json:"stagedDelays,omitempty"`
+	// KeyBacklogs: it knows that a queue's state may leave out the later records of a busy key.
+	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
 	// Passes: it begins each connection to another broker with that one's pass.

@@ -184,6 +184,11 @@ func (img *Image) StagedDelays() bool {
 	return img.all(func(a layout.Features) bool { return a.StagedDelays })
 }
 
+// KeyBacklogs reports whether every live broker knows share.Run.More. An older leader would skip those records.
+func (img *Image) KeyBacklogs() bool {
+	return img.all(func(a layout.Features) bool { return a.KeyBacklogs })
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })

@@ -22,7 +22,10 @@ type exchange struct {
 	unsaved  []unsaved
 }
 
-// unsaved is a result whose acknowledgements or durable locks wait for a state change to be saved.
+// noResult is the unsaved.result of a change that the response waits for, and does not report on.
+const noResult = -1
+
+// unsaved is a result whose acknowledgements or locks wait for a state change to be saved.
 type unsaved struct {
 	p      *partition
 	change int64
@@ -38,7 +41,12 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	}
 	if r.Epoch == backend.ShareOpen {
 		s.adopt(m, r.Wish, r.Waiter)
+		m.told.Store(0)
 	}
+	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
+		m.mode.Store(int32(r.Mode))
+	}
+	r.Mode = share.Mode(m.mode.Load())
 	x, _ := r.Ended.(*exchange)
 	if x == nil {
 		x = new(exchange)
@@ -61,7 +69,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		x.results = append(x.results, result)
 	}
 	if x.named = len(x.results); r.Epoch == backend.ShareClose {
-		m.end(true)
+		x.unsaved = append(x.unsaved, m.end(true)...)
 	}
 	return x, kerr.None
 }
@@ -95,17 +103,18 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		return 0, false, true
 	}
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
-	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax; n++ {
+	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax && !x.Notice.Suspects; n++ {
 		i := (turn + n) % len(x.parts)
 		out := packer{ranges: x.Batch}
 		p, code := x.use(x.parts[i])
-		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
+		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Mode: x.Mode, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
 			x.enqueue(i, p)
-			x.NoLetterTopic = x.NoLetterTopic || p.noLetterTopic.Load()
+			x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
 			var sure bool
 			sure, code = p.fetch(&f, &out, x.Waiter)
 			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
+			x.Notice.Suspects, due = f.Suspects, due || f.Suspects
 			if code != kerr.None || len(out.records) > 0 {
 				p.log.Fetched(len(out.records), code)
 			}
@@ -151,9 +160,12 @@ func (x *exchange) Settled() bool {
 	}
 	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) bool {
 		code, known := u.p.outcome(u.change, x.Waiter)
-		if r := &x.results[u.result]; !u.locks {
-			r.AckCode = code
-		} else if known && code != kerr.None {
+		switch {
+		case u.result == noResult:
+		case !u.locks:
+			x.results[u.result].AckCode = code
+		case known && code != kerr.None:
+			r := &x.results[u.result]
 			r.Code, r.Records, r.Acquired = code, nil, nil
 		}
 		return known
@@ -165,13 +177,18 @@ func (x *exchange) Settled() bool {
 func (x *exchange) End() ([]backend.ShareResult, int32) {
 	x.Settled()
 	for _, u := range x.unsaved {
-		if r := &x.results[u.result]; u.locks {
+		if u.locks {
+			r := &x.results[u.result]
 			u.p.withdraw(x.m.holder, r.Acquired)
 			r.Records, r.Acquired = nil, nil
 		}
 	}
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
-	return x.results, int32(x.m.settings.of(x.s.cfg.Cluster, x.Group).LockDuration)
+	set := x.m.settings.of(x.s.cfg.Cluster, x.Group)
+	if x.Mode != share.Plain && x.m.told.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) {
+		x.Notice.DeliveriesMax = set.DeliveriesMax
+	}
+	return x.results, int32(set.LockDuration)
 }
 
 // withdraw releases records that their member will not get, so that an unavailable store uses up no deliveries.

@@ -117,12 +117,17 @@ func (p *partition) confirm() {
 	}
 }
 
-func (p *partition) leave(h share.Holder, closed bool) {
+// leave removes a session, and returns the change of share.Partition.Rest.
+func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
 	p.lock()
 	defer p.unlock()
-	if delete(p.mu.users, h); p.mu.core != nil {
-		p.mu.core.Leave(h, closed)
+	if delete(p.mu.users, h); p.mu.core == nil {
+		return 0
 	}
+	if p.mu.core.Leave(h, closed); mode == share.Plain {
+		return 0
+	}
+	return p.mu.core.Rest()
 }
 
 // acknowledge applies acknowledgements. With direct and a local store, it passes the change to the store on the
@@ -226,8 +231,16 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	return false, kerr.None
 }
 
-// run claims the state, and then saves changes and runs the timers until the partition ends.
+// run is the partition's goroutine.
 func (p *partition) run() {
+	if p.serve() {
+		p.handOver()
+	}
+}
+
+// serve claims the state, and then saves changes and runs the timers until the partition ends. It reports whether the
+// store may still take its changes.
+func (p *partition) serve() (owns bool) {
 	p.log.Watch(&p.waitQueue, false)
 	defer p.end()
 	ok := p.claim()
@@ -244,9 +257,10 @@ func (p *partition) run() {
 		case <-p.work.Woken():
 		case <-timer.C:
 		case <-p.s.ctx.Done():
-			return
+			return false
 		}
 	}
+	return ok
 }
 
 // claim retries until the store has given the partition its state. It returns false if the partition is to end.
@@ -274,9 +288,13 @@ func (p *partition) claim() bool {
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
 			})
 			if a.Code == kerr.None {
+				inherited := p.inheritedEnd(end.Offset)
 				p.mu.Lock()
 				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
 				p.mu.core.Topic = topic
+				if p.mu.core.Recover(a.State, inherited); p.s.retired.Load() {
+					p.mu.core.Retire()
+				}
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
 				p.mu.Unlock()
 				p.waitQueue.wakeAll()

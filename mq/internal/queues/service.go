@@ -79,6 +79,7 @@ type Service struct {
 	wg           sync.WaitGroup
 	cached       atomic.Int64 // bytes of pages
 	lost         atomic.Int64 // see Lost
+	retired      atomic.Bool  // see Retire
 	declarations atomic.Pointer[declarations]
 	sweepWork    *backend.Waiter
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.

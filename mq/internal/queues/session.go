@@ -25,6 +25,8 @@ type session struct {
 	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish.
 	filter     atomic.Pointer[share.Filter]
 	catchingUp atomic.Bool
+	// mode is a share.Mode, and told the last Notice.DeliveriesMax.
+	mode, told atomic.Int32
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32
@@ -205,15 +207,19 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	return p, kerr.None
 }
 
-// end releases the session's records. closed reports that the member closed the session itself.
-func (m *session) end(closed bool) {
+// end releases the session's records. closed reports that the member closed the session itself. It returns the changes
+// after which a crash makes no suspects of what the member might have fetched.
+func (m *session) end(closed bool) (rests []unsaved) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ended.Store(true)
 	for _, p := range m.mu.used {
-		p.leave(m.holder, closed)
+		if change := p.leave(m.holder, closed, share.Mode(m.mode.Load())); change > 0 {
+			rests = append(rests, unsaved{p: p, change: change, result: noResult})
+		}
 	}
 	clear(m.mu.used)
+	return rests
 }
 
 // Disconnected implements backend.Queues.

@@ -37,13 +37,40 @@ const (
 	// RemarkTag is far above the tags that Kafka uses.
 	RemarkTag = 10_000
 	// NoticeTag is a tagged field of ShareFetch. A broker responds with it if the request has it, and whenever it has
-	// something to report. In a response it holds one byte of flags.
+	// something to report, then also to a ShareAcknowledge. In a response it holds an encoded Notice.
 	NoticeTag = 10_040
-	// NoticeNoLetterTopic is the flag for dead letters that wait because their topic is missing or takes none.
-	NoticeNoLetterTopic = 1
 	// ReasonBytesMax bounds Remark.Reason.
 	ReasonBytesMax = 1024
 )
+
+// Notice is what a broker tells a Queue beside its records.
+type Notice struct {
+	// NoLetterTopic reports dead letters that wait because their topic is missing or takes none.
+	NoLetterTopic bool
+	// Suspects reports that a suspect waits for a fetch in the mode Alone.
+	Suspects bool
+	// DeliveriesMax is the group's limit if the session has not been told it yet, and otherwise 0.
+	DeliveriesMax int16
+}
+
+// Encode returns a byte of flags and two of DeliveriesMax.
+func (n Notice) Encode() []byte {
+	b := []byte{0, byte(n.DeliveriesMax >> 8), byte(n.DeliveriesMax)}
+	if n.NoLetterTopic {
+		b[0] |= 1
+	}
+	if n.Suspects {
+		b[0] |= 2
+	}
+	return b
+}
+
+// ParseNotice reads the value of NoticeTag. Missing bytes count as zeros.
+func ParseNotice(value []byte) Notice {
+	var b [3]byte
+	copy(b[:], value)
+	return Notice{b[0]&1 != 0, b[0]&2 != 0, int16(b[1]&0x7f)<<8 | int16(b[2])}
+}
 
 func (a *Ack) verdict(offset int64) int8 {
 	if len(a.Verdicts) == 1 {
@@ -125,7 +152,9 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 
 // judge ends a delivery as its member says.
 func (p *Partition) judge(now int64, e *entry, a *Ack) {
-	switch v := a.verdict(e.offset); {
+	v := a.verdict(e.offset)
+	e.suspect = e.suspect && v == Release && a.Untouched && a.Wait == 0 // otherwise its handler has returned
+	switch {
 	case v == Reject:
 		p.unlock(e, Rejected, 0)
 	case v != Release:
@@ -169,8 +198,12 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		return
 	}
 	for i := range p.entries {
-		if e := &p.entries[i]; e.heldBy(h) {
+		switch e := &p.entries[i]; {
+		case !e.heldBy(h):
+		case closed:
 			p.unlock(e, Open, 0)
+		default:
+			p.cutShort(e)
 		}
 	}
 }

@@ -40,14 +40,17 @@ type Fetch struct {
 	Holder Holder
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
+	Mode   Mode
 	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun
 	// (KIP-1206).
 	Records, Bytes int
 	Strict         bool
 	// Got is what the last call of Acquire has locked.
 	Got []Delivery
-	// Change has to be saved before the member gets the records; 0 unless locks are durable.
+	// Change has to be saved before the member gets the records, unless it is 0.
 	Change int64
+	// Suspects reports that a Careful fetch has stopped at a suspect.
+	Suspects bool
 
 	from  int64
 	taken int
@@ -69,20 +72,21 @@ func (p *Partition) Wants(f *Fetch) (int64, bool) {
 	if p.recall < p.next {
 		return p.recall, true
 	}
+	if p.backlogs.starving > 0 {
+		return p.backlogs.starvedAt(), true
+	}
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	return p.next, !p.full()
+	return p.next, !p.full() && (f.Mode != Alone || p.next < p.exposure.below)
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
 // record keeps its place.
 func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
 
-func (p *Partition) full() bool { return len(p.entries)-p.gone >= PendingMax }
-
 func (p *Partition) room(f *Fetch) bool {
-	return f.Records > 0 && f.Bytes > 0 && p.locks < p.set.LocksMax
+	return f.Records > 0 && f.Bytes > 0 && p.locks < p.set.LocksMax && !p.exposure.retired
 }
 
 // Acquire locks records of the page that Wants has just asked for: first those that come again, then new ones.
@@ -92,6 +96,25 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 		p.recallIDs(page)
 		return
 	}
+	if p.backlogs.starving > 0 {
+		p.reread(page)
+		return
+	}
+	p.takeFree(now, f, page)
+	switch next := p.next; {
+	case f.over || next >= page.To:
+	case next < p.exposure.below: // the fetch meets these records again, as free entries
+		p.ReadAhead(now, page, p.exposure.below)
+		f.from, f.over = next, len(f.Got) > 0 // a response must not contain a batch twice
+		return
+	case f.Mode != Alone:
+		p.advance(now, f, page)
+	}
+	f.from = page.To
+}
+
+// takeFree locks the free entries of a page.
+func (p *Partition) takeFree(now int64, f *Fetch, page *Page) {
 	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
 	i, kept := first, first
 	for ; i < len(p.free) && p.free[i] < page.To; i++ {
@@ -101,22 +124,19 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 			continue
 		}
 		l := labelsOf(r, p.Topic)
-		if !p.takes(f, r, l) {
-			if p.leave(f, e, r, l) {
+		if f.passes(e) || !p.takes(f, r, l) {
+			if f.passes(e) || p.leave(f, e, r, l) {
 				p.free[kept], kept = e.offset, kept+1
 			}
 			continue
 		}
-		if f.over = !p.fits(f, r) || !p.throttle(f, e); f.over {
+		f.Suspects = e.suspect && f.Mode == Careful
+		if f.over = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.over {
 			break
 		}
-		p.deliver(now, f, e, r, l)
+		p.deliver(now, f, e, r, l, kept)
 	}
 	p.free = slices.Delete(p.free, kept, i)
-	if !f.over && p.next < page.To {
-		p.advance(now, f, page)
-	}
-	f.from = page.To
 }
 
 // advance reads records that the group has not seen.
@@ -132,13 +152,13 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		l := labelsOf(r, p.Topic)
 		mine := p.filterOf(f).Matches(l.subject, r.Headers)
 		key, ok := p.admits(r, l, mine)
-		if !ok {
+		if !ok || p.shelve(r, key) {
 			continue
 		}
 		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
 		case !first:
 		case mine || l.queue != nil && p.takes(f, r, l):
-			p.deliver(now, f, e, r, l)
+			p.deliver(now, f, e, r, l, 0)
 		case p.leave(f, e, r, l):
 			e.phase, p.free = free, append(p.free, e.offset)
 		}
@@ -192,7 +212,7 @@ func keyOf(r *Record) uint64 {
 
 // fits says whether the fetch takes one more record.
 func (p *Partition) fits(f *Fetch, r *Record) bool {
-	if f.limit > 0 && f.taken >= f.limit {
+	if f.limit > 0 && f.taken >= f.limit || f.Mode == Alone && f.taken > 0 {
 		return false
 	}
 	return p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
@@ -212,13 +232,16 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	return true
 }
 
-// deliver locks a record, unless its time is over.
-func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels) {
+// deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
+func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
 	if l.ttl > 0 && now > l.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}
-	e.phase, e.holder, e.since = locked, f.Holder, now
+	if f.Change = max(f.Change, p.expose(f, e, left)); e.phase == free {
+		p.exposure.taken++
+	}
+	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode
 	f.Change = max(f.Change, p.hold(now, e))
 	p.locks++
 	f.taken++

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -12,8 +13,11 @@ import (
 // tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
 //
 //	key     format, group, topic id, partition, slot
-//	value   format, leader epoch, owner, number, state
+//	value   format, leader epoch, owner, number, state, marks
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
+//	marks   window, end of the suspects, backlogged, and a byte for each run: 1 suspect, 2 more
+//
+// Marks end a value, a call or a response, where earlier releases ignore them. They are left out if all are zero.
 const format = "v1"
 
 var errFormat = errors.New("share: damaged, or of a later release")
@@ -42,6 +46,32 @@ func appendState(b []byte, s *State) []byte {
 	for _, r := range s.Runs {
 		b = appendNumbers(b, r.First-from, r.Last-r.First, int64(r.Fate), int64(r.Count), r.Due, int64(r.Key))
 		from = r.Last + 1
+	}
+	return b
+}
+
+const (
+	markSuspect = 1 << iota
+	markMore
+)
+
+func (r Run) marks() (m byte) {
+	if r.Suspect {
+		m |= markSuspect
+	}
+	if r.More {
+		m |= markMore
+	}
+	return m
+}
+
+func appendMarks(b []byte, s *State) []byte {
+	if s.Window|s.SuspectsEnd|s.Backlogged == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.marks() != 0 }) {
+		return b
+	}
+	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
+	for _, r := range s.Runs {
+		b = append(b, r.marks())
 	}
 	return b
 }
@@ -109,9 +139,22 @@ func (r *reader) state() (s State) {
 		first := from + r.upTo(s.Next-from-1)
 		from = first + r.upTo(min(s.Next-first, space)-1) + 1
 		space -= from - first
-		s.Runs = append(s.Runs, Run{first, from - 1, Fate(r.upTo(int64(Expired))), int16(r.upTo(math.MaxInt16 - 1)), r.int64(), r.bits()})
+		s.Runs = append(s.Runs, Run{
+			First: first, Last: from - 1, Fate: Fate(r.upTo(int64(Expired))), Count: int16(r.upTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.bits(),
+		})
 	}
 	return s
+}
+
+// marks reads the marks of a state, if there are any.
+func (r *reader) marks(s *State) {
+	if len(r.b) == 0 {
+		return
+	}
+	s.Window, s.SuspectsEnd, s.Backlogged = r.upTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.upTo(math.MaxInt64-PendingMax)
+	for i, m := range r.take(int64(len(s.Runs))) {
+		s.Runs[i].Suspect, s.Runs[i].More = m&markSuspect != 0, m&markMore != 0
+	}
 }
 
 func encodeKey(group string, p Part, slot int) []byte {
@@ -125,25 +168,27 @@ func parseKey(b []byte) (group string, p Part, slot int, err error) {
 }
 
 func encodeVersion(v *version) []byte {
-	return appendState(appendNumbers(begin(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state)
+	return appendMarks(appendState(appendNumbers(begin(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state), &v.state)
 }
 
 func parseVersion(b []byte) (version, error) {
 	r := newReader(b)
 	v := version{r.int32(), r.bits(), r.int64(), r.state()}
+	r.marks(&v.state)
 	return v, r.err
 }
 
 // Encode returns what ParseCall reads.
 func (c *Call) Encode() []byte {
 	b := appendPart(appendText(appendNumbers(begin(), int64(c.Op)), c.Group), c.Part)
-	return appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State)
+	return appendMarks(appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State), &c.State)
 }
 
 // ParseCall reads another broker's call.
 func ParseCall(b []byte) (Call, error) {
 	r := newReader(b)
 	c := Call{Op(r.upTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.bits(), r.int64(), r.int64(), r.state()}
+	r.marks(&c.State)
 	return c, r.err
 }
 
@@ -153,7 +198,7 @@ func (a *Response) Encode() []byte {
 	for _, p := range a.Progress {
 		b = appendNumbers(appendPart(b, p.Part), int64(p.LeaderEpoch), p.Start, p.Finished)
 	}
-	return b
+	return appendMarks(b, &a.State)
 }
 
 // ParseResponse reads another broker's response.
@@ -163,6 +208,7 @@ func ParseResponse(b []byte) (Response, error) {
 	for n := r.int64(); n > 0 && r.err == nil; n-- {
 		a.Progress = append(a.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
 	}
+	r.marks(&a.State)
 	return a, r.err
 }
 
@@ -191,8 +237,14 @@ const CallTag = 10_000
 // In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
 const StateTag = 10_001
 
-// Encode returns what ParseState reads.
-func (s *State) Encode() []byte { return appendState(begin(), s) }
+// Encode returns what ParseState reads. That has no marks, so it ends where the first backlog begins: the records
+// from there on count as unread.
+func (s *State) Encode() []byte {
+	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.More }); i >= 0 {
+		s = new(s.cut(s.Runs[i].Last + 1))
+	}
+	return appendState(begin(), s)
+}
 
 // ParseState reads the value of StateTag. It drops the tickets of dead letters, which mean nothing in another cluster,
 // and with which a client could have a broker's batch pass for a duplicate.

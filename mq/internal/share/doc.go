@@ -11,7 +11,8 @@
 //	                                    due                                                          dying
 //
 // A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
-// Locks end with the leader, unless they are durable: then each is saved before its member gets the record.
+// Locks end with the leader, unless they are durable: then each is saved before its member gets the record. An entry is
+// starved instead of free while the log is searched for the next record of its key's backlog.
 //
 // The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
 // begins by claiming its State, which fences the one before it.
@@ -19,6 +20,8 @@
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
 //	acknowledge.go  verdicts
+//	suspects.go     what a crash may have had in flight, and runs alone afterwards
+//	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append

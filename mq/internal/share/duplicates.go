@@ -1,6 +1,9 @@
 package share
 
-import "crypto/sha256"
+import (
+	"crypto/sha256"
+	"sort"
+)
 
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
@@ -25,7 +28,8 @@ type dedupEntry struct {
 	previous               int64 // the number of the last entry with this id that opens a window, or -1
 	// reach is the number of the last duplicate that has opened no window because of this entry. A leader that reread
 	// the duplicate without this entry would take it for the first copy.
-	reach int64
+	reach     int64
+	duplicate bool
 }
 
 // oldest returns the offset of the first entry, or none if the window is empty.
@@ -85,8 +89,15 @@ func (s *dedupWindow) repeats(r *Record, l labels, g Guarantees) (duplicate bool
 	if e.reach == 0 {
 		s.newest[e.id] = number
 	}
+	e.duplicate = duplicate
 	s.list = append(s.list, e)
 	return duplicate
+}
+
+// repeatedAt reports whether the record at an offset was found to be a duplicate.
+func (s *dedupWindow) repeatedAt(offset int64) bool {
+	i := sort.Search(len(s.list), func(i int) bool { return s.list[i].offset >= offset })
+	return i < len(s.list) && s.list[i].offset == offset && s.list[i].duplicate
 }
 
 // ForgetAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
@@ -104,6 +115,9 @@ func (p *Partition) ForgetAt() int64 {
 // sent before the time sent. A delayed message that still waits was sent in the past, and so holds the ids of its time.
 func (p *Partition) Forget(end, sent int64) {
 	s := &p.ids
+	if len(p.backlogs.byKey) > 0 { // its records will be judged by these ids
+		return
+	}
 	if s.pending.end == 0 || end <= p.next { // a group that lags must reach one end before it is given the next
 		s.pending.end, s.pending.sent = end, sent
 	}

@@ -18,7 +18,11 @@ func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 	}
 	for _, offset := range offsets {
 		e := p.at(offset)
-		out, t = append(out, Letter{offset, e.fate, int(e.count), p.reasons[offset]}), Ticket(e.due)
+		l := Letter{offset, e.fate, int(e.count), p.reasons[offset]}
+		if e.suspect && e.fate == Exhausted {
+			l.Reason = ReasonCrashed
+		}
+		out, t = append(out, l), Ticket(e.due)
 	}
 	return out, t
 }

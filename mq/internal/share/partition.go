@@ -17,6 +17,7 @@ type phase uint8
 
 const (
 	blocked phase = iota
+	starved
 	free
 	locked
 	saving
@@ -40,6 +41,8 @@ type entry struct {
 	phase   phase
 	fate    Fate
 	doom    Fate // the fate that it gets instead of becoming free; not saved
+	mode    Mode // locked: that of its fetch
+	suspect bool
 }
 
 // Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
@@ -60,6 +63,8 @@ type Partition struct {
 	stampedIn   int64            // the change that saves the last ticket
 	reasons     map[int64]string // the members' reasons for dying records
 	lastOfKey   map[uint64]int64
+	backlogs    backlogs
+	exposure    exposure
 	selection   selection
 	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
@@ -71,7 +76,7 @@ type Partition struct {
 	requeuedIn      int64   // the last change that frees a record at once
 	wanted          bool    // another change is to be sent
 	changed, flying []int64 // entries being saved: by the next change, and by change sent
-	held            []int64 // entries whose locks the next change saves
+	held            []int64 // other entries that the next change saves
 }
 
 // NewPartition continues from a state that the Store has returned.
@@ -80,12 +85,20 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		group: group, set: set, next: s.Next, sentNext: s.Next, recall: s.Recall, wakeAt: Never,
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
+	var heads []int64
 	for _, r := range s.Runs {
-		for offset := r.First; offset <= r.Last; offset++ {
-			if e, first := p.add(entry{offset: offset, due: r.Due, key: r.Key, count: r.Count, fate: r.Fate, cohort: int32(r.Last - r.First + 1)}); first {
-				p.place(now, e)
+		e := entry{due: r.Due, key: r.Key, count: r.Count, fate: r.Fate, suspect: r.Suspect, cohort: int32(r.Last - r.First + 1)}
+		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
+			if _, first := p.add(e); first {
+				heads = append(heads, e.offset)
 			}
 		}
+	}
+	p.exposure.below = s.SuspectsEnd
+	p.backlogs.load(&s)
+	p.endBacklogs()
+	for _, offset := range heads {
+		p.place(now, p.at(offset))
 	}
 	return p
 }
@@ -116,8 +129,14 @@ func (p *Partition) at(offset int64) *entry { return &p.entries[p.index(offset)]
 
 // place moves an entry to the phase that its fate calls for. The caller sorts free afterwards.
 func (p *Partition) place(now int64, e *entry) {
-	switch {
+	switch b := p.backlogAfter(e); {
+	case b != nil:
+		e.phase = starved
+		p.backlogs.setStarving(b, true)
 	case e.fate == Done:
+		if b = p.backlogs.byKey[e.key]; b != nil {
+			b.entries = max(b.entries-1, 0)
+		}
 		e.phase = gone
 		p.gone++
 		delete(p.reasons, e.offset)
@@ -134,7 +153,7 @@ func (p *Partition) place(now int64, e *entry) {
 		p.decide(e, e.doom, 0)
 	case e.due > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, e.due)
-	case p.set.DurableLocks && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery
+	case (p.set.DurableLocks || e.suspect) && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.decide(e, Exhausted, 0)
 	default:
 		e.phase, p.free = free, append(p.free, e.offset)
@@ -151,6 +170,9 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	}
 	if fate == Open && due == 0 {
 		p.requeuedIn = p.sent + 1
+	}
+	if e.phase == free || e.phase == waiting {
+		p.exposure.taken++
 	}
 	e.phase, e.fate, e.due = saving, fate, due
 	p.changed, p.wanted = append(p.changed, e.offset), true
@@ -171,7 +193,7 @@ func (p *Partition) Tick(now int64) {
 			p.place(now, e)
 		case e.phase != locked:
 		case e.due <= now:
-			p.unlock(e, Open, 0)
+			p.cutShort(e)
 		default:
 			p.wakeAt = min(p.wakeAt, e.due)
 		}
@@ -190,7 +212,10 @@ func (p *Partition) Unsaved() bool { return p.wanted && p.sent == p.saved }
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
-	s := State{Next: p.next, Recall: p.ids.oldest(p.recall)}
+	s := State{Next: p.next, Recall: p.ids.oldest(p.recall), Window: p.exposure.promise(p.next), Backlogged: p.backlogs.records}
+	if p.exposure.below > p.next {
+		s.SuspectsEnd = p.exposure.below
+	}
 	slices.Sort(p.changed)
 	p.held = append(p.held, p.changed...)
 	slices.Sort(p.held)
@@ -208,15 +233,18 @@ func (p *Partition) Change() (State, int64) {
 	return s, p.sent
 }
 
-// run encodes a durable lock as if it had expired: one more delivery counted, and none before the lock's end.
+// run encodes a lock as if its delivery had been cut short. A durable one allows no other before its end.
 func (p *Partition) run(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
-	if e.fate != Done {
-		r.Count, r.Key = e.count, e.key
+	if e.fate == Done {
+		return r
 	}
-	if e.phase == locked && p.set.DurableLocks {
-		r.Count, r.Due = e.count+1, e.due
-	} else if e.phase != locked && e.fate != Done {
+	r.Count, r.Key = e.count, e.key
+	r.Suspect, r.More = e.suspect, p.backlogAfter(e) != nil
+	if e.phase == locked && (p.set.DurableLocks || e.mode != Plain) {
+		r.Count, r.Suspect = p.ifCutShort(e)
+	}
+	if e.phase != locked || p.set.DurableLocks {
 		r.Due = e.due
 	}
 	return r
@@ -224,7 +252,7 @@ func (p *Partition) run(e *entry) Run {
 
 // Saved records that the Store has the last change.
 func (p *Partition) Saved(now int64) {
-	p.saved = p.sent
+	p.saved, p.exposure.saved = p.sent, p.exposure.sent
 	before := len(p.free)
 	for _, offset := range p.flying {
 		p.place(now, p.at(offset))
@@ -265,6 +293,7 @@ type Counts struct {
 
 // Counts tallies the records, and returns the holder of the oldest lock, from which the caller sets LockMember.
 func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
+	c.Blocked = int(p.backlogs.records)
 	for i := range p.entries {
 		switch e := &p.entries[i]; e.phase {
 		case locked:

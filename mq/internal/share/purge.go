@@ -14,7 +14,7 @@ type Tally struct {
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
 // verdict is not saved yet counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
-	t := Tally{First: -1, Next: max(p.next, logStart)}
+	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.next, logStart)}
 	for i := range p.entries {
 		e := &p.entries[i]
 		switch {
@@ -46,6 +46,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 // read. The purge is saved once a change from Confirm is saved, and then another: a record whose release is being saved
 // is finished only after that.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
+	purged = p.trimBacklogs(p.next)
 	for i := range p.entries {
 		e := &p.entries[i]
 		if e.phase == gone {

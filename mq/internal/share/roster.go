@@ -9,8 +9,10 @@ import (
 )
 
 const (
-	// wishesMax bounds the wishes of a Roster.
-	wishesMax = 48
+	// restTopic is the Topic of the wish that stands for those which a full Roster has no room for. No topic has this name.
+	restTopic = "(others)"
+	// rosterBytesMax is when a Roster is full. The caller of Update may still set its Cluster.
+	rosterBytesMax = SourcesBytesMax - 200
 	// settleMillis is how long the coordinator leaves the keys as somebody else has set them. A receiver of an earlier
 	// release sets them, reads them back, and only then joins.
 	settleMillis = 10_000
@@ -45,6 +47,8 @@ type Listed struct {
 	CountedAt int64 `json:"countedAt,omitempty"`
 	// Revoked denies the period of grace to a wish that may still have had a receiver when the queue was declared.
 	Revoked bool `json:"revoked,omitempty"`
+	// Partial says that other wishes for the topic may be in the rest. See restTopic.
+	Partial bool `json:"partial,omitempty"`
 }
 
 // ParseRoster reads a value of KeyReceivers. It returns nil for an empty one.
@@ -58,9 +62,6 @@ func ParseRoster(text string) (*Roster, error) {
 	r := new(Roster)
 	if err := json.Unmarshal([]byte(text), r); err != nil {
 		return nil, err
-	}
-	if len(r.Wishes) > wishesMax {
-		return nil, fmt.Errorf("%d different configurations, want %d at most", len(r.Wishes), wishesMax)
 	}
 	for i := range r.Wishes {
 		if err := r.Wishes[i].check(); err != nil {
@@ -124,7 +125,7 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 		}
 		return true
 	})
-	if !r.Plain {
+	if r.shrink(); !r.Plain {
 		keys = r.combined()
 	}
 	r.Keys = keys.ID()
@@ -133,20 +134,51 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 
 // add lists a wish unless it is there.
 func (r *Roster) add(l Listed) {
-	l.Declares = false
+	l.Declares, l.Partial = false, r.rest() != nil
 	if id := l.ID(); !slices.ContainsFunc(r.Wishes, func(m Listed) bool { return m.ID() == id }) {
 		r.Wishes = append(r.Wishes, l)
 	}
 }
 
-// declare applies an explicit declaration. It leaves the wishes for the queue's other topics alone, unless the roster
-// has no room.
+// rest returns the wish that stands for those without room, or nil.
+func (r *Roster) rest() *Listed {
+	if len(r.Wishes) > 0 && r.Wishes[0].Topic == restTopic {
+		return &r.Wishes[0]
+	}
+	return nil
+}
+
+// shrink merges the newest wishes into the rest until the roster fits into a setting. The rest asks for all that they
+// have, for every topic that may have a wish in it.
+func (r *Roster) shrink() {
+	for len(r.Wishes) > 1 && len(JSON(r)) > rosterBytesMax {
+		last := r.Wishes[len(r.Wishes)-1]
+		if r.Wishes = r.Wishes[:len(r.Wishes)-1]; r.rest() == nil {
+			r.Wishes = slices.Insert(r.Wishes, 0, Listed{Wish: last.Wish})
+		}
+		rest := &r.Wishes[0]
+		*rest = Listed{Wish: Wish{Topic: restTopic, Filter: rest.Filter.widened(&last.Filter), Guarantees: rest.with(last.Guarantees), Limits: rest.With(last.Limits)}}
+		for i := range r.Wishes {
+			r.Wishes[i].Partial = r.Wishes[i].Partial || r.Wishes[i].Topic == last.Topic
+		}
+	}
+	for i := 0; r.rest() == nil && i < len(r.Wishes); i++ {
+		r.Wishes[i].Partial = false
+	}
+}
+
+// restHas reports whether the rest asks for all that a wish does.
+func (r *Roster) restHas(w *Wish) bool {
+	rest := r.rest()
+	return rest != nil && rest.Away == 0 && rest.Filter.covers(&w.Filter) && rest.with(w.Guarantees) == rest.Guarantees
+}
+
+// declare applies an explicit declaration. It leaves the wishes for the queue's other topics alone.
 func (r *Roster) declare(own *Wish) {
-	full := len(r.Wishes) > wishesMax || len(JSON(r)) > SourcesBytesMax
 	r.Declared = own.Guarantees
 	for i := range r.Wishes {
 		l := &r.Wishes[i]
-		l.Revoked = l.Revoked || l.Topic == own.Topic || full
+		l.Revoked = l.Revoked || l.Topic == own.Topic
 	}
 }
 
@@ -172,16 +204,22 @@ func (r *Roster) notePlain(now int64, keys Wish, a Attendance, declares bool) {
 func (r *Roster) noteAbsences(now int64, a Attendance, grace int64) {
 	read := map[string]bool{}
 	held := make([]bool, len(r.Wishes))
+	unlisted := slices.Clone(a.Wishes)
 	for i, l := range r.Wishes {
-		held[i] = slices.Contains(a.Wishes, l.ID())
+		id := l.ID()
+		held[i] = slices.Contains(a.Wishes, id)
 		read[l.Topic] = read[l.Topic] || held[i] || a.Plain
+		unlisted = slices.DeleteFunc(unlisted, func(other uint64) bool { return other == id })
+	}
+	if r.rest() != nil {
+		held[0], read[restTopic] = len(unlisted) > 0, true
 	}
 	for i := range r.Wishes {
 		l := &r.Wishes[i]
 		l.CountedAt = min(l.CountedAt, now)
 		switch more := now - max(l.CountedAt, a.Since); {
 		case held[i]:
-			*l = Listed{Wish: l.Wish}
+			*l = Listed{Wish: l.Wish, Partial: l.Partial}
 		case !read[l.Topic] && !l.Revoked:
 		case l.Away == 0 && !a.Unknown:
 			l.Away, l.CountedAt = 1, now
@@ -221,7 +259,9 @@ func (r *Roster) combined() Wish {
 // Topics returns the topics of the wishes, sorted.
 func (r *Roster) Topics() (topics []string) {
 	for _, l := range r.Wishes {
-		topics = append(topics, l.Topic)
+		if l.Topic != restTopic {
+			topics = append(topics, l.Topic)
+		}
 	}
 	slices.Sort(topics)
 	return slices.Compact(topics)
@@ -250,6 +290,7 @@ func (s *Settings) Knows(w *Wish) bool {
 		limits.DeliveriesMax = -1
 	}
 	if s.Roster != nil {
+		selects = selects || s.Roster.restHas(w)
 		for _, l := range s.Roster.Wishes {
 			selects, limits = selects || w.Selects(&l.Wish), limits.With(l.Limits)
 		}
@@ -257,9 +298,13 @@ func (s *Settings) Knows(w *Wish) bool {
 	return selects && limits.With(w.Limits) == limits
 }
 
-// Honors reports whether a wish is listed and not away.
+// Honors reports whether a wish is listed or in the rest, and not away.
 func (s *Settings) Honors(w *Wish) bool {
-	return s.Roster != nil && slices.ContainsFunc(s.Roster.running(), func(v Wish) bool { return v.Topic == w.Topic && v.Selects(w) })
+	if s.Roster == nil {
+		return false
+	}
+	return slices.ContainsFunc(s.Roster.running(), func(v Wish) bool { return v.Topic == w.Topic && v.Selects(w) }) ||
+		s.Roster.restHas(w) && slices.ContainsFunc(s.For(w.Topic).wishes, func(l Listed) bool { return l.Topic == restTopic })
 }
 
 // Agreement returns what the receivers of a topic are told, without Levels and Now. letters is the group's topic of
@@ -296,6 +341,9 @@ func (s *Settings) For(topic string) *Settings {
 		if l.reads(topic) {
 			out.wishes = append(out.wishes, l)
 		}
+	}
+	if rest := s.Roster.rest(); rest != nil && (len(out.wishes) == 0 || slices.ContainsFunc(out.wishes, func(l Listed) bool { return l.Partial })) {
+		out.wishes = append(out.wishes, *rest)
 	}
 	if s.Roster.Plain || s.Roster.Keys != keys.ID() || len(out.wishes) == 0 {
 		out.wishes = append(out.wishes, Listed{Wish: keys})

@@ -95,11 +95,11 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 		return 0, false
 	}
 	bit := p.shunnedBy(f)
-	if bit == 0 {
+	if bit == 0 && !f.passes(p.at(p.free[i])) {
 		return p.free[i], true
 	}
 	for j := p.index(p.free[i]); j < len(p.entries); j++ {
-		if e := &p.entries[j]; e.phase == free && e.shunned&bit == 0 {
+		if e := &p.entries[j]; e.phase == free && e.shunned&bit == 0 && !f.passes(e) {
 			return e.offset, true
 		}
 	}

@@ -81,6 +81,10 @@ type Settings struct {
 	Roster *Roster
 	Grace  int64
 
+	// Backlogs reports that every broker knows Run.More. EntriesMax replaces PendingMax in tests, unless it is 0.
+	Backlogs   bool
+	EntriesMax int
+
 	// For sets these: the wishes for one topic, and their hash.
 	wishes    []Listed
 	selection uint64

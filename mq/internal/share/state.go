@@ -8,7 +8,7 @@ import (
 )
 
 // PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a
-// batch. At the bound the group reads no further until some are finished.
+// batch. At the bound the group reads no further until some are finished. Records in a backlog do not count.
 const PendingMax = 20_000
 
 // Part names a partition of a topic.
@@ -41,6 +41,8 @@ type Run struct {
 	Count       int16  // deliveries that have ended
 	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its Ticket
 	Key         uint64 // hash of the key in a group that keeps order, else 0
+	Suspect     bool   // the next delivery runs alone
+	More        bool   // every later record of the key below State.Next is unfinished too, and in no Run
 }
 
 // State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
@@ -50,6 +52,11 @@ type State struct {
 	// Recall is the offset from which on ids still count for duplicates; Next at most.
 	Recall int64
 	Runs   []Run // ascending
+	// Window is how many more records the leader may have handed out. The records from Next to before SuspectsEnd
+	// are suspects already.
+	Window, SuspectsEnd int64
+	// Backlogged is about how many records Run.More stands for.
+	Backlogged int64
 }
 
 // Start is the offset of the first unfinished record.
@@ -60,12 +67,24 @@ func (s *State) Start() int64 {
 	return s.Next
 }
 
-// Pending counts the records in Runs.
-func (s *State) Pending() (n int64) {
+// Pending counts the unfinished records below Next.
+func (s *State) Pending() int64 {
+	n := s.Backlogged
 	for _, r := range s.Runs {
 		n += r.Last - r.First + 1
 	}
-	return n
+	return min(n, s.Next)
+}
+
+// cut returns the state without the records from an offset on.
+func (s *State) cut(end int64) State {
+	return s.changed(&State{Next: end, Recall: min(s.Recall, end), Window: s.Window, SuspectsEnd: min(s.SuspectsEnd, end), Backlogged: s.Backlogged})
+}
+
+// says returns what is known of the run's records.
+func (r Run) says() Run {
+	r.First, r.Last = 0, 0
+	return r
 }
 
 // add appends the part of r that is below Next, joined with the last run if that says the same.
@@ -74,7 +93,7 @@ func (s *State) add(r Run) {
 		return
 	}
 	if n := len(s.Runs); n > 0 {
-		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.Fate == r.Fate && last.Count == r.Count && last.Due == r.Due && last.Key == r.Key {
+		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.says() == r.says() {
 			last.Last = r.Last
 			return
 		}
@@ -84,7 +103,8 @@ func (s *State) add(r Run) {
 
 // changed returns the state after a change. It modifies neither.
 func (s *State) changed(change *State) State {
-	out := State{Next: change.Next, Recall: change.Recall, Runs: make([]Run, 0, len(s.Runs))}
+	out := *change
+	out.Runs = make([]Run, 0, len(s.Runs))
 	old, from := s.Runs, int64(0)
 	keepBelow := func(end int64) {
 		for ; len(old) > 0 && old[0].First < end; old = old[1:] {

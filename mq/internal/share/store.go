@@ -207,7 +207,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	}
 	// Within an epoch the log only grows, and the End of a delayed claim is stale.
 	if c.End < k.state.Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
-		k.state = k.state.changed(&State{Next: c.End, Recall: min(k.state.Recall, c.End)})
+		k.state = k.state.cut(c.End)
 	}
 	k.leaderEpoch, k.owner, k.number = c.LeaderEpoch, c.Owner, 0
 	s.write(now, token, c, k, 0, k.state)

@@ -63,14 +63,17 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			break
 		}
 		l := labelsOf(r, p.Topic)
-		if key, ok := p.admits(r, l, false); ok {
-			e, first := p.add(entry{offset: r.Offset, key: key, cohort: 1})
-			if now > l.expiresAt(&r.Record) {
-				e.doom = Expired
-			}
-			if first {
-				p.place(now, e)
-			}
+		key, ok := p.admits(r, l, false)
+		e := entry{offset: r.Offset, key: key, cohort: 1}
+		if now > l.expiresAt(&r.Record) {
+			e.doom, key = Expired, 0 // in a backlog it would wait for a fetch
+		}
+		if !ok || p.shelve(r, key) {
+			continue
+		}
+		if e, first := p.add(e); first {
+			e.suspect = e.offset < p.exposure.below
+			p.place(now, e)
 		}
 	}
 	p.next, p.recall, p.wanted = next, next, true
@@ -97,7 +100,7 @@ func (p *Partition) Removed(logStart int64) (lost int64) {
 		}
 	}
 	p.dropCondemned()
-	if p.next < logStart {
+	if lost += p.trimBacklogs(logStart); p.next < logStart {
 		lost, p.next, p.wanted = lost+logStart-p.next, logStart, true
 	}
 	p.recall = max(p.recall, logStart)

@@ -103,6 +103,9 @@ func ParseWish(b []byte) (*Wish, error) {
 	if err := json.Unmarshal(b, w); err != nil {
 		return nil, err
 	}
+	if w.Topic == restTopic {
+		return nil, fmt.Errorf("%q is not the name of a topic", w.Topic)
+	}
 	return w, w.check()
 }
 
@@ -188,19 +191,18 @@ func (f *Filter) widened(g *Filter) (out Filter) {
 // differences names the fields of QueueConfig in which wishes differ.
 func differences(wishes []Wish) string {
 	var names []string
-	both := func(a, b int64) bool { return a != 0 && b != 0 && a != b }
+	var set Limits // the first value that any wish has for each
 	for i := range wishes {
-		for j := range i {
-			a, b := &wishes[i], &wishes[j]
-			for name, differs := range map[string]bool{
-				"Filter": !a.Filter.equal(&b.Filter), "OrderByKey": a.Ordered != b.Ordered, "DurableLocks": a.DurableLocks != b.DurableLocks,
-				"DuplicateWindow": a.DuplicateWindow != b.DuplicateWindow || a.FixedWindow != b.FixedWindow,
-				"DeliveriesMax":   both(int64(a.DeliveriesMax), int64(b.DeliveriesMax)), "LockDuration": both(a.LockDuration, b.LockDuration),
-				"DeadLetters": cmp.Or(a.DeadLetters, b.DeadLetters) != cmp.Or(b.DeadLetters, a.DeadLetters),
-			} {
-				if differs && !slices.Contains(names, name) {
-					names = append(names, name)
-				}
+		a, b := &wishes[0], &wishes[i]
+		set = Limits{cmp.Or(set.DeliveriesMax, b.DeliveriesMax), cmp.Or(set.LockDuration, b.LockDuration), cmp.Or(set.DeadLetters, b.DeadLetters)}
+		for name, differs := range map[string]bool{
+			"Filter": !a.Filter.equal(&b.Filter), "OrderByKey": a.Ordered != b.Ordered, "DurableLocks": a.DurableLocks != b.DurableLocks,
+			"DuplicateWindow": a.DuplicateWindow != b.DuplicateWindow || a.FixedWindow != b.FixedWindow,
+			"DeliveriesMax":   b.DeliveriesMax != 0 && b.DeliveriesMax != set.DeliveriesMax, "LockDuration": b.LockDuration != 0 && b.LockDuration != set.LockDuration,
+			"DeadLetters": b.DeadLetters != "" && b.DeadLetters != set.DeadLetters,
+		} {
+			if differs && !slices.Contains(names, name) {
+				names = append(names, name)
 			}
 		}
 	}

@@ -66,6 +66,7 @@ func (q *queue) sweep() {
 	p.Forget(int64(len(q.log)), q.now()-delayMax)
 	var due []int64
 	state := p.State()
+	q.want(q.set.EntriesMax == 0 || state.Pending() <= int64(q.set.EntriesMax), "the leader has %d entries", state.Pending())
 	for offset := state.Start(); offset < int64(len(q.log)); offset = state.Unfinished(offset + 1) {
 		if q.now() > q.combined.ExpiresAt(group, p.Topic, &q.log[offset]) {
 			due = append(due, offset)

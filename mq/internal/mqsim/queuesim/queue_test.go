@@ -33,6 +33,7 @@ type queue struct {
 	leaders  []*leader // the newest, and the one before it, which has not heard of that
 	epoch    int32
 	dead     producers
+	isolates bool // the members know suspects
 	// receive, if set, takes the handling of each delivery, to run it in its turn.
 	receive func(handle func())
 }
@@ -45,6 +46,7 @@ type fact struct {
 	finished     bool  // a member has accepted it, or its letter is written
 	delivered    int16
 	deadLettered bool
+	suspicion
 	// With durable locks: the last one that a member was told of, by any leader.
 	lock *held
 	// What members have been told is saved:
@@ -65,6 +67,8 @@ type leader struct {
 	saved  map[int64][]func()
 	// requeuedIn is the change that saves the last release without a wait.
 	requeuedIn int64
+	// innocent has the records that were in flight, and not alone, when the leader retired. It is nil until then.
+	innocent map[int64]bool
 }
 
 type held struct {
@@ -73,6 +77,8 @@ type held struct {
 	told   int64 // until, as far as the member knows
 	count  int16
 	epoch  int32
+	mode   share.Mode
+	cut    bool // it has ended without a verdict, and count says how that counts
 }
 
 func newQueue(w *world, receive func(func())) *queue {
@@ -82,6 +88,9 @@ func newQueue(w *world, receive func(func())) *queue {
 		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
 	q.set.FixedWindow = q.set.DuplicateWindow > 0 && sim.Chance(w.r, 0.5)
+	if q.isolates = sim.Chance(w.r, 0.6); sim.Chance(w.r, 0.6) {
+		q.set.Backlogs, q.set.EntriesMax = true, 20+w.r.IntN(60)
+	}
 	if q.combined = &q.set; sim.Chance(w.r, 0.5) {
 		q.disagree()
 	}
@@ -148,17 +157,21 @@ func (q *queue) produce() {
 }
 
 func (q *queue) elect() {
-	q.epoch++
+	if q.epoch++; len(q.leaders) > 0 && sim.Chance(q.r, 0.3) {
+		q.retire(q.leaders[0])
+	}
 	q.leaders = append([]*leader{{epoch: q.epoch}}, q.leaders[:min(len(q.leaders), 1)]...)
 }
 
 // keep does what a broker's goroutine does for a partition.
 func (q *queue) keep(l *leader) {
 	if l.p != nil {
+		q.expireLocks(l)
 		l.p.Tick(q.now())
 		q.writeLetters(l)
 		if l.p.Unsaved() {
 			change, number := l.p.Change()
+			q.checkChange(l, &change)
 			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
 		}
 	}
@@ -192,6 +205,7 @@ func (q *queue) claim(l *leader) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
 			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, q.combined, a.State), map[int64]*held{}, map[int64][]func(){}
 			l.p.Topic = topicName
+			l.p.Recover(a.State, int64(len(q.log)))
 		}
 	})
 }
@@ -215,6 +229,7 @@ func (q *queue) deadLettered(letters []share.Letter) {
 		f := q.facts[letter.Offset]
 		q.want(letter.Fate != share.Exhausted || letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax, "%+v is given up early", letter)
 		q.want(letter.Fate != share.Expired || q.now() > f.expires, "%+v has not expired", letter)
+		q.checkBlame(letter)
 		q.want(!f.deadLettered, "%+v is written twice", letter)
 		q.e.Mark(fmt.Sprint("letter ", letter.Fate))
 		f.finished, f.deadLettered = true, true
@@ -227,28 +242,24 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	}
 	if q.mishap(0.02) {
 		closed := sim.Chance(q.r, 0.5)
-		l.p.Leave(h, closed)
-		for _, k := range l.locks {
-			if k.holder == h && (closed || !q.set.DurableLocks) {
-				k.holder = 0
-			}
-		}
+		q.leave(l, h, closed)
 	}
-	f := share.Fetch{Holder: h, Filter: q.filters[h], Records: 1 + q.r.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.r, 0.5)}
+	f := share.Fetch{Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.r.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.r, 0.5)}
 	var offsets []int64
 	for from, ok := l.p.Wants(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.p.Wants(&f) {
 		l.p.Acquire(q.now(), &f, q.log.page(q.r, from))
 		for _, d := range f.Got {
-			k := q.delivered(l, h, d)
+			k := q.delivered(l, &f, d)
 			l.once(f.Change, func() { q.hand(l, h, d, k) })
 			offsets = append(offsets, d.Offset)
 		}
 	}
 	q.want(slices.IsSorted(offsets) && (!f.Strict || f.Records >= 0), "a fetch has got %v", offsets)
+	q.want(f.Mode != share.Alone || len(offsets) <= 1, "%v are to run alone", offsets)
 }
 
-func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) *held {
-	f, now := q.facts[d.Offset], q.now()
+func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *held {
+	f, now, h := q.facts[d.Offset], q.now(), by.Holder
 	q.e.Count("deliveries", 1)
 	f.delivered++
 	q.want(f.wanted && now <= f.expires, "%d is not for the queue, or has expired", d.Offset)
@@ -272,7 +283,8 @@ func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) *held {
 		f.before.over = true
 		q.e.Mark("behind its key")
 	}
-	l.locks[d.Offset] = &held{h, now + lock, now + lock, d.Count, l.epoch}
+	l.locks[d.Offset] = &held{holder: h, until: now + lock, told: now + lock, count: d.Count, epoch: l.epoch, mode: by.Mode}
+	q.checkCompany(d, l.locks[d.Offset])
 	return l.locks[d.Offset]
 }
 
@@ -288,10 +300,11 @@ func (l *leader) once(change int64, tell func()) {
 // hand gives a member its record. A durable lock holds across leaders, and every delivery that a member has begun is
 // counted.
 func (q *queue) hand(l *leader, h share.Holder, d share.Delivery, k *held) {
+	q.began(l, d, k)
 	if f := q.facts[d.Offset]; q.set.DurableLocks && k.holder != 0 && q.now() < k.told {
 		if last := f.lock; last != nil {
 			q.want(last.holder == 0 || last.told <= q.now(), "%d has two holders, under two leaders", d.Offset)
-			q.want(d.Count > last.count, "%d has the count %d again", d.Offset, d.Count)
+			q.want(d.Count > q.countIfCut(last, false), "%d has the count %d again", d.Offset, d.Count)
 			if last.holder != 0 && last.epoch != k.epoch {
 				q.e.Mark("lock inherited")
 			}
@@ -324,6 +337,7 @@ func (q *queue) handle(l *leader, h share.Holder, offset int64) {
 
 func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	f, k, now, verdict := q.facts[a.First], l.locks[a.First], q.now(), a.Verdicts[0]
+	q.expireLocks(l)
 	change, code, _ := l.p.Acknowledge(now, h, []share.Ack{a})
 	holds := k != nil && k.holder == h && now < k.until
 	if q.want(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code); !holds {
@@ -338,6 +352,7 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 		return
 	}
 	q.want(!l.p.Has(change), "a verdict counts as saved at once")
+	f.ended(k, !a.Untouched)
 	if k.holder, f.finished = 0, f.finished || verdict == share.Accept; a.Untouched {
 		k.count--
 	}

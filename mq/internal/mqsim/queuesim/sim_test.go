@@ -30,6 +30,7 @@ func TestSim(t *testing.T) {
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"purged", "purge spared", "cancelled", "hidden",
+			"alone", "alone after a leader", "retired", "backlog",
 			"for one member", "wish waits", "wish lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
@@ -39,7 +40,9 @@ func TestSim(t *testing.T) {
 // apply.
 //
 //	go test ./mq/internal/mqsim/queuesim -run TestMutants -v -mutants all
-func TestMutants(t *testing.T) { sim.Mutants{Dir: "../..", Seeds: "1-200"}.Test(t) }
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: "../..", Tests: "TestRule.*", Seeds: "1-200"}.Test(t)
+}
 
 type world struct {
 	e    *sim.Engine

@@ -1,0 +1,78 @@
+package queues
+
+import (
+	"context"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// A leader that ends without a word leaves suspects (share/suspects.go). This file has the word.
+
+// Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
+// suspects. It gives up when ctx ends, or after requestTimeout.
+func (s *Service) Retire(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	s.retired.Store(true)
+	var changes []unsaved
+	for _, p := range s.livePartitions() {
+		if change := p.retire(); change > 0 {
+			changes = append(changes, unsaved{p: p, change: change})
+		}
+	}
+	w := backend.NewWaiter()
+	for _, u := range changes {
+		for _, known := u.p.outcome(u.change, w); !known; _, known = u.p.outcome(u.change, w) {
+			select {
+			case <-w.Woken():
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// retire returns the change of share.Partition.Retire.
+func (p *partition) retire() (change int64) {
+	p.lock()
+	defer p.unlock()
+	if p.mu.core == nil {
+		return 0
+	}
+	return p.mu.core.Retire()
+}
+
+// handOver retires a partition whose leadership has moved. The next leader claims the state only when a member has
+// found it, so this usually comes first. Otherwise the store refuses it.
+func (p *partition) handOver() {
+	ctx, cancel := context.WithTimeout(p.s.ctx, requestTimeout)
+	defer cancel()
+	for change := p.retire(); change > 0 && !p.has(change); {
+		if c, _ := p.step(); c == nil { // an acknowledgement's change is in flight
+			if retry.Sleep(ctx, retryPause) != nil {
+				return
+			}
+		} else if p.s.callOnce(ctx, c).Code == kerr.None {
+			p.storeResponded(share.Response{})
+		} else {
+			return
+		}
+	}
+}
+
+func (p *partition) has(change int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Has(change)
+}
+
+// inheritedEnd returns the offset from which on the records were appended under this leader, or else end.
+func (p *partition) inheritedEnd(end int64) int64 {
+	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
+		return offset
+	}
+	return end
+}

@@ -1,0 +1,201 @@
+package share
+
+import (
+	"cmp"
+	"math"
+	"slices"
+)
+
+// backlog stands for the unfinished records of one key that have no entries, so that a busy key leaves room for the
+// others. It begins when half of the entries are in use. Its records are all that the key has after its last entry, and
+// only Run.More of that entry is saved. The entry is starved until the log was read again for the next of them.
+type backlog struct {
+	from, to int64 // the records lie in this range of offsets, which is not empty
+	entries  int   // about how many of the key's entries came from the backlog
+	starving bool  // the key's last entry is its only one
+	stopped  bool  // reread has left a record of the current page in the backlog
+}
+
+// backlogs has a Partition's backlogs.
+type backlogs struct {
+	byKey    map[uint64]*backlog
+	starving int
+	from     int64 // no backlog begins earlier
+	records  int64 // how many they hold; settings that change make it an estimate
+}
+
+// backlogAfter returns the backlog that follows an entry, or nil.
+func (p *Partition) backlogAfter(e *entry) *backlog {
+	if len(p.backlogs.byKey) == 0 || e.behind != 0 {
+		return nil
+	}
+	return p.backlogs.byKey[e.key]
+}
+
+func (s *backlogs) open(key uint64, from, to int64) {
+	if len(s.byKey) == 0 {
+		s.byKey, s.from = map[uint64]*backlog{}, from
+	}
+	s.byKey[key], s.from = &backlog{from: from, to: to}, min(s.from, from)
+}
+
+func (s *backlogs) setStarving(b *backlog, on bool) {
+	if on && !b.starving {
+		s.starving++
+	} else if !on && b.starving {
+		s.starving--
+	}
+	b.starving = on
+}
+
+// load finds the backlogs of a state.
+func (s *backlogs) load(state *State) {
+	s.records = state.Backlogged
+	for _, r := range state.Runs {
+		if r.Key != 0 && (r.More || s.byKey[r.Key] != nil) {
+			s.open(r.Key, r.Last+1, state.Next)
+		}
+	}
+}
+
+func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
+
+// tracked returns the number of entries, with one in reserve for each backlog: without that, none might continue.
+func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backlogs.byKey) }
+
+// full reports whether the group reads no new records. Only the id of a record in a backlog tells whether that is a
+// duplicate, so it must not be pushed out of the window.
+func (p *Partition) full() bool {
+	return p.tracked() >= p.set.pendingMax() ||
+		len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from
+}
+
+// shelve puts a new record into its key's backlog, and reports whether it has. key is what admits has returned, or 0
+// if the record is not to begin a backlog.
+func (p *Partition) shelve(r *Record, key uint64) bool {
+	s := &p.backlogs
+	if len(s.byKey) > 0 { // also if the group keeps no order any more, or reread would find the record again
+		if b := s.byKey[keyOf(r)]; b != nil {
+			b.to = r.Offset + 1
+			s.records++
+			return true
+		}
+	}
+	if key == 0 || !p.set.Backlogs || p.tracked() < p.set.pendingMax()/2 {
+		return false
+	}
+	last, ok := p.lastOfKey[key]
+	if !ok || p.at(last).phase != blocked {
+		return false
+	}
+	s.open(key, r.Offset, r.Offset+1)
+	s.records++
+	p.held = append(p.held, last)
+	return true
+}
+
+// starvedAt returns the offset from which the log has to be read again. Some backlog is starving.
+func (s *backlogs) starvedAt() int64 {
+	offset := int64(math.MaxInt64)
+	for _, b := range s.byKey {
+		if b.starving {
+			offset = min(offset, b.from)
+		}
+	}
+	return offset
+}
+
+// reread gives entries to the records of a page that are next in their backlogs. It serves all keys whose backlogs
+// begin in the page, so that busy keys share the reading.
+func (p *Partition) reread(page *Page) {
+	s := &p.backlogs
+	quota := p.set.pendingMax() / 4 / len(s.byKey)
+	var found []entry
+	for i := range page.Records {
+		r := &page.Records[i]
+		key := keyOf(r)
+		switch b := s.byKey[key]; {
+		case b == nil || b.stopped || b.from < page.From || r.Offset < b.from || r.Offset >= b.to:
+		case !p.set.Takes(p.group, p.Topic, r) || p.ids.repeatedAt(r.Offset):
+		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.set.pendingMax()):
+			b.from, b.stopped = r.Offset, true
+		default:
+			found = append(found, entry{offset: r.Offset, key: key, cohort: 1})
+			b.entries++
+			s.setStarving(b, false)
+		}
+	}
+	p.insert(found)
+	s.records = max(s.records-int64(len(found)), 0)
+	for _, b := range s.byKey {
+		if !b.stopped && b.from >= page.From {
+			b.from = max(b.from, page.To)
+		}
+		b.stopped = false
+	}
+	p.endBacklogs()
+}
+
+// insert adds blocked entries, ascending, each behind the last one of its key.
+func (p *Partition) insert(found []entry) {
+	old := len(p.entries) - 1
+	p.entries = append(p.entries, found...)
+	for i := len(found) - 1; i >= 0; i-- {
+		for ; old >= 0 && p.entries[old].offset > found[i].offset; old-- {
+			p.entries[old+i+1] = p.entries[old]
+		}
+		p.entries[old+i+1] = found[i]
+	}
+	for _, e := range found {
+		last := p.at(p.lastOfKey[e.key])
+		last.behind, p.lastOfKey[e.key] = e.offset, e.offset
+		p.held = append(p.held, e.offset)
+		p.unshelve(last)
+	}
+}
+
+// unshelve saves that no backlog follows an entry any more, and frees the entry if it has waited for that.
+func (p *Partition) unshelve(e *entry) {
+	if p.held = append(p.held, e.offset); e.phase == starved {
+		p.place(0, e) // it has never been delivered, and so has no wait
+	}
+}
+
+// endBacklogs removes the backlogs that have become empty.
+func (p *Partition) endBacklogs() {
+	s := &p.backlogs
+	s.from = math.MaxInt64
+	for key, b := range s.byKey {
+		if b.from < b.to {
+			s.from = min(s.from, b.from)
+			continue
+		}
+		s.setStarving(b, false)
+		delete(s.byKey, key)
+		p.unshelve(p.at(p.lastOfKey[key]))
+	}
+	if len(s.byKey) == 0 {
+		s.records = 0
+	}
+	slices.Sort(p.free)
+}
+
+// trimBacklogs drops the records below an offset from the backlogs. It returns their number if no backlog is left, and
+// otherwise one for each backlog that has lost some.
+func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
+	s, records := &p.backlogs, p.backlogs.records
+	if len(s.byKey) == 0 {
+		return 0
+	}
+	for _, b := range s.byKey {
+		if b.from < offset {
+			b.from, p.wanted = offset, true
+			dropped++
+		}
+	}
+	if p.endBacklogs(); len(s.byKey) == 0 {
+		return records
+	}
+	s.records = max(records-dropped, 0)
+	return dropped
+}

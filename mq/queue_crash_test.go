@@ -1,0 +1,258 @@
+package mq
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// crashingProgram has a broker and its workers in one process, which the job "poison" ends.
+type crashingProgram struct {
+	cfg     QueueConfig
+	queues  []string // the topic of each queue, and its name
+	iterate bool     // it uses Messages
+	disk    *vfs.Mem
+
+	mu      sync.Mutex
+	starts  []string // of the poison, as "count/handlers running"
+	handled map[string]bool
+}
+
+// live runs one life of the process, and returns the dead letters if that has not crashed.
+func (p *crashingProgram) live(t *testing.T, first func(t *queueTest)) (dead []string) {
+	inBubble(t, 5*time.Minute, func(ctx context.Context, tt *testing.T) {
+		disk := p.disk
+		cluster := startTestCluster(ctx, tt, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "/data", FS: disk})
+		c, err := cluster.Connect(ctx)
+		require.NoError(tt, err)
+		defer c.Close()
+		t := &queueTest{tt, ctx, cluster, c}
+		if first != nil {
+			first(t)
+		}
+		ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
+		defer cancel()
+		running := 0
+		handle := func(_ context.Context, m *Message) error {
+			p.mu.Lock()
+			running++
+			p.mu.Unlock()
+			t.pass(60 * time.Millisecond)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			switch {
+			case p.disk != disk:
+			case string(m.Value) == "poison":
+				p.disk, p.starts = disk.CrashClone(rand.New(rand.NewPCG(1, 1))), append(p.starts, fmt.Sprintf("%d/%d", m.Deliveries, running))
+				cancel()
+			default:
+				p.handled[string(m.Value)] = true
+			}
+			running--
+			return nil
+		}
+		var wg sync.WaitGroup
+		for _, name := range p.queues {
+			p.cfg.Name, p.cfg.Topic = name, name
+			q := t.queue(p.cfg)
+			wg.Go(func() {
+				if !p.iterate {
+					require.NoError(t, q.Receive(ctx, handle))
+					return
+				}
+				for m, err := range q.Messages(ctx) {
+					require.NoError(t, err)
+					wg.Go(func() { _ = m.Settle(t.ctx, handle(ctx, m)) })
+				}
+			})
+		}
+		if wg.Wait(); p.disk == disk {
+			for _, r := range t.records("dead") {
+				dead = append(dead, string(r.Value)+": "+headerText(r, share.LetterReason))
+			}
+		}
+	})
+	return dead
+}
+
+func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
+	for name, c := range map[string]struct {
+		p      *crashingProgram
+		starts string
+	}{
+		"one handler":  {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, InFlightMax: 10}}, "1/1 2/1"},
+		"one delivery": {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 1, Concurrency: 8, Priorities: 2}}, "1/1"},
+		"ordered":      {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 8, OrderByKey: true}}, "1/1 2/1"},
+		"Messages":     {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 3}, iterate: true}, "1/1 2/1"},
+		"durable":      {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 1, Concurrency: 8, DurableLocks: true, LockDuration: time.Second}}, "1/1"},
+		"two queues":   {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 4}, queues: []string{"returns"}}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const jobs = 30
+			p := c.p
+			p.cfg.DeadLetters, p.queues, p.disk, p.handled = "dead", append(p.queues, "orders"), vfs.NewMem(), map[string]bool{}
+			dead := p.live(t, func(t *queueTest) {
+				for _, topic := range p.queues {
+					require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: topic, Partitions: 3}))
+					q := t.queue(QueueConfig{Topic: topic, Priorities: p.cfg.Priorities})
+					for i := range jobs {
+						m := &Message{Key: []byte{byte(i % 10)}, Value: fmt.Append(nil, topic, i), Priority: i % max(p.cfg.Priorities, 1)}
+						if i == 11 && topic == "orders" {
+							m.Value = []byte("poison")
+						}
+						require.NoError(t, q.Send(t.ctx, m))
+					}
+				}
+			})
+			for range p.cfg.DeliveriesMax + 1 {
+				require.Empty(t, dead)
+				dead = p.live(t, nil)
+			}
+			require.Equal(t, []string{"poison: " + share.ReasonCrashed}, dead, p.starts)
+			require.Len(t, p.starts, p.cfg.DeliveriesMax+1)
+			require.True(t, c.starts == "" || c.starts == strings.Join(p.starts[1:], " "), p.starts)
+			require.Len(t, p.handled, jobs*len(p.queues)-1)
+		})
+	}
+}
+
+func (s *shareSession) breakConnection() {
+	s.r.mu.Lock()
+	conn := s.conn
+	s.r.mu.Unlock()
+	conn.Fail(net.ErrClosed)
+}
+
+func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		send, q := t.spread(), t.queue(QueueConfig{DeliveriesMax: 2, DeadLetters: "dead", InFlightMax: 10})
+		for partition := range 3 {
+			send(partition, 2)
+		}
+		var starts []int
+		got := t.receive(q, 5*time.Second, func(ctx context.Context, m *Message) error {
+			if m.Partition != 1 || m.Offset != 0 {
+				return nil
+			}
+			t.pass(50 * time.Millisecond)
+			r := m.lease.s.r
+			r.mu.Lock()
+			require.True(t, len(starts) == 0 || r.members[0].fetched == 0, "a message is fetched behind a suspect")
+			sessions := slices.Collect(maps.Values(r.members[0].sessions))
+			r.mu.Unlock()
+			starts = append(starts, m.Deliveries)
+			for _, s := range sessions {
+				s.breakConnection()
+			}
+			<-ctx.Done()
+			return nil
+		})
+		require.Equal(t, []int{1, 1, 2}, starts)
+		slices.Sort(got)
+		require.Equal(t, strings.Fields("0/1 0/1 1/1 1/1 1/1 1/2 2/1 2/1"), got)
+		require.Len(t, t.records("dead"), 1)
+	})
+}
+
+func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
+	for name, c := range map[string]struct {
+		end     func(t *queueTest)
+		running int
+	}{
+		"kill": {(*queueTest).restartBroker, 1},
+		"stop": {func(t *queueTest) {
+			require.NoError(t, t.cluster.Stop(t.ctx, 1))
+			require.NoError(t, t.cluster.Restart(t.ctx, 1))
+		}, 4},
+		"election": {func(t *queueTest) {
+			require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {2}}))
+		}, 4},
+		"receiver first": {nil, 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withQueues(t, 1+btoi(name == "election"), func(t *queueTest) {
+				require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
+				q := t.queue(QueueConfig{Concurrency: 4})
+				require.NoError(t, q.Send(t.ctx, numbered(20)...))
+				if c.end == nil {
+					t.receive(q, time.Second, hang)
+					t.restartBroker()
+					require.Len(t, t.receive(q, 3*time.Second, hang), c.running)
+					return
+				}
+				var running atomic.Int32
+				t.beginHandling(q, func(ctx context.Context, m *Message) error {
+					running.Add(1)
+					defer running.Add(-1)
+					return hang(ctx, m)
+				})
+				t.pass(time.Second)
+				c.end(t)
+				t.pass(5 * time.Second)
+				require.EqualValues(t, c.running, running.Load())
+			})
+		})
+	}
+}
+
+func TestHealthyQueueWritesOnlyItsVerdicts(t *testing.T) {
+	for _, ordered := range []bool{false, true} {
+		withQueues(t, 1, func(t *queueTest) {
+			q, done := t.queue(QueueConfig{OrderByKey: ordered}), make(chan error)
+			b := t.start(q.cfg, func(m *Message) error { done <- m.Settle(t.ctx, nil); return nil })
+			defer b.stop()
+			writes := func(jobs int) int {
+				for range jobs / 2 {
+					require.NoError(t, q.Send(t.ctx, &Message{Key: []byte("k")}, &Message{Key: []byte("k")}))
+					for range 2 {
+						t.pass(100 * time.Millisecond)
+						require.NoError(t, <-done)
+					}
+				}
+				return len(t.records(backend.ShareTopic))
+			}
+			before := writes(6)
+			require.Equal(t, 40, writes(40)-before)
+		})
+	}
+}
+
+func TestHotKeyHoldsUpNoOther(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{OrderByKey: true, Concurrency: 2})
+		messages := numbered(share.PendingMax + 1000)
+		for _, m := range messages {
+			m.Key = []byte("hot")
+		}
+		require.NoError(t, q.Send(t.ctx, messages...))
+		for range 2 {
+			require.NoError(t, q.Send(t.ctx, &Message{Key: []byte("cold"), Value: []byte("cold")}))
+			require.Contains(t, t.receive(q, 2*time.Second, func(_ context.Context, m *Message) error {
+				if string(m.Key) == "hot" {
+					return Postpone(time.Minute)
+				}
+				return nil
+			}), "cold/1")
+			t.restartBroker()
+		}
+		purged, err := q.Purge(t.ctx)
+		require.NoError(t, err)
+		require.EqualValues(t, len(messages), purged)
+		require.NoError(t, q.Send(t.ctx, &Message{Key: []byte("hot"), Value: []byte("new")}))
+		require.Equal(t, []string{"new/1"}, t.receive(q, 2*time.Second, nil))
+	})
+}
