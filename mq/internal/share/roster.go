@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// restTopic is the Topic of the wish that stands for those which a full Roster has no room for. No topic has this name.
+	// restTopic is the Topic of the wish that stands for those which a full Roster has no room for.
 	restTopic = "(others)"
 	// rosterBytesMax is when a Roster is full. The caller of Update may still set its Cluster.
 	rosterBytesMax = SourcesBytesMax - 200
