@@ -85,7 +85,7 @@ func (p *jobProgram) config() mq.QueueConfig {
 
 func (p *jobProgram) run(dir string, disk vfs.FS) error {
 	ctx := p.dead
-	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, FS: disk, Broker: mq.Config{Properties: map[string]string{"num.partitions": "2"}}})
+	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, FS: disk, Broker: mq.Config{NumPartitions: 2}})
 	if err != nil {
 		return err
 	}
