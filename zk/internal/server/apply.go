@@ -50,6 +50,9 @@ func (b *batch) reset() {
 // server has a read queued behind.
 func (s *loop) apply(entries []zab.Entry) {
 	s.observeCommitted(entries)
+	if s.mend != nil {
+		s.mend.memory.Entries = append(s.mend.memory.Entries, entries...)
+	}
 	for i := range entries {
 		readWaits, err := s.applyOne(&entries[i])
 		if err != nil {

@@ -346,29 +346,75 @@ func (s *loop) onDamage(found ...*txnlog.Damage) {
 	}
 }
 
-// mendIfDue replaces damaged files from memory, at a moment when that holds exactly what is durable. The server keeps
+// mend is the replacement of damaged files from memory. Its snapshot is written beside the log, so that the server goes
+// on acknowledging however large the tree is.
+type mend struct {
+	found  []*txnlog.Damage
+	tree   *tree.Tree
+	memory txnlog.Memory // its entries are those that have been applied since the snapshot
+	saved  bool
+	err    error
+}
+
+// mendIfDue begins a mend, and ends it, each at a moment when memory holds exactly what is durable. The server keeps
 // its vote, since it has forgotten nothing. After a failure the next scrub finds the damage again.
 func (s *loop) mendIfDue() {
-	if len(s.damage) == 0 || s.chore || s.snapshotting || s.poll.disputed || s.role.State == zab.Failed {
+	m := s.mend
+	switch {
+	case m == nil && (len(s.damage) == 0 || s.snapshotting || s.poll.disputed || s.role.State == zab.Failed):
+		return
+	case m != nil && !m.saved, s.chore:
+		return
+	case m != nil && (m.err != nil || m.tree != s.tree.Load() || s.poll.disputed || s.role.State == zab.Failed):
+		s.mend, s.snapshotting = nil, false
+		if m.err != nil {
+			s.log.Error(mendFailed, "damage", m.damage(), "err", m.err)
+		}
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	if !idle || rec.Snapshot != s.applied {
-		return
+	switch {
+	case !idle || rec.Snapshot != s.applied:
+	case m == nil:
+		s.beginMend()
+	default:
+		m.memory.Entries = append(m.memory.Entries, rec.Entries...)
+		s.endMend(m)
 	}
-	found, snap := s.damage, s.newSnapshot(nil)
-	s.damage, s.snapshotting = nil, true
-	var damage, err error
-	for _, d := range found {
-		damage = errors.Join(damage, d)
+}
+
+const mendFailed = "the server's files are damaged, and it could not write new ones yet"
+
+func (m *mend) damage() (all error) {
+	for _, d := range m.found {
+		all = errors.Join(all, d)
 	}
-	s.startChore(func() {
+	return all
+}
+
+// beginMend starts the goroutine that saves a mend's snapshot.
+func (s *loop) beginMend() {
+	m, snap, z := &mend{found: s.damage, tree: s.tree.Load()}, s.newSnapshot(nil), s.applied
+	m.memory.Applied = z
+	s.mend, s.damage, s.snapshotting = m, nil, true
+	s.goroutines.Go(func() {
 		defer snap.release()
-		err = s.store.Load().Mend(found, txnlog.Memory{Applied: rec.Snapshot, Snapshot: snap.writeTo, Entries: rec.Entries}, time.Now())
-	}, func(s *loop) {
+		err := s.store.Load().PrepareMend(m.found, z, snap.writeTo, time.Now())
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+			m.saved, m.err = true, err
+			s.mendIfDue()
+		}})
+	})
+}
+
+// endMend has the disk goroutine put new files in the place of the damaged ones.
+func (s *loop) endMend(m *mend) {
+	s.mend = nil
+	damage := m.damage()
+	s.startChore(func() { m.err = s.store.Load().Mend(m.found, m.memory, time.Now()) }, func(s *loop) {
 		s.snapshotting = false
-		if err != nil {
-			s.log.Error("the server's files are damaged, and it could not write new ones yet", "damage", damage, "err", err)
+		if m.err != nil {
+			s.log.Error(mendFailed, "damage", damage, "err", m.err)
 			return
 		}
 		s.damage = nil   // a scrub has seen the old files meanwhile, or will find it again

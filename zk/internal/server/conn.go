@@ -208,10 +208,36 @@ func (c *conn) enqueueLocked(op *operation) bool {
 func (c *conn) waitIdle() bool {
 	c.queue.Lock()
 	defer c.queue.Unlock()
+	if c.queue.head != nil {
+		defer c.standIn()()
+	}
 	for c.queue.head != nil && !c.queue.closed {
 		c.queue.idle.Wait()
 	}
 	return !c.queue.closed
+}
+
+// standIn acts as if the client's pings were read, until stop is called. The reader calls it while it waits for the
+// ensemble, as on a stalled disk. Otherwise the client would give the connection up, and its session would expire.
+func (c *conn) standIn() (stop func()) {
+	var stopped atomic.Bool
+	var timer atomic.Pointer[time.Timer]
+	var ping func()
+	again := func() { timer.Store(time.AfterFunc(max(c.timeout/6, time.Millisecond), ping)) }
+	ping = func() {
+		if stopped.Load() || c.ended() {
+			return
+		}
+		c.hear()
+		c.serveRead(jute.XidPing, jute.OpPing, new(jute.Reader), false)
+		c.flush(false)
+		again()
+	}
+	again()
+	return func() {
+		stopped.Store(true)
+		timer.Load().Stop()
+	}
 }
 
 // readWaitsBehind reports whether the next request after op is a read.

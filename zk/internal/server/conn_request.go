@@ -149,6 +149,7 @@ func (q *requestReader) acquireOf(l *limiter) bool {
 		return true
 	}
 	q.flush()
+	defer q.c.standIn()()
 	return l.acquire(q.c.ctx)
 }
 
@@ -397,8 +398,9 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 	if !q.synced {
+		stop := q.c.standIn()
 		o, ok := q.c.s.ask(q.c.ctx, &submission{kind: workSync, session: q.c.session})
-		if !ok || o.code != jute.CodeOK {
+		if stop(); !ok || o.code != jute.CodeOK {
 			return fmt.Errorf("%w: sync: %w", errRejected, o.code)
 		}
 		q.synced = true

@@ -211,7 +211,7 @@ func (s *loop) settleIn() {
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	if !idle || s.yielding && s.chore || st.State == zab.Failed && s.broken != nil {
+	if !idle || s.yielding && (s.chore || s.mend != nil) || st.State == zab.Failed && s.broken != nil {
 		return
 	}
 	if s.yielding {

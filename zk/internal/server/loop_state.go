@@ -54,6 +54,7 @@ type loop struct {
 	appliedBytes int
 	purgeAt      time.Duration // since started
 	snapshotting bool
+	mend         *mend         // whose snapshot is being saved, or has been; nil: none
 	chore        bool          // the disk goroutine has one, see startChore
 	stallSayAt   time.Duration // since started
 

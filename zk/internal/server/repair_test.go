@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
@@ -202,6 +203,37 @@ func TestEveryFileIsMendedByTheScrub(t *testing.T) {
 		w.ready(1)
 		require.Empty(w.t, w.missing(1))
 		require.True(w.t, w.has(1, "/after"))
+	})
+}
+
+// The snapshot of a large tree takes long. Meanwhile the server acknowledges writes, and its new log has them.
+func TestWritesGoOnDuringAMend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = 1 << 30 })
+		c, saving, saved := w.connect(1), make(chan struct{}, 1), make(chan struct{})
+		synctest.Wait()
+		w.fail(1, nil, func(op vfs.Op) bool {
+			if op.Kind == vfs.OpWrite && strings.Contains(op.Name, "snap") {
+				wake.Up(saving)
+				<-saved
+			}
+			return false
+		})
+		w.spoil(1, "/n3", "rotten")
+		<-saving
+		defer time.AfterFunc(10*time.Second, func() { close(saved) }).Stop()
+		w.create(c, "/during")
+		time.Sleep(5 * time.Second)
+		require.NoError(t, w.servers[1].Health())
+		require.Zero(t, w.servers[1].Stats().Repairs)
+		time.Sleep(6 * time.Second)
+		require.EqualValues(t, 1, w.servers[1].Stats().Repairs)
+		require.NoError(t, c.Close())
+		w.kill(1)
+		w.whole(1, "")
+		w.up(1)
+		w.ready(1)
+		require.True(t, w.has(1, "/during"))
 	})
 }
 

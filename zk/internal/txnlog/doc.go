@@ -32,6 +32,6 @@
 // An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
 // history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if nobody has (salvage.go).
 //
-// A Store belongs to one goroutine. SaveSnapshot, Purge, Roll, Compact, Behind, SetVoters and Scrub may run beside
-// it.
+// A Store belongs to one goroutine. SaveSnapshot, PrepareMend, Purge, Roll, Compact, Behind, SetVoters and Scrub may
+// run beside it.
 package txnlog

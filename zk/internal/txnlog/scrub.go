@@ -168,19 +168,46 @@ func (s *Store) Found() []*Damage { return s.found }
 
 // Memory is what a running server holds, which is all that its files stand for.
 type Memory struct {
-	Applied  zab.Zxid
-	Snapshot func(io.Writer) error // writes the tree at Applied
-	Entries  []zab.Entry           // the durable ones above Applied
+	Applied zab.Zxid    // of the snapshot that PrepareMend has saved
+	Entries []zab.Entry // the durable ones above Applied
 }
 
-// Mend sets damaged files aside, and writes new ones from memory. A crash leaves the directory no worse than it was.
-// The caller writes the voters anew. Neither SaveSnapshot nor Purge may run beside it.
-func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
+// isHistory reports whether the damage is to the log or to a snapshot.
+func (d *Damage) isHistory() bool {
+	name := filepath.Base(d.Path)
+	return name == logDir || strings.HasPrefix(name, snapshotPrefix)
+}
+
+// PrepareMend is the part of a mend that takes as long as the tree is large. If the history is damaged, it saves the
+// snapshot at z and reads it back, after which nothing older is needed. It may run beside the Store's other methods, as
+// SaveSnapshot may.
+func (s *Store) PrepareMend(found []*Damage, z zab.Zxid, snapshot func(io.Writer) error, now time.Time) error {
 	for _, dir := range s.dirs() {
 		if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
 			return err
 		}
 	}
+	if fresh := s.snapshotPath(z); slices.ContainsFunc(found, func(d *Damage) bool { return d.Path == fresh }) {
+		stamp, err := s.newStamp(now)
+		if err == nil {
+			err = s.moveAside(fresh, stamp)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if z == 0 || !slices.ContainsFunc(found, (*Damage).isHistory) {
+		return nil
+	}
+	if err := s.SaveSnapshot(z, snapshot); err != nil {
+		return err
+	}
+	return s.scrubSnapshot(coldFS{s.cfg.FS, func(int) error { return nil }}, z)
+}
+
+// Mend sets damaged files aside, and writes new ones from memory. A crash leaves the directory no worse than it was.
+// It follows PrepareMend. The caller writes the voters anew. Neither SaveSnapshot nor Purge may run beside it.
+func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 	stamp, err := s.newStamp(now)
 	if err != nil {
 		return err
@@ -188,7 +215,7 @@ func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 	var history []string
 	for _, d := range found {
 		name := filepath.Base(d.Path)
-		if name == logDir || strings.HasPrefix(name, snapshotPrefix) {
+		if d.isHistory() {
 			history = append(history, d.Path)
 			continue
 		}
@@ -207,22 +234,9 @@ func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 	return s.mendHistory(history, m, stamp)
 }
 
-// mendHistory saves a snapshot, after which nothing older is needed, and then gives up the damaged paths.
+// mendHistory gives up the damaged paths, which the new snapshot has made unnecessary.
 func (s *Store) mendHistory(paths []string, m Memory, stamp string) error {
 	fresh := s.snapshotPath(m.Applied)
-	if slices.Contains(paths, fresh) {
-		if err := s.moveAside(fresh, stamp); err != nil {
-			return err
-		}
-	}
-	if m.Applied != 0 {
-		if err := s.SaveSnapshot(m.Applied, m.Snapshot); err != nil {
-			return err
-		}
-		if err := s.scrubSnapshot(coldFS{s.cfg.FS, func(int) error { return nil }}, m.Applied); err != nil {
-			return err
-		}
-	}
 	for _, path := range paths {
 		var err error
 		if path == s.logPath() {
