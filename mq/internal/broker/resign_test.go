@@ -267,6 +267,55 @@ func TestSharedDiskIsSlow(t *testing.T) {
 	}
 }
 
+// A stall of the disk that all share ends for one broker after the other. It costs no state write, and no connection to
+// the ensemble, though requests that wait for it keep the server from reading pings.
+func TestSharedStallEnds(t *testing.T) {
+	for _, order := range [][]int32{{0, 1, 2, 3}, {0, 3, 2, 1}, {2, 0, 1, 3}} {
+		withWard(t, brokercfg.Config{ZookeeperSessionTimeout: 6 * time.Second}, func(t *testing.T, w *ward) {
+			before, client := w.c.Broker(2).view.Image(), w.c.Broker(1).view.Session().ZK
+			var ends []func()
+			for _, id := range order {
+				ends = append(ends, w.slowSyncs(time.Hour, id))
+			}
+			for _, id := range w.c.IDs() {
+				w.c.Broker(id).dirs.All()[0].ProbeSoon()
+			}
+			pause(w.ctx, 3*time.Second)
+			synced := make(chan error, 1)
+			go func() { synced <- client.Sync(w.ctx, "/") }()
+			for range 20 {
+				pause(w.ctx, 500*time.Millisecond)
+				assert.Equal(t, zk.StateConnected, client.State())
+			}
+			for _, end := range ends {
+				end()
+				pause(w.ctx, 700*time.Millisecond)
+			}
+			require.NoError(t, <-synced)
+			pause(w.ctx, 10*time.Second)
+			after := w.c.Broker(2).view.Image()
+			require.True(t, after.Diagnosis.Empty())
+			require.Equal(t, before.Controller, after.Controller, order)
+			require.Equal(t, before.Topics["t"].Partitions, after.Topics["t"].Partitions, order)
+		})
+	}
+}
+
+// A broker whose own disk is always slow relieves one whose disk hangs, a little later.
+func TestSlowBrokersRelieveOneThatHangs(t *testing.T) {
+	withWard(t, brokercfg.Config{}, func(t *testing.T, w *ward) {
+		defer w.slowSyncs(1500*time.Millisecond, 2, 3)()
+		defer w.slowSyncs(time.Hour, 1)()
+		for range 40 {
+			for _, id := range w.c.IDs() {
+				w.c.Broker(id).dirs.All()[0].ProbeSoon()
+			}
+			pause(w.ctx, 200*time.Millisecond)
+		}
+		require.EqualValues(t, -1, w.ledBy(1))
+	})
+}
+
 // lapseCounter is a log that counts the lapses of sessions.
 type lapseCounter struct{ atomic.Int32 }
 

@@ -23,6 +23,7 @@ type resignations struct {
 	reports   map[int32]layout.Report // as their znodes have them
 	diagnosis layout.Diagnosis
 	own       layout.Report // what this broker has to say
+	sparing   bool          // see Spare
 }
 
 // Report sets what this broker has to say about its disks and links. The core keeps the broker's znode so, while the
@@ -34,6 +35,21 @@ func (c *Controller) Report(r layout.Report) {
 	if !r.Equal(c.own) {
 		c.own, c.stirred, c.setbacks = r, true, 0
 	}
+}
+
+// Spare sets whether brokers with stalled disks keep their partitions and the controller for now, because this broker's
+// disk has just been slow too.
+func (c *Controller) Spare(sparing bool) {
+	if c.sparing && !sparing && !c.diagnosis.Empty() {
+		c.stirred = true
+		c.enqueueAll()
+	}
+	c.sparing = sparing
+}
+
+// spares reports whether Spare holds for a sick broker. While this broker's own disk stalls, stricter rules do.
+func (c *Controller) spares(broker int32) bool {
+	return c.sparing && c.own.Disk != layout.DiskStalled && c.diagnosis.Disk(broker) == layout.DiskStalled && !c.diagnosis.Blamed(broker)
 }
 
 // showReport takes a report's znode. One that cannot be read is void, and its broker replaces it.
@@ -88,6 +104,9 @@ func (c *Controller) relieves() bool {
 		return false
 	}
 	old := c.entry.Broker
+	if c.spares(old) {
+		return false
+	}
 	return c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker) && !c.Suspected() && c.controls(old)
 }
 
@@ -100,6 +119,9 @@ func (c *Controller) able(broker int32, t *topic, n int32) bool {
 func (c *Controller) handOver(t *topic, n int32) (layout.PartitionState, string) {
 	s := t.parts[n].state
 	if c.able(s.Leader, t, n) {
+		return s, ""
+	}
+	if c.spares(s.Leader) {
 		return s, ""
 	}
 	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.able(b, t, n) })

@@ -22,10 +22,10 @@ type condition struct {
 	root         string // the directory's path, with slashes and one at the end
 	vital, other calls
 
-	hung, stalled, failing atomic.Bool
-	suspect, wanted        atomic.Bool // a test write is due: after an error, or for TestSoon
-	testing                atomic.Bool
-	retired                atomic.Bool // see Dir.Retire
+	slow, hung, stalled, failing atomic.Bool
+	suspect, wanted              atomic.Bool // a test write is due: after an error, or for TestSoon
+	testing                      atomic.Bool
+	retired                      atomic.Bool // see Dir.Retire
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began
@@ -53,6 +53,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 	age, otherAge, slow := c.vital.tick(), c.other.tick(), (limit+1)/2
 	c.sinceTest++
 	c.calm = c.calm && age < slow
+	c.slow.Store(age >= slow)
 	if c.hung.Store(age >= limit); age >= limit {
 		c.stalled.Store(true)
 	}
@@ -84,6 +85,9 @@ func (d *Dir) TestSoon() { d.condition.wanted.Store(true) }
 
 // Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
 func (d *Dir) Hung() bool { return d.condition.hung.Load() }
+
+// Slow reports whether a call of the disk is half way to being overdue.
+func (d *Dir) Slow() bool { return d.condition.slow.Load() }
 
 // Condition returns why the directory takes no records, or "". It does not wait for the disk.
 func (d *Dir) Condition() layout.DiskFault {

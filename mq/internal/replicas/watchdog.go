@@ -22,6 +22,8 @@ const (
 	// how long the ensemble must be silent before another broker's metadata makes the session lapse, and how long the
 	// broker must be without a server before a stall does.
 	stuckTicks = 10
+	// spareTicks is how long a broker whose own disk was slow lets the others recover from a stall.
+	spareTicks = 30
 	// reportedPartitionsMax bounds the partitions that a report lists, and so its size. Beyond it, it concerns all.
 	reportedPartitionsMax = 10_000
 	// diagnosisSlack is how long the brokers may take to act on a fault that one of them has noticed.
@@ -35,6 +37,7 @@ type vitals struct {
 	round      atomic.Int64 // grows when leaders need to see their followers' open fetches again
 
 	unreported   atomic.Bool // a directory has stalled, and the broker's report of that is on its way
+	sparing      atomic.Bool // see checkSparing
 	sickness     atomic.Pointer[string]
 	resignations atomic.Int64
 	clients      atomic.Pointer[clientView] // nil unless the session has lapsed
@@ -50,6 +53,9 @@ type watchdog struct {
 	links linkWatch
 	// wedged says that a stalled directory has held up the host's loop, which serves all directories.
 	wedged bool
+	// slowUntil is spareTicks after the last tick at which a disk was slow. spared counts the ticks in which other
+	// brokers have reported a stall, and this one has had none.
+	slowUntil, spared int
 
 	unconfirmed int // ticks since the ensemble may last have heard of the session
 	serverless  int // ticks since the broker was last registered and connected
@@ -94,6 +100,7 @@ func (w *watchdog) check(now int) {
 	}
 	changed := w.checkDisks()
 	w.vitals.unreported.Store(w.diskFault() == layout.DiskStalled && img.Diagnosis.Disk(w.self) == "" && img.Resignations())
+	w.checkSparing(img, session)
 	alarm := w.checkLinks(img)
 	changed = w.checkSession(img, session, alarm) || changed
 	changed = changed || w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
@@ -140,6 +147,26 @@ func (w *watchdog) checkDisks() (changed bool) {
 	return changed
 }
 
+// checkSparing decides whether the stalls of other brokers are probably this one's too, as on a shared disk. Such a
+// stall ends for one broker after the other, and the first must not take over all partitions from the rest. The
+// patience has a limit, or a disk that is always slow would keep its broker from relieving one that hangs.
+func (w *watchdog) checkSparing(img *meta.Image, session *zksession.Session) {
+	stalled := w.diskFault() == layout.DiskStalled
+	if stalled || slices.ContainsFunc(w.disks, func(d diskWatch) bool { return d.dir.Slow() }) {
+		w.slowUntil = w.now + spareTicks
+	}
+	others := !img.Diagnosis.Empty() && slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool {
+		return id != w.self && img.Diagnosis.Disk(id) == layout.DiskStalled
+	})
+	if w.spared++; stalled || !others {
+		w.spared = 0
+	}
+	sparing := w.now < w.slowUntil && w.spared < spareTicks
+	if changed := w.vitals.sparing.Swap(sparing) != sparing; session != nil && (changed || session != w.reportedIn) {
+		session.Controller.Spare(sparing)
+	}
+}
+
 // diskFault returns the fault of a directory. A stall comes first.
 func (w *watchdog) diskFault() (fault layout.DiskFault) {
 	for i := range w.disks {
@@ -179,8 +206,8 @@ func (w *watchdog) checkSession(img *meta.Image, session *zksession.Session, ala
 	return changed
 }
 
-// confirm waits until the ensemble has responded in a session, or the session has ended. It asks with a read: a
-// server responds to no ping while a Sync waits for a slow write, and the client would give up the connection.
+// confirm waits until the ensemble has responded in a session, or the session has ended. It asks with a read:
+// some servers respond to no ping while a Sync waits for a slow write, and the client would give up the connection.
 func (w *watchdog) confirm(session *zksession.Session) {
 	defer w.confirming.Store(false)
 	ctx, cancel := context.WithCancel(session.Context())
@@ -281,7 +308,8 @@ func (h *Host) healthConfig(key logdir.Key, cfg replica.Config) replica.Config {
 		d := &h.view.Image().Diagnosis
 		// If all disks stall, the followers' reports may arrive before the leader's. It must not drop them meanwhile.
 		leads := d.Leads(broker, key.Topic, key.Index) && (broker != h.self || !h.vitals.unreported.Load())
-		return replica.Fitness{Leads: leads, Follows: d.Follows(broker, h.self, key.Topic, key.Index)}
+		spared := h.vitals.sparing.Load() && d.Disk(broker) == layout.DiskStalled && !d.Cut(broker, h.self)
+		return replica.Fitness{Leads: leads, Follows: spared || d.Follows(broker, h.self, key.Topic, key.Index)}
 	}
 	cfg.DiagnosisTicks = h.quietTicks() + unreachedTicks + acknowledgeTicks + inTicks(diagnosisSlack)
 	cfg.FetchTicks = 2*h.quietTicks() + visitTicks

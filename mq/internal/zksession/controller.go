@@ -102,6 +102,11 @@ func (r *Controller) Report(report layout.Report) {
 	r.step(func(c *controller.Controller) { c.Report(report) })
 }
 
+// Spare is controller.Controller.Spare.
+func (r *Controller) Spare(sparing bool) {
+	r.step(func(c *controller.Controller) { c.Spare(sparing) })
+}
+
 // Active reports whether this broker is the controller.
 func (r *Controller) Active() bool {
 	r.mu.Lock()
