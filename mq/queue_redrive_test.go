@@ -6,12 +6,12 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -102,9 +102,9 @@ func TestRedrivePassesALetterThatIsRefused(t *testing.T) {
 }
 
 // withQueuesUnder is withQueues on one broker with its own configuration, and with a log of the client's.
-func withQueuesUnder(t *testing.T, broker Config, fn func(t *queueTest, log *lockedLog)) {
+func withQueuesUnder(t *testing.T, broker Config, fn func(t *queueTest, log *testlog.Buffer)) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
-		cluster, log := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: broker}), new(lockedLog)
+		cluster, log := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: broker}), new(testlog.Buffer)
 		c, err := Connect(ctx, ClientConfig{Seeds: cluster.Addrs(), Network: cluster.Network(), Logger: slog.New(slog.NewTextHandler(log, nil))})
 		require.NoError(t, err)
 		defer c.Close()
@@ -112,25 +112,8 @@ func withQueuesUnder(t *testing.T, broker Config, fn func(t *queueTest, log *loc
 	})
 }
 
-type lockedLog struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *lockedLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *lockedLog) count(s string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Count(l.text.String(), s)
-}
-
 func TestRedriveProgressDoesNotExpire(t *testing.T) {
-	withQueuesUnder(t, Config{OffsetsRetention: time.Minute, Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"}}, func(t *queueTest, _ *lockedLog) {
+	withQueuesUnder(t, Config{OffsetsRetention: time.Minute, Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"}}, func(t *queueTest, _ *testlog.Buffer) {
 		q := t.queue(QueueConfig{DeadLetters: "dead"})
 		t.redrive(q, 0)
 		require.NoError(t, q.Send(t.ctx, numbered(1)...))
@@ -218,16 +201,16 @@ func TestQueueAndRequestDeclareTheirTopicsAgain(t *testing.T) {
 }
 
 func TestReceiverReportsWhatLasts(t *testing.T) {
-	withQueuesUnder(t, Config{Properties: map[string]string{"group.share.max.share.sessions": "1"}}, func(t *queueTest, log *lockedLog) {
+	withQueuesUnder(t, Config{Properties: map[string]string{"group.share.max.share.sessions": "1"}}, func(t *queueTest, log *testlog.Buffer) {
 		first := t.queue(QueueConfig{Name: "first"})
 		require.NoError(t, first.Send(t.ctx, numbered(1)...))
 		result := t.beginHandling(first, hang)
 		require.Empty(t, t.receive(t.queue(QueueConfig{}), 20*time.Second, nil))
-		require.Equal(t, 1, log.count("group.share.max.share.sessions"))
-		require.Equal(t, 1, log.count("WARN"))
+		require.Equal(t, 1, log.Count("group.share.max.share.sessions"))
+		require.Equal(t, 1, log.Count("WARN"))
 		require.NoError(t, t.cluster.Kill(1))
 		t.pass(15 * time.Second)
-		require.Positive(t, log.count("queue first"))
+		require.Positive(t, log.Count("queue first"))
 		require.NoError(t, first.Close())
 		require.ErrorIs(t, <-result, ErrClosed)
 	})

@@ -2,46 +2,25 @@ package zk_test
 
 import (
 	"bytes"
-	"log/slog"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// logText is a log to be read while it grows.
-type logText struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logText) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *logText) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-func (l *logText) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
-
 // The line about a client that has met a limit names what raises it.
 func TestLimitsAreNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var log logText
-		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: log.logger(), Server: zk.Config{
+		var log testlog.Buffer
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: log.Logger(), Server: zk.Config{
 			AllowInsecure: true, SessionsMax: 2, ConnectionsMax: 3, WatchBytesMax: 1000,
 		}})
 		first, second := newSession(t, e, 1), newSession(t, e, 1)
@@ -86,9 +65,9 @@ func TestSeedNamesMissingOptions(t *testing.T) {
 		require.NoError(t, err)
 
 		restore := func(cfg zk.Config) string {
-			var log logText
+			var log testlog.Buffer
 			cfg.Servers = []zk.ServerSpec{{ID: 1, Peer: "127.0.0.1:2888"}}
-			cfg.ID, cfg.FS, cfg.DataDir, cfg.Logger = 1, vfs.NewMem(), "data", log.logger()
+			cfg.ID, cfg.FS, cfg.DataDir, cfg.Logger = 1, vfs.NewMem(), "data", log.Logger()
 			_, err := zk.Restore(cfg, bytes.NewReader(snapshot.Bytes()))
 			require.NoError(t, err)
 			return log.String()
@@ -103,8 +82,8 @@ func TestSeedNamesMissingOptions(t *testing.T) {
 // A call beyond a limit fails with an error that names it, and the client keeps its connection and its watches.
 func TestCallsBeyondLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var log logText
-		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: log.logger(), Server: zk.Config{AllowInsecure: true, WatchBytesMax: 200}})
+		var log testlog.Buffer
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: log.Logger(), Server: zk.Config{AllowInsecure: true, WatchBytesMax: 200}})
 		ctx, c, events := t.Context(), e.ConnectTo(1), make(chan zk.Event, 2)
 		connected, tell := c.WhileConnected(), func(ev zk.Event) { events <- ev }
 		for range 2 { // a path counts once

@@ -5,40 +5,19 @@ import (
 	"log/slog"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// logText collects a log.
-type logText struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *logText) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-// take waits for some virtual time, and returns what was logged since the last call.
-func (l *logText) take(after time.Duration) string {
-	time.Sleep(after)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	defer l.text.Reset()
-	return l.text.String()
-}
-
-func startLogged(t *testing.T) (*mqtest.Cluster, *logText) {
-	log := &logText{}
+func startLogged(t *testing.T) (*mqtest.Cluster, *testlog.Buffer) {
+	log := &testlog.Buffer{}
 	return mqtest.Start(t, mq.ClusterConfig{Logger: slog.New(slog.NewTextHandler(log, nil))}), log
 }
 
@@ -57,13 +36,13 @@ func TestChangesOfServiceAreLogged(t *testing.T) {
 			client := c.Connect()
 			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "many", Partitions: 60, Replicas: 3}))
 			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "single", Partitions: 3, Replicas: 1}))
-			require.NotContains(t, log.take(3*time.Second), "leader moved")
+			require.NotContains(t, takeAfter(log, 3*time.Second), "leader moved")
 			victim := c.Controller()
 			if !controller {
 				victim = victim%3 + 1
 			}
 			c.Kill(victim)
-			text := log.take(5 * time.Second)
+			text := takeAfter(log, 5*time.Second)
 			requireOnce(t, text,
 				fmt.Sprintf(`"a broker left" broker=\d id=%d`, victim),
 				fmt.Sprintf(`"the ISR shrank" broker=\d topic=many partitions=60 which=0-59 left=%d`, victim),
@@ -73,7 +52,7 @@ func TestChangesOfServiceAreLogged(t *testing.T) {
 				requireOnce(t, text, fmt.Sprintf(`"the controller moved" broker=\d from=%d to=%d`, victim, c.Controller()))
 			}
 			c.Restart(victim)
-			requireOnce(t, log.take(5*time.Second),
+			requireOnce(t, takeAfter(log, 5*time.Second),
 				fmt.Sprintf(`"a broker joined" broker=\d id=%d`, victim),
 				fmt.Sprintf(`"the ISR grew" broker=\d topic=many partitions=60 which=0-59 joined=%d`, victim),
 				fmt.Sprintf(`"partitions regained a leader" broker=\d topic=single partitions=1 which=\d to=%d`, victim))
@@ -88,9 +67,9 @@ func TestManyTopicsShareALine(t *testing.T) {
 		for i := range 25 {
 			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: fmt.Sprint("t", i), Partitions: 2, Replicas: 3}))
 		}
-		log.take(time.Second)
+		takeAfter(log, time.Second)
 		c.Kill(1)
-		text := log.take(5 * time.Second)
+		text := takeAfter(log, 5*time.Second)
 		require.Equal(t, 21, strings.Count(text, "the ISR shrank"))
 		requireOnce(t, text, `"the ISR shrank" broker=\d "more topics"=5 partitions=10`)
 	})
@@ -105,7 +84,7 @@ func TestRepeatedLinesAreLimited(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		require.NoError(t, c.Close())
-		text, seen := log.take(0), map[string]int{}
+		text, seen := log.Take(), map[string]int{}
 		for line := range strings.Lines(text) {
 			_, line, _ = strings.Cut(line, " ")
 			seen[line]++
@@ -123,11 +102,17 @@ func TestLeadersThatAResigningControllerMovesAreLogged(t *testing.T) {
 		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{sick, sick%3 + 1, (sick+1)%3 + 1}}}))
 		p, err := client.NewProducer(mq.ProducerConfig{})
 		require.NoError(t, err)
-		log.take(time.Second)
+		takeAfter(log, time.Second)
 		c.HangDisk(sick)
 		require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t"}))
-		text := log.take(5 * time.Second)
+		text := takeAfter(log, 5*time.Second)
 		require.Regexp(t, fmt.Sprintf(`"the leader moved" broker=\d topic=t partitions=1 which=0 from=%d`, sick), text)
 		requireOnce(t, text, fmt.Sprintf(`"the controller moved" broker=\d from=%d to=\d`, sick))
 	})
+}
+
+// takeAfter lets time pass, and takes what was logged since the last call.
+func takeAfter(log *testlog.Buffer, d time.Duration) string {
+	time.Sleep(d)
+	return log.Take()
 }

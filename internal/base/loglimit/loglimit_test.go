@@ -4,35 +4,18 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
-	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 )
 
-type output struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (o *output) Write(p []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.Write(p)
-}
-
-func (o *output) count(text string) int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return strings.Count(o.text.String(), text)
-}
-
-func limited(t *testing.T, test func(t *testing.T, log *slog.Logger, stop func(), out *output)) {
+func limited(t *testing.T, test func(t *testing.T, log *slog.Logger, stop func(), out *testlog.Buffer)) {
 	synctest.Test(t, func(t *testing.T) {
-		out := &output{}
+		out := &testlog.Buffer{}
 		log, stop := Wrap(slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})))
 		defer stop()
 		test(t, log, stop, out)
@@ -40,27 +23,27 @@ func limited(t *testing.T, test func(t *testing.T, log *slog.Logger, stop func()
 }
 
 func TestRepeatsAreCounted(t *testing.T) {
-	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *testlog.Buffer) {
 		for i := range 80 {
 			log.With("broker", 1).Warn("failed", "offset", i, "err", fmt.Errorf("read tcp 10.0.0.1:%d: reset", 40000+i))
 			time.Sleep(time.Second / 8)
 		}
 		log.With("broker", 2).Warn("failed", "offset", 0, "err", "read tcp 10.0.0.1:40000: reset")
 		log.With("broker", 1).Warn("failed", "offset", 0, "err", "another cause")
-		require.Equal(t, sameMax+2, out.count("failed"))
+		require.Equal(t, sameMax+2, out.Count("failed"))
 
 		time.Sleep(window)
-		require.Equal(t, 1, out.count("omitted=75\n"), "the count comes without another line")
+		require.Equal(t, 1, out.Count("omitted=75\n"), "the count comes without another line")
 		for range sameMax + 2 {
 			log.Warn("failed")
 		}
 		stop()
-		require.Equal(t, 1, out.count("msg=failed omitted=2\n"))
+		require.Equal(t, 1, out.Count("msg=failed omitted=2\n"))
 	})
 }
 
 func TestWhatIsNeverLeftOut(t *testing.T) {
-	limited(t, func(t *testing.T, log *slog.Logger, _ func(), out *output) {
+	limited(t, func(t *testing.T, log *slog.Logger, _ func(), out *testlog.Buffer) {
 		const n = linesKept + 100
 		for i := range n {
 			log.Error("offline", "partition", i, "to accept it", "vivarium elect t "+strconv.Itoa(i))
@@ -69,27 +52,27 @@ func TestWhatIsNeverLeftOut(t *testing.T) {
 			log.Debug("detail")
 			log.InfoContext(Exempt(t.Context()), "change")
 		}
-		require.Equal(t, []int{n, 2 * messageMax, 2 * messageMax}, []int{out.count("offline"), out.count("detail"), out.count("change")})
+		require.Equal(t, []int{n, 2 * messageMax, 2 * messageMax}, []int{out.Count("offline"), out.Count("detail"), out.Count("change")})
 		require.Len(t, log.Handler().(*handler).lines, linesKept)
 	})
 }
 
 func TestManyDifferentLinesAreBounded(t *testing.T) {
-	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *testlog.Buffer) {
 		for i := range 3000 {
 			log.Warn("following", "partition", i)
 			log.Error("broken", "partition", i)
 			log.Info("text " + strconv.Itoa(i))
 		}
-		require.Equal(t, []int{messageMax, errorMax}, []int{out.count("following"), out.count("broken")})
+		require.Equal(t, []int{messageMax, errorMax}, []int{out.Count("following"), out.Count("broken")})
 		require.Len(t, log.Handler().(*handler).messages, messagesKept+1)
 		stop()
-		require.Equal(t, 1, out.count("msg=following partition=2999 omitted=2900\n"))
+		require.Equal(t, 1, out.Count("msg=following partition=2999 omitted=2900\n"))
 	})
 }
 
 func TestWrapsOnce(t *testing.T) {
-	limited(t, func(t *testing.T, log *slog.Logger, _ func(), _ *output) {
+	limited(t, func(t *testing.T, log *slog.Logger, _ func(), _ *testlog.Buffer) {
 		for _, log := range []*slog.Logger{log.With("a", 1), slog.New(slog.DiscardHandler)} {
 			again, _ := Wrap(log)
 			require.Same(t, log, again)
@@ -98,13 +81,13 @@ func TestWrapsOnce(t *testing.T) {
 }
 
 func TestOmittedLineKeepsItsValues(t *testing.T) {
-	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *testlog.Buffer) {
 		isr := []int32{1}
 		for range sameMax + 1 {
 			log.Warn("failed", "isr", isr)
 		}
 		isr[0] = 2
 		stop()
-		require.Equal(t, 1, out.count("isr=[1] omitted=1"))
+		require.Equal(t, 1, out.Count("isr=[1] omitted=1"))
 	})
 }

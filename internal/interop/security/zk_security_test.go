@@ -1,7 +1,6 @@
 package security
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -11,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
@@ -83,22 +82,10 @@ func TestConnectionsHaveALimit(t *testing.T) {
 	})
 }
 
-// lockedBuffer is a log that many write.
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(b)
-}
-
 // TestLogsKeepSecrets: what clients send is quoted and short in the log, and no
 // credential is in it (S13, S15, S18).
 func TestLogsKeepSecrets(t *testing.T) {
-	var log lockedBuffer
+	var log testlog.Buffer
 	synctest.Test(t, func(t *testing.T) {
 		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		e := zktest.Start(t, zk.EnsembleConfig{Logger: logger, Server: zk.Config{SuperDigest: harness.SuperDigest, SASLUsers: map[string]string{"bob": "topsecret"}}})
@@ -121,7 +108,7 @@ func TestLogsKeepSecrets(t *testing.T) {
 		require.NoError(t, cl.Close())
 		require.NoError(t, e.Close())
 	})
-	text := log.b.String()
+	text := log.String()
 	require.NotEmpty(t, text)
 	for line := range strings.Lines(text) {
 		require.NotContains(t, line, "topsecret")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -27,7 +28,7 @@ import (
 // lossStage is a cluster of three whose partition t-0 has had 10 records, and copies of its disks from earlier.
 type lossStage struct {
 	*rawClient
-	log    *sharedLog
+	log    *testlog.Buffer
 	order  []int32                    // the replicas, the preferred leader first
 	copies map[int]map[int32]*vfs.Mem // by the number of records at the time, and by broker
 }
@@ -39,7 +40,7 @@ const (
 
 func withLossStage(t *testing.T, properties map[string]string, fn func(t *testing.T, s lossStage)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		s := lossStage{log: &sharedLog{}, copies: map[int]map[int32]*vfs.Mem{}}
+		s := lossStage{log: &testlog.Buffer{}, copies: map[int]map[int32]*vfs.Mem{}}
 		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{Properties: properties}, Logger: slog.New(slog.NewTextHandler(s.log, nil))})
 		s.rawClient = newRawClient(ctx, t, c)
 		defer s.close()

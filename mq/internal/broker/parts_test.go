@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -16,7 +17,7 @@ import (
 // An internal topic waits for as many brokers as its replication factor, as in Kafka, and the log names the setting.
 func TestCoordinatorsWaitForEnoughBrokers(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		log := &sharedLog{}
+		log := &testlog.Buffer{}
 		c := startTestCluster(ctx, t, ClusterConfig{
 			Brokers: 2, Servers: 1, Logger: slog.New(slog.NewTextHandler(log, nil)), Broker: brokercfg.Config{OffsetsTopicReplicationFactor: 3, TxnTopicReplicationFactor: 3},
 		})

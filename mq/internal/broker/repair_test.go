@@ -22,6 +22,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -48,7 +49,7 @@ func rotValue(offset int) string {
 
 func withRot(t *testing.T, copies int, cfg brokercfg.Config, fn func(t *testing.T, w rot)) {
 	inBubble(t, 20*time.Minute, func(ctx context.Context, t *testing.T) {
-		w := rot{lossStage{log: &sharedLog{}}, map[int64]string{}}
+		w := rot{lossStage{log: &testlog.Buffer{}}, map[int64]string{}}
 		cfg.LogRetention, cfg.OffsetsTopicNumPartitions = -1, 1
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: copies, Servers: 1, Broker: cfg, Logger: slog.New(slog.NewTextHandler(w.log, nil))})
 		w.rawClient = newRawClient(ctx, t, c)

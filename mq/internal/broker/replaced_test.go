@@ -1,36 +1,17 @@
 package broker
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// sharedLog is a log that may be read while it is written.
-type sharedLog struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (l *sharedLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.Write(b)
-}
-
-func (l *sharedLog) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.String()
-}
 
 // A broker whose ensemble was replaced by an empty one says so, and does not join that.
 func TestReplacedEnsemble(t *testing.T) {
@@ -42,7 +23,7 @@ func TestReplacedEnsemble(t *testing.T) {
 			return ens
 		}
 		first := start()
-		log := &sharedLog{}
+		log := &testlog.Buffer{}
 		c := startTestCluster(ctx, t, ClusterConfig{
 			Brokers: 1, Network: network, Zookeeper: zk.ClientConfig{Servers: []string{"zk-1:2181"}, Network: network},
 			Logger: slog.New(slog.NewTextHandler(log, nil)),

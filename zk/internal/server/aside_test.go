@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -95,7 +96,7 @@ var outages = []outage{
 func (o outage) strike(t *testing.T) *house {
 	h := newHouse(t, false)
 	h.edit = func(c *server.Config) {
-		h.logs[c.ID] = new(lines)
+		h.logs[c.ID] = new(testlog.Buffer)
 		c.ReconfigEnabled, c.Logger = false, slog.New(slog.NewTextHandler(h.logs[c.ID], nil))
 		if o.snapshots {
 			c.SnapCount, c.SnapRetainCount, c.FrameBytesMax, c.PeerQueueBytesMax = 5, 1, 128<<10, 1<<20

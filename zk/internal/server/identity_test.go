@@ -4,47 +4,29 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// lines is a log that a test can read.
-type lines struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (l *lines) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.Write(p)
-}
-
-func (l *lines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.String()
-}
-
 // house is a flock whose servers are those of zoo.cfg files: no reconfiguration, and a
 // log each.
 type house struct {
 	*flock
-	logs map[int64]*lines
+	logs map[int64]*testlog.Buffer
 }
 
 func newHouse(t *testing.T, reconfig bool) *house {
-	h := &house{logs: make(map[int64]*lines)}
+	h := &house{logs: make(map[int64]*testlog.Buffer)}
 	h.flock = newFlock(t, func(c *server.Config) {
-		h.logs[c.ID] = new(lines)
+		h.logs[c.ID] = new(testlog.Buffer)
 		c.ReconfigEnabled = reconfig
 		c.Logger = slog.New(slog.NewTextHandler(h.logs[c.ID], nil))
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -27,7 +28,7 @@ func kraftProperties(dir string, port, controllerPort int) string {
 
 // runCommand runs a command that ends by itself, and returns its exit code and all that it printed.
 func runCommand(t *testing.T, args ...string) (code int, output string) {
-	var out lockedBuffer
+	var out testlog.Buffer
 	return command.Run(t.Context(), args, &out, &out), out.String()
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 )
 
 // serviceManager listens as a service manager does, and sets $NOTIFY_SOCKET.
@@ -54,7 +55,7 @@ func TestNotify(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		ended := make(chan int, 1)
-		var out lockedBuffer
+		var out testlog.Buffer
 		go func() { ended <- command.Run(ctx, args, &out, io.Discard) }()
 		hearUntil(t, l, "READY=1")
 		require.Regexp(t, `STATUS=.*serves .*127\.0\.0\.1:\d+`, strings.Join(hearUntil(t, l, "WATCHDOG=1"), "\n"))

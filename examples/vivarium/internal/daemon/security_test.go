@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -308,7 +309,7 @@ func TestOpenZnodesAreReported(t *testing.T) {
 		{node, client + "Server { " + module + ` user_kafka="another"; };`, "another password"},
 	} {
 		require.NoError(t, os.WriteFile(jaas, []byte(c.jaas), 0o600))
-		var errs lockedBuffer
+		var errs testlog.Buffer
 		require.Equal(t, 1, command.Run(t.Context(), append(c.args, closed), io.Discard, &errs))
 		require.Contains(t, errs.String(), c.want)
 	}

@@ -15,17 +15,18 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 )
 
 // stopper is a writer that cancels a context after a number of lines. Each log line marks another phase of the start.
 type stopper struct {
-	lockedBuffer
+	testlog.Buffer
 	after int
 	stop  context.CancelFunc
 }
 
 func (s *stopper) Write(p []byte) (int, error) {
-	n, err := s.lockedBuffer.Write(p)
+	n, err := s.Buffer.Write(p)
 	if strings.Count(s.String(), "\n") >= s.after {
 		s.stop()
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 )
 
 // SIGTERM and Ctrl-C end a cli that waits for input or for a server.
@@ -60,7 +61,7 @@ func TestCLIOverTLS(t *testing.T) {
 		{[]string{"cli", "-client-configuration", properties, "-server", addr, "ls", "/"}, "\n[zookeeper]\n"},
 		{[]string{"status", "-client-configuration", properties, "-server", addr}, "Client SSL: true.\nMode: standalone\n"},
 	} {
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		require.Zero(t, command.Run(t.Context(), c.args, &out, &errs), &errs)
 		require.Contains(t, out.String(), c.want)
 	}
@@ -84,7 +85,7 @@ func writeStore(t *testing.T, dir string) string {
 func TestCLIExitCodes(t *testing.T) {
 	addr := startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0]).ready(t)[0]
 	cli := func(args ...string) (code int, stderr string) {
-		var errs lockedBuffer
+		var errs testlog.Buffer
 		return command.Run(t.Context(), append([]string{"cli", "-server"}, args...), io.Discard, &errs), errs.String()
 	}
 	for want, args := range map[int][][]string{
@@ -102,7 +103,7 @@ func TestCLIExitCodes(t *testing.T) {
 		`[]`:            {"-json", "--zookeeper", addr, "getEphemerals"},
 		`["/zookeeper","/zookeeper/config","/zookeeper/quota"]`: {"-server", addr, "-json", "ls", "-R", "/zookeeper"},
 	} {
-		var out lockedBuffer
+		var out testlog.Buffer
 		require.Zero(t, command.Run(t.Context(), append([]string{"cli"}, args...), &out, io.Discard))
 		require.Equal(t, want+"\n", out.String())
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -61,7 +62,7 @@ func (g *growing) grow() {
 	g.start(0, "-new")
 	for i := 1; i < 3; i++ {
 		g.start(i)
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		require.Zero(g.t, command.Run(g.t.Context(), []string{"cli", "-server", g.clients[0], "reconfig", "-add", g.lines[i]}, &out, &errs), &errs)
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -24,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -43,24 +43,7 @@ func TestMain(m *testing.M) {
 type process struct {
 	cmd *exec.Cmd
 	out *bufio.Reader
-	log *lockedBuffer
-}
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
+	log *testlog.Buffer
 }
 
 func startProcess(t *testing.T, args ...string) *process { return startProcessOn(t, nil, args...) }
@@ -75,7 +58,7 @@ func startProcessOn(t *testing.T, in io.Reader, args ...string) *process {
 }
 
 func startCommand(t *testing.T, cmd *exec.Cmd) *process {
-	p := &process{cmd: cmd, log: new(lockedBuffer)}
+	p := &process{cmd: cmd, log: new(testlog.Buffer)}
 	p.cmd.Stderr = p.log
 	out, err := p.cmd.StdoutPipe()
 	require.NoError(t, err)
@@ -112,7 +95,7 @@ func (p *process) end(t *testing.T, sig syscall.Signal) int {
 func refused(t *testing.T, file string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	var out, errs lockedBuffer
+	var out, errs testlog.Buffer
 	require.Equal(t, 1, command.Run(ctx, []string{"zk", "-config", file}, &out, &errs), "it runs")
 	require.Empty(t, out.String())
 	return errs.String()

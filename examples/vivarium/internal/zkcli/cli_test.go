@@ -1,20 +1,19 @@
 package zkcli
 
 import (
-	"bytes"
 	"io"
 	"net"
 	"os"
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/term"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -86,7 +85,7 @@ func TestCLIAsThere(t *testing.T) {
 		require.NoError(t, err)
 		return string(b)
 	}
-	var out, errs lockedBuffer
+	var out, errs testlog.Buffer
 	err := runCLI(t.Context(), []string{"-server", startThree(t)}, strings.NewReader(read("commands.txt")), &out, &errs)
 	require.NoError(t, err)
 	output, events := normalizeCLI(out.String())
@@ -98,7 +97,7 @@ func TestCLIAsThere(t *testing.T) {
 func TestCLIArguments(t *testing.T) {
 	addr := startAlone(t)
 	command := func(args ...string) (out, errs string, err error) {
-		var o, e lockedBuffer
+		var o, e testlog.Buffer
 		err = runCLI(t.Context(), append([]string{"-server", addr}, args...), strings.NewReader("get /no"), &o, &e)
 		return o.String(), e.String(), err
 	}
@@ -163,7 +162,7 @@ func TestCLIArguments(t *testing.T) {
 func TestCLIWatches(t *testing.T) {
 	addr := startAlone(t)
 	in, typed := io.Pipe()
-	var out, errs lockedBuffer
+	var out, errs testlog.Buffer
 	ended := make(chan error, 1)
 	go func() { ended <- runCLI(t.Context(), []string{"-server", addr}, in, &out, &errs) }()
 	say := func(line string) {
@@ -173,7 +172,7 @@ func TestCLIWatches(t *testing.T) {
 	say("addWatch /")
 	say("sync /")
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Sync is OK") }, time.Minute, time.Millisecond)
-	var o, e lockedBuffer
+	var o, e testlog.Buffer
 	require.NoError(t, runCLI(t.Context(), []string{"-server", addr, "create", "/new"}, nil, &o, &e))
 	require.Eventually(t, func() bool {
 		return strings.Contains(out.String(), "\nWATCHER::\n\nWatchedEvent state:SyncConnected type:NodeCreated path:/new zxid: ")
@@ -186,7 +185,7 @@ func TestCLIWatches(t *testing.T) {
 // typist is the user's side of a terminal.
 type typist struct {
 	io.Reader
-	lockedBuffer
+	testlog.Buffer
 }
 
 // On a terminal there is a prompt, tab completes commands and paths, and the
@@ -229,23 +228,6 @@ func TestHexDump(t *testing.T) {
 		"|00000010| 00 7f ff                                        |...             |",
 		rule,
 	}, "\n"), hexDump([]byte("abcdefghijklmnop\x00\x7f\xff")))
-}
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
 }
 
 // freePorts returns ports that were free a moment ago. They are below the ephemeral range, so that no other socket

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/term"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -31,7 +32,7 @@ func TestCLIBeginsAndEndsAsThere(t *testing.T) {
 		{in: "get /no\nquit\nls /", out: "Welcome to ZooKeeper!\n" + connected + closed, exitsWith: errCommand},
 		{in: "ls /\ndance", out: "Welcome to ZooKeeper!\n" + connected + "[zookeeper]\n", exitsWith: errUnknown},
 	} {
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		err := runCLI(t.Context(), append([]string{"-server", addr, "-timeout", "60000", "-waitforconnection"}, c.args...), strings.NewReader(c.in), &out, &errs)
 		require.ErrorIs(t, err, c.exitsWith, c.in)
 		require.Equal(t, "Connecting to "+addr+"\n"+c.out, out.String())
@@ -47,7 +48,7 @@ func TestCLIWithoutServer(t *testing.T) {
 		{args: []string{"-timeout", "1h", "ls", "/"}},
 		{args: []string{"-timeout", "1h"}, in: "ls /"},
 	} {
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		require.ErrorIs(t, runCLI(t.Context(), append([]string{"-server", nobody}, c.args...), strings.NewReader(c.in), &out, &errs), errCommand)
 		require.Equal(t, "KeeperErrorCode = ConnectionLoss for /\n", errs.String())
 	}
@@ -62,7 +63,7 @@ func TestCLIServerGoesAway(t *testing.T) {
 		return s
 	}
 	s := start("127.0.0.1:0")
-	var out, errs lockedBuffer
+	var out, errs testlog.Buffer
 	sh := &shell{ctx: t.Context(), out: &lines{w: &out}, err: &lines{w: &errs}, timeout: time.Hour}
 	defer sh.close()
 	require.NoError(t, sh.connect(s.Addrs()[0].String()))
@@ -80,7 +81,7 @@ func TestCLITerminalInterrupt(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	in, hand := io.Pipe()
-	screen := new(lockedBuffer)
+	screen := new(testlog.Buffer)
 	typed := newKeys(ctx, in)
 	sh := &shell{ctx: ctx, out: &lines{}, err: &lines{}, server: silent.Addr().String(), timeout: time.Hour, interruptible: typed.during}
 	ended := make(chan error, 1)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -63,7 +64,7 @@ func TestCLIWalks(t *testing.T) {
 
 	way := breaking(t, addr, 40_000)
 	command := func(args ...string) string {
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		require.NoError(t, runCLI(t.Context(), append([]string{"-server", way, "-timeout", "60000"}, args...), nil, &out, &errs), errs.String())
 		_, after, found := strings.Cut(out.String(), "state:SyncConnected type:None path:null zxid: -1\n")
 		require.True(t, found)
@@ -106,7 +107,7 @@ func TestCLIWalkRefused(t *testing.T) {
 	_, err = c.SetACL(t.Context(), "/tree/a", zk.AnyVersion, zk.WorldACL(zk.PermCreate))
 	require.NoError(t, err)
 	for _, args := range [][]string{{"ls", "-R", "/tree"}, {"setAcl", "-R", "/tree", "world:anyone:r"}, {"deleteall", "/tree"}} {
-		var out, errs lockedBuffer
+		var out, errs testlog.Buffer
 		require.ErrorIs(t, runCLI(t.Context(), append([]string{"-server", addr}, args...), nil, &out, &errs), errCommand)
 		require.Contains(t, errs.String(), "Insufficient permission : /tree/a", args)
 	}
