@@ -24,7 +24,7 @@ func connect(t *testing.T) (*memnet.Network, *Conn, net.Conn) {
 	n.BackOff()
 	l, err := n.Host("b").Listen(t.Context(), "tcp", "b:1")
 	require.NoError(t, err)
-	c, err := (&Dialer{cfg: &brokercfg.Config{Network: n.Host("a")}}).Dial(t.Context(), "b:1", "test", 1<<20)
+	c, err := (&Dialer{cfg: &brokercfg.Config{Network: n.Host("a")}}).Dial(t.Context(), "b:1", "test", 1, 1<<20)
 	require.NoError(t, err)
 	far, err := l.Accept()
 	require.NoError(t, err)
