@@ -144,6 +144,9 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	return c, nil
 }
 
+// Config returns the client's configuration, with the defaults filled in. The caller must not change what it refers to.
+func (c *Client) Config() ClientConfig { return c.cfg }
+
 // protocol returns Kafka's name of the client's security protocol.
 func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil, cfg.SASL != nil) }
 

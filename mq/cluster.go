@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"sync"
 
@@ -39,6 +40,9 @@ type ClusterConfig struct {
 	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and
 	// a free port, which the broker keeps when it is restarted.
 	Listen func(id int32) []Listener
+	// Backup is a backup to start from, as package backup writes it. It needs an ensemble of the cluster's own, and a
+	// DataDir that is empty, or none. Nil: the cluster starts from what DataDir holds.
+	Backup io.Reader
 	// Seed seeds backoffs, and which unsynced writes survive on a killed broker's memory disk. 0: a random seed.
 	Seed uint64
 	// Logger receives what an operator should know, each line with its broker. Nil: the brokers log nothing; for
@@ -83,6 +87,7 @@ func (c ClusterConfig) internal() broker.ClusterConfig {
 		DataDir:   c.DataDir,
 		FS:        c.FS,
 		Broker:    c.Broker.internal(),
+		Backup:    c.Backup,
 		Seed:      c.Seed,
 		Logger:    c.Logger,
 	}

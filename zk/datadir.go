@@ -38,6 +38,9 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 //
 // What comes out is another ensemble than the one that the snapshot is of: servers of the
 // two do not take each other's data.
+//
+// Restore also takes a backup, of Server.WriteBackup or of a whole cluster. That has no sessions, and the new zxids
+// begin 10,000 epochs above its last one, and so above those that the original has given out since.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	got, err := server.Restore(cfg.internal(), r)
 	return Imported(got), err

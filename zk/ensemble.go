@@ -2,6 +2,7 @@ package zk
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"sync"
 
@@ -28,6 +29,9 @@ type EnsembleConfig struct {
 	// Server is the template of every server's configuration: limits and timeouts. Its TickTime defaults to 50 ms, its
 	// SyncLimit to 10.
 	Server Config
+	// Backup is a backup to start from, of Server.WriteBackup or of a whole cluster; see Restore. DataDir must be
+	// empty, or not set. Nil: the ensemble starts from what DataDir holds.
+	Backup io.Reader
 	Seed   uint64       // decides which unsynced writes survive a Kill in memory; 0: random
 	Logger *slog.Logger // nil: nothing is logged
 }
@@ -36,7 +40,7 @@ type EnsembleConfig struct {
 func (c EnsembleConfig) internal() server.EnsembleConfig {
 	out := server.EnsembleConfig{
 		Servers: c.Servers, Network: c.Network, DataDir: c.DataDir, FS: c.FS, DiskHook: c.DiskHook,
-		Server: c.Server.internal(), Seed: c.Seed, Logger: c.Logger,
+		Server: c.Server.internal(), Backup: c.Backup, Seed: c.Seed, Logger: c.Logger,
 	}
 	if memory, ok := c.Network.(*MemoryNetwork); ok {
 		out.Network = memory.net

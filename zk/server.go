@@ -102,6 +102,13 @@ func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, er
 	return s.server.WriteSnapshot(ctx, w)
 }
 
+// WriteBackup is WriteSnapshot in the format of backups (mq/docs/backup.md), which leaves out sessions and ephemerals.
+// Restore and EnsembleConfig.Backup take it. A follower may lag: to include all acknowledged writes, call Client.Sync
+// on a client of this server first.
+func (s *Server) WriteBackup(ctx context.Context, w io.Writer) error {
+	return s.server.WriteBackup(ctx, w)
+}
+
 // Done returns a channel that is closed when the server has stopped and released its resources.
 func (s *Server) Done() <-chan struct{} { return s.server.Done() }
 

@@ -8,7 +8,8 @@
 //	go run ./cmd/bench -cpu             # see Noise
 //
 // Command scale (cmd/scale) measures how our brokers bear many partitions and
-// topics, and says how each figure grows with their number.
+// topics, and says how each figure grows with their number. Command backup
+// (cmd/backup) measures a backup and a restore beside cp.
 //
 // # How to read the table
 //

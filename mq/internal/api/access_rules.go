@@ -69,5 +69,6 @@ var rules = map[kmsg.Key]rule{
 	kmsg.AlterShareGroupOffsets:    newRule(0, (*access).alterShareGroupOffsets),
 	kmsg.DeleteShareGroupOffsets:   newRule(0, (*access).deleteShareGroupOffsets),
 
-	keyRelay: newRule(0, (*access).relay),
+	keyRelay:  newRule(0, (*access).relay),
+	keyBackup: newRule(0, (*access).backup),
 }

@@ -28,6 +28,7 @@ func (cl *call) apiVersions(body []byte) error {
 		cl.c.s.addFeatures(resp)
 		cl.c.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })

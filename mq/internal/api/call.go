@@ -134,7 +134,7 @@ func (cl *call) keep(s string) string {
 
 // begin starts the response frame with a placeholder for its size, and the response header.
 func (cl *call) begin() []byte {
-	cl.buf = getBuffer(cl.key == kmsg.Fetch)
+	cl.buf = getBuffer(cl.key == kmsg.Fetch || cl.key == keyBackup)
 	b := append(*cl.buf, 0, 0, 0, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(cl.corr))
 	if cl.flexible && cl.key != kmsg.ApiVersions {

@@ -56,6 +56,8 @@ type conn struct {
 	shares *shareWaits
 	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
+	// backup is set by the first request of a backup. Only the reader sets it.
+	backup atomic.Pointer[backupLink]
 	// polls passes fetches to the goroutine of startPolls. The reader creates it, and closes it when no fetch waits.
 	polls chan func()
 
@@ -139,7 +141,7 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.mu.queue) == 0 && now-c.lastFrame.Load() > idle {
+	if len(c.mu.queue) == 0 && now-c.lastFrame.Load() > idle && c.backup.Load() == nil { // a backup may be reading from another broker
 		return "idle", slog.LevelInfo
 	}
 	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && now-c.lastFrame.Load() > offsetsTicks {

@@ -67,6 +67,7 @@ func (r *reader) read() {
 	}
 	r.endConsumerSession()
 	r.relay.leave()
+	r.backup.Load().end()
 	if errors.Is(err, errDraining) {
 		return // the writer closes when the queue is empty
 	}
@@ -231,7 +232,7 @@ func (r *reader) handle(a *api) error {
 		return err
 	}
 	r.clientID = cl.clientID
-	cl.kind, cl.arrived = min(cl.key.Int16(), relayKind), time.Since(r.s.meter.began)
+	cl.kind, cl.arrived = kindOf(cl.key), time.Since(r.s.meter.began)
 	if r.s.cfg.Hook != nil {
 		if taken, err := r.intercept(cl, body); taken {
 			return err

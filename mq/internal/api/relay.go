@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cut"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
@@ -61,8 +62,11 @@ type relayLink struct {
 
 // requestFor returns an empty request of a supported API.
 func requestFor(key kmsg.Key) kmsg.Request {
-	if key == keyRelay {
+	switch key {
+	case keyRelay:
 		return new(relay.Request)
+	case keyBackup:
+		return new(cut.Request)
 	}
 	return key.Request()
 }

@@ -20,8 +20,8 @@ type RequestStats struct {
 const (
 	// followerFetch is the index at which followers' fetches are counted, after all API keys.
 	followerFetch = kmsg.MaxKey + 1
-	// relayKind is the index of the relay API, whose key is far above Kafka's.
-	relayKind = followerFetch + 1
+	// relayKind and backupKind are the indexes of our own APIs, whose keys are far above Kafka's.
+	relayKind, backupKind = followerFetch + 1, followerFetch + 2
 	// latencyBuckets reach from a microsecond to over an hour, four for each doubling.
 	latencyBuckets = 128
 	// latencyWindow is how far back quantiles look at least.
@@ -29,7 +29,15 @@ const (
 )
 
 // requestTimes has the latencies of each kind of request. An entry is nil until the first response of its kind.
-type requestTimes [relayKind + 1]atomic.Pointer[latencies]
+type requestTimes [backupKind + 1]atomic.Pointer[latencies]
+
+// kindOf returns the index of a supported API.
+func kindOf(key kmsg.Key) int16 {
+	if key == keyBackup {
+		return backupKind
+	}
+	return min(key.Int16(), relayKind)
+}
 
 // latencies is a histogram. Writers only add. Readers keep earlier copies, and subtract one to get the recent counts.
 type latencies struct {
@@ -101,6 +109,8 @@ func (s *Server) Requests() map[string]RequestStats {
 		case l == nil:
 		case kind == followerFetch:
 			out["FetchFollower"] = l.stats()
+		case kind == backupKind:
+			out["Backup"] = l.stats()
 		case kind == relayKind:
 			out["Relay"] = l.stats()
 		case kind == int(kmsg.Fetch):

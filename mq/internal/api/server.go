@@ -84,6 +84,7 @@ type Server struct {
 	ticks atomic.Int64
 	// producing counts the Produce requests that have no response yet.
 	producing atomic.Int32
+	backups   atomic.Int32 // connections that have one
 	meter     meter
 	times     requestTimes
 	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.

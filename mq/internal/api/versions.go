@@ -90,7 +90,8 @@ var apis = map[kmsg.Key]*api{
 	kmsg.AlterShareGroupOffsets:    {needs: (*meta.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
 	kmsg.DeleteShareGroupOffsets:   {needs: (*meta.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
-	keyRelay: {handle: handler((*Server).relay)},
+	keyRelay:  {handle: handler((*Server).relay)},
+	keyBackup: {handle: handler((*Server).backup)},
 }
 
 // handler adapts a function that takes its own type of request to api.handle.

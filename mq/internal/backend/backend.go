@@ -1,8 +1,11 @@
 package backend
 
 import (
+	"context"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cut"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -26,6 +29,18 @@ type Backend struct {
 	ShareStates  ShareStates
 	QueueAdmin   QueueAdmin
 	Queues       Queues
+
+	// Backups returns the broker's part in a backup that lasts until ctx ends. privileged says that its client may read
+	// all znodes. It is nil if the broker takes no part in backups.
+	Backups func(ctx context.Context, privileged bool) Backup
+}
+
+// Backup serves the requests of one connection's backup.
+type Backup interface {
+	// Run enforces the backup's bounds. When its context ends, Run releases all that it holds, and returns.
+	Run()
+	// Serve appends the encoded cut.Response to dst. It may block.
+	Serve(dst []byte, req *cut.Args) []byte
 }
 
 // Metadata is what the broker knows of its cluster.

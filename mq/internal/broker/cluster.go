@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -34,6 +35,7 @@ type ClusterConfig struct {
 	FS        vfs.FS
 	Broker    brokercfg.Config
 	Listen    func(id int32) []brokercfg.Listener
+	Backup    io.Reader
 	Seed      uint64
 	Logger    *slog.Logger
 }
@@ -44,6 +46,7 @@ type Cluster struct {
 	network  brokercfg.Network
 	memory   *zk.MemoryNetwork // the same as network, if that is in memory
 	ensemble *zk.Ensemble      // nil if the ensemble runs in another process
+	chroot   string            // of the brokers in that ensemble; empty unless their backup had one
 	owned    bool              // the ensemble is closed with the cluster
 
 	mu struct {
@@ -86,11 +89,8 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 }
 
 func (c *Cluster) start(ctx context.Context) error {
-	if err := c.join(ctx); err != nil {
+	if err := c.prepare(ctx); err != nil {
 		return err
-	}
-	for range c.cfg.Brokers {
-		c.enrol()
 	}
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
@@ -115,8 +115,8 @@ func (c *Cluster) start(ctx context.Context) error {
 	return c.Settle(ctx)
 }
 
-// join finds or starts the ensemble, and decides on the network.
-func (c *Cluster) join(ctx context.Context) error {
+// join finds or starts the ensemble, and decides on the network. znodes is nil unless a backup is being restored.
+func (c *Cluster) join(ctx context.Context, znodes io.Reader) error {
 	c.network = c.cfg.Network
 	switch {
 	case c.cfg.Ensemble != nil:
@@ -130,6 +130,7 @@ func (c *Cluster) join(ctx context.Context) error {
 		}
 		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{
 			Servers: c.cfg.Servers, Network: c.network, DataDir: c.cfg.DataDir, FS: c.cfg.FS, Seed: c.cfg.Seed, Logger: c.cfg.Logger,
+			Backup: znodes,
 		})
 		if err != nil {
 			return fmt.Errorf("mq: the cluster's ensemble: %w", err)
@@ -165,7 +166,8 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Network = c.network
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
-		cfg.Zookeeper = c.ensemble.ClientConfig()
+		cfg.Zookeeper, cfg.BackUpZnodes = c.ensemble.ClientConfig(), c.backUpEnsemble
+		cfg.Zookeeper.Chroot = c.chroot
 		if cfg.Zookeeper.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the cluster's own ensemble has no SASL users
 			cfg.Zookeeper.SASL = c.cfg.Zookeeper.SASL
 		}

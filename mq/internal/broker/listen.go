@@ -96,7 +96,7 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 func (b *Broker) serve() {
 	parts := backend.Backend{
 		Metadata: b.admin, Admin: b.admin, Placement: b.admin, Security: b.admin, ZnodeOffsets: b.admin,
-		Logs: b.host, Dirs: b.host, Txns: b.txns, ShareStates: b.queues, Queues: b.queues, QueueAdmin: b.groups,
+		Logs: b.host, Dirs: b.host, Txns: b.txns, ShareStates: b.queues, Queues: b.queues, Backups: b.newBackup, QueueAdmin: b.groups,
 		Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, ShareMembers: b.groups,
 	}
 	b.server = api.New(api.Config{

@@ -89,6 +89,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.enter(ctx); err != nil {
 		return err
 	}
+	n.cfg.Broker.BackUpZnodes = n.Server.WriteBackup
 	if n.Broker, err = Start(ctx, n.cfg.Broker); err != nil {
 		return err
 	}

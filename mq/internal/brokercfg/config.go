@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"io"
 	"log/slog"
 	"net"
 	"time"
@@ -42,6 +43,8 @@ type Config struct {
 	ZookeeperSetACL         bool
 	Znodes                  *znodeacl.Policy // implements ZookeeperSetACL; a node supplies its own
 	SkipsACLs               bool             // the node's ZooKeeper server does not enforce ACLs
+	// BackUpZnodes is zk.Server.WriteBackup of a server in this process, or nil if there is none.
+	BackUpZnodes func(context.Context, io.Writer) error
 
 	NumPartitions               int32
 	DefaultReplicationFactor    int16

@@ -48,6 +48,11 @@ func Owns(key []byte) bool {
 	return order[kind] > 0 || kind == keyGroup || kind == keyTopics
 }
 
+// IsMemberKey reports whether a record of __consumer_offsets describes a member of such a group, or of a share group.
+func IsMemberKey(key []byte) bool {
+	return len(key) >= 2 && slices.Contains([]int16{keyMember, keyTarget, keyCurrent, keyShareMember}, int16(binary.BigEndian.Uint16(key)))
+}
+
 func appendKeyText(b []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint16(b, uint16(len(s))), s...)
 }

@@ -84,6 +84,8 @@ type Features struct {
 	StagedDelays bool `json:"stagedDelays,omitempty"`
 	// KeyBacklogs: it knows that a queue's state may leave out the later records of a busy key.
 	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
+	// Backups: it holds appends for the cut of a backup, and serves its reads.
+	Backups bool `json:"backups,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
 	// Passes: it begins each connection to another broker with that one's pass.

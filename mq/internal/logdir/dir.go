@@ -139,7 +139,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh layout.ID) (err error) {
 		}
 	}()
 	d.log = cfg.Logger
-	if err := d.makeDir(cfg.Logger); err != nil {
+	if err := cmp.Or(refuseUnfinished(d.fs, d.dir), d.makeDir(cfg.Logger)); err != nil {
 		return err
 	}
 	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
@@ -506,6 +506,9 @@ func (d *Dir) RemoveTopicIfEmpty(topic layout.ID) {
 
 // Used reports whether a broker has used the directory.
 func Used(disk vfs.FS, dir string) (bool, error) {
+	if err := refuseUnfinished(disk, dir); err != nil {
+		return false, err
+	}
 	_, _, err := findIdentity(disk, dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil

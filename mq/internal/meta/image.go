@@ -189,6 +189,11 @@ func (img *Image) KeyBacklogs() bool {
 	return img.all(func(a layout.Features) bool { return a.KeyBacklogs })
 }
 
+// Backups reports whether every live broker takes part in backups.
+func (img *Image) Backups() bool {
+	return img.all(func(a layout.Features) bool { return a.Backups })
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"hash/maphash"
 	"io"
+	"math"
 	"sort"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -83,7 +84,7 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 // planCompaction returns nil if there is nothing to do yet.
 func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	s := p.settings.Load()
-	if !s.Compacts || p.log.Load() == nil && p.leo.Load() == p.logStart.Load() {
+	if !s.Compacts || p.pinnedFrom() != math.MaxInt64 || p.log.Load() == nil && p.leo.Load() == p.logStart.Load() {
 		return nil, nil
 	}
 	p.upkeep.lock()

@@ -53,6 +53,9 @@ func (p *Partition) Erase(budget pack.Budget) (left bool, err error) {
 	if err := p.usable(); err != nil {
 		return false, err
 	}
+	if p.pinnedFrom() < start {
+		return true, nil
+	}
 	e := &p.erasure
 	if e.gen != gen {
 		e.gen, e.done, e.waiting = gen, 0, min(e.waiting, start)

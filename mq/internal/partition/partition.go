@@ -79,6 +79,7 @@ type Partition struct {
 		// guards are of transactions that may begin here, by producer id.
 		guards      map[int64]txnGuard
 		guardNumber uint64 // the last one given
+		pins        []*Pin
 		closed      bool
 		err         error // why the log is poisoned
 	}
@@ -183,6 +184,9 @@ func (p *Partition) Warm(size int) {
 		_ = p.refuse(err)
 	}
 }
+
+// Create gives the partition its files, which it otherwise gets with its first batch.
+func (p *Partition) Create() error { return p.markDirty() }
 
 // touch is called under change before anything is done to the log: it creates
 // the directory if there is none and marks it as not cleanly closed. size bytes are

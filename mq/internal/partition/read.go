@@ -37,8 +37,13 @@ func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 // headers, and other bytes in the place of the rest; region, unless it is nil, is told where. After an error what it
 // was told is void.
 func (p *Partition) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
+	return p.readRetrying(dst, from, maxBytes, upTo, region, false)
+}
+
+// readRetrying is ReadWithRegions. With pinned it does not check from: a Pin keeps the batches there.
+func (p *Partition) readRetrying(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
 	for range readTries {
-		out, err := p.read(dst, from, maxBytes, upTo, region)
+		out, err := p.read(dst, from, maxBytes, upTo, region, pinned)
 		if err == nil {
 			return out, nil
 		}
@@ -90,11 +95,11 @@ func (p *Partition) inRange(from int64) error {
 	return nil
 }
 
-func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent)) ([]byte, error) {
+func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
 	if p.isClosed() {
 		return dst, ErrClosed
 	}
-	if err := p.inRange(from); err != nil {
+	if err := p.inRange(from); err != nil && !pinned {
 		return dst, err
 	}
 	if upTo = min(upTo, p.leo.Load()); from >= upTo {
@@ -118,7 +123,7 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 		if err == nil {
 			h, err = recordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
 		}
-		if err == nil && len(dst) == start && h.BaseOffset > from {
+		if err == nil && len(dst) == start && h.BaseOffset > from && !pinned {
 			err = p.inRange(from) // retention may have passed by
 		}
 		if err != nil || h.NextOffset() > upTo {

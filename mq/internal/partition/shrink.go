@@ -22,7 +22,7 @@ func (p *Partition) Shrink() error {
 	p.change.lock()
 	defer p.change.unlock()
 	key, ok := l.Last()
-	if !ok || p.logStart.Load() < p.leo.Load() || l.Size() < shrinkBytesMin {
+	if !ok || min(p.logStart.Load(), p.pinnedFrom()) < p.leo.Load() || l.Size() < shrinkBytesMin {
 		return nil
 	}
 	r := l.NewReader(key)

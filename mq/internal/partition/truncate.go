@@ -185,6 +185,7 @@ func (p *Partition) lower(start, end int64) error {
 func (p *Partition) replaceState(st *state, logStart int64) {
 	p.mu.Lock()
 	p.mu.st = st
+	p.cutPinsLocked(st)
 	p.mu.gen++
 	p.mu.forgot++
 	p.mu.hw = min(p.mu.hw, st.end)

@@ -84,9 +84,9 @@ func (p *Partition) markDirty() error {
 }
 
 // free gives back segments below the batch that contains offset. The last batch
-// stays, whatever offset is, since it tells the latest leader epoch.
+// stays, whatever offset is, since it tells the latest leader epoch. So does what is pinned.
 func (p *Partition) free(l *wal.Log, offset int64) error {
-	key, ok, err := l.Floor(uint64(offset))
+	key, ok, err := l.Floor(uint64(min(offset, p.pinnedFrom())))
 	if err != nil || !ok {
 		return err
 	}

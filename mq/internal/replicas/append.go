@@ -75,6 +75,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		done(refused(kerr.KafkaStorageError))
 		return
 	}
+	p.host.awaitRelease()
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {

@@ -101,6 +101,8 @@ type Host struct {
 	repairs  repairs
 	failed   replicaSet // replicas to open again
 
+	held atomic.Pointer[chan struct{}] // nil unless a backup holds appends; closed when it lets them go
+
 	ticks           atomic.Int64 // the clock of the replicas' cores
 	watermarksDirty atomic.Bool  // a high watermark has changed since they were saved
 	// Periodic work visits only these sets: behind are leaders with a follower that lacks records, used were read or

@@ -80,6 +80,16 @@ func DeclaredTopics(config map[string]string, cluster string) string {
 	return config[KeyTopics]
 }
 
+// MoveRoster changes a group's configuration so that what it declares in one cluster counts in another, which has all
+// its records and its progress. It reports whether the group has declared anything in the first.
+func MoveRoster(config map[string]string, from, to string) bool {
+	rest, ok := strings.CutPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(from))
+	if ok {
+		config[KeyReceivers] = `{"cluster":` + strconv.Quote(to) + rest
+	}
+	return ok
+}
+
 // Attendance is what a coordinator knows of a group's members.
 type Attendance struct {
 	Wishes []uint64 // the IDs of their wishes

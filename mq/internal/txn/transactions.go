@@ -186,14 +186,29 @@ func (m *Transactions) settle(e *entry) {
 }
 
 // fence aborts a transaction and fences its producer with a higher epoch.
-func (m *Transactions) fence(e *entry) {
-	next := e.Transaction
-	next.State, next.Updated, next.Before = PrepareAbort, m.now, None
+func (m *Transactions) fence(e *entry) { m.move(e, e.fenced(m.now), 0, nil) }
+
+// fenced returns the state in which an open transaction is being aborted, and its producer is fenced.
+func (t *Transaction) fenced(now int64) Transaction {
+	next := *t
+	next.State, next.Updated, next.Before = PrepareAbort, now, None
 	next.Epoch++ // one epoch above LastEpoch is reserved for this
-	if e.Bumps && e.Epoch < LastEpoch {
+	if t.Bumps && t.Epoch < LastEpoch {
 		next.Epoch++ // a single bump is what the producer itself would end the transaction with
 	}
-	m.move(e, next, 0, nil)
+	return next
+}
+
+// Abort returns the value of a record after which the next coordinator aborts the transaction of the given record, and
+// fences its producer. ok is false unless that transaction is open.
+func Abort(now int64, key, value []byte) (next []byte, ok bool) {
+	id, errKey := parseKey(key)
+	t, errValue := parseValue(id, value)
+	if errKey != nil || errValue != nil || t.State != Ongoing {
+		return nil, false
+	}
+	t = t.fenced(now)
+	return t.appendValue(nil), true
 }
 
 // timeOut aborts an expired transaction. A producer that bumps its epoch per transaction is treated as if it had asked

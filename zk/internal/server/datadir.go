@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/owner"
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
@@ -72,7 +73,11 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 	if err != nil {
 		return Imported{}, err
 	}
-	t, err := readTree(r, tree.Config{Schemes: cfg.schemes()})
+	in, read := bufio.NewReader(r), readTree
+	if magic, _ := in.Peek(len(backupfile.Magic)); string(magic) == backupfile.Magic {
+		read = migrate.ReadBackup
+	}
+	t, err := read(in, tree.Config{Schemes: cfg.schemes()})
 	if err != nil {
 		return Imported{}, fmt.Errorf("zk: restore: %w", err)
 	}
@@ -142,15 +147,62 @@ func (s *loop) survive(store *txnlog.Store, rec *zab.Recovered) (Imported, error
 
 // seed makes cfg.DataDir a data directory with the state of t.
 func seed(cfg Config, t *tree.Tree) (Imported, error) {
-	id := stateID(t)
-	t.GiveProperty(ensembleProperty, id[:])
-	snap, give := &snapshotHandle{snap: t.Snapshot()}, owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
-	err := txnlog.Seed(txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}, snap.Zxid(), snap.writeTo)
-	if err = errors.Join(err, give()); err != nil {
-		return Imported{}, fmt.Errorf("zk: new data directory: %w", err)
+	identify(t)
+	if err := writeSeed(&cfg, t); err != nil {
+		return Imported{}, err
 	}
 	warnOfOptions(&cfg, t)
 	return imported(t), nil
+}
+
+// identify gives a tree that came from elsewhere the identity of a new ensemble.
+func identify(t *tree.Tree) {
+	id := stateID(t)
+	t.GiveProperty(ensembleProperty, id[:])
+}
+
+func writeSeed(cfg *Config, t *tree.Tree) error {
+	snap, give := &snapshotHandle{snap: t.Snapshot()}, owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
+	err := txnlog.Seed(txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}, snap.Zxid(), snap.writeTo)
+	if err = errors.Join(err, give()); err != nil {
+		return fmt.Errorf("zk: new data directory: %w", err)
+	}
+	return nil
+}
+
+// holds reports whether a server's directory is empty, whether it also lacks the right to vote, and whether at most one
+// server has voted on its history.
+func holds(fsys vfs.FS, dir string) (fresh, without, all bool, err error) {
+	if fresh, err = txnlog.Fresh(fsys, dir); err != nil {
+		return fresh, false, false, err
+	}
+	if fresh {
+		begun, err := txnlog.Begun(fsys, dir)
+		return true, !begun, true, err
+	}
+	voters, known, err := txnlog.Voters(fsys, dir)
+	if txnlog.IsDamage(err) {
+		err = nil // its server mends that
+	}
+	return false, false, known && len(voters) <= 1, err
+}
+
+// restorer returns a function that gives each server of a new ensemble the znodes of a backup, which its first call
+// reads. Without a backup it does nothing.
+func restorer(backup io.Reader) func(cfg *Config) error {
+	var t *tree.Tree
+	return func(cfg *Config) (err error) {
+		if backup == nil {
+			return nil
+		}
+		if t == nil {
+			if t, err = migrate.ReadBackup(backup, tree.Config{}); err != nil {
+				return fmt.Errorf("zk: restore: %w", err)
+			}
+			identify(t)
+		}
+		return writeSeed(cfg, t)
+	}
 }
 
 // warnOfOptions logs which settings the znodes come from and cfg lacks: Apache's servers are

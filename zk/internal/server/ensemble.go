@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -31,6 +32,7 @@ type EnsembleConfig struct {
 	DiskHook func(id int64, op vfs.Op) error
 	Clients  func(id int64) []Endpoint
 	Server   Config
+	Backup   io.Reader
 	Seed     uint64
 	Logger   *slog.Logger
 }
@@ -167,7 +169,7 @@ func (e *Ensemble) Health() error {
 func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 	specs := make([]ServerSpec, 0, cfg.Servers)
 	networks := make(map[int64]Network)
-	bootstrap := true
+	bootstrap, restore := true, restorer(cfg.Backup)
 	var blank []int64 // servers that lost their disk or never had one
 	whole := true     // the other servers hold the whole history
 	for i := range cfg.Servers {
@@ -187,7 +189,10 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 				m.fs = vfs.OS
 			}
 		}
-		fresh, without, all, err := holds(m)
+		if err := restore(&Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}); err != nil {
+			return err
+		}
+		fresh, without, all, err := holds(m.fs, m.cfg.DataDir)
 		if err != nil {
 			return err
 		}
@@ -254,23 +259,6 @@ func (e *Ensemble) publish(specs []ServerSpec, placed bool) {
 	for _, m := range e.members {
 		m.cfg.published = specs
 	}
-}
-
-// holds reports whether a member's directory is empty, whether it also lacks the right to vote, and whether at most one
-// server has voted on its history.
-func holds(m *member) (fresh, without, all bool, err error) {
-	if fresh, err = txnlog.Fresh(m.fs, m.cfg.DataDir); err != nil {
-		return fresh, false, false, err
-	}
-	if fresh {
-		begun, err := txnlog.Begun(m.fs, m.cfg.DataDir)
-		return true, !begun, true, err
-	}
-	voters, known, err := txnlog.Voters(m.fs, m.cfg.DataDir)
-	if txnlog.IsDamage(err) {
-		err = nil // its server mends that
-	}
-	return false, false, known && len(voters) <= 1, err
 }
 
 // foreign returns an error if there are directories of servers outside the ensemble. They may hold entries that the

@@ -1,12 +1,15 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/vivarium-go/vivarium/zk/internal/migrate"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -100,19 +103,41 @@ func (i *installedSnapshot) Zxid() zab.Zxid { return zab.Zxid(i.tree.Applied()) 
 // as of, while the server goes on. What it writes is for Restore. An error of w
 // ends it; so does ctx, between two writes.
 func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, err error) {
+	h, err := s.takeSnapshot(ctx)
+	if err == nil {
+		err = h.writeTo(&contextWriter{ctx, w})
+	}
+	if err != nil {
+		return 0, fmt.Errorf("zk: snapshot: %w", err)
+	}
+	return int64(h.Zxid()), nil
+}
+
+// WriteBackup is zk.Server.WriteBackup.
+func (s *Server) WriteBackup(ctx context.Context, w io.Writer) error {
+	h, err := s.takeSnapshot(ctx)
+	if err == nil {
+		defer h.release()
+		err = migrate.WriteBackup(&contextWriter{ctx, w}, h.snap, time.Now())
+	}
+	if err != nil {
+		return fmt.Errorf("zk: backup: %w", err)
+	}
+	return nil
+}
+
+// takeSnapshot has the loop pin the tree. The caller releases the handle.
+func (s *Server) takeSnapshot(ctx context.Context) (*snapshotHandle, error) {
 	offer := newSnapshotOffer()
 	s.inbox.push(event{kind: eventCall, call: func(s *loop) { offer.take(s) }})
 	select {
 	case h := <-offer.taken:
-		if err := h.writeTo(&contextWriter{ctx, w}); err != nil {
-			return 0, fmt.Errorf("zk: snapshot: %w", err)
-		}
-		return int64(h.Zxid()), nil
+		return h, nil
 	case <-s.ctx.Done():
-		return 0, fmt.Errorf("zk: snapshot: %w", s.Err())
+		return nil, cmp.Or(s.Err(), ErrServerClosed)
 	case <-ctx.Done():
 		offer.giveUp()
-		return 0, fmt.Errorf("zk: snapshot: %w", context.Cause(ctx))
+		return nil, context.Cause(ctx)
 	}
 }
 

@@ -59,6 +59,8 @@ func sections() []section {
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),
 			script("log-dirs", "print the size of each replica", local+"--describe"),
+			script("backup", "write a backup of a running cluster, or verify one", local+"--file shop.backup"),
+			script("restore", "make the data directories of a new cluster from a backup", "--file shop.backup --data ./data"),
 			script("copy", "copy topics, groups and queues to another cluster", "--from old:9092 --to new:9092 --state ./copy"),
 			script("perf-producer", "measure writing", local+"--topic orders --num-records 100000 --record-size 100 --throughput -1"),
 			script("perf-consumer", "measure reading", local+"--topic orders --num-records 100000"),

@@ -31,7 +31,7 @@ var copyTool = &tool{
 	},
 }
 
-// logProgressEvery is how often a copy logs its progress if standard error is not a terminal.
+// logProgressEvery is how often a long command logs its progress if standard error is not a terminal.
 const logProgressEvery = 10 * time.Second
 
 func copyTopics(c *call) error {
@@ -120,7 +120,7 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	accept, errAccept := c.accepted()
 	cfg := transfer.Config{
 		Dir: c.text("state"), Topics: topics, Groups: groups, Replicas: int(c.number("replication-factor", 0)), Follow: c.has("follow"),
-		Accept: accept, Timeout: c.timeout, Progress: c.copyProgress(), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
+		Accept: accept, Timeout: c.timeout, Progress: c.showProgress("offsets"), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
 	}
 	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
 }
@@ -159,14 +159,19 @@ func (c *call) connectSide(s *settings) (*mq.Client, error) {
 	return c.client, err
 }
 
-func (c *call) copyProgress() func(done, total int64) {
+// showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
+func (c *call) showProgress(unit string) func(done, total int64) {
 	began, terminal := time.Now(), isTerminal(c.env.stderr)
 	told := began
 	return func(done, total int64) {
-		text := fmt.Sprintf("%d of %d offsets (%d%%), %.0f a second", done, total, 100*done/max(total, 1), float64(done)/time.Since(began).Seconds())
+		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
+		if done > total {
+			text = fmt.Sprintf("%d %s", done, unit)
+		}
+		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
 		if c.progress(func() string { return text }); !terminal && time.Since(told) >= logProgressEvery {
 			told = time.Now()
-			c.warnf("vivarium copy: %s\n", text)
+			c.warnf("vivarium %s: %s\n", c.tool.name, text)
 		}
 	}
 }

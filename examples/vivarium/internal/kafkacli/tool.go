@@ -41,8 +41,10 @@ var scripts = []*tool{
 
 // find is [Find] for the tool itself.
 func find(name string) *tool {
-	if name == copyTool.name {
-		return copyTool
+	for _, t := range []*tool{copyTool, backupTool, restoreTool} { // Kafka has no such scripts
+		if name == t.name {
+			return t
+		}
 	}
 	script := strings.TrimSuffix(strings.TrimSuffix(name, ".exe"), ".sh")
 	for _, t := range scripts {

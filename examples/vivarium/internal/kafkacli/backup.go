@@ -1,0 +1,182 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/backup"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+var backupTool = &tool{
+	name: "backup", about: "writes a backup of a running cluster, or verifies one", run: backUp,
+	flags: []flag{
+		bootstrapFlag, configFileFlag,
+		{"file", "FILE", "the backup, which is replaced only by a complete one; - for standard output or input"},
+		{"verify", "[FILE]", "read a backup and check it, without a cluster"},
+		{"keep-ms", "LONG", "fail if brokers have to keep segments from retention for longer; 3600000"},
+		{"keep-bytes", "LONG", "fail if a broker has to keep more; 8589934592"},
+		{"timeout-ms", "INT", "give up if there is no cut for so long, as when a partition has no leader; 60000"},
+	},
+}
+
+var restoreTool = &tool{
+	name: "restore", about: "makes the data directories of a new cluster from a backup", run: restore,
+	flags: []flag{
+		{"file", "FILE", "the backup; - for standard input"},
+		{"data", "DIR", "an empty directory, for the -data of vivarium node or up"},
+		{"nodes", "INT", "how many nodes the new cluster has; 1"},
+		{"id", "INT", "the one node to restore here; without it all, for vivarium up"},
+		{"name", "TEXT", "with --id: the same on all nodes, and a new one for each restore"},
+	},
+}
+
+// standardStream is the name of the file that is standard input or output.
+const standardStream = "-"
+
+func backUp(c *call) error {
+	if c.has("verify") {
+		return verifyBackup(c)
+	}
+	if err := cmp.Or(c.oneOf("file"), c.atLeast(1, "keep-ms", "keep-bytes", "timeout-ms")); err != nil {
+		return err
+	}
+	name := c.text("file")
+	if name == standardStream && isTerminal(c.env.stdout) {
+		return usagef("standard output is a terminal: redirect it, or name a file")
+	}
+	c.timeout = milliseconds(c.number("timeout-ms", 60_000))
+	if err := c.connect("vivarium-backup"); err != nil {
+		return err
+	}
+	var info backup.Info
+	write := func(w io.Writer) (err error) {
+		info, err = backup.Write(c.ctx, c.client, w, backup.Config{
+			Logger:  slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
+			KeepMax: milliseconds(c.number("keep-ms", 0)), KeepBytesMax: c.number("keep-bytes", 0), Timeout: c.timeout, Progress: c.showProgress("offsets"),
+		})
+		return cmp.Or(errors.Unwrap(err), err) // without the name of the operation, which the command adds
+	}
+	report, err := c.printf, error(nil)
+	if name == standardStream {
+		report, err = c.warnf, write(c.env.stdout) // not through the screen, for which a closed pipe is no failure
+	} else {
+		err = replaceFile(name, write)
+	}
+	if err == nil {
+		report("backed up %s\n", describeBackup(info))
+	}
+	return err
+}
+
+// replaceFile gives a file the content that write produces, durably, or leaves it as it is. Only its owner can read it.
+// A pipe or a device is written in place.
+func replaceFile(name string, write func(io.Writer) error) error {
+	if target, err := filepath.EvalSymlinks(name); err == nil {
+		name = target
+	}
+	if st, err := os.Stat(name); err == nil && !st.Mode().IsRegular() {
+		f, err := os.OpenFile(name, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		return cmp.Or(write(f), f.Close())
+	}
+	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.partial")
+	if err != nil {
+		return err
+	}
+	if err = write(f); err == nil {
+		err = f.Sync()
+	}
+	if err = cmp.Or(err, f.Close()); err == nil {
+		err = vfs.Rename(vfs.OS, f.Name(), name)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // readers refuse what cannot be removed
+	}
+	return err
+}
+
+func describeBackup(i backup.Info) string {
+	return fmt.Sprintf("cluster=%s time=%s znodes=%d topics=%d partitions=%d offsets=%d batch-bytes=%d bytes=%d",
+		i.Cluster, i.Time.UTC().Format(time.RFC3339), i.Znodes, i.Topics, i.Partitions, i.Offsets, i.BatchBytes, i.StreamBytes)
+}
+
+func verifyBackup(c *call) error {
+	name := cmp.Or(c.text("verify"), c.text("file"))
+	switch {
+	case name == "" || c.text("verify") != "" && c.has("file"):
+		return usagef("name one backup, after --verify or after --file")
+	case c.has("bootstrap-server"):
+		return usagef("--verify reads an existing backup, and takes no %s", c.typed("bootstrap-server"))
+	}
+	if err := c.excludes("verify", "command-config", "keep-ms", "keep-bytes", "timeout-ms"); err != nil {
+		return err
+	}
+	info, err := c.readBackup(name, func(r io.Reader) (backup.Info, error) { return backup.Verify(c.ctx, r) })
+	if err == nil {
+		c.printf("verified %s\n", describeBackup(info))
+	}
+	return err
+}
+
+// oldBackup is the age from which a restore warns of retention.
+const oldBackup = 24 * time.Hour
+
+func restore(c *call) error {
+	if err := cmp.Or(c.oneOf("file"), c.oneOf("data"), c.atLeast(1, "nodes", "id")); err != nil {
+		return err
+	}
+	cfg := backup.RestoreConfig{DataDir: c.text("data"), Nodes: int(c.number("nodes", 1)), Node: int32(c.number("id", 0)), Name: c.text("name")}
+	info, err := c.readBackup(c.text("file"), func(r io.Reader) (backup.Info, error) { return backup.Restore(c.ctx, r, cfg) })
+	if err != nil {
+		return err
+	}
+	c.printf("restored %s\n", describeBackup(info))
+	if info.Chroot != "" {
+		c.warnf("vivarium restore: the brokers need the chroot %s, as the original's had\n", info.Chroot)
+	}
+	if age := time.Since(info.Time); age > oldBackup {
+		c.warnf("vivarium restore: the backup is %v old, and brokers apply retention as soon as they start; "+
+			"to keep what has expired since, raise log.retention.ms and offsets.retention.minutes\n", age.Round(time.Hour))
+	}
+	return nil
+}
+
+// readBackup calls read with a file or standard input, and shows how far it has come.
+func (c *call) readBackup(name string, read func(io.Reader) (backup.Info, error)) (backup.Info, error) {
+	r := &progressReader{Reader: c.env.stdin, show: c.showProgress("bytes")}
+	if name != standardStream {
+		f, err := os.Open(name)
+		if err != nil {
+			return backup.Info{}, err
+		}
+		defer f.Close()
+		if st, err := f.Stat(); err == nil {
+			r.total = st.Size()
+		}
+		r.Reader = f
+	}
+	info, err := read(r)
+	return info, cmp.Or(errors.Unwrap(err), err) // without the name of the operation
+}
+
+type progressReader struct {
+	io.Reader
+	done, total int64 // total is 0 for a pipe
+	show        func(done, total int64)
+}
+
+func (r *progressReader) Read(b []byte) (int, error) {
+	n, err := r.Reader.Read(b)
+	r.done += int64(n)
+	r.show(r.done, r.total)
+	return n, err
+}

@@ -1,0 +1,157 @@
+// Package backupfile reads and writes the stream of a backup. mq/docs/backup.md defines the format, which later
+// releases must keep reading. The package knows the frames, their order and the znodes in them, which is all that
+// package zk needs. Package mq/internal/restore gives a meaning to partitions and batches.
+//
+//	stream   "vivback" | version u8 = 1 | frames
+//	frame    kind u8 | codec u8 | stored length u32 | length u32 | CRC-32C of the stored bytes u32 | chain u32 | stored bytes
+//
+// chain is the CRC-32C of the 14 bytes before it, continued from the chain of the previous frame. So a reader can trust
+// the lengths before it allocates, and notices a frame that is missing, repeated or from another backup.
+package backupfile
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"math"
+	"time"
+)
+
+// Magic begins every backup. The version follows it.
+const Magic = "vivback"
+
+const (
+	version     = 1
+	frameHeader = 18
+	// FrameBytesMax bounds a frame's payload. It is above the largest request of a producer.
+	FrameBytesMax = 256 << 20
+
+	codecNone, codecSnappy = 0, 1
+	// expansionMax is more than Snappy can reach: 3 bytes stand for 64 at most.
+	expansionMax = 32
+)
+
+// Kind says what a frame holds.
+type Kind byte
+
+// The kinds of frames. A stream is Header Znodes* (Partition Batches*)* End. A Header may come again anywhere, and then
+// makes all earlier frames void.
+const (
+	KindHeader    Kind = 'H'
+	KindZnodes    Kind = 'Z'
+	KindPartition Kind = 'P'
+	KindBatches   Kind = 'B'
+	kindEnd       Kind = 'E'
+)
+
+// ErrDamaged is wrapped by every error about the bytes of a stream.
+var ErrDamaged = errors.New("the backup is damaged or incomplete")
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Header is the JSON in a frame of KindHeader.
+type Header struct {
+	ID   string    `json:"id"` // random
+	Time time.Time `json:"time"`
+	Zxid int64     `json:"zxid"` // of the last transaction in the znodes
+	// Brokers is how many brokers the cluster had, and Chroot where its znodes are. A backup of an ensemble has
+	// neither.
+	Brokers int    `json:"brokers,omitempty"`
+	Chroot  string `json:"chroot,omitempty"`
+}
+
+// Znode is a znode that is not ephemeral.
+type Znode struct {
+	Path                string
+	Data                []byte // nil: null
+	ACL                 []ACL
+	Czxid, Mzxid, Pzxid int64
+	Ctime, Mtime        int64 // in milliseconds
+	Version, Aversion   int32
+	Creates             int32 // how many children it has ever had, which numbers the next sequential one
+	Container           bool
+	TTL                 int64 // in milliseconds; 0: none
+}
+
+// ACL is an entry of a znode's access control list.
+type ACL struct {
+	Perms      int32
+	Scheme, ID string
+}
+
+func appendText(b []byte, s string) []byte {
+	return append(binary.AppendVarint(b, int64(len(s))), s...)
+}
+
+func (z *Znode) appendTo(b []byte) []byte {
+	b = appendText(b, z.Path)
+	length, container := int64(len(z.Data)), int64(0)
+	if z.Data == nil {
+		length = -1
+	}
+	if z.Container {
+		container = 1
+	}
+	b = append(binary.AppendVarint(b, length), z.Data...)
+	b = binary.AppendVarint(b, int64(len(z.ACL)))
+	for _, a := range z.ACL {
+		b = appendText(appendText(binary.AppendVarint(b, int64(a.Perms)), a.Scheme), a.ID)
+	}
+	for _, n := range [...]int64{z.Czxid, z.Mzxid, z.Pzxid, z.Ctime, z.Mtime, int64(z.Version), int64(z.Aversion), int64(z.Creates), container, z.TTL} {
+		b = binary.AppendVarint(b, n)
+	}
+	return b
+}
+
+// EachZnode calls fn with the znodes in the payload of a frame, until fn fails. A znode is valid during its call, and
+// fn may change its fields.
+func EachZnode(payload []byte, fn func(*Znode) error) error {
+	f := fields{rest: payload}
+	var z Znode
+	for len(f.rest) > 0 {
+		z = Znode{Path: string(f.bytes()), Data: f.bytes(), ACL: z.ACL[:0]}
+		for range f.within(0, int64(len(f.rest)/3)) {
+			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes()), string(f.bytes())})
+		}
+		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {
+			*n = f.within(math.MinInt64, math.MaxInt64)
+		}
+		z.Version, z.Aversion, z.Creates = f.int32(), f.int32(), f.int32()
+		z.Container, z.TTL = f.within(0, 1) == 1, f.within(0, math.MaxInt64)
+		if f.bad {
+			return Damaged("the znode %.200q cannot be decoded", z.Path)
+		}
+		if err := fn(&z); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fields is a sticky reader of varints and byte strings.
+type fields struct {
+	rest []byte
+	bad  bool
+}
+
+func (f *fields) within(least, most int64) int64 {
+	v, n := binary.Varint(f.rest)
+	if n <= 0 || v < least || v > most {
+		f.rest, f.bad = nil, true
+		return 0
+	}
+	f.rest = f.rest[n:]
+	return v
+}
+
+func (f *fields) int32() int32 { return int32(f.within(math.MinInt32, math.MaxInt32)) }
+
+func (f *fields) bytes() (b []byte) {
+	switch n := f.within(-1, math.MaxInt32); {
+	case n > int64(len(f.rest)):
+		f.rest, f.bad = nil, true
+	case n >= 0:
+		b, f.rest = f.rest[:n:n], f.rest[n:]
+	}
+	return b
+}

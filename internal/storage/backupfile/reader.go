@@ -1,0 +1,151 @@
+package backupfile
+
+import (
+	"bufio"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"slices"
+
+	"github.com/klauspost/compress/s2"
+)
+
+// growBytes is how much of a frame is allocated before any of it has arrived.
+const growBytes = 2 << 20
+
+// Damaged returns an error that wraps ErrDamaged.
+func Damaged(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
+}
+
+// Reader reads the frames of a stream, and checks their checksums and their order.
+type Reader struct {
+	// Header is that of the last frame of KindHeader.
+	Header Header
+
+	r      *bufio.Reader
+	offset int64
+	chain  uint32
+	last   Kind
+	stored []byte
+}
+
+// NewReader returns a reader of a stream that ends where r does.
+func NewReader(r io.Reader) *Reader { return &Reader{r: bufio.NewReader(r)} }
+
+// Offset returns how many bytes have been read.
+func (r *Reader) Offset() int64 { return r.offset }
+
+// Next returns the next frame, for whose payload it reuses buf. It returns io.EOF once the whole stream has proved
+// complete. The reader must not be used after an error.
+func (r *Reader) Next(buf []byte) (kind Kind, payload []byte, err error) {
+	if r.offset == 0 {
+		if err := r.readMagic(); err != nil {
+			return 0, nil, err
+		}
+	}
+	at := r.offset
+	if kind, payload, err = r.readFrame(buf[:0]); err != nil {
+		return 0, nil, err
+	}
+	if !kind.follows(r.last) {
+		return 0, nil, Damaged("the frame at byte %d is of kind %q, after one of kind %q", at, byte(kind), byte(r.last))
+	}
+	switch r.last = kind; kind {
+	case KindHeader:
+		r.Header = Header{}
+		if err := json.Unmarshal(payload, &r.Header); err != nil {
+			return 0, nil, Damaged("the header at byte %d: %v", at, err)
+		}
+	case kindEnd:
+		if _, err = r.r.ReadByte(); err == nil {
+			err = Damaged("there are bytes after its end, at byte %d", r.offset)
+		}
+	}
+	return kind, payload, err
+}
+
+// follows reports whether a frame of this kind may come after one of the kind last, which is 0 at the start.
+func (k Kind) follows(last Kind) bool {
+	switch k {
+	case KindHeader:
+		return true
+	case KindZnodes:
+		return last == KindHeader || last == KindZnodes
+	case KindBatches:
+		return last == KindPartition || last == KindBatches
+	case KindPartition, kindEnd:
+		return last != 0
+	}
+	return false
+}
+
+func (r *Reader) readMagic() error {
+	b, err := r.append(nil, len(Magic)+1)
+	switch {
+	case err != nil:
+		return err
+	case string(b[:len(Magic)]) != Magic:
+		return Damaged("it begins with %q, not with %q", b[:len(Magic)], Magic)
+	case b[len(Magic)] != version:
+		return Damaged("it is of version %d, and this release reads version %d", b[len(Magic)], version)
+	}
+	r.chain = crc32.Checksum(b, castagnoli)
+	return nil
+}
+
+func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
+	at := r.offset
+	head, err := r.append(make([]byte, 0, frameHeader), frameHeader)
+	if err != nil {
+		return 0, nil, err
+	}
+	field := func(at int) uint32 { return binary.BigEndian.Uint32(head[at:]) }
+	if r.chain = crc32.Update(r.chain, castagnoli, head[:14]); r.chain != field(14) {
+		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
+	}
+	codec, stored, length := head[1], int64(field(2)), int64(field(6))
+	into := &buf
+	switch {
+	case codec == codecNone && stored == length && length <= FrameBytesMax:
+	case codec == codecSnappy && stored < length && length <= min(FrameBytesMax, stored*expansionMax):
+		into = &r.stored
+	default:
+		return 0, nil, Damaged("the frame at byte %d has codec %d, and %d bytes for %d", at, codec, stored, length)
+	}
+	if *into, err = r.append((*into)[:0], int(stored)); err != nil {
+		return 0, nil, err
+	}
+	if crc32.Checksum(*into, castagnoli) != field(10) {
+		return 0, nil, Damaged("the checksum of the frame at byte %d is wrong", at)
+	}
+	if codec == codecSnappy {
+		n, err := s2.DecodedLen(r.stored)
+		if err == nil && int64(n) == length {
+			buf, err = s2.Decode(slices.Grow(buf, n)[:n], r.stored)
+		}
+		if err != nil || int64(n) != length {
+			return 0, nil, Damaged("the frame at byte %d cannot be decompressed", at)
+		}
+	}
+	return Kind(head[0]), buf, nil
+}
+
+// append appends n bytes of the stream. Memory grows with what has arrived.
+func (r *Reader) append(b []byte, n int) ([]byte, error) {
+	for n > 0 {
+		step := min(n, max(growBytes, len(b)))
+		b = slices.Grow(b, step)
+		got, err := io.ReadFull(r.r, b[len(b):len(b)+step])
+		b, n, r.offset = b[:len(b)+got], n-got, r.offset+int64(got)
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			return nil, Damaged("it is cut off at byte %d", r.offset)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}

@@ -1,0 +1,238 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cut"
+	"github.com/vivarium-go/vivarium/mq/internal/restore"
+)
+
+// attempt takes one cut and reads it. Package cut has the steps, and why they give a consistent cut.
+type attempt struct {
+	client *mq.Client
+	out    *backupfile.Writer
+	cfg    *Config
+	number int
+
+	brokers  []*broker // those that have begun
+	catalog  *restore.Catalog
+	accepted bool // the cut is consistent, and its records are being read
+}
+
+// section is a partition of the cut.
+type section struct {
+	restore.Section
+	leader *broker
+	log    cut.Log
+}
+
+// run closes its connections when it returns, and so ends whatever the brokers hold for it.
+func (a *attempt) run(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	leaders, err := a.begin(ctx)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(cut.Args{Op: cut.Hold}); return err })...); err != nil {
+		return err
+	}
+	source := a.brokers[a.number%len(a.brokers)]
+	header, err := askJSON[backupfile.Header](source, cut.Args{Op: cut.Snapshot})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(askAll(leaders, (*broker).cut)...); err != nil {
+		return err
+	}
+	if err := a.copyZnodes(source, &header); err != nil {
+		return err
+	}
+	sections, err := a.match()
+	if err != nil {
+		return err
+	}
+	a.accepted = true
+	done := int64(0)
+	for i := range sections {
+		if err := a.copySection(&sections[i], done); err != nil {
+			return fmt.Errorf("reading %s-%d: %w", sections[i].Topic, sections[i].Partition, err)
+		}
+		done += sections[i].End - sections[i].Start
+	}
+	return nil
+}
+
+// askAll calls ask for all brokers at once.
+func askAll(brokers []*broker, ask func(*broker) error) []error {
+	errs := make([]error, len(brokers))
+	var wg sync.WaitGroup
+	for i, b := range brokers {
+		wg.Go(func() { errs[i] = ask(b) })
+	}
+	wg.Wait()
+	return errs
+}
+
+// begin has the brokers pin their logs, and returns those that lead partitions. It does without any other.
+func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
+	cfg := a.client.Config()
+	asking, cancel := context.WithTimeout(ctx, cfg.RequestTimeout)
+	defer cancel()
+	cluster, err := a.client.Cluster(asking)
+	if errors.Is(err, mq.ErrClosed) {
+		return nil, fatal{err}
+	} else if err != nil {
+		return nil, err
+	}
+	var all []*broker
+	for _, b := range cluster.Brokers {
+		all = append(all, &broker{BrokerInfo: b})
+	}
+	args := cut.Args{Op: cut.Begin, KeepMillis: max(a.cfg.KeepMax.Milliseconds(), 1), KeepBytes: a.cfg.KeepBytesMax}
+	errs := askAll(all, func(b *broker) (err error) {
+		if err = b.connect(ctx, &cfg); err == nil {
+			b.begun, err = askJSON[cut.Begun](b, args)
+		}
+		return err
+	})
+	for i, b := range all {
+		if _, ends := errors.AsType[fatal](errs[i]); ends {
+			return nil, errs[i]
+		} else if errs[i] == nil {
+			a.brokers = append(a.brokers, b)
+		}
+	}
+	if len(a.brokers) == 0 {
+		return nil, cmp.Or(errors.Join(errs...), errors.New("the cluster has no brokers"))
+	}
+	for _, b := range a.brokers {
+		if b.begun.Missing != "" {
+			return nil, fmt.Errorf("%s has no leader that serves it", b.begun.Missing)
+		}
+		for _, id := range b.begun.Leaders {
+			if leader := a.broker(id); leader == nil {
+				return nil, errors.Join(append(errs, fmt.Errorf("broker %d leads partitions, and does not take part", id))...)
+			} else if !slices.Contains(leaders, leader) {
+				leaders = append(leaders, leader)
+			}
+		}
+	}
+	return leaders, nil
+}
+
+// broker returns a broker that has begun, or nil.
+func (a *attempt) broker(id int32) *broker {
+	if i := slices.IndexFunc(a.brokers, func(b *broker) bool { return b.ID == id }); i >= 0 {
+		return a.brokers[i]
+	}
+	return nil
+}
+
+// output marks an error of the stream's writer.
+func output(err error) error {
+	if err != nil {
+		return fatal{err}
+	}
+	return nil
+}
+
+func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
+	a.catalog = restore.NewCatalog(h)
+	if err := backupfile.JSON(a.out, backupfile.KindHeader, h); err != nil {
+		return output(err)
+	}
+	for {
+		znodes, err := source.ask(cut.Args{Op: cut.Znodes})
+		if err != nil || len(znodes) == 0 {
+			return err
+		}
+		if err := cmp.Or(backupfile.EachZnode(znodes, a.catalog.AddZnode), a.out.Frame(backupfile.KindZnodes, znodes)); err != nil {
+			return output(err)
+		}
+	}
+}
+
+// match finds each partition of the znodes in the cut of its leader. The internal topics come first, since they lose
+// most by not being compacted.
+func (a *attempt) match() ([]section, error) {
+	var internal, others []section
+	for _, name := range slices.Sorted(maps.Keys(a.catalog.Topics)) {
+		t := a.catalog.Topics[name]
+		for i := range int32(len(t.Replicas)) {
+			state, led := t.States[i]
+			part := cut.Part{Topic: t.ID, Index: i}
+			if !led { // unless its znodes were being deleted while they were read, it has never had a leader
+				if slices.ContainsFunc(a.brokers, func(b *broker) bool { _, listed := b.logs[part]; return listed }) {
+					return nil, fmt.Errorf("%s-%d is being deleted", name, i)
+				}
+				continue
+			}
+			s := section{leader: a.broker(state.Leader)}
+			if s.leader == nil || s.leader.logs == nil {
+				return nil, fmt.Errorf("%s-%d has no leader that took part in the cut", name, i)
+			}
+			// A partition that its first leader does not list is newer than the hold, and so empty.
+			if s.log = s.leader.logs[part]; s.log.Problem != "" || s.log.Epoch != state.LeaderEpoch {
+				return nil, fmt.Errorf("%s-%d: %s", name, i, cmp.Or(s.log.Problem, "its leader has changed"))
+			}
+			s.Section = restore.Section{Topic: name, Partition: i, Start: s.log.Start, End: s.log.End}
+			if a.catalog.AddSection(&s.Section); backend.InternalTopic(name) {
+				internal = append(internal, s)
+			} else {
+				others = append(others, s)
+			}
+		}
+	}
+	return append(internal, others...), nil
+}
+
+// copySection writes a partition. done is how many offsets the earlier ones have.
+func (a *attempt) copySection(s *section, done int64) (err error) {
+	described := s.Section
+	if s.log.HasProducers {
+		if described.Producers, err = s.leader.ask(cut.Args{Op: cut.Producers, Part: s.log.Part}); err != nil {
+			return err
+		}
+	}
+	if err := backupfile.JSON(a.out, backupfile.KindPartition, &described); err != nil {
+		return output(err)
+	}
+	for next := s.Start; next < s.End; {
+		batches, err := s.leader.ask(cut.Args{Op: cut.Batches, Part: s.log.Part, From: next})
+		if err != nil {
+			return err
+		}
+		if len(batches) == 0 {
+			return fmt.Errorf("broker %d has no batch at offset %d", s.leader.ID, next)
+		}
+		if next, err = s.Follow(next, batches); err != nil {
+			return err
+		}
+		if err := a.out.Frame(backupfile.KindBatches, batches); err != nil {
+			return output(err)
+		}
+		if a.catalog.Info.BatchBytes += int64(len(batches)); a.cfg.Progress != nil {
+			a.cfg.Progress(done+next-s.Start, a.catalog.Info.Offsets)
+		}
+	}
+	return nil
+}
+
+func askJSON[T any](b *broker, args cut.Args) (value T, err error) {
+	body, err := b.ask(args)
+	if err == nil {
+		err = json.Unmarshal(body, &value)
+	}
+	return value, err
+}

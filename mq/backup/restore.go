@@ -1,0 +1,128 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/owner"
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/restore"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// ErrDamaged is wrapped by the error about a stream that is damaged, cut off, or no backup that this release knows.
+var ErrDamaged = backupfile.ErrDamaged
+
+// Info describes a backup.
+type Info struct {
+	Cluster string    // the id of the original
+	Time    time.Time // of the cut
+	// Chroot is where the brokers' znodes are, and what the restored brokers need in Config.Zookeeper. Mostly empty.
+	Chroot string
+	// The counts include the brokers' own znodes and the internal topics.
+	Znodes, Topics, Partitions int
+	// Offsets is the sum of the distances from each log's start to its end, in which compacted records count too.
+	Offsets int64
+	// BatchBytes is the size of all record batches, and StreamBytes that of the backup.
+	BatchBytes, StreamBytes int64
+}
+
+// Verify reads a backup to the end of r without restoring it. It checks all checksums, those of the record batches
+// too, and that every partition is complete. Its memory grows with the number of partitions only.
+func Verify(ctx context.Context, r io.Reader) (Info, error) {
+	info, err := restore.Verify(ctx, r)
+	if err != nil {
+		return Info{}, fmt.Errorf("verify: %w", err)
+	}
+	return Info(info), nil
+}
+
+// RestoreConfig says where a restored cluster goes. Only DataDir has no default.
+type RestoreConfig struct {
+	// DataDir must be empty or absent. It gets the directories zk-ID and mq-ID of each node that is restored. That is
+	// the DataDir of mq.StartCluster and, if it holds one node, of mq.StartNode.
+	DataDir string
+	// FS is the disk. Nil: the operating system's.
+	FS vfs.FS
+	// Nodes is how many nodes the new cluster has, whatever the original had. Their ids are 1, 2, … 0: 1.
+	Nodes int
+	// Node is the one node to restore here. The other machines restore theirs from the same backup, with the same Nodes
+	// and Name. 0: all nodes.
+	Node int32
+	// Name is any text that no other restore of this backup has used. The new cluster's identity is derived from it. It
+	// is required if Node is one of several. Empty: a random one.
+	Name string
+}
+
+// nodesMax is the highest id of a ZooKeeper server.
+const nodesMax = 254
+
+func (c *RestoreConfig) complete() error {
+	c.FS, c.Nodes = cmp.Or(c.FS, vfs.OS), cmp.Or(c.Nodes, 1)
+	switch {
+	case c.DataDir == "":
+		return errors.New("DataDir is not set")
+	case c.Nodes < 1 || c.Nodes > nodesMax:
+		return fmt.Errorf("a cluster of %d nodes, want 1 to %d", c.Nodes, nodesMax)
+	case c.Node < 0 || int(c.Node) > c.Nodes:
+		return fmt.Errorf("node %d is not one of %d nodes (Nodes, --nodes)", c.Node, c.Nodes)
+	case c.Node > 0 && c.Nodes > 1 && c.Name == "":
+		return errors.New("nodes that are restored one by one need a name (Name, --name): the same on all of them, and a new one for each restore")
+	}
+	c.Name = cmp.Or(c.Name, rand.Text())
+	names, err := c.FS.ReadDir(c.DataDir)
+	for _, name := range names {
+		if name != "lost+found" {
+			return fmt.Errorf("%s is not empty: it has %s", c.DataDir, name)
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// Restore reads a backup to the end of r, and writes the data directories of a new cluster, which it does not start. It
+// holds the znodes in memory, as a server does.
+//
+// Replicas are placed anew. A partition keeps their number as far as there are nodes, and one that was on every broker
+// gets up to three.
+//
+// If the stream is refused, DataDir is left empty. After any other failure, or a kill, no broker starts on what is
+// left.
+func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) {
+	if err := cfg.complete(); err != nil {
+		return Info{}, fmt.Errorf("restore: %w", err)
+	}
+	plan := restore.Plan{Brokers: cfg.Nodes, Name: cfg.Name, Dirs: map[int32]restore.Dir{}}
+	for id := int32(1); int(id) <= cfg.Nodes; id++ {
+		if cfg.Node == 0 || cfg.Node == id {
+			plan.Dirs[id] = restore.Dir{FS: cfg.FS, Path: filepath.Join(cfg.DataDir, fmt.Sprint("mq-", id))}
+		}
+	}
+	plan.Ensemble = func(znodes []byte) error {
+		for id := range plan.Dirs {
+			server := zk.Config{ID: int64(id), FS: cfg.FS, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id))}
+			server.Servers = []zk.ServerSpec{{ID: server.ID, Peer: "localhost:2888"}} // for validation; no address is stored
+			if _, err := zk.Restore(server, bytes.NewReader(znodes)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	give := owner.Keep(cfg.FS, cfg.DataDir)
+	info, err := restore.Run(ctx, r, plan)
+	if err = errors.Join(err, give()); err != nil {
+		return Info{}, fmt.Errorf("restore: %w", err)
+	}
+	return Info(info), nil
+}

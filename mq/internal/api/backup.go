@@ -1,0 +1,68 @@
+package api
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cut"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+const (
+	keyBackup = cut.Key
+	// backupsMax bounds the backups that read from a broker at a time.
+	backupsMax = 8
+)
+
+// backupLink is the backup that reads over a connection.
+type backupLink struct {
+	backend.Backup
+	cancel context.CancelFunc
+}
+
+// offerBackup advertises the API to backups only, and only once every broker has it.
+func (s *Server) offerBackup(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if req.ClientSoftwareName == cut.Software && s.backend.Backups != nil && s.backend.Metadata.Image().Backups() {
+		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyBackup})
+	}
+}
+
+// backup denies everybody who has an access, since a super user has none. No ACL grants passwords and znodes.
+func (a *access) backup(_ *cut.Request, denied *cut.Response) bool {
+	denied.Code, denied.Body = kerr.ClusterAuthorizationFailed, []byte("a backup needs a super user, and "+a.client.Principal+" is none")
+	return false
+}
+
+func (s *Server) backup(cl *call, req *cut.Request) {
+	c := cl.c
+	if c.backup.Load() == nil {
+		if s.backend.Backups == nil || !s.backend.Metadata.Image().Backups() {
+			cl.reply(&cut.Response{Code: kerr.UnsupportedVersion, Body: []byte("a broker of an earlier release is running")})
+			return
+		}
+		if s.backups.Add(1) > backupsMax {
+			s.backups.Add(-1)
+			cl.reply(&cut.Response{Code: kerr.ThrottlingQuotaExceeded, Body: []byte("too many backups are running")})
+			return
+		}
+		_, inProcess := c.nc.RemoteAddr().(memnet.Addr)
+		ctx, cancel := context.WithCancel(s.ctx)
+		l := &backupLink{s.backend.Backups(ctx, s.cfg.Authorizer != nil || inProcess), cancel}
+		c.backup.Store(l)
+		s.wg.Go(func() {
+			defer s.backups.Add(-1)
+			l.Run()
+		})
+	}
+	cl.background(func() { cl.end(c.backup.Load().Serve(cl.begin(), &req.Args)) })
+}
+
+// end ends a backup, which may be nil, when its connection is no longer read.
+func (l *backupLink) end() {
+	if l != nil {
+		l.cancel()
+	}
+}

@@ -1,0 +1,261 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/cut"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// backupReadBytes is how much of a log one response has, unless a batch is larger.
+	backupReadBytes = 1 << 20
+	// backupCheckPeriod is how often the bounds of a backup are checked.
+	backupCheckPeriod = 250 * time.Millisecond
+	// commitPause is how often a cut looks whether its ends are committed.
+	commitPause = 5 * time.Millisecond
+)
+
+// backup implements backend.Backup: it is this broker's part in one attempt of a backup. Package cut has the steps.
+type backup struct {
+	*parts
+	ctx        context.Context // ends with the connection
+	privileged bool
+	wg         sync.WaitGroup // the writer of the znodes
+
+	// turn is held while a request is served or the bounds are checked, and guards the rest.
+	turn    chan struct{}
+	next    cut.Op // the first of the steps Begin to Cut that may still come
+	bounds  cut.Args
+	began   time.Time
+	logs    map[cut.Part]*pinnedLog
+	release func() bool // of the appends; nil unless Hold has come
+	znodes  *backupfile.Reader
+	ended   error // why nothing is pinned any more
+}
+
+// pinnedLog is a partition that the broker leads.
+type pinnedLog struct {
+	cut.Log
+	replica *replicas.Replica // nil, like pin, if the replica did not lead
+	pin     *partition.Pin
+	done    bool // the pin is released
+}
+
+// backupRefusal is an error after which a backup does not begin again.
+type backupRefusal struct {
+	code kerr.Code
+	error
+}
+
+func (b *parts) newBackup(ctx context.Context, privileged bool) backend.Backup {
+	return &backup{parts: b, ctx: ctx, privileged: privileged, turn: make(chan struct{}, 1), logs: map[cut.Part]*pinnedLog{}}
+}
+
+// Run implements backend.Backup.
+func (b *backup) Run() {
+	for live := true; live; {
+		live = retry.Sleep(b.ctx, backupCheckPeriod) == nil
+		b.turn <- struct{}{}
+		if !live {
+			b.end(kerr.ErrClosed)
+		} else if err := b.checkBounds(); err != nil {
+			b.cfg.Logger.Warn("a backup is given up", "err", err)
+			b.end(backupRefusal{kerr.PolicyViolation, err})
+		}
+		<-b.turn
+	}
+	b.wg.Wait()
+}
+
+func (b *backup) end(why error) {
+	if b.ended = why; b.release != nil {
+		b.release()
+	}
+	for _, l := range b.logs {
+		l.unpin()
+	}
+	clear(b.logs)
+}
+
+func (l *pinnedLog) unpin() {
+	if l.done = true; l.pin != nil {
+		l.pin.Release()
+	}
+}
+
+// checkBounds returns why the logs cannot stay pinned, or nil.
+func (b *backup) checkBounds() error {
+	kept := int64(0)
+	for _, l := range b.logs {
+		if l.done || l.pin == nil {
+			continue
+		}
+		n := l.pin.Kept()
+		switch kept += n; {
+		case time.Since(b.began).Milliseconds() > b.bounds.KeepMillis:
+			return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
+		case kept > b.bounds.KeepBytes:
+			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.bounds.KeepBytes)
+		case n > 0 && l.replica.Dir().Full():
+			return fmt.Errorf("it keeps segments from retention, and the disk of %s is full", l.replica.Dir().Label())
+		}
+	}
+	return nil
+}
+
+// Serve implements backend.Backup.
+func (b *backup) Serve(dst []byte, req *cut.Args) []byte {
+	b.turn <- struct{}{}
+	defer func() { <-b.turn }()
+	out, err := b.serve(new(cut.Response).AppendTo(dst), req)
+	if err == nil {
+		return out
+	}
+	resp := cut.Response{Code: kerr.BrokerNotAvailable, Body: []byte(err.Error())}
+	if refusal, ok := errors.AsType[backupRefusal](err); ok {
+		resp.Code = refusal.code
+	}
+	return resp.AppendTo(dst)
+}
+
+func (b *backup) serve(dst []byte, req *cut.Args) ([]byte, error) {
+	switch {
+	case b.ended != nil:
+		return nil, b.ended
+	case req.Op <= cut.Cut && req.Op < b.next, req.Op != cut.Begin && b.next == cut.Begin:
+		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
+	}
+	b.next = max(b.next, min(req.Op, cut.Cut)+1)
+	switch req.Op {
+	case cut.Begin:
+		return b.begin(dst, req)
+	case cut.Hold:
+		if b.release = b.host.HoldAppends(cut.Lease); b.release == nil {
+			return nil, errors.New("another backup is taking its cut")
+		}
+		b.pinLeaders()
+		return dst, nil
+	case cut.Snapshot:
+		return b.snapshot(dst)
+	case cut.Cut:
+		return b.cut(dst)
+	case cut.Znodes:
+		return b.readZnodes(dst)
+	}
+	l := b.logs[req.Part]
+	switch {
+	case l == nil || l.Problem != "":
+		return nil, fmt.Errorf("partition %d of topic %v is not in the cut", req.Part.Index, req.Part.Topic)
+	case req.Op == cut.Producers:
+		return append(dst, l.pin.Producers...), nil
+	case req.Op == cut.Batches && !l.done:
+		return l.read(dst, req.From)
+	}
+	return nil, fmt.Errorf("step %d of a backup is unknown, or out of order", req.Op)
+}
+
+func appendJSON[T any](dst []byte, value T) ([]byte, error) {
+	body, err := json.Marshal(value)
+	return append(dst, body...), err
+}
+
+func (b *backup) begin(dst []byte, req *cut.Args) ([]byte, error) {
+	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
+		return nil, errors.New("it has no connection to the ensemble")
+	}
+	b.bounds, b.began = *req, time.Now()
+	return appendJSON(dst, b.pinLeaders())
+}
+
+// pinLeaders pins the logs that the broker has begun to lead since the last call. It lists those that it ought to lead
+// too, so that a partition which is not listed is known to have had no append here.
+func (b *backup) pinLeaders() (seen cut.Begun) {
+	for _, p := range b.host.All() {
+		part := cut.Part(p.Key())
+		if epoch, _, leads := p.Leadership(); leads && (b.logs[part] == nil || b.logs[part].pin == nil) {
+			pin := p.Log().Pin()
+			b.logs[part] = &pinnedLog{Log: cut.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
+		}
+	}
+	img := b.view.Image()
+	for _, t := range img.Topics {
+		for i := range t.Partitions {
+			p, part := &t.Partitions[i], cut.Part{Topic: t.ID, Index: int32(i)}
+			leader := img.Leader(p)
+			if p.Version >= 0 && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
+				b.logs[part], leader = &pinnedLog{Log: cut.Log{Part: part, Problem: "its leader does not serve it"}}, layout.NoLeader
+			}
+			if leader == layout.NoLeader && p.Version >= 0 {
+				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)
+			} else if leader != layout.NoLeader && !slices.Contains(seen.Leaders, leader) {
+				seen.Leaders = append(seen.Leaders, leader)
+			}
+		}
+	}
+	return seen
+}
+
+// cut notes the ends of the logs, lets appends go on, and waits until those ends are committed.
+func (b *backup) cut(dst []byte) ([]byte, error) {
+	var waiting []*pinnedLog
+	for _, l := range b.logs {
+		if l.pin != nil {
+			l.End, waiting = l.replica.Log().LEO(), append(waiting, l)
+		}
+	}
+	if b.release == nil || !b.release() {
+		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", cut.Lease)
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, cut.CommitWait)
+	defer cancel()
+	for waiting = slices.DeleteFunc(waiting, settled); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
+		waiting = slices.DeleteFunc(waiting, settled)
+	}
+	for _, l := range waiting {
+		l.Problem = "its last records are not replicated: too few replicas are in sync"
+	}
+	logs := make([]cut.Log, 0, len(b.logs))
+	for _, l := range b.logs {
+		if logs = append(logs, l.Log); l.Problem != "" || l.Start == l.End {
+			l.unpin()
+		}
+	}
+	return appendJSON(dst, logs)
+}
+
+// settled reports whether the end of a log is committed, or can no longer be in the epoch of its pin.
+func settled(l *pinnedLog) bool {
+	epoch, committed, leads := l.replica.Leadership()
+	if !leads || epoch != l.Epoch {
+		l.Problem = "its leader has changed"
+	}
+	return l.Problem != "" || committed >= l.End || l.Start == l.End
+}
+
+// read appends batches, and releases the pin after the last.
+func (l *pinnedLog) read(dst []byte, from int64) ([]byte, error) {
+	out, err := l.pin.Read(slices.Grow(dst, backupReadBytes), from, backupReadBytes, l.End)
+	if err != nil {
+		l.replica.StateLog().Unreadable(err)
+		return nil, err
+	}
+	if len(out) > len(dst) && batch.End(out[len(dst):]) >= l.End {
+		l.unpin()
+	}
+	return out, nil
+}
