@@ -78,7 +78,7 @@ type QueueConfig struct {
 	// brokers together. 0: the receiver fetches ahead what its handlers finish in 50 ms, which is nothing for slow ones
 	// and up to 1,000 messages for quick ones. Messages then yields up to twice Concurrency unsettled ones per broker.
 	InFlightMax int
-	// Credit is how many unsettled messages a receiver has at most, from all brokers and priorities together. It
+	// Credit is how many unsettled messages a receiver hands out at most, from all brokers and priorities together. It
 	// fetches ahead only within that number, and Messages renews each lock until the message is settled. With 1, a
 	// message that is released without a wait comes again before any later one of its partition. Set at most one of
 	// Credit and InFlightMax. 0: no such limit.

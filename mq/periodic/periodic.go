@@ -194,7 +194,7 @@ func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	asked := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*standby)
 	defer cancel()
-	stored, err := r.store.read(ctx)
+	stored, _, err := r.store.read(ctx)
 	if err != nil || stored == nil {
 		return last, false
 	}
@@ -236,7 +236,7 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 // sendDue adds the ticks that are due, and the new state, to a transaction. The state cannot change after it is read:
 // whoever wrote it would have fenced this producer.
 func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.Time, skipped bool, _ error) {
-	stored, err := r.store.read(ctx)
+	stored, end, err := r.store.read(ctx)
 	if err != nil {
 		return through, false, err
 	}
@@ -251,15 +251,26 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
 	}
-	// The broker has put its own time into the record. A state from the future would silence all other processes.
-	if ahead := through.Sub(record.Timestamp); ahead > lateMax {
-		return through, false, fmt.Errorf("the clock of this process is at least %v ahead of the brokers'", ahead.Truncate(time.Second))
+	if err := checkWritten(record, end, through); err != nil {
+		return through, false, err
 	}
 	messages := make([]*mq.Message, len(ticks))
 	for i, tick := range ticks {
 		messages[i] = r.message(tick)
 	}
 	return through, skipped, r.queue.SendIn(tx, messages...)
+}
+
+// checkWritten returns an error if a state must not be committed, by the offset and the time that the broker has given
+// its record. end is how far the log was read.
+func checkWritten(record *mq.Record, end int64, through time.Time) error {
+	if record.Offset > end+1 { // one marker may come late, but a state and its marker take two offsets
+		return errors.New("the state was read from a broker that no longer leads its partition")
+	}
+	if ahead := through.Sub(record.Timestamp); ahead > lateMax { // that state would silence all other processes
+		return fmt.Errorf("the clock of this process is at least %v ahead of the brokers'", ahead.Truncate(time.Second))
+	}
+	return nil
 }
 
 func (r *runner) message(tick time.Time) *mq.Message {

@@ -72,7 +72,16 @@ func underKills(t *testing.T, rng *rand.Rand) {
 	kills := []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
 	for round := range 12 {
 		<-time.After(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + time.Duration(rng.IntN(80))*time.Millisecond)))
-		if victim := rng.IntN(3); round%4 == 3 {
+		if victim := rng.IntN(3); round == 5 { // as if all ran in one process
+			for i := range kills {
+				c.Kill(int32(i + 1))
+			}
+			for i := range kills {
+				kills[i]()
+				c.Restart(int32(i + 1))
+			}
+			kills = []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
+		} else if round%4 == 3 {
 			c.Kill(int32(victim + 1))
 			<-time.After(2 * time.Second)
 			c.Restart(int32(victim + 1))
@@ -127,7 +136,7 @@ func TestRestartAfterAnOutage(t *testing.T) {
 				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
 				<-time.After(2 * time.Minute)
 				hour, s := time.Now().Truncate(time.Hour), store{cluster.Connect(), topicPrefix + "report"}
-				stored, err := s.read(t.Context())
+				stored, _, err := s.read(t.Context())
 				require.NoError(t, err)
 				require.Nil(t, stored)
 				p, err := s.client.NewProducer(mq.ProducerConfig{TransactionalID: s.topic})
@@ -149,6 +158,13 @@ func TestRestartAfterAnOutage(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestStateIsCheckedBeforeTheCommit(t *testing.T) {
+	now := time.Now()
+	require.NoError(t, checkWritten(&mq.Record{Offset: 8, Timestamp: now}, 7, now.Add(time.Second)))
+	require.ErrorContains(t, checkWritten(&mq.Record{Offset: 9, Timestamp: now}, 7, now), "no longer leads")
+	require.ErrorContains(t, checkWritten(&mq.Record{Offset: 7, Timestamp: now}, 7, now.Add(time.Hour)), "1h0m0s ahead")
 }
 
 func TestInvalidConfigFailsAtTheStart(t *testing.T) {

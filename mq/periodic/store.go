@@ -44,39 +44,49 @@ func (s store) record(st *state) *mq.Record {
 	return &mq.Record{Topic: s.topic, Key: []byte("state"), Value: value}
 }
 
-// read returns the last committed state, or nil. It waits for an open transaction, and creates a missing topic.
-func (s store) read(ctx context.Context) (*state, error) {
+// ensure creates the topic if it is missing.
+func (s store) ensure(ctx context.Context) error {
 	info, err := s.client.DescribeTopic(ctx, s.topic)
 	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 		err = s.client.CreateTopic(ctx, mq.TopicSpec{Name: s.topic, Partitions: 1, Configs: map[string]string{
 			"cleanup.policy": "compact", "segment.bytes": "1048576", "message.timestamp.type": "LogAppendTime",
 		}})
 	}
-	if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
-		return nil, err
+	switch {
+	case errors.Is(err, mq.ErrTopicAlreadyExists):
+		return nil
+	case len(info.Partitions) > 1:
+		return fmt.Errorf("topic %s has %d partitions, want 1: %w", s.topic, len(info.Partitions), mq.ErrInvalidTopicException)
 	}
-	if len(info.Partitions) > 1 {
-		return nil, fmt.Errorf("topic %s has %d partitions, want 1: %w", s.topic, len(info.Partitions), mq.ErrInvalidTopicException)
+	return err
+}
+
+// read returns the last committed state or nil, and the offset up to which it has looked. It waits for an open
+// transaction.
+func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
+	if err := s.ensure(ctx); err != nil {
+		return nil, 0, err
 	}
 	ends, err := s.client.ListOffsets(ctx, s.topic, mq.OffsetLatest)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
+	end = ends[0].Offset
 	// The log ends with the state and its marker, unless transactions were aborted since.
-	for end, from, span := ends[0].Offset, ends[0].Offset, int64(2); from > 0; span *= 16 {
+	for from, span := end, int64(2); from > 0; span *= 16 {
 		from = max(end-span, 0)
 		r, err := s.last(ctx, from, end)
 		if err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 		if st := new(state); r != nil {
 			if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
-				return nil, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errState)
+				return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errState)
 			}
-			return st, nil
+			return st, end, nil
 		}
 	}
-	return nil, nil
+	return nil, end, nil
 }
 
 // last reads the committed records from an offset up to end at least, and returns the last one, or nil.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/periodic"
 )
 
 // TestShareDiff tells one story of share groups, request by request, to a broker of ours and to Apache Kafka 4.4, and compares what they answer: codes, locked
@@ -33,6 +34,8 @@ func TestShareDiff(t *testing.T) {
 	})
 	t.Run("queue on ours", func(t *testing.T) { t.Parallel(); flowQueue(t, ours, "dlq.jobs") })
 	t.Run("queue on apache", func(t *testing.T) { t.Parallel(); flowQueue(t, apache, "dlq.jobs") })
+	t.Run("schedule on ours", func(t *testing.T) { t.Parallel(); flowSchedule(t, ours) })
+	t.Run("schedule on apache", func(t *testing.T) { t.Parallel(); flowSchedule(t, apache) })
 	t.Run("relay on ours", func(t *testing.T) { flowRelay(t, ours) })
 	t.Run("relay on apache", func(t *testing.T) { flowRelay(t, apache) })
 	t.Run("what apache lacks", func(t *testing.T) {
@@ -85,6 +88,55 @@ func flowRelay(t *testing.T, tg *harness.KafkaTarget) {
 	answer, err := asker.Request(ctx, &mq.Message{Subject: "eu.what"})
 	require.NoError(t, err)
 	require.Equal(t, "eu.snow eu.what ", string(answer.Value))
+}
+
+// flowSchedule has two senders of one schedule, a receiver with credit, and a request that it rejects.
+func flowSchedule(t *testing.T, tg *harness.KafkaTarget) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	cl, ended := tg.Connect(t), make(chan error, 2)
+	q, err := cl.NewQueue(mq.QueueConfig{Name: "sweeper", Topic: "sweeps", Credit: 1, WaitMax: -1})
+	require.NoError(t, err)
+	for range 2 {
+		go func() {
+			ended <- periodic.Run(ctx, cl, q, periodic.Config{Name: "sweep", Every: 2 * time.Second, Missed: periodic.SendAll, Message: mq.Message{Key: []byte("k")}})
+		}()
+	}
+	var ticks []time.Time
+	var rejection error
+	rejected := make(chan error, 1)
+	for m, err := range q.Messages(ctx) {
+		if errors.Is(err, mq.ErrNoMessage) {
+			select {
+			case rejection = <-rejected:
+			case <-time.After(100 * time.Millisecond):
+			}
+			if rejection != nil && len(ticks) >= 3 {
+				break
+			}
+			continue
+		}
+		require.NoError(t, err)
+		tick, ok := periodic.Tick(m)
+		if !ok {
+			require.NoError(t, m.Settle(ctx, mq.Reject(errors.New("no tick"))))
+			continue
+		}
+		require.NoError(t, m.Settle(ctx, nil))
+		if ticks = append(ticks, tick); len(ticks) == 1 {
+			go func() {
+				_, err := cl.Request(ctx, "sweeps", &mq.Message{})
+				rejected <- err
+			}()
+		}
+	}
+	require.NoError(t, ctx.Err())
+	cancel()
+	require.NoError(t, errors.Join(<-ended, <-ended))
+	require.ErrorIs(t, rejection, mq.ErrRejected)
+	for i, tick := range ticks {
+		require.Equal(t, time.Duration(i)*2*time.Second, tick.Sub(ticks[0]))
+	}
 }
 
 // flowQueue uses all that a Queue can do on Apache Kafka, with a topic for dead letters or without.
