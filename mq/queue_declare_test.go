@@ -198,7 +198,7 @@ func TestMessagesThatWaitKeepTheirGuarantees(t *testing.T) {
 func TestReceiverOfAnEarlierRelease(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, log *lines) {
 		cfg := only("mail")
-		cfg.OrderByKey, cfg.DuplicateWindow = true, time.Hour
+		cfg.OrderByKey, cfg.DuplicateWindow, cfg.DeliveriesMax = true, time.Hour, 20
 		mail := t.start(cfg, nil)
 		for key, value := range map[string]string{share.KeyOrdered: "false", share.KeyDuplicateWindow: "0", share.KeyFilter: `{"subjects":["sms"]}`} {
 			t.set(key, value)
@@ -222,6 +222,9 @@ func TestReceiverOfAnEarlierRelease(t *testing.T) {
 		got := resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords
 		require.Equal(t, []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{{FirstOffset: 2, LastOffset: 2, DeliveryCount: 1}}, got)
 		require.Contains(t, strings.Join(log.take(), ""), `about="DuplicateWindow, Filter, OrderByKey"`)
+		t.set(share.KeyDeliveriesMax, "3") // as the next such receiver does when it starts
+		t.pass(6 * time.Second)
+		require.Equal(t, "20", t.setting(share.KeyQueueDeliveries))
 
 		heartbeat(-1)
 		t.pass(16 * time.Second)

@@ -165,3 +165,24 @@ func TestRejectedRequest(t *testing.T) {
 		require.NoError(t, err, "one queue's rejection does not hide another's reply")
 	})
 }
+
+func TestRequestOutlastsTheLimitThatAnotherReceiverHasRaised(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		first := t.queue(QueueConfig{DeliveriesMax: 1})
+		go func() { // ends with the client
+			_ = first.Receive(t.ctx, func(ctx context.Context, m *Message) error {
+				if m.Deliveries == 1 {
+					return errors.New("not yet")
+				}
+				return m.Reply(ctx, &Message{})
+			})
+		}()
+		t.pass(time.Second)
+		cfg := only("other")
+		cfg.DeliveriesMax = 2
+		defer t.start(cfg, nil).stop()
+		t.pass(6 * time.Second)
+		_, err := t.c.Request(t.ctx, "orders", &Message{})
+		require.NoError(t, err)
+	})
+}

@@ -22,7 +22,7 @@ const (
 )
 
 // parser reads the day fields as Vixie cron does, and refuses dates that never come.
-var parser = cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
+var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
 	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.DSTSkip).WithMaxSearchYears(searchYears)
 
 // schedule is a sequence of ticks. It has either every or spec.

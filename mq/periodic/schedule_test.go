@@ -92,11 +92,32 @@ func FuzzCron(f *testing.F) {
 		f.Add(text, uint32(1_800_000_000))
 	}
 	loc := zone(f, "Europe/Berlin")
-	f.Fuzz(func(t *testing.T, text string, seconds uint32) {
-		if s, err := parseCron(text, loc); err == nil {
-			after := time.Unix(int64(seconds), 0)
-			tick := s.next(after)
-			require.True(t, tick.IsZero() || tick.After(after) && tick.Equal(s.next(tick.Add(-time.Nanosecond))), "%v", tick)
+	f.Fuzz(func(t *testing.T, text string, seconds uint32) { checkNext(t, text, loc, seconds) })
+}
+
+func TestRandomExpressions(t *testing.T) {
+	rng, loc, valid := rand.New(rand.NewPCG(3, 4)), zone(t, "Europe/Berlin"), 0
+	words := strings.Fields("* * * * * * * * ? 0 1 2 5 */2 */7 1-3 5-2 2,3 1-5/2 29 L 2W MON#5 FEB - , / 99999999999999999999")
+	for range 2000 {
+		fields := make([]string, 5+rng.IntN(2))
+		for i := range fields {
+			fields[i] = words[rng.IntN(len(words))]
 		}
-	})
+		if checkNext(t, strings.Join(fields, " "), loc, rng.Uint32()) {
+			valid++
+		}
+	}
+	require.Greater(t, valid, 100)
+}
+
+// checkNext reports whether an expression is valid. Then processes must agree on its next tick, whenever they look.
+func checkNext(t *testing.T, text string, loc *time.Location, seconds uint32) bool {
+	s, err := parseCron(text, loc)
+	if err != nil {
+		return false
+	}
+	after := time.Unix(int64(seconds), 0)
+	tick := s.next(after)
+	require.True(t, tick.IsZero() || tick.After(after) && tick.Equal(s.next(tick.Add(-time.Nanosecond))), "%q after %v: %v", text, after, tick)
+	return true
 }
