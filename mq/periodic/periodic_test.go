@@ -179,6 +179,7 @@ func TestInvalidConfigFailsAtTheStart(t *testing.T) {
 			"Config.Every is -1s":  {Name: "a", Every: -time.Second},
 			"Location is for Cron": {Name: "a", Every: time.Hour, Location: time.UTC},
 			`Cron "61 * * * *"`:    {Name: "a", Cron: "61 * * * *"},
+			"lacks a value":        {Name: "a", Cron: ", * * * * *"},
 			"never occurs":         {Name: "a", Cron: "0 0 30 2 *"},
 			"in Config.Every":      {Name: "a", Cron: "@every 1h"},
 			"in Config.Location":   {Name: "a", Cron: "CRON_TZ=UTC 0 0 * * *"},

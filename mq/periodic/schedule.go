@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strings"
 	"time"
 
@@ -63,6 +64,9 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok {
 		return nil, errors.New("it names no time of day; an interval belongs in Config.Every")
+	}
+	if slices.Contains(strings.Split(strings.ReplaceAll(text, " ", ","), ","), "") { // the parser accepts that
+		return nil, errors.New("a comma lacks a value")
 	}
 	if zone == nil {
 		zone = time.UTC
