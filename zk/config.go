@@ -37,6 +37,12 @@ type Config struct {
 	// servers that a new one contacts: the configuration in the history takes precedence. An unknown server may join as
 	// a learner, and gets a vote by a reconfiguration.
 	ReconfigEnabled bool
+	// Relocate, with ReconfigEnabled, lets servers start with their data at new addresses, which Servers names. A
+	// server that finds itself at a new address dials only Servers, and is refused by members that know it elsewhere,
+	// until a reconfiguration has moved it. A majority that starts with the same new list needs no reconfiguration: it
+	// stores the list, and takes a new identity, since it may be a copy whose original still runs. The other members
+	// then join when they are started with that list.
+	Relocate bool
 	// OnMembership is called with the configuration in force, as Server.Membership returns it: at the start, and
 	// whenever it may have changed. It must not block. It may be nil.
 	OnMembership func(Membership)
@@ -202,6 +208,7 @@ func (c Config) internal() server.Config {
 		Peers:               c.Peers,
 		PeerListen:          c.PeerListen,
 		ReconfigEnabled:     c.ReconfigEnabled,
+		Relocate:            c.Relocate,
 		Standalone:          c.Standalone,
 		PeerTLS:             c.PeerTLS,
 		PeerSecret:          c.PeerSecret,
@@ -274,6 +281,7 @@ func configOf(c *server.Config) Config {
 		Peers:               c.Peers,
 		PeerListen:          c.PeerListen,
 		ReconfigEnabled:     c.ReconfigEnabled,
+		Relocate:            c.Relocate,
 		Standalone:          c.Standalone,
 		PeerTLS:             c.PeerTLS,
 		PeerSecret:          c.PeerSecret,

@@ -35,6 +35,7 @@ type ServerStatus struct {
 	Epoch   uint32
 	Zxid    int64 // last applied
 	Serving bool  // clients are served
+	MovedAt int64 // the zxid at which a majority last moved, see Config.Relocate; 0: never
 }
 
 // StartServer recovers a server from its data directory and starts it. It returns as soon as the server listens for

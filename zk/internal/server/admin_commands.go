@@ -211,6 +211,9 @@ func (s *Server) adminObservers() adminAnswer {
 
 // queued is the bytes that wait for a peer.
 func (l *link) queued() int {
+	if l == nil {
+		return 0
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.bytes

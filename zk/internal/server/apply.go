@@ -267,6 +267,9 @@ func (s *loop) goLive(t *tree.Tree) {
 	clear(s.digests[:])
 	s.noteDigest(s.applied, t.Digest())
 	s.identity = treeIdentity(t)
+	if t.Applied() == 0 {
+		s.moveState = moveState{blank: true}
+	}
 	s.tellCard()
 	s.poll = poll{} // it concerned the old tree
 	conns := s.clientList(nil)

@@ -52,6 +52,7 @@ type Config struct {
 	PeerListen string
 
 	ReconfigEnabled bool
+	Relocate        bool
 	OnMembership    func(Membership)
 	Standalone      bool
 
@@ -247,6 +248,9 @@ func (c *Config) validate() error {
 		if err := c.checkAddress(e.Network, e.Address); err != nil && !(errors.Is(err, errExposed) && authenticatesClients(e.TLS)) {
 			fail("client address %q: %w", e.Address, err)
 		}
+	}
+	if c.Relocate && !c.ReconfigEnabled {
+		fail("Relocate needs ReconfigEnabled")
 	}
 	c.validateAuth(fail)
 	for name, v := range map[string]int{

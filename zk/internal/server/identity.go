@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -38,6 +39,99 @@ type identity struct {
 	// imported: an older version has imported the history, which had no identity then. Until
 	// an entry gives it one it goes by its contents.
 	imported bool
+
+	moves []move     // the last ones, which have led to id
+	root  ensembleID // what id was before the first move; unset without moves
+	// unproven is the value of movesProperty in the entry unprovenAt of the log, which may not be committed.
+	unproven   []byte
+	unprovenAt zab.Zxid
+}
+
+// movesProperty records the moves of an ensemble (Config.Relocate):
+//
+//	root(16) move…     move = from(16) to(16) zxid(8)
+//
+// It counts only while root is the identity that the other properties give, so a restored or recovered state has none.
+const (
+	movesProperty = "moves"
+	moveBytes     = 2*len(ensembleID{}) + 8
+	movesMax      = 16
+)
+
+// move is the change of identity by which servers at new addresses part from any that remain at the old ones.
+type move struct {
+	from, to ensembleID
+	at       zab.Zxid
+}
+
+func appendMoves(dst []byte, moves []move) []byte {
+	for _, m := range moves {
+		dst = binary.BigEndian.AppendUint64(append(append(dst, m.from[:]...), m.to[:]...), uint64(m.at))
+	}
+	return dst
+}
+
+// decodeMoves reads as many moves as b holds, up to movesMax.
+func decodeMoves(b []byte) (moves []move) {
+	for ; len(b) >= moveBytes && len(moves) < movesMax; b = b[moveBytes:] {
+		moves = append(moves, move{ensembleID(b), ensembleID(b[16:]), zab.Zxid(binary.BigEndian.Uint64(b[32:]))})
+	}
+	return moves
+}
+
+// origin returns the identity before any move.
+func (i *identity) origin() ensembleID {
+	if len(i.moves) == 0 {
+		return i.id
+	}
+	return i.root
+}
+
+// movedAt returns the zxid of the last move, or 0.
+func (i *identity) movedAt() zab.Zxid {
+	if len(i.moves) == 0 {
+		return 0
+	}
+	return i.moves[len(i.moves)-1].at
+}
+
+// withMove returns the value of movesProperty after one more move.
+func (i *identity) withMove(to ensembleID, at zab.Zxid) []byte {
+	root := i.origin()
+	kept := i.moves[max(0, len(i.moves)+1-movesMax):]
+	return appendMoves(appendMoves(root[:], kept), []move{{i.id, to, at}})
+}
+
+// takeMoves adopts a committed value of movesProperty, unless it is void or a later one is known.
+func (i *identity) takeMoves(value []byte) {
+	root := i.origin()
+	rest, ours := bytes.CutPrefix(value, root[:])
+	if moves := decodeMoves(rest); ours && len(moves) > 0 && moves[len(moves)-1].at > i.movedAt() {
+		i.root, i.moves, i.id = root, moves, moves[len(moves)-1].to
+	}
+	if bytes.Equal(value, i.unproven) {
+		i.unproven = nil
+	}
+}
+
+// findMoves looks for moves in entries of the log. One counts when a later entry proves that it was applied.
+func (i *identity) findMoves(entries []zab.Entry) {
+	for k := range entries {
+		env, body, err := cutEnvelope(entries[k].Data)
+		if err != nil {
+			return // whoever applies it says so
+		}
+		if i.unproven != nil && env.DigestZxid >= i.unprovenAt {
+			i.takeMoves(i.unproven)
+		}
+		if env.Seq != 0 {
+			continue // a client's
+		}
+		var txn tree.Txn
+		if tree.DecodeTxn(body, &txn) == nil && txn.Kind == tree.KindSetProperty && txn.Name == movesProperty {
+			i.unproven, i.unprovenAt = bytes.Clone(txn.Value), entries[k].Zxid
+		}
+	}
 }
 
 // propertyID returns the identity that a property of the tree gives an ensemble.
@@ -59,7 +153,9 @@ func propertyID(name string, value []byte) (id ensembleID, ok bool) {
 func treeIdentity(t *tree.Tree) identity {
 	for _, name := range []string{ensembleProperty, secretProperty} {
 		if id, ok := propertyID(name, t.Property(name)); ok {
-			return identity{id: id, sure: true}
+			i := identity{id: id, sure: true}
+			i.takeMoves(t.Property(movesProperty))
+			return i
 		}
 	}
 	if t.Applied() == 0 {

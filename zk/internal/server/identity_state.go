@@ -31,6 +31,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.toldNew = rec.Bootstrap && !rec.HasEpochs && !rec.Repairing
 	s.identity = treeIdentity(s.tree.Load())
 	s.identity.find(rec.Entries)
+	s.identity.findMoves(rec.Entries)
 	s.voters, s.votersSet, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
 	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
 		s.onDamage(d)
@@ -51,7 +52,9 @@ func (s *loop) tellCard() {
 	c := &peerCard{
 		ensemble: s.identity.id, electorate: electorateHash(&Membership{Servers: s.cfg.Servers}), voters: s.voters,
 		accepted: max(st.AcceptedEpoch, s.accepting), current: st.CurrentEpoch, last: st.LastZxid, directory: s.directory(),
+		moves: s.identity.moves,
 	}
+	s.noteConsent(st.CurrentEpoch)
 	set := func(flag byte, on bool) {
 		if on {
 			c.flags |= flag
@@ -63,6 +66,7 @@ func (s *loop) tellCard() {
 	set(cardRepairing, repairing)
 	set(cardEmpty, st.LastZxid == 0 && !repairing)
 	set(cardVoters, s.votersSet)
+	set(cardMoving, s.placing.Load() != placeKnown)
 	set(cardJoinSecret, s.admission != nil)
 	rec, _ := s.peer.Recovered()
 	set(cardPart, st.LastZxid != 0 && !rec.HasEpochs || repairing)
@@ -119,15 +123,19 @@ func (s *loop) onCard(from zab.ServerID, c *peerCard) {
 // noteHistory follows what the disk now holds, for as long as it is not certain which
 // ensemble that belongs to.
 func (s *loop) noteHistory(w *zab.Write) {
-	if s.identity.sure {
+	if s.identity.sure && s.placing.Load() == placeKnown {
 		return
 	}
 	switch w.Kind {
 	case zab.WriteEntries:
 		s.identity.find(w.Entries)
+		s.identity.findMoves(w.Entries)
 	case zab.WriteTruncate:
-		if s.identity.at > w.Truncate {
+		if !s.identity.sure && s.identity.at > w.Truncate {
 			s.identity = treeIdentity(s.tree.Load())
+		}
+		if s.identity.unprovenAt > w.Truncate {
+			s.identity.unproven = nil
 		}
 	}
 	s.tellCard()
@@ -136,8 +144,13 @@ func (s *loop) noteHistory(w *zab.Write) {
 // noteProperty hears of an applied property.
 func (s *loop) noteProperty(name string, value []byte) {
 	if id, ok := propertyID(name, value); ok && !s.identity.sure {
-		s.identity = identity{id: id, sure: true}
+		s.identity.id, s.identity.at, s.identity.sure, s.identity.imported = id, 0, true, false
 		s.tellCard()
+	}
+	if name == movesProperty {
+		s.identity.takeMoves(value)
+		s.tellCard()
+		s.publishStatus()
 	}
 }
 
@@ -359,3 +372,117 @@ func (s *loop) excuse() (why excuse, least zab.Vote) {
 
 // votes says whether the server has a vote by its own configuration.
 func (c *Config) votes() bool { return !c.self().Observer }
+
+// moveState is the loop's part of Config.Relocate.
+//
+// A server cannot tell whether its directory was moved or copied. So while its history names other addresses than it
+// was given, it is confined to the given ones, where no original runs. It leaves that state in one of two ways: the
+// members that stayed take its address, or a confined majority elects a leader, which first commits a new identity and
+// then the addresses. No client is served in between.
+type moveState struct {
+	settled bool // it has had a leader while the history named its address: from then on the history decides
+	blank   bool // it began without a configuration, so those that it replays may be long out of date
+	reached bool // see eventReached: so it is at the address that the members know, whatever its name
+	invited bool // see eventInvited
+}
+
+// recoverPlace decides whom the server may dial, before it dials anybody.
+func (s *loop) recoverPlace() {
+	if !s.cfg.Relocate {
+		return
+	}
+	stored := s.peer.Memberships().Active
+	s.moveState = moveState{blank: stored.Version == 0}
+	if m, err := ParseMembership(stored.Spec); err == nil && !s.blank {
+		s.active.Store(&m)
+	}
+	s.reviewPlace()
+	s.notePlaces()
+}
+
+// reviewPlace compares the configuration in force with the book, and reports whether that has changed s.placing. The
+// book is Config.Servers until the server has settled, and then follows the history.
+func (s *loop) reviewPlace() bool {
+	if !s.cfg.Relocate {
+		return false
+	}
+	active, book := s.active.Load(), s.book.Load()
+	_, member := active.member(s.cfg.ID)
+	own, majority := active.movedIn(book, s.cfg.ID)
+	confined := own && !s.reached || !own && majority && (s.invited || s.blank || !member)
+	if leader := s.cards[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(cardMoving) {
+		confined = false // no move is under way, and the list is out of date
+	}
+	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
+	applied := int64(s.applied) >= active.Version
+	confined = confined || s.placing.Load() == placeConfined && !s.reached && !applied
+	s.settled = s.settled || s.role.Established && applied && !own && !confined && s.pending == nil
+	placing := placeKnown
+	switch {
+	case s.settled:
+		s.book.Store(book.overlaid(active))
+	case confined:
+		placing = placeConfined
+	case own || majority || s.blank:
+		placing = placeOpen
+	}
+	was := s.placing.Swap(placing)
+	if placing == placeConfined && was != placeConfined && !s.blank {
+		s.log.Info("addresses have changed: this server dials only those that it was given, until it has joined a quorum",
+			"stored", active.peers(), "given", book.peers())
+	}
+	return was != placing
+}
+
+// noteConsent says which moves of its ensemble the server may still join: not one that its history has outlived, since
+// it has then gone on with the original.
+func (s *loop) noteConsent(currentEpoch uint32) {
+	switch placing := s.placing.Load(); {
+	case placing == placeKnown, placing == placeOpen && !s.blank:
+		s.consent.Store(-1)
+	case s.blank || s.identity.unproven != nil:
+		s.consent.Store(0)
+	default:
+		s.consent.Store(int64(currentEpoch))
+	}
+}
+
+// followMove takes the next step of a server that has not settled.
+func (s *loop) followMove() {
+	if !s.cfg.Relocate || s.settled {
+		return
+	}
+	if s.reviewPlace() {
+		s.connectMembers()
+		s.tellCard()
+		s.publishStatus()
+	}
+	if s.lead != nil && s.placing.Load() == placeConfined && s.identity.sure && s.pending == nil && s.applied >= s.peer.Status().LastZxid {
+		s.relocate()
+	}
+}
+
+// relocate is the work of a confined leader that has applied all its proposals: first the identity, then the addresses.
+func (s *loop) relocate() {
+	if !s.lead.moved {
+		s.lead.moved = true
+		value := s.identity.withMove(ensembleID(s.randomBytes(len(ensembleID{}))), s.peer.NextZxid())
+		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: movesProperty, Value: value})
+	}
+	if s.identity.movedAt() <= s.lead.history {
+		return
+	}
+	m := Membership{Servers: slices.Clone(s.active.Load().Servers)}
+	for i := range m.Servers {
+		spec := &m.Servers[i]
+		if given, ok := s.book.Load().member(spec.ID); ok {
+			spec.Peer, spec.Election, spec.More, spec.Client = given.Peer, given.Election, given.More, given.Client
+		}
+	}
+	m.nameElectionPorts()
+	if err := s.proposeMembership(&m, envelope{Origin: zab.ServerID(s.cfg.ID)}, true); err != nil {
+		s.log.Debug("new addresses not proposed yet", "err", err)
+		return
+	}
+	s.log.Info("a majority has moved: the ensemble has a new identity, and servers that were not started with the new list stay out", "servers", m.peers())
+}

@@ -27,6 +27,7 @@ type leadership struct {
 	lastTime  int64      // ms, of the newest entry
 	timed     bool       // the clock was read for it in this round of the loop
 	secret    bool       // the session secret was proposed
+	moved     bool       // a new identity was proposed, see relocate
 	entries   byteSlab
 	treeBytes int64 // the tree's memory at the first write
 }

@@ -57,12 +57,16 @@ func (s *Server) addresses() addresses {
 			}
 		}
 	}
-	if len(at.peers) == 0 { // it is no member, and may become one again
-		at.peers = s.cfg.peerListens(own)
-	}
 	active, ok := s.active.Load().member(s.cfg.ID)
 	if !ok {
 		active = own
+	}
+	if s.placing.Load() != placeKnown {
+		active, _ = s.book.Load().member(s.cfg.ID)
+		at.peers = s.cfg.peerListens(active)
+	}
+	if len(at.peers) == 0 { // it is no member, and may become one again
+		at.peers = s.cfg.peerListens(own)
 	}
 	for _, e := range s.cfg.Clients {
 		at.clients = append(at.clients, Moved(e.Address, s.cfg.clientAddress(), active.Client))

@@ -77,6 +77,12 @@ func (s *loop) onEvent(e *event) {
 		s.onWork(e.peer, e.work)
 	case eventCard:
 		s.onCard(e.peer, e.card)
+	case eventReached:
+		s.reached = true
+		s.followMove()
+	case eventInvited:
+		s.invited = s.invited || !s.role.Established
+		s.followMove()
 	case eventSubmission:
 		s.onRequest(e.submission)
 	case eventPersisted:
@@ -129,6 +135,7 @@ func (s *loop) drain() {
 			s.onRole(rd.Role)
 		}
 		s.proveMembership()
+		s.followMove()
 		if onLoop {
 			s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
 		}
@@ -220,6 +227,7 @@ func (s *loop) onTick() {
 	s.mendIfDue()
 	s.settleIn()
 	s.mendMembership()
+	s.followMove()
 	s.noteAwaited()
 	s.repeatCard()
 	s.explainWaiting(now)

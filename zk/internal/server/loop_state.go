@@ -34,6 +34,7 @@ type loop struct {
 	reading  map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
 	digestState
 	identityState
+	moveState
 	asideState
 	spaceState
 

@@ -23,6 +23,8 @@ const (
 	eventClientHeard                      // nothing: see conn.hear
 	eventWork                             // peer, work
 	eventCard                             // peer, card
+	eventReached                          // nothing: a member that has not moved has dialed this server
+	eventInvited                          // nothing: a member has dialed from the new address that Servers has for it
 	eventSubmission                       // submission
 	eventPersisted                        // write, err
 	eventSnapshotted                      // zxid, err

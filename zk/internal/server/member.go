@@ -433,3 +433,47 @@ func (m *Membership) nameElectionPorts() {
 		}
 	}
 }
+
+// peers lists the servers' ids and peer addresses for people.
+func (m *Membership) peers() string {
+	var all []string
+	for _, s := range m.Servers {
+		all = append(all, fmt.Sprintf("%d@%s", s.ID, s.Peer))
+	}
+	return strings.Join(all, ",")
+}
+
+// has reports whether the configuration lists the server at that peer address.
+func (m *Membership) has(id int64, address string) bool {
+	spec, ok := m.member(id)
+	return ok && slices.Contains(peerAddresses(spec), address)
+}
+
+// movedIn reports whether a list has one server at another address than this stored configuration has, and whether it
+// has so many voters elsewhere that the rest are no majority.
+func (m *Membership) movedIn(list *Membership, id int64) (own, majority bool) {
+	if m.Version == 0 {
+		return false, false
+	}
+	stayed := 0
+	for _, s := range m.Servers {
+		given, listed := list.member(s.ID)
+		moved := listed && !m.has(s.ID, given.Peer)
+		own = own || moved && s.ID == id
+		if !moved && !s.Observer {
+			stayed++
+		}
+	}
+	return own, 2*stayed <= m.Participants()
+}
+
+// overlaid returns the servers of newer, and those of m that newer lacks.
+func (m *Membership) overlaid(newer *Membership) *Membership {
+	out := &Membership{Servers: slices.Clone(newer.Servers)}
+	for _, s := range m.Servers {
+		if _, ok := newer.member(s.ID); !ok {
+			out.Servers = append(out.Servers, s)
+		}
+	}
+	return out
+}

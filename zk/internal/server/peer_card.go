@@ -18,7 +18,7 @@ var errForeign = errors.New("zk: the data of another ensemble")
 // peerCard is what a server says of itself before anything else, and again when that changes:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
-//	voters(1) id(1)… directory
+//	voters(1) id(1)… directory [moves(1) move…]
 //
 // What a later version adds stands in flags, or behind: length counts it.
 type peerCard struct {
@@ -35,6 +35,7 @@ type peerCard struct {
 	// history by that one. With cardVoters unset that is not known.
 	voters    []zab.ServerID
 	directory string // for people
+	moves     []move // that have led to ensemble
 }
 
 const (
@@ -44,6 +45,7 @@ const (
 	cardConfigured             // who votes stands in the history, see Config.ReconfigEnabled
 	cardPart                   // the history is a part of another server's, which has not given it all yet
 	cardRepairing              // it has set damaged files aside; for older releases it also says cardPart
+	cardMoving                 // it may join a move of its ensemble, see moveState
 
 	cardJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 
@@ -71,6 +73,9 @@ func (c *peerCard) append(dst []byte) []byte {
 	directory := c.directory[:min(len(c.directory), cardDirectoryMax)]
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(directory)))
 	dst = append(dst, directory...)
+	if len(c.moves) > 0 {
+		dst = appendMoves(append(dst, byte(len(c.moves))), c.moves)
+	}
 	binary.BigEndian.PutUint16(dst[start:], uint16(len(dst)-start-2))
 	return dst
 }
@@ -115,6 +120,9 @@ func decodeCard(b []byte) (*peerCard, error) {
 		return nil, short
 	}
 	c.directory = string(b[2 : 2+n])
+	if b = b[2+n:]; len(b) > 0 {
+		c.moves = decodeMoves(b[1:min(len(b), 1+int(b[0])*moveBytes)])
+	}
 	return c, nil
 }
 
@@ -128,6 +136,14 @@ func (c *peerCard) says(o *peerCard) bool {
 // be all that is left of what clients wrote.
 func (c *peerCard) foreign(o *peerCard) bool {
 	return c.ensemble != o.ensemble && c.has(cardSure) && o.has(cardSure)
+}
+
+// movedFrom returns the zxid at which the server's ensemble gave up that identity by a move, or 0.
+func (c *peerCard) movedFrom(id ensembleID) zab.Zxid {
+	if i := slices.IndexFunc(c.moves, func(m move) bool { return m.from == id }); i >= 0 {
+		return c.moves[i].at
+	}
+	return 0
 }
 
 // vote is what the server votes for itself with, whatever its id.
@@ -151,12 +167,17 @@ func electorateHash(m *Membership) uint64 {
 	return h.Sum64()
 }
 
-// checkCard refuses a peer whose history is another ensemble's. Both sides say so.
+// checkCard refuses a peer whose history is another ensemble's. Both sides say so. Where one side has moved on from the
+// other's identity, the side that is behind decides whether it follows.
 func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 	mine := s.card.Load()
-	if !mine.foreign(theirs) {
+	left, consent := theirs.movedFrom(mine.ensemble), s.consent.Load()
+	switch {
+	case !mine.foreign(theirs), theirs.has(cardMoving) && mine.movedFrom(theirs.ensemble) != 0, left != 0 && 0 <= consent && consent <= int64(left.Epoch()):
 		s.foreign.Delete(from)
 		return nil
+	case left != 0 && consent < 0 && mine.has(cardMoving):
+		return errPeerAgain // once it is invited
 	}
 	address, _ := s.said.Load(from)
 	if spec, ok := s.member(int64(from)); ok {
@@ -164,6 +185,9 @@ func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 	}
 	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s", errForeign, from, address, theirs.directory, mine.directory)
 	s.foreign.Store(from, err.Error())
+	if left != 0 || mine.movedFrom(theirs.ensemble) != 0 {
+		s.foreign.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
+	}
 	if s.refusals.due(fmt.Sprintf("server %d", from)) {
 		s.log.Error("two servers hold the data of two ensembles, and neither takes the other's", "peer", from, "address", address,
 			"its directory", theirs.directory, "this directory", mine.directory, "what to do", foreignRemedy)

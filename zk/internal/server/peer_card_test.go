@@ -12,6 +12,7 @@ import (
 func FuzzPeerCard(f *testing.F) {
 	f.Add((&peerCard{flags: cardSure | cardVoters, incarnation: 1, serial: 2, electorate: 3, ensemble: ensembleID{4}, directory: "/data"}).append(nil))
 	f.Add((&peerCard{}).append(nil))
+	f.Add((&peerCard{flags: cardSure | cardMoving, ensemble: ensembleID{2}, moves: []move{{ensembleID{1}, ensembleID{2}, 3}}}).append(nil))
 	f.Add([]byte{0, 38})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := readCard(bytes.NewReader(b))

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -12,16 +13,19 @@ import (
 	"maps"
 	"net"
 	"os"
+	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
 // A connection between servers begins, inside TLS if PeerTLS is set, with
 //
-//	→ "VVZB" version=3 flags(1) from(8) to(8) nonce(16) length(1) address   flags: 1 a secret is there
+//	→ "VVZB" version=3 flags(1) from(8) to(8) nonce(16) length(1) address   flags: 1 a secret is there, 2 confined
 //	← nonce(16) mac(32)                                                     with a secret only
 //	→ mac(32)                                                               with a secret only
 //	→ card                                                                  see peerCard
@@ -32,6 +36,9 @@ import (
 // A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
 // cannot be replayed or reflected. A server reads and allocates only these few bytes before it has identified the other
 // side. Later frames carry no mac: only TLS protects against an attacker on the path.
+//
+// A server at a new address is confined (moveState). Releases that do not know that flag hang up on it, so a copy of a
+// directory cannot disturb them either.
 //
 // Version 2 has no cards. A server that knows only version 2 hangs up on version 3. The dialer then retries with
 // version 2 and a downgrade mark at the end of the nonce, as in TLS 1.3. A server that knows version 3 hangs up on that
@@ -46,6 +53,11 @@ const (
 	helloAddressAt = helloBytes
 
 	helloHasSecret = 1
+	helloConfined  = 2
+
+	// holderPatience is how long the holder of an id has to show that it lives, when another process claims the id.
+	holderPatience = heartbeat.Period * 3 / 2
+	holderPoll     = 10 * time.Millisecond
 
 	macDialer   = "vivarium zk peer dialer"
 	macAcceptor = "vivarium zk peer acceptor"
@@ -54,6 +66,7 @@ const (
 var (
 	errPeerRefused = errors.New("zk: peer refused")
 	errPeerOld     = errors.New("zk: peer hung up on this version's hello")
+	errPeerAgain   = errors.New("zk: peer is to dial again") // the loop has to hear of it first
 )
 
 // peerHello is the dialer's first message.
@@ -87,7 +100,7 @@ func readHello(r io.Reader) (h peerHello, err error) {
 	if h.version = b[4]; h.version != peerVersion && h.version != peerVersionOld {
 		return h, fmt.Errorf("%w: version %d, neither %d nor %d", errPeerFrame, b[4], peerVersionOld, peerVersion)
 	}
-	if h.flags = b[5]; h.flags&^helloHasSecret != 0 {
+	if h.flags = b[5]; h.flags&^(helloHasSecret|helloConfined) != 0 {
 		return h, fmt.Errorf("%w: flags %x", errPeerFrame, h.flags)
 	}
 	h.from, h.to = zab.ServerID(binary.BigEndian.Uint64(b[6:])), zab.ServerID(binary.BigEndian.Uint64(b[14:]))
@@ -108,9 +121,12 @@ func (s *Server) mac(who string, h *peerHello, response []byte) []byte {
 	return m.Sum(nil)
 }
 
+// helloCards are the cards that a handshake has exchanged.
+type helloCards struct{ sent, received *peerCard }
+
 // dialHello runs the dialer's side of the handshake in the given version. It returns errPeerOld if the other side may
-// know only an older version. It also returns the card that it sent, which is nil in the old version.
-func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *peerCard, error) {
+// know only an older version. It also returns the cards, which are nil in the old version.
+func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *helloCards, error) {
 	if err := conn.SetDeadline(time.Now().Add(peerDialTimeout)); err != nil {
 		return nil, nil, err
 	}
@@ -138,6 +154,9 @@ func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, 
 	}
 	if len(s.cfg.PeerSecret) > 0 {
 		h.flags = helloHasSecret
+	}
+	if s.placing.Load() == placeConfined {
+		h.flags |= helloConfined
 	}
 	if _, err := conn.Write(h.append(nil)); err != nil {
 		return nil, nil, err
@@ -174,7 +193,7 @@ func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, 
 		return nil, nil, err
 	}
 	s.hearCard(to, theirs)
-	return conn, mine, conn.SetDeadline(time.Time{})
+	return conn, &helloCards{mine, theirs}, conn.SetDeadline(time.Time{})
 }
 
 // asOldPeer wraps err to say that the peer may have an older version, unless err is a timeout or a bad frame.
@@ -234,9 +253,12 @@ func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, 
 // older version.
 func (s *Server) exchangeCards(conn net.Conn, h *peerHello) (*peerCard, error) {
 	if h.version == peerVersionOld {
-		return nil, s.admitPeer(conn, h, nil)
+		return nil, cmp.Or(s.admitPeer(conn, h, nil), s.checkAddress(h.from, h.address))
 	}
 	theirs, err := readCard(conn)
+	if err == nil {
+		err = s.checkHolder(h, theirs)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +273,93 @@ func (s *Server) acceptCard(conn net.Conn, h *peerHello, peer zab.ServerID, thei
 	if err := s.admitPeer(conn, h, theirs); err != nil {
 		return err
 	}
+	if peer == h.from {
+		if err := s.meet(h, theirs); err != nil {
+			return err
+		}
+	}
 	return s.checkCard(peer, theirs)
+}
+
+// meet tells the loop what an authenticated dialer shows about this server's place, and refuses one that a confined
+// server must not hear.
+func (s *Server) meet(h *peerHello, theirs *peerCard) error {
+	mine, placing := s.card.Load(), s.placing.Load()
+	same, later := theirs.has(cardSure) && theirs.ensemble == mine.ensemble, theirs.movedFrom(mine.ensemble) != 0
+	moved := s.book.Load().has(int64(h.from), h.address) && !s.isAt(h.from, h.address)
+	switch {
+	case placing == placeOpen && moved && (same || later):
+		s.inbox.push(event{kind: eventInvited})
+		if h.flags&helloConfined != 0 {
+			return errPeerAgain
+		}
+	case placing == placeConfined && same && theirs.has(cardConfigured) && !theirs.has(cardMoving):
+		s.inbox.push(event{kind: eventReached})
+	case placing != placeConfined && moved && h.flags&helloConfined != 0:
+		return errPeerAgain // mayJoin took it for an invitation
+	}
+	return s.checkAddress(h.from, h.address)
+}
+
+// isAt reports whether this server dials a member at that address.
+func (s *Server) isAt(id zab.ServerID, address string) bool {
+	spec, ok := s.member(int64(id))
+	return ok && slices.Contains(peerAddresses(spec), address)
+}
+
+// checkAddress refuses a peer at an address that a confined server was not given.
+func (s *Server) checkAddress(id zab.ServerID, address string) error {
+	if s.placing.Load() == placeConfined && !s.book.Load().has(int64(id), address) {
+		return fmt.Errorf("%w: server %d is at %s, and this server was started with another address for it", errPeerRefused, id, address)
+	}
+	return nil
+}
+
+// checkHolder refuses a second process under a member's id. The id belongs to the process that answers at the member's
+// address. That one may have vanished without closing its connections, so it has to show a sign of life: a heartbeat,
+// a frame or, since earlier releases may send neither, the handshake of a new connection.
+func (s *Server) checkHolder(h *peerHello, theirs *peerCard) error {
+	spec, member := s.member(int64(h.from))
+	l := s.link(h.from)
+	if !member || l == nil || l.holder.Load() == theirs.incarnation {
+		return nil
+	}
+	refusal := fmt.Errorf("%w: a second server %d, with its data in %s: that id is held at %s", errPeerRefused, h.from, theirs.directory, spec.Peer)
+	if s.cfg.Relocate && s.placing.Load() == placeKnown && s.serving.isOpen() && !s.isAt(h.from, h.address) {
+		return refusal
+	}
+	signs := l.signs.Load()
+	for waited := time.Duration(0); waited < 2*holderPatience; waited += holderPoll {
+		switch holder := l.holder.Load(); {
+		case holder == theirs.incarnation, holder == 0 && waited <= holderPatience:
+			return nil
+		case holder != 0 && l.signs.Load() != signs:
+			return refusal
+		case waited == holderPatience:
+			l.redial()
+		}
+		if err := retry.Sleep(s.ctx, holderPoll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSender ends an incoming connection that a handshake would refuse by now. card is nil for a peer of version 2.
+func (s *Server) checkSender(id zab.ServerID, card *peerCard) error {
+	if l := s.link(id); l != nil && card != nil {
+		if holder := l.holder.Load(); holder != 0 && holder != card.incarnation {
+			if _, member := s.member(int64(id)); member {
+				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
+			}
+		}
+	}
+	if s.placing.Load() != placeConfined {
+		return nil
+	}
+	said, _ := s.said.Load(id)
+	address, _ := said.(string)
+	return s.checkAddress(id, address)
 }
 
 // mayJoin returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that wants
@@ -263,7 +371,23 @@ func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
 	if h.version == peerVersionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
 		return ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
 	}
-	if spec, ok := s.member(int64(h.from)); ok {
+	placing, book := s.placing.Load(), s.book.Load()
+	spec, member := s.member(int64(h.from))
+	switch confined := h.flags&helloConfined != 0; {
+	case placing != placeKnown && book.has(int64(h.from), h.address):
+		if member && !s.isAt(h.from, h.address) || placing == placeConfined {
+			spec, _ = book.member(int64(h.from))
+			return spec, nil
+		}
+	case confined && member && !s.isAt(h.from, h.address):
+		return spec, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
+	case placing == placeConfined:
+		if spec, ok := s.active.Load().member(int64(h.from)); ok && !confined {
+			return spec, nil // for meet, which then refuses it
+		}
+		return spec, s.checkAddress(h.from, h.address)
+	}
+	if member {
 		return spec, nil
 	}
 	_, _, err := net.SplitHostPort(h.address)
@@ -317,6 +441,9 @@ func (s *Server) demandSecret(conn net.Conn, h *peerHello) error {
 }
 
 func (s *Server) ownPeerAddress() string {
+	if spec, ok := s.book.Load().member(s.cfg.ID); ok && s.placing.Load() != placeKnown {
+		return spec.Peer
+	}
 	for _, m := range []*Membership{s.active.Load(), s.initial.Load()} {
 		if spec, ok := m.member(s.cfg.ID); ok {
 			return spec.Peer
@@ -355,6 +482,23 @@ func (s *Server) connect(spec ServerSpec, member bool) {
 		s.peerDown(id) // what it had not delivered is lost
 	}
 	s.goroutines.Go(func() { defer stop(); l.run(ctx) })
+}
+
+// disconnectBut ends the links that lead anywhere but to the addresses in m.
+func (s *Server) disconnectBut(m *Membership) {
+	s.linksMu.Lock()
+	defer s.linksMu.Unlock()
+	links := maps.Clone(*s.links.Load())
+	for id, l := range links {
+		if spec, ok := m.member(int64(id)); !ok || !l.leadsTo(peerAddresses(spec)) {
+			delete(links, id)
+			l.stop()
+			s.said.Delete(id)
+			s.receivers.drop(id)
+			s.peerDown(id)
+		}
+	}
+	s.links.Store(&links)
 }
 
 // openAdmission sets up the check of Config.PeerJoinSecret, if there is one.

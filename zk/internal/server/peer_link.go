@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,7 +38,7 @@ const (
 // connection, only a few election messages are queued.
 type link struct {
 	peer     zab.ServerID
-	hello    func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *peerCard, error)
+	hello    func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloCards, error)
 	card     *atomic.Pointer[peerCard]
 	said     func() string // the address in the peer's last hello; may be empty
 	turn     int           // index into addresses; owned by run
@@ -48,6 +49,8 @@ type link struct {
 	pace     *beat.Pace
 	silence  time.Duration // SyncLimit: how long the peer may be silent
 	heard    atomic.Bool   // frames of the peer have arrived since watch looked
+	holder   atomic.Uint64 // the incarnation of the process that is connected at the peer's address; 0: none is known
+	signs    atomic.Uint64 // counts the signs of that process's life
 	log      *slog.Logger
 	onDown   func(peer zab.ServerID) // the connection broke or was refused
 	onMoving func(peer zab.ServerID) // bytes of a snapshot were sent
@@ -86,7 +89,7 @@ type outgoing struct {
 func newLink(s *Server, spec ServerSpec) *link {
 	l := &link{
 		peer: zab.ServerID(spec.ID), network: s.cfg.Peers,
-		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *peerCard, error) {
+		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloCards, error) {
 			return s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
 		},
 		card: &s.card, pace: s.pace,
@@ -115,7 +118,36 @@ func (l *link) goesTo(addresses []string) bool {
 		return false
 	}
 	l.mu.addresses = addresses
+	if !slices.Contains(addresses, l.mu.at) {
+		l.holder.Store(0)
+	}
 	return true
+}
+
+// leadsTo reports whether the link has just these addresses, and no connection elsewhere.
+func (l *link) leadsTo(addresses []string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Equal(l.mu.addresses, addresses) && (!l.mu.connected || slices.Contains(addresses, l.mu.at))
+}
+
+// describe names the addresses that the link dials, for people. The link may be nil.
+func (l *link) describe() string {
+	if l == nil {
+		return "not dialed"
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Join(l.mu.addresses, " or ")
+}
+
+// redial ends the connection, if there is one.
+func (l *link) redial() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.mu.connected {
+		l.breakLocked()
+	}
 }
 
 // send queues the frames that add appends, until flush. Without a connection it keeps only early messages, those that
@@ -298,9 +330,9 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	address := l.mu.addresses[l.turn%len(l.mu.addresses)]
 	l.mu.Unlock()
 	l.turn++
-	conn, card, err := l.greet(ctx, &address, peerVersion)
+	conn, cards, err := l.greet(ctx, &address, peerVersion)
 	if errors.Is(err, errPeerOld) {
-		conn, card, err = l.greet(ctx, &address, peerVersionOld)
+		conn, cards, err = l.greet(ctx, &address, peerVersionOld)
 	}
 	if err != nil {
 		return nil, err
@@ -315,15 +347,21 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.since, l.mu.at = l.mu.moved, address
 	l.mu.direct, l.mu.cheap = nowait.New(conn)
 	l.deadline = writeDeadline{}
-	l.mu.cards = card != nil
-	if newest := l.card.Load(); card != nil && newest != card {
+	if l.mu.cards = cards != nil; !l.mu.cards {
+		return conn, nil
+	}
+	if newest := l.card.Load(); newest != cards.sent {
 		l.sendCardLocked(newest)
+	}
+	if slices.Contains(l.mu.addresses, address) {
+		l.holder.Store(cards.received.incarnation)
+		l.signs.Add(1)
 	}
 	return conn, nil
 }
 
 // greet dials an address, or the peer's previous one, and does the handshake.
-func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *peerCard, error) {
+func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *helloCards, error) {
 	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
 	if before := Moved(*address, *address, l.said()); err != nil && before != *address {
 		*address = before // the peer cannot learn its new port until it is reached at the old one
@@ -333,11 +371,11 @@ func (l *link) greet(ctx context.Context, address *string, version byte) (net.Co
 		return nil, nil, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // if it ends during the hello
-	conn, card, err := l.hello(ctx, raw, *address, version)
+	conn, cards, err := l.hello(ctx, raw, *address, version)
 	if err != nil {
 		_ = raw.Close()
 	}
-	return conn, card, err
+	return conn, cards, err
 }
 
 // isConnected reports whether the peer is reached. l may be nil.
@@ -374,6 +412,7 @@ func (l *link) watch(ctx context.Context, conn net.Conn) {
 	suspect := func() { probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() }) }
 	err := heartbeat.Watcher{Silence: l.silence, Overdue: suspect, Heard: func(budget int64) {
 		probe.Stop()
+		l.signs.Add(1)
 		l.ledger.Report(int64(l.peer), budget)
 	}, Unheard: func() {
 		l.mu.Lock()
@@ -484,12 +523,14 @@ func (l *link) disconnect() {
 	}
 	l.mu.queue, l.mu.bytes, l.mu.room, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
 	l.mu.direct, l.mu.writing, l.mu.full, l.mu.ended = nil, false, false, false
+	l.holder.Store(0)
 }
 
 func (l *link) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.closed = true
+	l.holder.Store(0)
 	if l.mu.conn != nil {
 		_ = l.mu.conn.Close()
 	}

@@ -142,7 +142,7 @@ func (s *Server) receive(conn net.Conn, slot *descriptors.Slot) {
 	if s.receivers.remove(from, conn) {
 		s.log.Debug("connection from peer ended", "peer", from, "err", err)
 		s.peerDown(from)
-	} else if from == 0 && s.ctx.Err() == nil && s.refusals.tell(conn.RemoteAddr(), err) {
+	} else if from == 0 && s.ctx.Err() == nil && !errors.Is(err, errPeerAgain) && s.refusals.tell(conn.RemoteAddr(), err) {
 		s.log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
 	}
 }
@@ -222,13 +222,18 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), s: s, from: id}
 	defer r.tell()
 	for {
-		if r.left() == 0 {
+		waits := r.left() == 0
+		if waits {
 			r.tell()
 			if back != nil {
 				back.heard.Store(true)
+				back.signs.Add(1)
 			}
 		}
 		kind, body, err := r.frame()
+		if err == nil && waits {
+			err = s.checkSender(id, card)
+		}
 		if err != nil {
 			return err
 		}

@@ -25,8 +25,10 @@ func TestIdleLinkDialsAgain(t *testing.T) {
 		defer time.AfterFunc(time.Minute, func() { _ = peer.Close() }).Stop()
 		l := &link{
 			network: network, card: new(atomic.Pointer[peerCard]), log: slog.New(slog.DiscardHandler),
-			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *peerCard, error) { return c, nil, nil },
-			said:  func() string { return "" }, onDown: func(zab.ServerID) {},
+			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloCards, error) {
+				return c, nil, nil
+			},
+			said: func() string { return "" }, onDown: func(zab.ServerID) {},
 		}
 		l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, []string{"peer:2888"}
 		go l.run(t.Context())

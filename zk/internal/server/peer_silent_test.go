@@ -38,8 +38,10 @@ func TestLinkToAPeerWithoutHeartbeats(t *testing.T) {
 		}()
 		l := &link{
 			network: network.Host("own"), card: new(atomic.Pointer[peerCard]), log: slog.New(slog.DiscardHandler), queueMax: 1 << 20,
-			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *peerCard, error) { return c, nil, nil },
-			said:  func() string { return "" }, onDown: func(zab.ServerID) { downs.Add(1) },
+			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloCards, error) {
+				return c, nil, nil
+			},
+			said: func() string { return "" }, onDown: func(zab.ServerID) { downs.Add(1) },
 		}
 		l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, []string{"peer:2888"}
 		go l.run(t.Context())

@@ -293,21 +293,34 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 			}
 		}
 	}
+	s.reviewPlace()
 	s.connectMembers()
 	s.publishStatus()
 	s.tellCard()
 }
 
-// connectMembers records the servers' addresses and opens links to all of them. The newest configuration decides,
-// committed or not.
-func (s *loop) connectMembers() {
+// notePlaces records the servers' addresses. The newest configuration decides, committed or not, unless the server is
+// confined.
+func (s *loop) notePlaces() []*Membership {
 	places := []*Membership{s.active.Load()}
 	for _, m := range []*Membership{s.pending, s.told} {
 		if m != nil && m.Version > places[0].Version {
 			places = slices.Insert(places, 0, m)
 		}
 	}
+	if s.placing.Load() == placeConfined {
+		places = []*Membership{s.book.Load()}
+	}
 	s.places.Store(&places)
+	return places
+}
+
+// connectMembers opens links to all servers whose addresses are known.
+func (s *loop) connectMembers() {
+	places := s.notePlaces()
+	if s.placing.Load() == placeConfined {
+		s.disconnectBut(places[0])
+	}
 	for _, m := range places {
 		for _, spec := range m.Servers {
 			there, _ := s.member(spec.ID)

@@ -120,6 +120,8 @@ func newServer(cfg Config) *loop {
 	s.watchdog = diskhealth.NewWatchdog(stallLimit, s.onLoopStuck)
 	s.tree.Store(tree.New(s.treeConfig()))
 	s.locals = newLocals(&s.cfg)
+	s.book.Store(&Membership{Servers: cfg.Servers})
+	s.consent.Store(-1)
 	s.links.Store(&map[zab.ServerID]*link{})
 	s.status.Store(&ServerStatus{ID: cfg.ID, State: "looking"})
 	return s
@@ -207,6 +209,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	if err != nil {
 		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
 	}
+	s.recoverPlace()
 	s.tellCard()
 	return nil
 }
@@ -215,7 +218,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 func (s *loop) start() {
 	s.keeper.Begin()
 	for _, spec := range s.cfg.Servers {
-		s.connect(spec, true)
+		s.connect(spec, !s.cfg.Relocate) // with it, recoverPlace has decided where the members are
 	}
 	s.hearPeers() // before the loop, which may move the listeners
 	s.goroutines.Go(s.scrub)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -34,7 +35,7 @@ func (s *loop) checkReadOnly(now time.Duration) {
 
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
-	s.serving.set((s.lead != nil || s.fence.passed) && s.tree.Load().Property(secretProperty) != nil)
+	s.serving.set((s.lead != nil || s.fence.passed) && s.tree.Load().Property(secretProperty) != nil && s.placing.Load() != placeConfined)
 }
 
 // dropStranded closes clients' connections when there has been no leader for a
@@ -62,7 +63,7 @@ const (
 
 // publishStatus updates the status that other goroutines read.
 func (s *loop) publishStatus() {
-	st := &ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch}
+	st := &ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch, MovedAt: int64(s.identity.movedAt())}
 	switch {
 	case s.readOnly.isOpen():
 		st.State = readOnlyState
@@ -101,7 +102,7 @@ func (s *loop) whyNoLeader() string {
 	own := s.card.Load()
 	var missing, without, other, foreign []string
 	holders := 0
-	for _, spec := range s.cfg.Servers {
+	for _, spec := range s.expected() {
 		id := zab.ServerID(spec.ID)
 		if spec.ID == s.cfg.ID {
 			continue
@@ -113,7 +114,7 @@ func (s *loop) whyNoLeader() string {
 		}
 		switch {
 		case !there:
-			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, spec.Peer))
+			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, s.link(id).describe()))
 		case card != nil && card.electorate != own.electorate:
 			other = append(other, fmt.Sprint(spec.ID))
 		}
@@ -124,6 +125,9 @@ func (s *loop) whyNoLeader() string {
 		case !card.holdsAll(spec.ID):
 			holders++
 		}
+	}
+	if s.placing.Load() == placeConfined {
+		say("addresses have changed, so this server waits for a majority that was started with the same new list, or for the others to take its address")
 	}
 	if len(foreign) > 0 {
 		say("%s: %s", strings.Join(foreign, "; "), foreignRemedy)
@@ -151,6 +155,17 @@ func (s *loop) whyNoLeader() string {
 		return "the servers have not agreed upon one"
 	}
 	return strings.Join(why, "; ")
+}
+
+// expected returns the servers that this one was started with, and the voters that only the history names.
+func (s *loop) expected() []ServerSpec {
+	all := Membership{Servers: slices.Clone(s.cfg.Servers)}
+	for _, spec := range s.active.Load().Servers {
+		if _, listed := all.member(spec.ID); !listed && !spec.Observer {
+			all.Servers = append(all.Servers, spec)
+		}
+	}
+	return all.Servers
 }
 
 // underRepair lists the servers that are known to be under repair.

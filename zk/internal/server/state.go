@@ -80,6 +80,9 @@ type Server struct {
 	initial   atomic.Pointer[Membership] // what the history begins with
 	active    atomic.Pointer[Membership]
 	places    atomic.Pointer[[]*Membership] // configurations that give server addresses, newest first
+	book      atomic.Pointer[Membership]    // the addresses that hold whatever the history says, see reviewPlace
+	placing   atomic.Int32                  // placeKnown, placeOpen or placeConfined
+	consent   atomic.Int64                  // it joins a move of its ensemble made in this epoch or later; -1: none
 	receivers receivers
 	admission *admission.Gate // nil without Config.PeerJoinSecret
 	refusals  refusals
@@ -129,7 +132,15 @@ type ServerStatus struct {
 	Epoch   uint32
 	Zxid    int64 // last applied
 	Serving bool  // clients are served
+	MovedAt int64
 }
+
+// What a server with Config.Relocate knows of its place. Any other has placeKnown.
+const (
+	placeKnown    int32 = iota // the history says where the servers are
+	placeOpen                  // likewise, but Servers disagrees or there is no history: it may yet join a move
+	placeConfined              // it speaks only with servers at the addresses of Server.book, and serves no client
+)
 
 // readOnlyState is the state of a server that serves reads without a quorum.
 const readOnlyState = "read-only"
