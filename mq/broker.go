@@ -3,10 +3,14 @@ package mq
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/http"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
+	"github.com/vivarium-go/vivarium/mq/internal/metrics"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -114,4 +118,250 @@ type DataDirRepair struct {
 func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {
 	report, err := dircheck.Repair(ctx, vfs.OS, dir, apply)
 	return DataDirRepair(report), err
+}
+
+// ErrNotServing is wrapped by the error of Health while a broker runs but cannot serve every request.
+var ErrNotServing = broker.ErrNotServing
+
+// Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
+// broker is shutting down, is cut off from the ensemble or from other brokers, has a disk that is full, stalled or
+// failing, or has a replica that is offline. It does not block. A call has idle disks tested in the background, at most
+// every 5 s, so that later calls show a fault that no write has met.
+func (b *Broker) Health() error { return b.broker.Health() }
+
+// HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an
+// Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md). It does not block.
+func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
+
+// Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its
+// partitions that has a leader, apart from those that a reassignment is adding. A rolling restart may then stop the
+// next broker.
+//
+// If ctx ends first, the error wraps ctx's and an ErrNotServing that says what is missing. With a ctx that has ended,
+// Ready checks once.
+func (b *Broker) Ready(ctx context.Context) error { return b.broker.Ready(ctx) }
+
+// Health joins the Health errors of all brokers, stopped ones included. It returns nil if all serve.
+func (c *Cluster) Health() error {
+	var errs []error
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			errs = append(errs, b.Health())
+		} else {
+			errs = append(errs, fmt.Errorf("%w: broker %d", ErrClosed, id))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// HealthDetails returns the HealthDetails of all running brokers.
+func (c *Cluster) HealthDetails() (details []string) {
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			details = append(details, b.HealthDetails()...)
+		}
+	}
+	return details
+}
+
+// Ready waits until every broker that runs is Ready. It returns ErrClosed if none runs.
+func (c *Cluster) Ready(ctx context.Context) error {
+	err := ErrClosed
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			if err = b.Ready(ctx); err != nil {
+				break
+			}
+		}
+	}
+	return err
+}
+
+// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to
+// Kafka's. The controller adds cluster-wide metrics, such as the lag of groups, under the names of kafka_exporter. The
+// query scope=broker or scope=cluster selects one of the two sets on any broker. docs/monitoring.md lists them.
+//
+// The handler has no authentication, and reveals the names of all topics and groups.
+func (b *Broker) MetricsHandler() http.Handler {
+	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.broker} }, false)
+}
+
+// MetricsHandler is Broker.MetricsHandler for all running brokers, whose series have a label broker.
+func (c *Cluster) MetricsHandler() http.Handler {
+	return metrics.Handler(func() (all []*broker.Broker) {
+		for _, id := range c.IDs() {
+			all = append(all, c.cluster.Broker(id))
+		}
+		return all
+	}, true)
+}
+
+// BrokerStats holds a broker's counters and state. Counters begin at zero when it starts.
+type BrokerStats struct {
+	Uptime time.Duration
+	// Controller says that this broker is the cluster's controller.
+	Controller bool
+	// Connections counts the open connections of clients and other brokers, by listener name.
+	Connections map[string]int
+	// Requests is keyed by API name, such as Produce. Fetch is divided into FetchConsumer and FetchFollower.
+	Requests map[string]RequestStats
+	// Traffic covers all topics, also internal and deleted ones. Topics has it for each topic with a replica here.
+	Traffic Traffic
+	Topics  map[string]Traffic
+	// Replicas are those assigned to the broker, by topic and partition.
+	Replicas []ReplicaStats
+	// Leaders counts the partitions that the broker leads. Of those, UnderReplicated have a replica out of sync, and
+	// UnderMinInsync reject acks=all.
+	Leaders, UnderReplicated, UnderMinInsync int
+	// OfflineReplicas counts this broker's failed logs, and OfflinePartitions the cluster's partitions without a
+	// leader.
+	OfflineReplicas, OfflinePartitions int
+	// ISRShrinks, ISRExpands and UncleanElections count changes of partitions that this broker led afterwards.
+	ISRShrinks, ISRExpands, UncleanElections int64
+	// SessionsExpired counts the broker's ZooKeeper sessions that have ended.
+	SessionsExpired int64
+	// RecordsSetAside counts records that may have been acknowledged, and that this broker moved from its logs to files
+	// because their leaders lacked them.
+	RecordsSetAside int64
+	// QueueMessagesLost counts, for each queue, the records that retention or DeleteRecords removed from partitions
+	// that this broker leads before the queue had finished them. It includes unread ones that a filter would have
+	// skipped.
+	QueueMessagesLost int64
+	Compaction        CompactionStats
+	Repair            RepairStats
+	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
+	Resignations int64
+	// Disks describes the data directories, in the order of the configuration.
+	Disks []DiskStats
+}
+
+// DiskStats is the state of one of a broker's data directories.
+type DiskStats struct {
+	Dir string
+	// TotalBytes is the size of its volume, and FreeBytes what the broker may still use of it. Both are -1 if they are
+	// unknown, and while the disk is stalled.
+	TotalBytes, FreeBytes int64
+	// Full says that it has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms, and
+	// Failing that writes fail for another reason or that it is offline.
+	Full, Stalled, Failing bool
+}
+
+// RepairStats describes the damage that a broker has found in its replicas, and what became of it.
+type RepairStats struct {
+	// Damaged counts the replicas that wait for a repair, or have no other replica in sync to copy from. Repairing
+	// counts those that are being copied anew.
+	Damaged, Repairing int
+	// Completed counts the new copies that were verified.
+	Completed int64
+	// ScrubbedBytes is how much of the logs the background scrub has verified, and ScrubPasses how often it has
+	// finished a data directory.
+	ScrubbedBytes, ScrubPasses int64
+}
+
+// Traffic counts what was written to and read from logs. Bytes are those of record batches, after any compression.
+type Traffic struct {
+	// RecordsIn and BytesIn were appended as leader, without duplicates from idempotent producers. BytesOut went to
+	// consumers or queues.
+	RecordsIn, BytesIn, BytesOut int64
+	// ReplicationBytesIn came from leaders, ReplicationBytesOut went to followers.
+	ReplicationBytesIn, ReplicationBytesOut int64
+	// Produces and Fetches count each partition of a request; fetches are those of consumers. Redirecting a client to
+	// another broker or offset is not a failure.
+	Produces, FailedProduces int64
+	Fetches, FailedFetches   int64
+}
+
+// RequestStats describes one API's requests. Times run from arrival until the response is ready, long polls included.
+type RequestStats struct {
+	Count int64
+	Time  time.Duration // the total
+	// The quantiles are up to a quarter too high. They cover the last one or two minutes, or the time since statistics
+	// were last read if that is longer, and are 0 without requests.
+	P50, P95, P99, P999 time.Duration
+}
+
+// ReplicaStats is the state of a broker's replica of a partition.
+type ReplicaStats struct {
+	Topic     string
+	Partition int32
+	// Leads says that this replica is the leader, Offline that its log has failed or cannot be opened.
+	Leads, Offline bool
+	// Replicas counts the partition's replicas except those being added, InSync its ISR. MinInsync is what acks=all
+	// needs.
+	Replicas, InSync, MinInsync int
+	// The log runs from LogStart to LogEnd. Consumers read below HighWatermark, with ReadCommitted below LastStable.
+	LogStart, LastStable, HighWatermark, LogEnd int64
+	// Bytes is the size of the log.
+	Bytes int64
+}
+
+// Stats returns a copy of the broker's counters, which is not an atomic snapshot. It takes time in proportion to the
+// number of partitions and connections. It reads no records, but the first call opens the logs that are not yet open.
+func (b *Broker) Stats() BrokerStats {
+	s := b.broker.Stats()
+	out := BrokerStats{
+		Uptime: s.Uptime, Controller: s.Controller, Connections: s.Connections, Requests: make(map[string]RequestStats, len(s.Requests)),
+		Traffic: Traffic(s.Traffic), Topics: make(map[string]Traffic, len(s.Topics)), Replicas: make([]ReplicaStats, len(s.Replicas)),
+		Leaders: s.Leaders, UnderReplicated: s.UnderReplicated, UnderMinInsync: s.UnderMinInsync,
+		OfflineReplicas: s.OfflineReplicas, OfflinePartitions: s.OfflinePartitions,
+		ISRShrinks: s.ISRShrinks, ISRExpands: s.ISRExpands, UncleanElections: s.UncleanElections,
+		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
+		Repair: RepairStats(s.Repair),
+	}
+	out.Resignations, out.QueueMessagesLost = s.Resignations, s.QueueMessagesLost
+	for _, d := range s.Disks {
+		out.Disks = append(out.Disks, DiskStats(d))
+	}
+	for name, r := range s.Requests {
+		out.Requests[name] = RequestStats(r)
+	}
+	for name, t := range s.Topics {
+		out.Topics[name] = Traffic(t)
+	}
+	for i, r := range s.Replicas {
+		out.Replicas[i] = ReplicaStats(r)
+	}
+	return out
+}
+
+// CompactionStats is the progress of a broker's log compaction. The counters begin at zero when the broker starts.
+type CompactionStats struct {
+	// Topic and Partition name the log that is being compacted; Topic is empty if none is.
+	Topic     string
+	Partition int32
+	// DirtyBytes is the size of the full segments that had not been compacted when the broker last looked at all its
+	// logs.
+	DirtyBytes int64
+	// Runs counts finished compactions, and Failures those that failed. The broker logs a failure and tries again.
+	Runs, Failures int64
+	// BytesRead grows during a compaction. RecordsRemoved and Time, which includes pauses, grow when it ends.
+	BytesRead, RecordsRemoved int64
+	Time                      time.Duration
+}
+
+// CompactionStats returns the progress of compaction. It does not touch the disk.
+func (b *Broker) CompactionStats() CompactionStats {
+	return CompactionStats(b.broker.CompactionStats())
+}
+
+// StoredReplica is the directory of one partition in a broker's data directory.
+type StoredReplica struct {
+	// Topic is empty if the broker has not saved the name: the topic is deleted, or the broker was killed right after
+	// its creation, or only earlier releases have run on the directory.
+	Topic     string
+	Partition int32
+	Path      string
+	Bytes     int64 // the size of its files
+	Packed    bool  // it is in the journal of small partitions, and Path does not exist on the disk
+}
+
+// ListDataDir returns the replicas that have files in a stopped broker's data directory on the operating system's disk,
+// by topic and partition. It changes nothing, and fails if the directory is in use.
+func ListDataDir(dir string) ([]StoredReplica, error) {
+	all, err := dircheck.List(vfs.OS, dir)
+	out := make([]StoredReplica, len(all))
+	for i, r := range all {
+		out[i] = StoredReplica(r)
+	}
+	return out, err
 }

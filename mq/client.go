@@ -109,7 +109,10 @@ type clientChild interface {
 // Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life.
 // It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed,
 // ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
-func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
+func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) { return connect(ctx, cfg, "") }
+
+// connect is Connect for a client that ends with the cluster or node of that token, if it is not empty.
+func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, error) {
 	unlogged := cfg.Logger == nil
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -130,6 +133,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	c.random.seed()
 	c.pool, c.cluster = transport.Open(c.ctx, transport.Config{
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
+		LifeToken:   lifeToken,
 		DialTimeout: cfg.DialTimeout, RequestTimeout: cfg.RequestTimeout, MetadataMaxAge: cfg.MetadataMaxAge,
 		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Versions: clientVersions, IntN: c.random.intN,
 		Pace:           memnet.Pace(cfg.Network),

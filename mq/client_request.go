@@ -70,6 +70,7 @@ var clientVersions = map[kmsg.Key]transport.VersionRange{
 
 	kmsg.AlterPartitionAssignments:  {Min: 0, Max: 0},
 	kmsg.ListPartitionReassignments: {Min: 0, Max: 0},
+	kmsg.RemoveRaftVoter:            {Min: 0, Max: 0},
 }
 
 // lockedRand is a source of random numbers that is safe for concurrent use.

@@ -34,8 +34,9 @@ type ClusterConfig struct {
 	DataDir string
 	// FS is the disk under DataDir. Nil: the operating system's. Ignored if DataDir is empty.
 	FS vfs.FS
-	// Broker is the configuration every broker starts from. BrokerID, DataDir, FS, Network, Zookeeper, Seed and Logger
-	// are set by the cluster; so are Listeners, unless Listen is set.
+	// Broker is the configuration every broker starts from. Its DataDir and FS take the place of an empty DataDir
+	// above, and a DataDir that contradicts that one is an error. The cluster sets BrokerID, Network, Zookeeper, Seed,
+	// Logger and, unless Listen is set, Listeners, and logs a warning if they are set here.
 	Broker Config
 	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and
 	// a free port, which the broker keeps when it is restarted.
@@ -48,6 +49,10 @@ type ClusterConfig struct {
 	// Logger receives what an operator should know, each line with its broker. Nil: the brokers log nothing; for
 	// clients see ClientConfig.Logger.
 	Logger *slog.Logger
+	// MemoryBytesMax bounds the logs of all brokers together, replicas included, in a cluster without a DataDir. Beyond
+	// it producers get ErrPolicyViolation, with a text that names this field, until retention or a deletion has made
+	// room. Consumers, commits and znodes go on. 0: no bound.
+	MemoryBytesMax int64
 }
 
 // Cluster is a set of brokers in this process, with or without an ensemble of their own. All methods are safe for
@@ -71,7 +76,7 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 		return nil, err
 	}
 	out := &Cluster{cluster: c, logger: cfg.Logger, brokers: map[int32]*Broker{}}
-	out.ctx, out.cancel = context.WithCancel(context.Background())
+	out.ctx, out.cancel = newLife(c.Token())
 	testwatch.Started("cluster", out.ctx.Err, out.Close)
 	return out, nil
 }
@@ -90,6 +95,8 @@ func (c ClusterConfig) internal() broker.ClusterConfig {
 		Backup:    c.Backup,
 		Seed:      c.Seed,
 		Logger:    c.Logger,
+
+		MemoryBytesMax: c.MemoryBytesMax,
 	}
 	if listen := c.Listen; listen != nil {
 		out.Listen = func(id int32) []brokercfg.Listener { return internalListeners(listen(id)) }
@@ -111,6 +118,15 @@ func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, e
 	return connectWithin(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
 }
 
+// lifeKey is the key of a life's token.
+type lifeKey struct{}
+
+// newLife returns the context that a cluster or node cancels when it ends. It carries the token by which the brokers
+// recognize the clients that end with it, so that groups do not wait for them after a restart.
+func newLife(token string) (context.Context, context.CancelFunc) {
+	return context.WithCancel(context.WithValue(context.Background(), lifeKey{}, token))
+}
+
 // connectWithin returns a client that is closed when life ends. own has the defaults for cfg.
 func connectWithin(ctx, life context.Context, cfg, own ClientConfig) (*Client, error) {
 	if len(cfg.Seeds) == 0 {
@@ -125,7 +141,8 @@ func connectWithin(ctx, life context.Context, cfg, own ClientConfig) (*Client, e
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(life, cancel)()
-	client, err := Connect(ctx, cfg)
+	token, _ := life.Value(lifeKey{}).(string)
+	client, err := connect(ctx, cfg, token)
 	if life.Err() != nil {
 		err = &OpError{Op: "connect", Err: ErrClosed}
 	}

@@ -21,6 +21,7 @@ type NodeConfig struct {
 	//	HOST                         ports 9092 for Kafka's clients, 2181 for ZooKeeper's, 2888 for the quorum
 	//	HOST:KAFKA                   the other two ports shifted as far: 9093 has 2182 and 2889
 	//	HOST:KAFKA:ZOOKEEPER:QUORUM
+	//	-                            the place of a node that was removed
 	Hosts []string
 	// Voters takes the place of Hosts for nodes that are configured as KRaft servers are (controller.quorum.voters).
 	// An entry is ID@HOST:PORT, with the quorum's port, and ID is one of these ids, which may be 0. Such a node has no
@@ -29,7 +30,9 @@ type NodeConfig struct {
 	// address without a host that is advertised at loopback listens there only, unless AllowInsecure is set. The
 	// server's id is the node's, wrapped around into the range from 1 to 254.
 	Voters []string
-	// DataDir holds the directories zk-ID and mq-ID. Empty: memory, so that the node comes back empty.
+	// DataDir holds the directories zk-ID and mq-ID. Empty: the DataDir of Broker or Server, or else memory, so that
+	// the node comes back empty. A nested DataDir that contradicts this one is an error, and other nested fields that
+	// the node sets cause a warning.
 	DataDir string
 	// FS is the disk. Nil: the operating system's if DataDir is set.
 	FS vfs.FS
@@ -73,6 +76,9 @@ func (c NodeConfig) internal() broker.NodeConfig {
 	}
 }
 
+// ErrNodeRemoved is the error of a node that Client.RemoveNode has taken out of its cluster.
+var ErrNodeRemoved = broker.ErrNodeRemoved
+
 // Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the node
 // does. All methods are safe for concurrent use.
 type Node struct {
@@ -90,6 +96,9 @@ type Node struct {
 //     may be a new one.
 //   - A node under a new id joins the running cluster. Topics that were on every node get more replicas, up to three;
 //     see Ready.
+//   - A majority with its data at new addresses, and the same new list, serves there under a new identity. So a copy of
+//     the directories becomes a cluster of its own.
+//   - A node that was removed fails with ErrNodeRemoved, unless its directory is empty.
 //
 // ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
 // running. docs/node.md has more.
@@ -99,7 +108,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 		return nil, err
 	}
 	out := &Node{node: n, broker: Broker{n.Broker}, logger: cfg.Logger}
-	out.ctx, out.cancel = context.WithCancel(context.Background())
+	out.ctx, out.cancel = newLife(n.Token())
 	testwatch.Started("node", out.Err, out.Close)
 	return out, nil
 }
@@ -140,7 +149,8 @@ func (n *Node) Ready(ctx context.Context) error { return n.node.Ready(ctx) }
 // Done is closed when the node has ended, whatever the reason; see Err.
 func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 
-// Err is nil while the node runs, ErrClosed after Shutdown or Close, and else what ended its server or its broker.
+// Err is nil while the node runs, ErrClosed after Shutdown or Close, ErrNodeRemoved after its removal, and else what
+// ended its server or its broker.
 func (n *Node) Err() error { return n.node.Err() }
 
 // Shutdown hands the broker's leadership over and ends the node gracefully. It stays a member. If ctx ends first,

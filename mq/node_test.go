@@ -214,9 +214,7 @@ func TestNodesMove(t *testing.T) {
 		m.start(3)
 		m.ready(3)
 		m.kill(2)
-		_, err = m.try(time.Minute, 2, m.disks[2], "a", "e:9094", "d:9093")
-		require.ErrorContains(m, err, "keep the ports")
-		m.cfg.Hosts = []string{"a", "e", "d:9093"}
+		m.cfg.Hosts = []string{"a", "e:9094", "d:9093"}
 		m.start(2) // with its data
 		m.ready(2)
 		m.kill(1)

@@ -35,6 +35,9 @@ func (m *Mem) SetCapacity(bytes int64) {
 	m.capacity, m.limited = bytes, bytes >= 0
 }
 
+// Used returns the sum of the files' sizes, which is what SetCapacity limits.
+func (m *Mem) Used() int64 { return m.used.Load() }
+
 // Fill sets the capacity to what the files take now, as if another program had taken all free space.
 func (m *Mem) Fill() {
 	m.mu.Lock()

@@ -89,3 +89,70 @@ func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int
 		return cmp.Or(cmp.Compare(inRack[racks[a]], inRack[racks[b]]), cmp.Compare(load[a], load[b]))
 	}), true
 }
+
+// Spread evens out replicas and preferred leaders over the brokers, within each topic and over all topics, and moves no
+// more than that takes. It changes topics in place: each has the replicas of each partition, the preferred leader
+// first. A replica never moves to a rack that has more of its partition's replicas, and a partition with a replica
+// outside brokers stays as it is. racks may be nil.
+func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
+	even(topics, brokers, func(replicas []int32) []int32 { return replicas }, func(replicas []int32, at int, to int32) bool {
+		more := 0
+		for i, b := range replicas {
+			if i != at && racks[b] == racks[to] {
+				more++
+			}
+			if i != at && racks[b] == racks[replicas[at]] {
+				more--
+			}
+		}
+		return more <= 0 && !slices.Contains(replicas, to)
+	})
+	even(topics, brokers, func(replicas []int32) []int32 { return replicas[:min(1, len(replicas))] }, func(replicas []int32, _ int, to int32) bool {
+		return slices.Contains(replicas, to)
+	})
+}
+
+// even gives the counted places of partitions to other brokers, as far as may allows, for as long as that evens out a
+// topic, or the whole without making a topic less even. A broker that has another place in the partition swaps.
+func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, may func(replicas []int32, at int, to int32) bool) {
+	all, within := map[int32]int{}, make([]map[int32]int, len(topics))
+	for i, partitions := range topics {
+		within[i] = map[int32]int{}
+		for _, replicas := range partitions {
+			for _, b := range counted(replicas) {
+				all[b]++
+				within[i][b]++
+			}
+		}
+	}
+	step := func(own map[int32]int, replicas []int32, at int) bool {
+		from, to := replicas[at], replicas[at]
+		for _, b := range brokers {
+			if cmp.Or(own[b]-own[to], all[b]-all[to]) < 0 && may(replicas, at, b) {
+				to = b
+			}
+		}
+		if gain := own[from] - own[to]; gain < 1 || gain == 1 && all[from]-all[to] < 2 {
+			return false
+		}
+		if other := slices.Index(replicas, to); other >= 0 {
+			replicas[other] = from
+		}
+		replicas[at] = to
+		own[from], own[to], all[from], all[to] = own[from]-1, own[to]+1, all[from]-1, all[to]+1
+		return true
+	}
+	for changed := true; changed; {
+		changed = false
+		for i, partitions := range topics {
+			for _, replicas := range partitions {
+				if slices.ContainsFunc(replicas, func(b int32) bool { return !slices.Contains(brokers, b) }) {
+					continue
+				}
+				for at := range counted(replicas) {
+					changed = step(within[i], replicas, at) || changed
+				}
+			}
+		}
+	}
+}

@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"cmp"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -84,4 +86,33 @@ func TestLeastLoadedPrefersRackThenLoadThenOrder(t *testing.T) {
 	require.EqualValues(t, 3, id)
 	_, ok := LeastLoaded([]int32{1, 2}, []int32{2, 1}, racks, nil)
 	require.False(t, ok)
+}
+
+// Topics that were placed on some brokers end up even over all, in as many racks as before.
+func TestSpread(t *testing.T) {
+	for seed := range uint64(100) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		brokers, racks := []int32{1, 2, 3, 4, 5, 6}, map[int32]string(nil)
+		if seed%2 == 1 {
+			racks = map[int32]string{1: "a", 2: "b", 3: "c", 4: "a", 5: "b", 6: "c"}
+		}
+		topics := [][][]int32{{{1, 9}}} // broker 9 is down
+		for range 1 + rng.IntN(5) {
+			topics = append(topics, RoundRobin(Spec{Brokers: brokers[:3], Partitions: 1 + rng.IntN(20), Replicas: 3, Start: -1}, rng))
+		}
+		Spread(topics, brokers, racks)
+		require.Equal(t, [][]int32{{1, 9}}, topics[0])
+		for _, partitions := range topics[1:] {
+			held := make([]int, len(brokers))
+			for _, replicas := range partitions {
+				places := map[string]bool{}
+				for _, b := range replicas {
+					held[b-1]++
+					places[cmp.Or(racks[b], fmt.Sprint(b))] = true
+				}
+				require.Len(t, places, 3, "seed %d: %v", seed, replicas)
+			}
+			require.LessOrEqual(t, slices.Max(held)-slices.Min(held), 1, "seed %d: %v", seed, held)
+		}
+	}
 }

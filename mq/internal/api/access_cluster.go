@@ -148,6 +148,10 @@ func (a *access) listReassignments(_ *kmsg.ListPartitionReassignmentsRequest, de
 	return permits(&denied.ErrorCode, a.needCluster(acl.Describe))
 }
 
+func (a *access) removeNode(_ *kmsg.RemoveRaftVoterRequest, denied *kmsg.RemoveRaftVoterResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.Alter))
+}
+
 func (a *access) describeLogDirs(_ *kmsg.DescribeLogDirsRequest, denied *kmsg.DescribeLogDirsResponse) bool {
 	return permits(&denied.ErrorCode, a.needCluster(acl.Describe))
 }

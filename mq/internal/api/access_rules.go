@@ -47,6 +47,7 @@ var rules = map[kmsg.Key]rule{
 	kmsg.ElectLeaders:                 newRule(2, (*access).electLeaders),
 	kmsg.AlterPartitionAssignments:    newRule(1, (*access).alterReassignments),
 	kmsg.ListPartitionReassignments:   newRule(0, (*access).listReassignments),
+	kmsg.RemoveRaftVoter:              newRule(0, (*access).removeNode),
 	kmsg.AlterReplicaLogDirs:          newRule(2, (*access).alterReplicaLogDirs),
 	kmsg.DescribeLogDirs:              newRule(5, (*access).describeLogDirs),
 	kmsg.ControlledShutdown:           newRule(3, (*access).controlledShutdown),

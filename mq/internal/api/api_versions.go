@@ -2,10 +2,12 @@ package api
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // apiVersions handles ApiVersions. The response header is always version 0. An unsupported version gets a version 0
@@ -27,8 +29,10 @@ func (cl *call) apiVersions(body []byte) error {
 	} else if cl.version >= 3 {
 		cl.c.s.addFeatures(resp)
 		cl.c.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
+		offerRemoval(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.c.noteLife(cl.req.(*kmsg.ApiVersionsRequest))
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
@@ -70,3 +74,29 @@ func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agree
 	resp.FinalizedFeatures = append(resp.FinalizedFeatures, finalized)
 	resp.FinalizedFeaturesEpoch++ // clients ignore an epoch that is not newer
 }
+
+// noteLife asks whether the client lives and dies with this broker's process. See wire.LifeTag.
+func (c *conn) noteLife(req *kmsg.ApiVersionsRequest) {
+	if c.s.cfg.LifeOf == nil || c.life.Load() != nil {
+		return
+	}
+	var token string
+	req.UnknownTags.Each(func(tag uint32, value []byte) {
+		if tag == wire.LifeTag {
+			token = string(value)
+		}
+	})
+	c.life.Store(new(c.s.cfg.LifeOf(token, c.nc.RemoteAddr())))
+}
+
+// memberHost is the client's host as the records of groups have it: Java's form NAME/ADDRESS, where the name is what
+// Config.LifeOf has returned.
+func (c *conn) memberHost() string {
+	if life := c.life.Load(); life != nil {
+		return *life + "/" + c.host
+	}
+	return "/" + c.host
+}
+
+// shownHost returns a memberHost without its name.
+func shownHost(host string) string { return host[max(strings.IndexByte(host, '/'), 0):] }

@@ -31,6 +31,7 @@ type conn struct {
 	// The reader owns librdkafka too. See noteOffsets for both fields.
 	librdkafka  bool
 	owesOffsets atomic.Bool
+	life        atomic.Pointer[string] // see noteLife; nil before the first ApiVersions
 
 	s        *Server
 	nc       net.Conn

@@ -49,7 +49,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 		return
 	}
 	hb := consumergroup.Heartbeat{
-		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: text(req.InstanceID), ClientID: cl.clientID, ClientHost: "/" + cl.c.host,
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
 	}
@@ -115,7 +115,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		for i := range d.Members {
 			m, r := &d.Members[i], kmsg.NewConsumerGroupDescribeResponseGroupMember()
 			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, optional(m.InstanceID), optional(m.Rack), m.Epoch
-			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, &m.Regex
+			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, shownHost(m.ClientHost), m.Topics, &m.Regex
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
 			if r.MemberType = 1; m.Classic {
 				r.MemberType = 0

@@ -44,7 +44,7 @@ func describedMembers(snap group.Snapshot) []kmsg.DescribeGroupsResponseGroupMem
 	var out []kmsg.DescribeGroupsResponseGroupMember
 	for i := range snap.Members {
 		m := &snap.Members[i]
-		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: m.ClientHost}
+		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost)}
 		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
 		if snap.State == group.Stable { // during a rebalance the members' metadata is about to change
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)

@@ -18,7 +18,7 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	}
 	j := group.Join{
 		MemberID: req.MemberID, InstanceID: text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
-		ClientID: cl.clientID, ClientHost: "/" + cl.c.host,
+		ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
 		ProtocolType: req.ProtocolType, Protocols: make([]group.Protocol, len(req.Protocols)),
 	}

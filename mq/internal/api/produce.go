@@ -133,6 +133,12 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 			return
 		}
 	}
+	if refuse == kerr.None && s.cfg.MemoryFull != nil {
+		if why := s.cfg.MemoryFull(len(rp.Records)); why != "" {
+			done(backend.AppendResult{Code: kerr.PolicyViolation, Message: why, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
+			return
+		}
+	}
 	switch {
 	case refuse != kerr.None:
 		done(backend.AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})

@@ -3,12 +3,15 @@ package api
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
 )
 
 // alterReassignments responds to AlterPartitionReassignments (KIP-455) when the reassignments have begun.
@@ -87,4 +90,28 @@ func selection[T any](topics []T, of func(T) (string, []int32)) func(topic strin
 		_, found := slices.BinarySearch(named[topic], partition)
 		return found || topics == nil
 	}
+}
+
+// removalTimeout bounds one request about a removal, which names no timeout itself.
+const removalTimeout = 5 * time.Second
+
+// offerRemoval advertises RemoveRaftVoter to our own clients only. Kafka's tools mean something else by it.
+func offerRemoval(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if req.ClientSoftwareName == relay.Software {
+		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: kmsg.RemoveRaftVoter.Int16()})
+	}
+}
+
+// removeNode begins the removal of a node, or reports its progress. The client repeats the request while the response
+// is REASSIGNMENT_IN_PROGRESS.
+func (s *Server) removeNode(cl *call, req *kmsg.RemoveRaftVoterRequest) {
+	cl.backgroundFor(removalTimeout, func(ctx context.Context) {
+		out := backend.Outcome{Code: kerr.InvalidRequest, Text: "this broker is not part of a node, and has no vote to remove: drain it and stop it"}
+		if s.cfg.RemoveNode != nil {
+			out = s.cfg.RemoveNode(ctx, req.VoterID)
+		}
+		resp := response[*kmsg.RemoveRaftVoterResponse](cl)
+		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), optional(out.Text)
+		cl.reply(resp)
+	})
 }

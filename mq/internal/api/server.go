@@ -62,6 +62,12 @@ type Config struct {
 	// Pace and Hook are nil outside of tests.
 	Pace *beat.Pace
 	Hook intercept.Hook
+	// RemoveNode begins the removal of a node, or reports its progress. Nil: the broker is not part of a node.
+	RemoveNode func(ctx context.Context, id int32) backend.Outcome
+	// LifeOf names the process of a client that cannot outlive this broker's, and is empty for others. It may be nil.
+	LifeOf func(token string, remote net.Addr) string
+	// MemoryFull returns why a batch of that size must be refused, or "". It may be nil.
+	MemoryFull func(bytes int) string
 	// Logger logs misbehaving connections and denied requests.
 	Logger *slog.Logger
 }

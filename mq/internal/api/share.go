@@ -51,7 +51,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		cl.reply(resp)
 	}
 	hb := consumergroup.Heartbeat{
-		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: "/" + cl.c.host, Rack: req.RackID, Topics: req.SubscribedTopicNames,
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: cl.c.memberHost(), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 	}
 	switch why := cmp.Or(checkShareMember(req.GroupID, req.MemberID), malformed); {
 	case why != "":
@@ -126,7 +126,7 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 		for i := range d.Members {
 			m := &d.Members[i]
 			r := kmsg.ShareGroupDescribeResponseGroupMember{
-				MemberID: m.MemberID, RackID: optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost, SubscribedTopicNames: m.Topics,
+				MemberID: m.MemberID, RackID: optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost), SubscribedTopicNames: m.Topics,
 			}
 			for _, t := range s.named(m.Assigned) {
 				r.Assignment.TopicPartitions = append(r.Assignment.TopicPartitions, kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition(t))

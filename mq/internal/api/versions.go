@@ -67,6 +67,7 @@ var apis = map[kmsg.Key]*api{
 	kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
 	kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
 	kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
+	kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)}, // see offerRemoval
 	kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
 
 	kmsg.SASLHandshake:                {max: 1}, // the reader handles these three

@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	crand "crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -38,6 +39,8 @@ type ClusterConfig struct {
 	Backup    io.Reader
 	Seed      uint64
 	Logger    *slog.Logger
+
+	MemoryBytesMax int64
 }
 
 // Cluster implements mq.Cluster, except for its clients.
@@ -48,6 +51,10 @@ type Cluster struct {
 	ensemble *zk.Ensemble      // nil if the ensemble runs in another process
 	chroot   string            // of the brokers in that ensemble; empty unless their backup had one
 	owned    bool              // the ensemble is closed with the cluster
+	token    string            // see brokercfg.Owner
+	started  atomic.Bool       // StartCluster has returned
+	// serverRoot and brokerRoot hold the directories zk-ID and mq-ID.
+	serverRoot, brokerRoot string
 
 	mu struct {
 		sync.Mutex
@@ -74,17 +81,22 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	if cfg.Brokers < 0 || cfg.Servers < 0 {
 		return nil, fmt.Errorf("mq: a cluster of %d brokers on %d servers", cfg.Brokers, cfg.Servers)
 	}
+	if err := cfg.takeNested(); err != nil {
+		return nil, fmt.Errorf("mq: invalid configuration of the cluster: %w", err)
+	}
 	cfg.Brokers = cmp.Or(cfg.Brokers, 3)
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64() //nolint:gosec // backoffs and crash simulation
 	}
-	c := &Cluster{cfg: cfg}
+	c := &Cluster{cfg: cfg, token: crand.Text()}
+	c.serverRoot, c.brokerRoot = dataRoots(cfg.FS, cfg.DataDir)
 	c.mu.rng = rand.New(rand.NewPCG(cfg.Seed, 1)) //nolint:gosec // likewise
 	c.mu.brokers = map[int32]*clusterBroker{}
 	if err := c.start(ctx); err != nil {
 		_ = c.Close()
 		return nil, err
 	}
+	c.started.Store(true)
 	return c, nil
 }
 
@@ -129,7 +141,7 @@ func (c *Cluster) join(ctx context.Context, znodes io.Reader) error {
 			c.network = zk.NewMemoryNetwork()
 		}
 		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{
-			Servers: c.cfg.Servers, Network: c.network, DataDir: c.cfg.DataDir, FS: c.cfg.FS, Seed: c.cfg.Seed, Logger: c.cfg.Logger,
+			Servers: c.cfg.Servers, Network: c.network, DataDir: c.serverRoot, FS: c.cfg.FS, Seed: c.cfg.Seed, Logger: c.cfg.Logger,
 			Backup: znodes,
 		})
 		if err != nil {
@@ -163,7 +175,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listen, c.cfg.Logger
 	cfg.Properties = map[string]string{lingerKey: "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
-	cfg.Network = c.network
+	cfg.Network, cfg.Owner = c.network, c.owner()
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
 		cfg.Zookeeper, cfg.BackUpZnodes = c.ensemble.ClientConfig(), c.backUpEnsemble
@@ -188,7 +200,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	if m.disk != nil {
 		cfg.DataDir, cfg.FS = "", m.disk
 	} else {
-		cfg.DataDir, cfg.FS = filepath.Join(c.cfg.DataDir, hostName(m.id)), c.cfg.FS
+		cfg.DataDir, cfg.FS = BrokerDir(c.brokerRoot, m.id), c.cfg.FS
 	}
 	cfg.ExtraDataDirs = slices.Clone(cfg.ExtraDataDirs)
 	for i, dir := range cfg.ExtraDataDirs {

@@ -41,6 +41,10 @@ type Node struct {
 	password string
 	// grown is the value of nodesPath as keep last saw it.
 	grown atomic.Int64
+	// departures are the children of nodesPath as keep last saw them.
+	departures atomic.Pointer[departures]
+	// serving is set once Server and Broker are.
+	serving atomic.Bool
 	// joined is when keep, which owns it, first saw a second broker.
 	joined time.Time
 
@@ -59,6 +63,8 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	if n.hosts, err = n.cfg.complete(n.password); err != nil {
 		return nil, err
 	}
+	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), RemoveNode: n.remove}
+	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	if err := n.start(ctx); err != nil {
@@ -78,21 +84,30 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.checkStart(ctx, fresh); err != nil {
 		return err
 	}
+	if err := n.cfg.uniteServers(ctx); err != nil {
+		return err
+	}
 	n.cfg.Server.Bootstrap = fresh && (len(n.hosts) == 1 || n.cfg.Server.Bootstrap)
 	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
 		return err
 	}
 	n.warnOfMovedVoters()
+	warned := n.warnOfUnlisted(nil)
 	if err := n.awaitEnsemble(ctx, fresh); err != nil {
 		return err
 	}
-	if err := n.enter(ctx); err != nil {
+	if err := n.enter(ctx, fresh); err != nil {
+		return err
+	}
+	n.warnOfUnlisted(warned)
+	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
 	}
 	n.cfg.Broker.BackUpZnodes = n.Server.WriteBackup
 	if n.Broker, err = Start(ctx, n.cfg.Broker); err != nil {
 		return err
 	}
+	n.serving.Store(true)
 	n.wg.Go(n.keep)
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
@@ -121,8 +136,15 @@ func (n *Node) watch() {
 	if n.ctx.Err() == nil {
 		n.cancel(cmp.Or(n.Server.Err(), n.Broker.Err()))
 		_ = n.Close()
+	} else if context.Cause(n.ctx) == ErrNodeRemoved {
+		ctx, cancel := context.WithTimeout(context.Background(), zksession.CallTimeout)
+		defer cancel()
+		_ = n.Shutdown(ctx) // it has nothing left to lose
 	}
 }
+
+// Token is shown by the clients that end with the node.
+func (n *Node) Token() string { return n.cfg.Broker.Owner.Token }
 
 // brokerOf returns the id of the broker that runs beside a server.
 func (n *Node) brokerOf(s zk.ServerSpec) int32 {
@@ -182,7 +204,7 @@ func (n *Node) Ready(ctx context.Context) error {
 			return err
 		}
 		members := n.Server.Membership()
-		if want := max(len(members.Servers), len(n.hosts)); int(n.grown.Load()) < want {
+		if want := len(members.Servers) + n.awaited(members); int(n.grown.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", ErrNotServing, want, len(members.Servers))
 		}
 		if _, lacking := widen(&n.Broker.cfg, n.Broker.view.Image(), nodesMax, n.liveNodes(members, n.Broker.view.Image())); lacking > 0 {
@@ -190,6 +212,16 @@ func (n *Node) Ready(ctx context.Context) error {
 		}
 		return n.Broker.check(true)
 	})
+}
+
+// awaited counts the hosts that have yet to join.
+func (n *Node) awaited(members zk.Membership) (count int) {
+	gone := n.departures.Load()
+	for _, h := range n.hosts {
+		_, member := memberOf(members, h.spec().ID)
+		count += oneIf(!member && !gone.has(h.id))
+	}
+	return count
 }
 
 // Done is closed when the node has ended.

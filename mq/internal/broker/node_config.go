@@ -5,11 +5,9 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,7 +16,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -57,6 +54,9 @@ type nodeHost struct {
 	kafka, zookeeper, quorum int32
 	id                       int32 // of the node and its broker
 }
+
+// removedHost keeps the place of a removed node in Hosts, so that the nodes behind it keep their ids.
+const removedHost = "-"
 
 var hostPattern = regexp.MustCompile(`^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`)
 
@@ -159,6 +159,9 @@ func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 	}
 	taken := map[string]int{}
 	for i, text := range c.Hosts {
+		if strings.TrimSpace(text) == removedHost && i+1 != int(c.ID) {
+			continue
+		}
 		h, err := parseHost(text)
 		h.id = int32(i + 1)
 		if hosts = append(hosts, h); err != nil {
@@ -183,23 +186,21 @@ func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 // fillIn completes Server and Broker.
 func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 	own, private := hosts[slices.IndexFunc(hosts, c.isOwn)], zk.NewMemoryNetwork()
+	if err := c.takeNested(); err != nil {
+		return err
+	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if memory, ok := c.Network.(*zk.MemoryNetwork); ok {
 		c.Network = memory.Host(own.name)
 	}
-	if c.FS == nil && c.DataDir == "" {
-		c.FS = vfs.NewMem()
-	}
-	c.FS, c.DataDir = cmp.Or(c.FS, vfs.OS), cmp.Or(c.DataDir, "node")
 
 	s := &c.Server
-	s.ID, s.Servers, s.ReconfigEnabled, s.Standalone = own.spec().ID, nil, true, false
+	s.ID, s.Servers, s.ReconfigEnabled, s.Relocate, s.Standalone = own.spec().ID, nil, true, true, false
 	for _, h := range hosts {
 		s.Servers = append(s.Servers, h.spec())
 	}
 	s.Clients = append([]zk.Endpoint{{Network: private, Address: brokercfg.OwnServer}}, s.Clients...)
 	s.Peers, s.PeerTLS = c.Network, cmp.Or(s.PeerTLS, c.TLS)
-	s.DataDir, s.FS = filepath.Join(c.DataDir, fmt.Sprint("zk-", c.ID)), c.FS
 	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
 	if s.TickTime == 0 {
 		s.TickTime, s.SyncLimit, s.InitLimit = nodeTick, cmp.Or(s.SyncLimit, nodeSyncLimit), cmp.Or(s.InitLimit, nodeInitLimit)
@@ -207,9 +208,6 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 
 	b := &c.Broker
 	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
-	if b.FS = c.FS; len(c.Voters) == 0 || b.DataDir == "" {
-		b.DataDir = BrokerDir(c.DataDir, c.ID)
-	}
 	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{brokercfg.OwnServer}, private, nil
 	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
@@ -222,9 +220,6 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 	c.placeHost(own)
 	return nil
 }
-
-// BrokerDir returns the directory of a node's broker below dir.
-func BrokerDir(dir string, id int32) string { return filepath.Join(dir, hostName(id)) }
 
 // placeHost gives the server and the broker the addresses of the node's entry in Hosts.
 func (c *NodeConfig) placeHost(own nodeHost) {
@@ -250,31 +245,4 @@ func placeListener(l *brokercfg.Listener, listen, name string) {
 		return
 	}
 	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, toldPort)
-}
-
-// dataPattern matches what nodes, clusters and brokers keep in their directories.
-var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json)$`)
-
-// fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
-// node would start empty beside it.
-func (c *NodeConfig) fresh() (bool, error) {
-	names, err := c.FS.ReadDir(c.DataDir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, err
-	}
-	for _, name := range names {
-		switch path := filepath.Join(c.DataDir, name); {
-		case kafkacfg.IsApacheData(name):
-			return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
-		case dataPattern.MatchString(name) && path != c.Server.DataDir && path != c.Broker.DataDir:
-			return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own", path, c.ID)
-		}
-	}
-	used, err := logdir.Used(c.FS, c.Broker.DataDir)
-	return !used && err == nil, err
-}
-
-func portOf(address string) string {
-	_, port, _ := net.SplitHostPort(address)
-	return port
 }

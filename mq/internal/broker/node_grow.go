@@ -32,8 +32,8 @@ const (
 	wideningMax = 128
 )
 
-// keep follows the cluster's growth, and drives it while this node's broker is the controller. Each round starts from
-// what the ensemble holds, so the next controller continues where one has died.
+// keep follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
+// controller. Each round starts from what the ensemble holds, so the next controller continues where one has died.
 func (n *Node) keep() {
 	listed, told := len(n.hosts), ""
 	for n.ctx.Err() == nil {
@@ -44,13 +44,19 @@ func (n *Node) keep() {
 				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", listed)
 			}
 			st, err := n.readGrown(ctx, members)
-			if int(n.grown.Load()) < len(members.Servers) {
+			gone := n.departures.Load()
+			if int(n.grown.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
 				period = nodeTick
+			}
+			if _, member := memberOf(members, n.spec().ID); !member && gone.has(n.cfg.ID) {
+				n.log.Info("this node has been removed from the cluster, and stops")
+				n.cancel(ErrNodeRemoved)
+				return nil
 			}
 			if err != nil || !n.Broker.admin.Controls() {
 				return err
 			}
-			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members))
+			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.shrink(ctx, members, st.Version))
 		})
 		if err != nil && n.ctx.Err() == nil && err.Error() != told && (!passing(err) || errors.Is(err, errNotWidened)) {
 			told = err.Error()
@@ -69,9 +75,12 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	for _, name := range names {
 		id, _ := strconv.ParseInt(name, 10, 32)
 		was, member := memberOf(members, id)
+		if !member {
+			continue
+		}
 		data, _, _ := n.super.Get(ctx, path.Join(nodesPath, name))
 		now, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || !member || samePlace(was, now) || n.Broker.view.Image().Brokers[int32(id)] != nil {
+		if err != nil || samePlace(was, now) || n.Broker.view.Image().Brokers[int32(id)] != nil {
 			continue
 		}
 		now.Observer = was.Observer
@@ -80,10 +89,11 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	return err
 }
 
-// liveNodes are the members whose brokers run.
+// liveNodes are the members whose brokers run, without those that are being removed.
 func (n *Node) liveNodes(members zk.Membership, img *meta.Image) []int32 {
+	leaving := n.departures.Load().leaving
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
-		return img.Suspected(id) || !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
+		return img.Suspected(id) || slices.Contains(leaving, id) || !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
 	})
 }
 
@@ -110,7 +120,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
 		return n.reassign(ctx, moves)
 	}
-	if lacking > 0 || grown == len(members.Servers) || len(live) < len(members.Servers) {
+	if lacking > 0 || grown >= len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
 	if grown == 1 && time.Since(n.joined) < 2*wire.LookoutMillis*time.Millisecond {
@@ -128,7 +138,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	return err
 }
 
-var errNotWidened = errors.New("a partition gets no more replicas")
+var errNotWidened = errors.New("a partition gets no other replicas")
 
 // reassign asks for all moves at once, so that the controller writes those of a topic together.
 func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {

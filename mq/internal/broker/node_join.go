@@ -18,7 +18,8 @@ import (
 )
 
 // nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
-// by an id, holds the line that a node at a new address wants in the ensemble's configuration.
+// by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
+// record removals, see departures.
 const nodesPath = layout.NodesPath
 
 // nodePatience is how long a start waits for other nodes that may be down. It is longer than a server's pause between
@@ -91,9 +92,6 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 		if len(n.hosts) == 1 {
 			continue
 		}
-		if was, ok := memberOf(n.Server.Membership(), n.spec().ID); ok && portOf(was.Peer) != portOf(n.spec().Peer) {
-			return fmt.Errorf("its data was at %s, and it cannot go to another port with it: keep the ports, or start it with an empty directory", was.Peer)
-		}
 		if err := n.claimPlace(ctx, fresh); err != nil {
 			return err
 		}
@@ -140,6 +138,10 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		if err != nil || !ok || was.Peer == own.Peer {
 			return nil
 		}
+		if !fresh && n.movesMajority(members) {
+			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer)
+			return nil
+		}
 		overdue := expiry.Overdue(asking)
 		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && overdue {
 			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
@@ -151,6 +153,78 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 			return zksession.ExplainNoAuth(err)
 		}
 	}
+}
+
+// movesMajority reports whether this node lists so many voters at other addresses that the rest are no majority. Then
+// it is part of a move, or of a copy, and must not take a place in the cluster that it has left.
+func (n *Node) movesMajority(members zk.Membership) bool {
+	voters, moved := 0, 0
+	for _, s := range members.Servers {
+		given, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID)
+		voters, moved = voters+oneIf(!s.Observer), moved+oneIf(!s.Observer && listed && given.Peer != s.Peer)
+	}
+	return 2*(voters-moved) <= voters
+}
+
+// warnOfUnlisted warns of the voters that the configuration does not list, but for those in warned. It returns them
+// all.
+func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
+	for _, s := range n.Server.Membership().Servers {
+		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
+			continue
+		}
+		if unlisted = append(unlisted, s.ID); !slices.Contains(warned, s.ID) {
+			n.log.Warn("a node that is not among the hosts still has a vote, and counts for the majority: list it, or remove it with vivarium remove-node (Client.RemoveNode)",
+				"voter", s.ID, "address", s.Peer)
+		}
+	}
+	return unlisted
+}
+
+// awaitFormerBrokers waits for the end of the registrations from before the ensemble's last move. In a copy they name
+// the original's brokers, from which this node's broker would fetch, and to which it would send its clients.
+func (n *Node) awaitFormerBrokers(ctx context.Context) error {
+	movedAt := n.Server.Status().MovedAt
+	var expiry *zksession.Expiry
+	for told := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
+		former := false
+		err := n.asSuper(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
+			if expiry == nil {
+				expiry = zksession.NewExpiry(n.super, n.cfg.Broker.ZookeeperSessionTimeout)
+			}
+			if !expiry.Overdue(ctx) { // else their processes have followed the ensemble
+				former, err = n.registeredBefore(ctx, movedAt)
+			}
+			return err
+		})
+		switch err = cmp.Or(n.Server.Err(), ctx.Err(), err); {
+		case err == nil && !former:
+			return nil
+		case err == nil && !told:
+			told = true
+			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
+		case err != nil && (!passing(err) || n.Server.Err() != nil || ctx.Err() != nil):
+			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)
+		case err != nil:
+			expiry = nil // its session may be gone
+		}
+	}
+	return nil
+}
+
+// registeredBefore reports whether a broker's registration is older than a zxid.
+func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
+	names, _, err := n.super.Children(ctx, layout.BrokerIDsPath)
+	for _, name := range names {
+		_, st, err := n.super.Get(ctx, path.Join(layout.BrokerIDsPath, name))
+		if !errors.Is(err, zk.ErrNoNode) && (err != nil || st.Czxid < zxid) {
+			return true, err
+		}
+	}
+	if errors.Is(err, zk.ErrNoNode) {
+		err = nil
+	}
+	return false, err
 }
 
 // asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
@@ -196,12 +270,15 @@ func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers .
 
 // passing reports whether an error of the ensemble is worth a retry.
 func passing(err error) bool {
+	if errors.Is(err, ErrNodeRemoved) {
+		return false
+	}
 	return zksession.OutcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
 }
 
 // enter makes the node a member at its current address. A new member is an observer, on which no quorum depends, until
 // keep gives it a vote.
-func (n *Node) enter(ctx context.Context) error {
+func (n *Node) enter(ctx context.Context, fresh bool) error {
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
 			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
@@ -212,6 +289,9 @@ func (n *Node) enter(ctx context.Context) error {
 			}
 			own := n.spec()
 			was, member := memberOf(members, own.ID)
+			if err := n.checkReturn(ctx, member, fresh); err != nil {
+				return err
+			}
 			if member && samePlace(was, own) {
 				return nil
 			}
@@ -227,13 +307,18 @@ func (n *Node) enter(ctx context.Context) error {
 	}
 }
 
-// readGrown reads nodesPath. The first node creates that znode, before any node can have joined the initial ones.
+// readGrown reads nodesPath and its children. The first node creates that znode, before any node can have joined the
+// initial ones.
 func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
 	for {
 		data, st, err := n.super.Get(ctx, nodesPath)
 		if err == nil {
 			grown, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
-			n.grown.Store(int64(grown))
+			var gone *departures
+			if gone, err = readDepartures(ctx, n.super, st); err == nil {
+				n.departures.Store(gone)
+				n.grown.Store(int64(grown))
+			}
 		}
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err

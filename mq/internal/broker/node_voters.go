@@ -101,7 +101,7 @@ func (n *Node) followVoters(ctx context.Context, members zk.Membership) error {
 func (n *Node) warnOfMovedVoters() {
 	for _, h := range n.hosts {
 		if was, member := memberOf(n.Server.Membership(), h.spec().ID); len(n.cfg.Voters) > 1 && member && was.Peer != h.spec().Peer {
-			n.log.Warn("a voter has a new address, which counts once a majority runs at its stored addresses: move one node at a time",
+			n.log.Warn("a voter has a new address, which counts once the controller has this list too, or a majority has moved with it",
 				"voter", h.id, "stored", was.Peer, "new", h.spec().Peer)
 		}
 	}

@@ -46,6 +46,8 @@ type Config struct {
 	// BackUpZnodes is zk.Server.WriteBackup of a server in this process, or nil if there is none.
 	BackUpZnodes func(context.Context, io.Writer) error
 
+	Owner Owner
+
 	NumPartitions               int32
 	DefaultReplicationFactor    int16
 	MinInsyncReplicas           int32

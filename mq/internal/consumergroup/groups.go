@@ -144,7 +144,7 @@ func (g *Groups) tellTopics() {
 func (g *Groups) Tick(now int64) {
 	g.now = max(g.now, now)
 	g.Groups.Tick(now)
-	g.shares.tick(g.now, g.cfg.Share)
+	g.shares.tick(g.now, &g.cfg)
 	if g.loading {
 		g.loaded()
 	}

@@ -287,6 +287,10 @@ func (g *Group) finishLoading(now int64) {
 		g.epoch = max(g.epoch, g.target, m.epoch)
 		m.givingDeadline = now + m.rebalanceTimeout
 		g.touch(m)
+		if g.cfg.classic.Outlived(m.instance, m.clientHost) {
+			m.deadline = now
+			g.due(now)
+		}
 		g.add(m)
 	}
 	for expr, p := range patterns {

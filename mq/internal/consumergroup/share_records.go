@@ -67,7 +67,7 @@ func (g *shareGroups) drain(rd *fsm.Ready) {
 }
 
 // tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
-func (g *shareGroups) tick(now int64, limits func(group string) ShareLimits) {
+func (g *shareGroups) tick(now int64, cfg *Config) {
 	if g.Expire(now); now < g.lookAt {
 		return
 	}
@@ -78,8 +78,8 @@ func (g *shareGroups) tick(now int64, limits func(group string) ShareLimits) {
 	var silent [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
-			if m.deadline == 0 {
-				m.deadline = now + limits(name).SessionTimeout
+			if m.deadline == 0 && !cfg.classic.Outlived("", m.clientHost) {
+				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
 				silent = append(silent, [2]string{name, id})
 			}

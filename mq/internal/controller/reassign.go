@@ -179,7 +179,8 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 	if m.Replicas == nil {
 		return kerr.NoReassignmentInProgress, fmt.Sprintf("partition %s-%d is not being reassigned", m.Topic, m.Partition)
 	}
-	if text := checkBrokers(int(m.Partition), m.Replicas, c.isKnown); text != "" {
+	allowed := func(b int32) bool { return c.takesReplicas(b) || c.isKnown(b) && slices.Contains(now.replicas, b) }
+	if text := checkBrokers(int(m.Partition), m.Replicas, allowed); text != "" {
 		return kerr.InvalidReplicaAssignment, text
 	}
 	if have := len(now.target()); m.KeepFactor && len(m.Replicas) != have {

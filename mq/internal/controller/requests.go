@@ -192,7 +192,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		if len(spec.Assignment) == 0 || len(spec.Assignment) > PartitionsMax {
 			return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, len(spec.Assignment), PartitionsMax)
 		}
-		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.isKnown, c.stays)
+		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.takesReplicas, c.stays)
 		return spec.Assignment, code, text
 	}
 	factor := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.live()))
@@ -213,7 +213,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 // ones, so that a topic can be created or extended while a broker restarts. It returns nil if there are still too few,
 // or none is alive.
 func (c *Controller) spread(spec placement.Spec) [][]int32 {
-	live := c.live()
+	live := slices.DeleteFunc(c.live(), c.isRemoved)
 	if spec.Brokers = slices.DeleteFunc(slices.Clone(live), c.diagnosis.Unfit); len(spec.Brokers) == 0 {
 		spec.Brokers = live
 	}
@@ -232,6 +232,14 @@ func (c *Controller) isLive(broker int32) bool { _, ok := c.brokers[broker]; ret
 // isKnown reports whether a broker is or has been registered.
 func (c *Controller) isKnown(broker int32) bool {
 	return c.isLive(broker) || c.has(layout.IncarnationPath(broker))
+}
+
+// isRemoved reports whether a broker's node is being removed.
+func (c *Controller) isRemoved(broker int32) bool { return c.has(layout.LeavingPath(broker)) }
+
+// takesReplicas reports whether a request may name a broker for a new replica.
+func (c *Controller) takesReplicas(broker int32) bool {
+	return c.isKnown(broker) && !c.isRemoved(broker)
 }
 
 // known returns the brokers for which isKnown holds, ascending.
@@ -364,7 +372,7 @@ func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32
 		if len(assignment) != total-len(have) {
 			return nil, kerr.InvalidReplicaAssignment, fmt.Sprintf("topic %q: %d assignments for %d new partitions", t.name, len(assignment), total-len(have))
 		}
-		code, text := checkAssignment(assignment, rf, c.isKnown, c.stays)
+		code, text := checkAssignment(assignment, rf, c.takesReplicas, c.stays)
 		return slices.Concat(have, assignment), code, text
 	}
 	start := max(0, slices.IndexFunc(c.live(), func(b int32) bool { return b >= have[0][0] }))

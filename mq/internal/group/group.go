@@ -97,6 +97,9 @@ func Restore(cfg Config, s Snapshot, now int64) *Group {
 			protocols:  []Protocol{{Name: s.Protocol, Metadata: m.Metadata}},
 			assignment: m.Assignment, heartbeatDeadline: now + m.SessionTimeout,
 		})
+		if cfg.Outlived(m.InstanceID, m.ClientHost) {
+			g.members[len(g.members)-1].heartbeatDeadline = now
+		}
 	}
 	return g
 }

@@ -51,6 +51,14 @@ type Config struct {
 	KeptSuffix string
 	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
+	// HasEnded reports by its stored host that a member's process is known to have ended. It may be nil.
+	HasEnded func(clientHost string) bool
+}
+
+// Outlived reports whether a loaded member's session is over at once. A static member keeps its place for its
+// successor.
+func (c *Config) Outlived(instance, clientHost string) bool {
+	return instance == "" && c.HasEnded != nil && c.HasEnded(clientHost)
 }
 
 // ExpiryGrace is the time from loading a partition to its first check for expiry, in milliseconds. It is short, since

@@ -43,6 +43,18 @@ func BrokerPath(broker int32) string { return BrokerIDsPath + "/" + itoa(broker)
 // IncarnationPath is the persistent znode whose data version is the broker's incarnation.
 func IncarnationPath(broker int32) string { return IncarnationsPath + "/" + itoa(broker) }
 
+// LeavingPath exists while a node is being removed. Its broker gets no new replicas.
+func LeavingPath(broker int32) string { return LeavingPrefix + itoa(broker) }
+
+// RemovedPath exists once a node has been removed, until an empty one takes its id.
+func RemovedPath(broker int32) string { return RemovedPrefix + itoa(broker) }
+
+// The prefixes of LeavingPath and RemovedPath.
+const (
+	LeavingPrefix = NodesPath + "/leaving-"
+	RemovedPrefix = NodesPath + "/removed-"
+)
+
 // TopicPath is the assignment of a topic.
 func TopicPath(topic string) string { return TopicsPath + "/" + topic }
 
@@ -122,6 +134,7 @@ const (
 	KindClientConfig     // likewise
 	KindClusterID
 	KindProducerID
+	KindLeaving // Ref.Broker
 )
 
 // Ref is a path taken apart.
@@ -153,6 +166,9 @@ func ParsePath(path string) Ref {
 	if rest, ok := strings.CutPrefix(path, TombstonesPath+"/"); ok {
 		return parseTombstone(rest)
 	}
+	if name, ok := strings.CutPrefix(path, LeavingPrefix); ok {
+		return parseLeaf(KindLeaving, name)
+	}
 	for _, e := range [...]struct {
 		parent string
 		kind   Kind
@@ -178,7 +194,7 @@ func ParsePath(path string) Ref {
 
 func parseLeaf(kind Kind, name string) Ref {
 	switch kind {
-	case KindBroker, KindIncarnation, KindSuspicion, KindReport:
+	case KindBroker, KindIncarnation, KindSuspicion, KindReport, KindLeaving:
 		id, ok := atoi(name)
 		if !ok {
 			return Ref{}

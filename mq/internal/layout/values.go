@@ -90,6 +90,8 @@ type Features struct {
 	Repairs bool `json:"repairs,omitempty"`
 	// Passes: it begins each connection to another broker with that one's pass.
 	Passes bool `json:"passes,omitempty"`
+	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes that.
+	Removals bool `json:"removals,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.

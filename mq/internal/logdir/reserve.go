@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// reserveBytes is how much of the disk a directory holds back.
-	reserveBytes = 8 << 20
+	// ReserveBytes is how much of the disk a directory holds back.
+	ReserveBytes = 8 << 20
 	// A disk stops being full when the reserve is whole and spareBytes more are free, at two checks in a row. They are
 	// spacePeriod apart, in which a server of the ensemble on the same disk takes what its own reserve lacks.
 	spareBytes  = 1 << 20
@@ -42,7 +42,7 @@ type dirReserve struct {
 func openReserve(disk vfs.FS, name string, log *slog.Logger) *dirReserve {
 	r := &dirReserve{log: log, filled: make(chan struct{}, 1)}
 	r.Reserve = reserve.Open(disk, name, r.noteFull)
-	if err := r.Grow(reserveBytes); reserve.NoSpace(err) {
+	if err := r.Grow(ReserveBytes); reserve.NoSpace(err) {
 		r.noteFull(err)
 	}
 	return r
@@ -69,10 +69,10 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 				return
 			}
 			freeSpace()
-			if passed++; reserve.NoSpace(r.Grow(reserveBytes + spareBytes)) {
+			if passed++; reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
 				passed = 0
 			}
-			r.Shrink(reserveBytes)
+			r.Shrink(ReserveBytes)
 		}
 		r.full.Store(false)
 		r.log.Info("the disk has room again")
@@ -91,7 +91,7 @@ func keptFrom(name string, bytes int) int64 {
 	case bytes >= reserve.Step:
 		return reserve.All
 	case filepath.Base(filepath.Dir(name)) == pack.JournalDir: // it holds the manifests of packed partitions too
-		return reserveBytes / 4
+		return ReserveBytes / 4
 	}
-	return reserveBytes / 2
+	return ReserveBytes / 2
 }

@@ -48,7 +48,7 @@ func TestErase(t *testing.T) {
 	for name, discard := range map[string]func(f *FS, file vfs.File) error{
 		"removed":   func(f *FS, _ vfs.File) error { return f.Remove(secretFile) },
 		"cut off":   func(_ *FS, file vfs.File) error { return file.Truncate(4) },
-		"directory": func(f *FS, _ vfs.File) error { return removeAll(f, "root/t/0") },
+		"directory": func(f *FS, _ vfs.File) error { return RemoveAll(f, "root/t/0") },
 		"overwritten": func(_ *FS, file vfs.File) error {
 			_, err := file.WriteAt([]byte("public "), 5)
 			return err

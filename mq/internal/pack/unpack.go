@@ -130,7 +130,7 @@ func (d *Dir) removeRemains() error {
 	for _, step := range []func() error{
 		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
 		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to sync
-		func() error { return removeAll(disk, dir) },
+		func() error { return RemoveAll(disk, dir) },
 		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },
 	} {
 		if err := step(); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -141,7 +141,8 @@ func (d *Dir) removeRemains() error {
 	return nil
 }
 
-func removeAll(disk vfs.FS, name string) error {
+// RemoveAll removes a file, or a directory with all that is in it.
+func RemoveAll(disk vfs.FS, name string) error {
 	refused := disk.Remove(name)
 	if refused == nil {
 		return nil
@@ -151,7 +152,7 @@ func removeAll(disk vfs.FS, name string) error {
 		return refused
 	}
 	for _, base := range names {
-		if err := removeAll(disk, filepath.Join(name, base)); err != nil {
+		if err := RemoveAll(disk, filepath.Join(name, base)); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -61,6 +62,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	cfg, addr := &c.pool.cfg, c.key.addr
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
+	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, wire.ProcessToken())))
 	if want.cluster != "" && version >= apiVersionsDefault {
 		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
 	}

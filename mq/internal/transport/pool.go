@@ -30,6 +30,7 @@ type Config struct {
 	SASL  *sasl.Login
 
 	ClientID                                    string
+	LifeToken                                   string // see wire.LifeTag; empty: the process's
 	DialTimeout, RequestTimeout, MetadataMaxAge time.Duration
 	ResponseBytesMax                            int
 	Logger                                      *slog.Logger

@@ -121,6 +121,7 @@ var requests = [...]*layout{
 		IncludeClusterAuthorizedOperations bool, EndpointType int8 1+, IncludeFencedBrokers bool 2+`),
 	kmsg.DescribeTopicPartitions: parse(0, `
 		Topics [Topic string], ResponsePartitionLimit int32, Cursor {Topic string, Partition int32}?`),
+	kmsg.RemoveRaftVoter:      parse(0, `ClusterID string?, VoterID int32, VoterDirectoryID uuid`),
 	kmsg.DescribeProducers:    parse(0, `Topics [Topic string, Partitions []int32]`),
 	kmsg.DescribeTransactions: parse(0, `TransactionalIDs []string`),
 	kmsg.ListTransactions: parse(0, `
@@ -275,6 +276,7 @@ var responses = [...]*layout{
 	kmsg.DescribeCluster: parse(0, `
 		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, EndpointType int8 1+, ClusterID string, ControllerID int32,
 		Brokers [NodeID int32, Host string, Port int32, Rack string?, IsFenced bool 2+], ClusterAuthorizedOperations int32`),
+	kmsg.RemoveRaftVoter: parse(0, `ThrottleMillis int32, ErrorCode int16, ErrorMessage string?`),
 	kmsg.DescribeTopicPartitions: parse(0, `
 		ThrottleMillis int32, Topics [ErrorCode int16, Topic string?, TopicID uuid, IsInternal bool, Partitions [ErrorCode int16,
 		Partition int32, LeaderID int32, LeaderEpoch int32, Replicas []int32, ISR []int32, EligibleLeaderReplicas []int32?,

@@ -29,7 +29,7 @@ const (
 // scanRoots are the subtrees that a broker reads.
 var scanRoots = []string{
 	layout.ControllerPath, layout.ControllerEpochPath, layout.BrokersPath, layout.TopicConfigsPath, layout.BrokerConfigsPath,
-	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.GroupConfigsPath,
+	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.NodesPath, layout.GroupConfigsPath,
 	layout.LiteralACLsPath, layout.PrefixedACLsPath, layout.UserConfigsPath, layout.ClientConfigsPath, layout.IPConfigsPath,
 }
 
