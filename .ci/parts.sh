@@ -229,6 +229,10 @@ part_faults() {
   cd internal/interop || exit
   report=(-want TestSickNode -show ' s  ')
   gotest ./sicknode -run '^TestSickNode$' "${flags[@]}"
+  if $full; then
+    report=(-want TestStatefulSet)
+    gotest ./sicknode -run '^TestStatefulSet$'
+  fi
 }
 
 part_bench() {

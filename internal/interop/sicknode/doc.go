@@ -18,4 +18,6 @@
 //	go test -v ./sicknode -faults 'freeze,drop-*' -victim controller -logs /tmp/logs
 //
 // The seed chooses the faults, their victims and the damaged bytes. It does not replay the kernel's scheduling.
+//
+// TestStatefulSet uses the same namespaces to run the arguments and probes of the manual's StatefulSet.
 package sicknode

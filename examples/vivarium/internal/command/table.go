@@ -4,6 +4,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/daemon"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/nodecli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/queuecli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/zkcli"
@@ -58,6 +59,8 @@ func sections() []section {
 			script("acls", "add, list and remove ACLs", local+"--list"),
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),
+			{"remove-node", nodecli.Remove, "move a node's partitions to the others, and take its vote", local + "-id 4"},
+			{"spread", nodecli.Spread, "even out the partitions over the brokers, as after growth", "-server localhost:9092"},
 			script("log-dirs", "print the size of each replica", local+"--describe"),
 			script("backup", "write a backup of a running cluster, or verify one", local+"--file shop.backup"),
 			script("restore", "make the data directories of a new cluster from a backup", "--file shop.backup --data ./data"),
@@ -72,7 +75,8 @@ func sections() []section {
 		{title: "Files on disk", commands: []subcommand{
 			{"wal", walcli.Run, "check a stopped process's files, or print one log", "check ./data"},
 			{"repair", walcli.Repair, "list the damage in a stopped process's files, and keep what is whole", "./data"},
-			script("dump-log", "print the batches of a partition", "--print-data-log --files ./data/mq/mq-1/topics/TOPICID/0"),
+			{"dirs", walcli.Dirs, "print which topic each directory of a stopped broker holds, and its size", "./data"},
+			script("dump-log", "print the batches of a partition", "--print-data-log --files ./data/mq-1/topics/TOPICID/0"),
 		}},
 		{title: "This program", commands: []subcommand{
 			{"help", help, "print this list, or a command's flags", "topics"},

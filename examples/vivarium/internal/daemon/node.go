@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -69,7 +70,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("node")
 	f := newNodeFlags(set)
 	id := set.Int("id", -1, "this node's place in -hosts, from 1; without -hosts, its node.id")
-	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM")
+	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM; - for a removed node")
 	data := set.String("data", "", "directory for this node's data")
 	set.StringVar(&f.sources.File, "kafka-config", "", "a server.properties. With -hosts its id, roles, directories, ensemble and first listener's address do not count; "+
 		"without, it describes the whole node by process.roles=broker,controller")
@@ -131,6 +132,9 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	manager := findManager(log)
 	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)
+	if errors.Is(err, mq.ErrNodeRemoved) {
+		err = fmt.Errorf("%w: %w", cmdline.ErrUsage, err) // so that a service manager does not start it again
+	}
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
@@ -139,11 +143,15 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
 	}
-	return serve(ctx, service{
+	err = serve(ctx, service{
 		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },
 		state: func() string { return statusLine(n.Health(), "serves "+addrs) },
 	}, stdout, log)
+	if errors.Is(err, mq.ErrNodeRemoved) {
+		return nil
+	}
+	return err
 }
 
 // recoverNode turns a stopped node's znodes into a new ensemble. The node does not start, so nobody can leave the flag
@@ -151,7 +159,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
 	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters
-	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", cfg.ID))})
+	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(serverRoot(cfg.DataDir), fmt.Sprint("zk-", cfg.ID))})
 	if err == nil {
 		fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
 	}

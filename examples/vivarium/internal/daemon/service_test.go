@@ -30,6 +30,8 @@ func TestUnit(t *testing.T) { checkUnit(t, "vivarium.service", "zk") }
 
 func TestBrokerUnit(t *testing.T) { checkUnit(t, "vivarium-broker.service", "broker") }
 
+func TestNodeUnit(t *testing.T) { checkUnit(t, "vivarium-node.service", "node") }
+
 func checkUnit(t *testing.T, name, verb string) {
 	need(t, "systemd-analyze")
 	exe, err := os.Executable()

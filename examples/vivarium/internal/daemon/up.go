@@ -190,7 +190,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	defer cancel()
 	memory := zk.NewMemoryNetwork()
 	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
-		Servers: f.servers, Network: memory, DataDir: below(f.data, "zk"), Logger: log, Server: s.server,
+		Servers: f.servers, Network: memory, DataDir: serverRoot(f.data), Logger: log, Server: s.server,
 		Clients: func(id int64) []zk.Endpoint {
 			host := "zk-" + strconv.FormatInt(id, 10)
 			return []zk.Endpoint{
@@ -202,9 +202,10 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	if err != nil {
 		return nil, nil, err
 	}
+	s.broker.Zookeeper = zk.ClientConfig{} // its login is s.login
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
 		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
-		DataDir: below(f.data, "mq"), Logger: log,
+		DataDir: f.data, Logger: log,
 		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
 			all := slices.Clone(s.broker.Listeners) // further ones get free ports
@@ -246,11 +247,13 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	return f.Server, brokers, err
 }
 
-func below(dir, name string) string {
-	if dir == "" {
-		return ""
+// serverRoot returns the directory that holds zk-ID. That is dir, except where an earlier release of up has made the
+// subdirectories zk and mq. A cluster or a node finds those by itself.
+func serverRoot(dir string) string {
+	if _, err := os.Stat(filepath.Join(dir, "mq", "mq-1")); dir != "" && err == nil {
+		return filepath.Join(dir, "zk")
 	}
-	return filepath.Join(dir, name)
+	return dir
 }
 
 // zookeeperAddrs are the TCP addresses of the servers.

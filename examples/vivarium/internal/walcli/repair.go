@@ -21,7 +21,7 @@ import (
 func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("repair")
 	apply := flags.Bool("apply", false, "keep all that is whole, give up the rest, and set the damaged files aside; without it nothing changes")
-	paths, err := parsePaths(flags, args, stderr)
+	paths, err := parsePaths(flags, "repair [-apply] DIR…", args, stderr)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 }
 
 // parsePaths returns the arguments that are not flags, wherever they stand.
-func parsePaths(flags *flag.FlagSet, args []string, stderr io.Writer) (paths []string, _ error) {
+func parsePaths(flags *flag.FlagSet, synopsis string, args []string, stderr io.Writer) (paths []string, _ error) {
 	var options []string
 	for i, arg := range args {
 		if arg == "--" {
@@ -66,7 +66,7 @@ func parsePaths(flags *flag.FlagSet, args []string, stderr io.Writer) (paths []s
 	if err := cmdline.Parse(flags, options, stderr); err != nil || len(paths) > 0 {
 		return paths, err
 	}
-	return nil, fmt.Errorf("%w: repair [-apply] DIR…", cmdline.ErrUsage)
+	return nil, fmt.Errorf("%w: %s", cmdline.ErrUsage, synopsis)
 }
 
 // dataRepair is one run of the command repair.

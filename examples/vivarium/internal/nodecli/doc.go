@@ -1,0 +1,2 @@
+// Package nodecli has the commands that change the size of a running cluster: remove-node and spread.
+package nodecli

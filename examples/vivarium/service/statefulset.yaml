@@ -1,0 +1,88 @@
+# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run this file: see mq/docs/containers.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: mq
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: mq}
+  ports:
+    - {name: kafka, port: 9092}
+    - {name: zookeeper, port: 2181}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: mq
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: mq}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: mq
+spec:
+  serviceName: mq
+  replicas: 3
+  ordinals: {start: 1}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app: mq}
+  template:
+    metadata:
+      labels: {app: mq}
+    spec:
+      terminationGracePeriodSeconds: 40
+      securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: mq}
+      containers:
+        - name: node
+          image: vivarium
+          env:
+            - name: ID
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+          args:
+            - "node"
+            - "-id=$(ID)"
+            - "-hosts=mq-1.mq.$(NAMESPACE).svc,mq-2.mq.$(NAMESPACE).svc,mq-3.mq.$(NAMESPACE).svc"
+            - "-data=/var/lib/vivarium"
+            - "-listen=0.0.0.0"
+            - "-metrics=0.0.0.0:9404"
+            - "-allow-insecure"
+            - "--override=listeners=PLAINTEXT://:9092,EXTERNAL://:9094"
+            - "--override=advertised.listeners=PLAINTEXT://:9092,EXTERNAL://mq-$(ID).example.com:9094"
+            - "--override=listener.security.protocol.map=PLAINTEXT:PLAINTEXT,EXTERNAL:PLAINTEXT"
+          ports:
+            - {name: kafka, containerPort: 9092}
+            - {name: external, containerPort: 9094}
+            - {name: zookeeper, containerPort: 2181}
+            - {name: quorum, containerPort: 2888}
+            - {name: metrics, containerPort: 9404}
+          livenessProbe:
+            httpGet: {path: /live, port: 9404}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /ready, port: 9404}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/vivarium}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 20Gi}
