@@ -121,7 +121,8 @@ func TestGroupWorksAtOnceAfterAKill(t *testing.T) {
 func TestMemoryBound(t *testing.T) {
 	withMachines(t, func(m *machines) {
 		const bound, size = 6 << 20, 100 << 10
-		c := surely(startTestCluster(m.ctx, m.T, ClusterConfig{MemoryBytesMax: bound}).Connect(m.ctx))
+		cluster := startTestCluster(m.ctx, m.T, ClusterConfig{MemoryBytesMax: bound})
+		c, empty := surely(cluster.Connect(m.ctx)), cluster.Disk(1).Used()
 		defer c.Close()
 		p := surely(c.NewProducer(ProducerConfig{Compression: CompressionNone}))
 		for _, topic := range []string{"first", "after-a-deletion"} {
@@ -135,7 +136,9 @@ func TestMemoryBound(t *testing.T) {
 			require.ErrorContains(m, err, "MemoryBytesMax is 6291456")
 			require.Greater(m, sent, bound/4)
 			require.NoError(m, c.DeleteTopics(m.ctx, topic))
-			time.Sleep(time.Second) // virtual
+			for _, id := range cluster.IDs() {
+				eventually(m.T, m.ctx, "the topic's files stay", func() bool { return cluster.Disk(id).Used() < empty+size })
+			}
 		}
 	})
 }

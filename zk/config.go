@@ -202,13 +202,12 @@ func (c Config) Validate() error { return c.internal().Validate() }
 // internal converts the configuration for package server, which cannot import this package.
 func (c Config) internal() server.Config {
 	out := server.Config{
-		ID:                  c.ID,
-		Servers:             internalSpecs(c.Servers),
-		Clients:             internalEndpoints(c.Clients),
-		Peers:               c.Peers,
-		PeerListen:          c.PeerListen,
-		ReconfigEnabled:     c.ReconfigEnabled,
-		Relocate:            c.Relocate,
+		ID:              c.ID,
+		Servers:         internalSpecs(c.Servers),
+		Clients:         internalEndpoints(c.Clients),
+		Peers:           c.Peers,
+		PeerListen:      c.PeerListen,
+		ReconfigEnabled: c.ReconfigEnabled, Relocate: c.Relocate,
 		Standalone:          c.Standalone,
 		PeerTLS:             c.PeerTLS,
 		PeerSecret:          c.PeerSecret,
@@ -275,13 +274,12 @@ func (c Config) internal() server.Config {
 // configOf is the way back: what a zoo.cfg says is known to package server first.
 func configOf(c *server.Config) Config {
 	out := Config{
-		ID:                  c.ID,
-		Servers:             specsOf(c.Servers),
-		Clients:             endpointsOf(c.Clients),
-		Peers:               c.Peers,
-		PeerListen:          c.PeerListen,
-		ReconfigEnabled:     c.ReconfigEnabled,
-		Relocate:            c.Relocate,
+		ID:              c.ID,
+		Servers:         specsOf(c.Servers),
+		Clients:         endpointsOf(c.Clients),
+		Peers:           c.Peers,
+		PeerListen:      c.PeerListen,
+		ReconfigEnabled: c.ReconfigEnabled, Relocate: c.Relocate,
 		Standalone:          c.Standalone,
 		PeerTLS:             c.PeerTLS,
 		PeerSecret:          c.PeerSecret,

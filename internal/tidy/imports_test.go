@@ -101,11 +101,12 @@ var layers = map[string][]string{
 	"mq/internal/manage": {"mq/internal/kerr", "mq/internal/share", "mq/internal/wire"},
 	"mq/internal/queues": {"internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 
-	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
+	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/nodecli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},
 	"examples/vivarium/internal/daemon":   {"examples/vivarium/internal/cmdline", "internal/base/descriptors", "mq", "mq/console", "wal/vfs", "zk"},
 	"examples/vivarium/internal/kafkacli": {"examples/vivarium/internal/cmdline", "mq/backup", "examples/vivarium/internal/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
 	"examples/vivarium/internal/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
+	"examples/vivarium/internal/nodecli":  {"examples/vivarium/internal/cmdline", "mq"},
 	"examples/vivarium/internal/queuecli": {"examples/vivarium/internal/cmdline", "mq"},
 	"examples/vivarium/internal/walcli":   {"examples/vivarium/internal/cmdline", "mq", "wal", "zk"},
 	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk", "internal/base/wake"},

@@ -57,7 +57,7 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 		SessionTimeoutMax: b.cfg.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: b.cfg.GroupInitialRebalanceDelay.Milliseconds(),
 		KeptSuffix:       share.RedriveSuffix,
 		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: b.cfg.OffsetsRetentionCheckInterval.Milliseconds(),
-		GroupsMax: b.cfg.GroupsMax, HasEnded: b.cfg.HasEnded,
+		GroupsMax: b.cfg.GroupsMax, HasEnded: b.hasEnded,
 	}
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
 		New: func() *consumergroup.Groups { return consumergroup.NewGroups(b.consumerGroupConfig(), cfg) },

@@ -109,7 +109,7 @@ func (b *Broker) serve() {
 		IsPass: b.isPass,
 		Pace:   memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
-		RemoveNode: b.cfg.Owner.RemoveNode, LifeOf: b.cfg.LifeOf, MemoryFull: b.cfg.Owner.MemoryFull,
+		RemoveNode: b.cfg.Owner.RemoveNode, LifeOf: b.lifeOf, MemoryFull: b.cfg.Owner.MemoryFull,
 	}, parts)
 	for _, l := range b.bound {
 		b.server.Serve(l.nl, l.how)

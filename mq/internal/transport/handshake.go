@@ -3,6 +3,7 @@ package transport
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -57,12 +58,15 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 	return nil, err
 }
 
+// ProcessToken stands for this process in wire.LifeTag.
+var ProcessToken = rand.Text()
+
 // negotiate learns the broker's versions. again reports that an older ApiVersions on a new connection may succeed.
 func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (again bool, err error) {
 	cfg, addr := &c.pool.cfg, c.key.addr
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
-	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, wire.ProcessToken())))
+	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
 	if want.cluster != "" && version >= apiVersionsDefault {
 		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
 	}
