@@ -79,7 +79,7 @@ func TestQueueCountsAndPurge(t *testing.T) {
 			setDefault(&m.Subject, "mine")
 			require.NoError(t, q.Send(t.ctx, &m))
 		}
-		for _, value := range strings.Fields("slow slow slow later") {
+		for _, value := range strings.FieldsSeq("slow slow slow later") {
 			send(value, Message{})
 		}
 		send("bad", Message{Priority: 1})
@@ -434,6 +434,15 @@ func TestManagingBesideAnEarlierRelease(t *testing.T) {
 		require.Less(t, time.Since(began), time.Second, "in the bubble's time: nothing was retried")
 		t.changed(1)(q.DropLetters(t.ctx, "0-1"))
 		t.changed(1)(q.Redrive(t.ctx))
+	})
+}
+
+func TestManagingOnOtherBrokers(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		c := newFakeCluster(t, 1).connect()
+		_, err := c.Queues(ctx)
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+		require.ErrorContains(t, err, "counting the messages of queues")
 	})
 }
 

@@ -38,6 +38,7 @@ func TestShareDiff(t *testing.T) {
 	t.Run("schedule on apache", func(t *testing.T) { t.Parallel(); flowSchedule(t, apache) })
 	t.Run("relay on ours", func(t *testing.T) { flowRelay(t, ours) })
 	t.Run("relay on apache", func(t *testing.T) { flowRelay(t, apache) })
+	t.Run("managing on apache", func(t *testing.T) { flowManaging(t, apache) })
 	t.Run("what apache lacks", func(t *testing.T) {
 		cl, ctx := apache.Connect(t), harness.Context(t)
 		for field, cfg := range map[string]mq.QueueConfig{
@@ -69,6 +70,41 @@ func TestQueueOnKafka42(t *testing.T) {
 	}
 	flowQueue(t, apache, "")
 	flowRelay(t, apache)
+}
+
+// flowManaging deals with chosen dead letters, which is all of managing a Queue that Apache Kafka has.
+func flowManaging(t *testing.T, tg *harness.KafkaTarget) {
+	ctx := harness.Context(t)
+	q, err := tg.Connect(t).NewQueue(mq.QueueConfig{Name: "managed", Topic: "managed", DeadLetters: "dlq.managed"})
+	require.NoError(t, errors.Join(err, q.Send(ctx, &mq.Message{Value: []byte("a")}, &mq.Message{Value: []byte("b")}, &mq.Message{Value: []byte("c")})))
+	second := func(_ any, err error) error { return err }
+	for _, err := range []error{second(q.Info(ctx)), second(q.Purge(ctx)), second(q.Delete(ctx)), second(q.CancelDelayed(ctx, "0-0"))} {
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+	}
+	rejected := 0
+	for m, err := range q.Messages(ctx) {
+		require.NoError(t, errors.Join(err, m.Settle(ctx, mq.Reject(nil))))
+		if rejected++; rejected == 3 {
+			break
+		}
+	}
+	list := func() map[string]string {
+		refs := map[string]string{}
+		for m, err := range q.DeadLetters(ctx) {
+			require.NoError(t, err)
+			refs[string(m.Value)] = m.Ref
+		}
+		return refs
+	}
+	refs := list()
+	for len(refs) < 3 { // each call waits for the broker, and fails when ctx ends
+		refs = list()
+	}
+	dropped, errDrop := q.DropLetters(ctx, refs["b"])
+	sent, errSend := q.RedriveLetters(ctx, refs["b"], refs["c"])
+	require.NoError(t, errors.Join(errDrop, errSend))
+	require.Equal(t, []int{1, 1}, []int{dropped, sent})
+	require.Equal(t, map[string]string{"a": refs["a"]}, list())
 }
 
 // flowRelay uses all that a Relay can do on Apache Kafka.

@@ -39,7 +39,7 @@ function messageCard(queue, title, none, columns, tools) {
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time },
+      { title: 'Ref', classes: 'whole', cell: box, order: (a, b) => a.time - b.time },
       ...columns,
       { title: 'Key', classes: 'wide name', cell: m => inline(m.key) },
       { title: 'Value', classes: 'name', cell: m => inline(m.value) },
@@ -58,7 +58,7 @@ const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message 
     refs.length > 0 && `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
-  { title: 'Given up', classes: 'wide', cell: m => time(m.time, true) },
+  { title: 'Given up', classes: 'wide whole', cell: m => time(m.time, true) },
   { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
   { title: 'Reason', classes: 'name', cell: m => inline(m.reason) },
 ], (button, refs, outcome) => [
@@ -82,7 +82,7 @@ function controls({ name, paused }, button) {
 
 function tiles(q) {
   const states = { Ready: q.ready, Locked: q.locked, 'Waiting for a retry': q.retrying, Blocked: q.blocked, Delayed: q.delayed, Dead: q.dead };
-  return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)), tile('Receivers', count(q.receivers)));
+  return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)));
 }
 
 export function queue(query) {
@@ -95,7 +95,7 @@ export function queue(query) {
     const page = row('detail');
     const shown = page?.queue;
     return [
-      heading(name, shown && [shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
+      heading(name, shown && [badge(plural(shown.receivers, 'receiver')), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
       notice(row('problem') || shown?.problem),
       shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
         shown.deadLetters && ['gives up into ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
