@@ -79,7 +79,7 @@ func TestQueueCountsAndPurge(t *testing.T) {
 			setDefault(&m.Subject, "mine")
 			require.NoError(t, q.Send(t.ctx, &m))
 		}
-		for _, value := range strings.FieldsSeq("slow slow slow later") {
+		for value := range strings.FieldsSeq("slow slow slow later") {
 			send(value, Message{})
 		}
 		send("bad", Message{Priority: 1})

@@ -108,18 +108,18 @@ func (g *groupCoordinator) describeQueue(ctx context.Context, img *meta.Image, q
 			}
 		}
 	}
-	for i := range members { // a receiver is one member for each priority
-		for _, topic := range members[i].Topics {
-			readers[topic]++
-		}
-	}
 	if declared == "" && img.Topics[backend.ShareTopic] != nil {
 		a := g.queues.Call(ctx, &share.Call{Op: share.List, Group: name})
 		r.Error = manage.Refusal(a.Code, "the queue's progress cannot be read")
 		for _, p := range a.Progress {
 			if t := img.TopicByID(p.Topic); t != nil {
-				readers[t.Name], d.Exists = readers[t.Name], true
+				readers[t.Name], d.Exists = 0, true
 			}
+		}
+	}
+	for i := range members { // a receiver is one member for each priority
+		for _, topic := range members[i].Topics {
+			readers[topic]++
 		}
 	}
 	d.Topics = slices.Sorted(maps.Keys(readers))
