@@ -85,14 +85,15 @@ type Config struct {
 
 	FrameBytesMax  int // a client's frame (jute.maxbuffer); 1,048,575
 	OutstandingMax int // requests of all clients that are not answered yet; 1,000
-	// OutstandingBytesMax bounds the bytes of the outstanding requests that are larger than 64 KiB; 64 MiB.
+	// OutstandingBytesMax bounds the bytes of the outstanding requests that are larger than 64 KiB; 64 MiB. Four times
+	// as many such requests may be arriving.
 	OutstandingBytesMax int
 	OutputBytesMax      int // unread bytes at which a client is disconnected; 64 MiB
 	// OutputBytesTotalMax bounds the unread output of all clients together, beyond 64 KiB for each; 256 MiB. Above half
 	// of it large reads wait while the server disconnects clients that read nothing for 2 s. Events do not wait: a
 	// client whose events would exceed the limit is disconnected.
 	OutputBytesTotalMax int
-	WatchBytesMax       int // memory of one connection's watches, beyond which they are refused; 64 MiB
+	WatchBytesMax       int // memory of one connection's watches; 64 MiB, but 64 KiB once all take 16 times that and 1 GiB
 	ClientCnxnsMax      int // connections from one address, loopback and memory exempt; 60, negative: no limit
 	ConnectionsMax      int // connections in all; 10,000
 	PeerQueueBytesMax   int // bytes that a peer has not read, four times as many if it goes on reading, before it starts over; 64 MiB

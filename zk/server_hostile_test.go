@@ -349,3 +349,30 @@ func TestLargeRequestsHaveALimit(t *testing.T) {
 		require.NoError(t, e.Close())
 	})
 }
+
+// Large requests that never end take the memory of only a few. The next one is read when one of them has gone.
+func TestUnfinishedRequestsHaveALimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutstandingBytesMax: 1 << 20}})
+		set := request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/", Data: make([]byte, 900<<10), Version: -1})
+		var unfinished []*wire
+		for range 4 {
+			w := newSession(t, e, 1)
+			defer w.Close()
+			w.raw(set[:len(set)-1])
+			unfinished = append(unfinished, w)
+		}
+		synctest.Wait()
+		c, done := e.Connect(), make(chan error, 1)
+		go func() {
+			_, err := c.Create(t.Context(), "/large", make([]byte, 900<<10), zk.Persistent)
+			done <- err
+		}()
+		synctest.Wait()
+		require.Empty(t, done)
+		_, err := e.Connect().Create(t.Context(), "/small", nil, zk.Persistent)
+		require.NoError(t, err)
+		require.NoError(t, unfinished[0].Close())
+		require.NoError(t, <-done)
+	})
+}

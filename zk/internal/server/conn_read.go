@@ -144,7 +144,7 @@ func (r *reader) arm(path string, kind watch.Kind) bool {
 	s, w := r.c.s, &r.c.watcher
 	s.watchesMu.Lock()
 	defer s.watchesMu.Unlock()
-	if w.Bytes()+watch.Cost(path) > s.cfg.WatchBytesMax && !s.watches.Contains(path, jute.WatcherAny, w) {
+	if w.Bytes()+watch.Cost(path) > watchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes) && !s.watches.Contains(path, jute.WatcherAny, w) {
 		return false
 	}
 	s.watches.Add(strings.Clone(path), kind, w)

@@ -33,6 +33,7 @@ type requestReader struct {
 	buf     []byte // bytes read and not yet taken: buf[from:]
 	from    int
 	filled  bool // the last read filled the buffer
+	grown   bool // it holds a slot of Server.arriving
 	txn     tree.Txn
 	pending []event // writes that the loop has not been told of
 	writes  slab[clientWrite]
@@ -48,6 +49,7 @@ type requestReader struct {
 // serve reads and handles requests until the connection ends, as many at a time as a read brings.
 func (q *requestReader) serve() error {
 	defer q.tell()
+	defer q.shrunk()
 	for {
 		for {
 			frame, err := q.next()
@@ -100,11 +102,17 @@ func (q *requestReader) fill() error {
 		rest := q.buf[q.from:]
 		if cap(q.buf) > clientKeepBytes && len(rest) < clientReadBytes {
 			q.buf, q.txn = make([]byte, 0, clientReadBytes), tree.Txn{} // do not keep the memory of a large frame
+			q.shrunk()
 		}
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
 	}
 	if len(q.buf) == cap(q.buf) || q.filled && cap(q.buf) < clientReadBytes {
+		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that requests which never end cannot fill the heap
+			if q.grown = q.acquireOf(q.c.s.arriving); !q.grown {
+				return io.EOF
+			}
+		}
 		q.buf = slices.Grow(q.buf, max(clientReadMin, cap(q.buf)))
 	}
 	if q.c.readOnly { // nobody else expires its session
@@ -120,6 +128,14 @@ func (q *requestReader) fill() error {
 		return nil
 	}
 	return err
+}
+
+// shrunk returns the slot that the buffer has needed to grow.
+func (q *requestReader) shrunk() {
+	if q.grown {
+		q.grown = false
+		q.c.s.arriving.release()
+	}
 }
 
 // flush passes the decoded writes to the loop, and sends the pending replies.

@@ -131,6 +131,15 @@ func (s *byteSlab) take(n, more int) []byte {
 
 var errNoDescriptors = errors.New("zk: as many connections as the process's limit of descriptors (ulimit -n) allows")
 
+// watchBytesMax returns how much memory one connection's watches may take, while those of all take total. Beyond 16
+// times the configured limit, or 1 GiB if that is more, each gets only a little.
+func watchBytesMax(configured, total int) int {
+	if total/16 >= max(configured, defaultBytesQueuedMax) {
+		return min(configured, 64<<10)
+	}
+	return configured
+}
+
 // reservedMax is how many connections and sessions of brokers (jute.ConnectRequest.Reserved) may exceed the limits.
 const reservedMax = 256
 

@@ -35,3 +35,10 @@ func TestConnectionsOfAnAddress(t *testing.T) {
 	require.ErrorContains(t, d.enter(&connFrom{addr: "127.0.0.1"}, false), "ConnectionsMax (maxCnxns) allows: 10")
 	require.Error(t, d.enter(&connFrom{addr: "10.0.0.3"}, false))
 }
+
+func TestWatchesOfAllConnectionsHaveALimit(t *testing.T) {
+	require.Equal(t, 64<<20, watchBytesMax(64<<20, 1<<30-1))
+	require.Equal(t, 64<<10, watchBytesMax(64<<20, 1<<30))
+	require.Equal(t, 1<<20, watchBytesMax(1<<20, 1<<29), "a low limit for each does not lower that for all")
+	require.Equal(t, 100<<20, watchBytesMax(100<<20, 1<<30), "a higher one raises it")
+}

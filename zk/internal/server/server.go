@@ -102,7 +102,8 @@ func newServer(cfg Config) *loop {
 		inbox:          mailbox{wake: make(chan struct{}, 1)},
 		connections:    newConnectionLimits(&cfg), outstanding: newLimiter(cfg.OutstandingMax), largeResponses: newLimiter(1), slowReads: newLimiter(1),
 		large: newLimiter(max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)), saslUsers: cfg.saslKeys(),
-		watches: watch.New[*conn](), clients: make(map[uint64]*conn), bySession: make(map[int64]*conn),
+		arriving: newLimiter(4 * max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)),
+		watches:  watch.New[*conn](), clients: make(map[uint64]*conn), bySession: make(map[int64]*conn),
 	}}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.end = s.Close

@@ -94,6 +94,7 @@ type Server struct {
 	large               *limiter // outstanding requests above largeRequestBytes
 	saslUsers           map[string]digestmd5.Key
 	budget              outputBudget
+	arriving            *limiter // connections whose buffers have grown for such a request
 	largeResponses      *limiter // large four-letter word responses being built
 	slowReads           *limiter // see serveInTurn
 	nextConn            atomic.Uint64
