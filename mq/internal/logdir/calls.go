@@ -70,7 +70,7 @@ func (d watchedDisk) Boot() string { return vfs.Boot(d.disk) }
 
 func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
 	defer end(d.kind(name).begin())
-	if d.condition.retired.Load() {
+	if d.condition.fenced.Load() {
 		return nil, ErrOffline
 	}
 	f, err := d.disk.OpenFile(name, flag, perm)
@@ -86,7 +86,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 
 func (d watchedDisk) Rename(oldName, newName string) error {
 	defer end(d.kind(newName).begin())
-	if d.condition.retired.Load() {
+	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
 	return d.disk.Rename(oldName, newName)
@@ -94,7 +94,7 @@ func (d watchedDisk) Rename(oldName, newName string) error {
 
 func (d watchedDisk) Remove(name string) error {
 	defer end(d.condition.other.begin())
-	if d.condition.retired.Load() {
+	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
 	return d.disk.Remove(name)
@@ -107,7 +107,7 @@ func (d watchedDisk) ReadDir(name string) ([]string, error) {
 
 func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 	defer end(d.kind(name).begin())
-	if d.condition.retired.Load() {
+	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
 	return d.disk.MkdirAll(name, perm)
@@ -119,7 +119,7 @@ func (d watchedDisk) SyncDir(name string) error {
 		kind = &d.condition.other
 	}
 	defer end(kind.begin())
-	if d.condition.retired.Load() {
+	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
 	return d.disk.SyncDir(name)

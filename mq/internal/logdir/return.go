@@ -3,6 +3,7 @@ package logdir
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path"
 	"slices"
@@ -20,14 +21,16 @@ var ErrUnknown = errors.New("it is not the directory that this broker has regist
 // errBusy says that a call from before the failure has not returned yet.
 var errBusy = errors.New("a call of its disk still hangs")
 
-// Retire closes an offline directory, so that its disk can be unmounted. The caller has closed its logs. Later calls
-// through this Dir fail: they must not reach the files of its successor.
+// Fence makes all later calls by path fail, also those with which a log closes. They must not reach what is at an
+// offline directory's path now: another directory, or the files of its successor.
+func (d *Dir) Fence() { d.condition.fenced.Store(true) }
+
+// Retire closes a directory whose logs are closed, so that its disk can be unmounted.
 func (d *Dir) Retire() {
 	if d.lock != nil {
 		_ = d.close(false) // the failure is known
 		d.lock = nil
 	}
-	d.condition.retired.Store(true)
 }
 
 // Return is a directory that was offline and is open again, but not yet in use. Its user takes the replicas that Judge
@@ -83,6 +86,8 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (layout.ID, error) {
 	var id identity
 	if err == nil {
 		id, err = decodeIdentity(data)
+	} else if errors.Is(err, fs.ErrNotExist) {
+		err = errors.New("it has no " + identityFile + ": it is empty, or not mounted")
 	}
 	if err != nil {
 		return layout.ID{}, err

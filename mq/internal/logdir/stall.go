@@ -25,7 +25,7 @@ type condition struct {
 	slow, hung, stalled, failing atomic.Bool
 	suspect, wanted              atomic.Bool // a test write is due: after an error, or for TestSoon
 	testing                      atomic.Bool
-	retired                      atomic.Bool // see Dir.Retire
+	fenced                       atomic.Bool // see Dir.Fence
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began

@@ -56,6 +56,9 @@ func (h *Host) tendDisk(d *logdir.Dir) {
 
 // await returns the directory's successor, not before a time; nil if the host ends first.
 func (o *outage) await(notBefore time.Time) *logdir.Dir {
+	if o.dir.Failure() != nil { // otherwise the host is ending
+		o.dir.Fence()
+	}
 	for attempts := 0; retry.Sleep(o.ctx, logdir.ProbePeriod) == nil; {
 		session := o.view.Session()
 		if session == nil || session.Incarnation() < 0 || !o.closeReplicas(session) {
