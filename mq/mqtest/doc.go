@@ -26,5 +26,5 @@
 // # Time
 //
 // Inside a bubble, a cluster in which nothing has happened for a minute dozes: its periodic timers slow down, so that
-// time.Sleep can pass a week in about a second. Any request, write or fault restores them at once.
+// time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
 package mqtest

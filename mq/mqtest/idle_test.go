@@ -1,6 +1,7 @@
 package mqtest_test
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -98,6 +100,27 @@ func TestFailoverAfterADoze(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Clients that only poll let the cluster doze, and still get what falls due, at once.
+func TestPollingInADoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		client := c.Connect()
+		c.CreateTopic("t", 1)
+		consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(t, err)
+		q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
+		require.NoError(t, err)
+		due, handled := time.Now().Add(10*time.Minute), make(chan time.Time, 2)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{DeliverAt: due}))
+		go q.Receive(t.Context(), func(context.Context, *mq.Message) error { handled <- time.Now(); return nil })
+		go consumer.Handle(t.Context(), mq.HandleConfig{}, func(context.Context, *mq.Record) error { handled <- time.Now(); return nil })
+		time.Sleep(9 * time.Minute)
+		require.True(t, memnet.Pace(c.Network).Dozing())
+		require.WithinDuration(t, due, <-handled, time.Second)
+		require.WithinDuration(t, due, <-handled, time.Second)
+	})
 }
 
 // Deadlines that fall into a doze are kept to the second.

@@ -14,8 +14,18 @@ import (
 )
 
 // routine reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
-func routine(key kmsg.Key) bool {
-	return key == kmsg.Fetch || key == kmsg.Metadata || key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+func routine(req kmsg.Request) bool {
+	switch req := req.(type) {
+	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.HeartbeatRequest:
+		return true
+	case *kmsg.ConsumerGroupHeartbeatRequest:
+		return req.MemberEpoch > 0 && req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil && req.Topics == nil
+	case *kmsg.ShareGroupHeartbeatRequest:
+		return req.MemberEpoch > 0 // our receivers repeat their subscription in each
+	case *kmsg.ShareFetchRequest:
+		return req.ShareSessionEpoch > 0 && len(req.Topics) == 0
+	}
+	return false
 }
 
 // brokerClientID matches the client ids with which brokers call one another.

@@ -117,9 +117,6 @@ func (r *reader) readOne() error {
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)
-	if r.s.cfg.Pace != nil && !routine(key) {
-		r.s.cfg.Pace.Wake()
-	}
 	// The connection holds no shared budget while it waits for its own responses.
 	r.frameSince.Store(0)
 	r.cutWaiting()
@@ -280,6 +277,9 @@ func (r *reader) serve(cl *call, body []byte) error {
 
 // dispatch applies quotas and ACLs to a request, and calls its handler. It is the only caller of handlers.
 func (r *reader) dispatch(cl *call) error {
+	if r.s.cfg.Pace != nil && !routine(cl.req) {
+		r.s.cfg.Pace.Wake()
+	}
 	if r.s.cfg.Authorizer != nil {
 		cl.access = r.s.accessOf(cl)
 	}
