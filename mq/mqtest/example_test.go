@@ -189,7 +189,7 @@ func ExampleCluster_MoveLeader() {
 	// Output: 3 2
 }
 
-// A week's retention, in a second or two.
+// A week's retention, in a second or two of real time.
 func Example_week() {
 	example.Test(func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {

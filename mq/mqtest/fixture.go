@@ -237,11 +237,11 @@ func (c *Cluster) WaitMembers(group string, n int) mq.GroupInfo {
 
 // describe says what state a group is in.
 func describe(info mq.GroupInfo) string {
-	text := fmt.Sprintf("it is %s with %d members", cmp.Or(info.State, "unknown"), len(info.Members))
+	parts := []string{fmt.Sprintf("it is %s with %d members", cmp.Or(info.State, "unknown"), len(info.Members))}
 	for _, m := range info.Members[:min(len(info.Members), shownMax)] {
-		text += fmt.Sprintf(", %s has %v", m.ClientID, m.Assigned)
+		parts = append(parts, fmt.Sprintf("%s has %v", m.ClientID, m.Assigned))
 	}
-	return text
+	return strings.Join(parts, ", ")
 }
 
 // WaitQueueEmpty waits until every message of a queue is handled or has become a dead letter, delayed ones included.

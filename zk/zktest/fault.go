@@ -102,11 +102,11 @@ type Request struct {
 
 // String returns the request's operation and paths.
 func (r *Request) String() string {
-	text := string(r.Op) + " " + r.Path
+	var paths []string
 	for _, op := range r.Ops {
-		text += op.Path + " "
+		paths = append(paths, op.Path)
 	}
-	return strings.TrimSpace(text)
+	return strings.TrimSpace(string(r.Op) + " " + r.Path + strings.Join(paths, " "))
 }
 
 // effect is a fault with the operation that it is for.
