@@ -189,11 +189,11 @@ func ExampleCluster_MoveLeader() {
 	// Output: 3 2
 }
 
-// A week's retention, in a second or two of real time.
+// A week's retention, in under a second of real time.
 func Example_week() {
 	example.Test(func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			c := mqtest.Start(t)
+			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
 			c.Produce("orders", "tea")
 			time.Sleep(6 * 24 * time.Hour)
 			fmt.Println(mqtest.Values(c.Records("orders")))

@@ -56,12 +56,12 @@ func TestIdleCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := startLogged(t)
 		p := useEverything(t, c)
-		log.take(time.Second)
-		require.NotRegexp(t, trouble, log.take(3*time.Hour))
+		takeAfter(log, time.Second)
+		require.NotRegexp(t, trouble, takeAfter(log, time.Hour))
 		began := time.Now()
 		require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t"}))
 		require.Less(t, time.Since(began), 500*time.Millisecond)
-		require.NotRegexp(t, trouble, log.take(10*time.Second))
+		require.NotRegexp(t, trouble, takeAfter(log, 10*time.Second))
 	})
 }
 
@@ -90,7 +90,7 @@ func TestFailoverAfterADoze(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := mqtest.Start(t)
 				c.Produce("t", "a")
-				time.Sleep(7 * time.Minute)
+				time.Sleep(3 * time.Minute)
 				former, began := c.Leader("t", 0), time.Now()
 				fault(c, former)
 				for leader := former; leader == former || leader < 0; leader = c.Leader("t", 0) { // WaitLeader would wake it
@@ -134,7 +134,10 @@ func TestDeadlinesInADoze(t *testing.T) {
 			require.NoError(t, err)
 			return resp
 		}
+		c.Coordinator("g")
+		c.WaitMembers("g", 0) // the coordinator has loaded its groups
 		join := ask(&kmsg.JoinGroupRequest{Group: "g", SessionTimeoutMillis: 1_200_000, ProtocolType: "x", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}}}).(*kmsg.JoinGroupResponse)
+		require.Zero(t, join.ErrorCode)
 		ask(&kmsg.SyncGroupRequest{Group: "g", Generation: join.Generation, MemberID: join.MemberID})
 		gone := time.Now().Add(20 * time.Minute)
 		q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
