@@ -142,3 +142,27 @@ func TestMemoryBound(t *testing.T) {
 		}
 	})
 }
+
+// The copy is taken while the original runs, so it holds the registrations of the original's brokers.
+func TestCopyOfAClusterLeavesTheOriginalAlone(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		dialed := new(logText)
+		start := func(host string, disk *vfs.Mem) *Cluster {
+			return startTestCluster(m.ctx, m.T, ClusterConfig{
+				DataDir: "data", FS: disk, Network: dialLog{m.network.Host("127.0.0.1"), dialed},
+				Listen: func(id int32) []Listener {
+					return []Listener{{Network: m.network.Host(host), Address: fmt.Sprintf("%s:909%d", host, id)}}
+				},
+			})
+		}
+		original := start("original", m.disks[1])
+		c := surely(original.Connect(m.ctx))
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 3}))
+		require.NoError(m, c.Close())
+		disk := m.disks[1].Clone()
+		require.NoError(m, original.Close())
+		before := dialed.String()
+		require.NoError(m, start("copy", disk).Ready(m.ctx))
+		require.NotContains(m, dialed.String()[len(before):], "original")
+	})
+}

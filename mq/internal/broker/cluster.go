@@ -52,7 +52,6 @@ type Cluster struct {
 	chroot   string            // of the brokers in that ensemble; empty unless their backup had one
 	owned    bool              // the ensemble is closed with the cluster
 	token    string            // see brokercfg.Owner
-	started  atomic.Bool       // StartCluster has returned
 	// serverRoot and brokerRoot hold the directories zk-ID and mq-ID.
 	serverRoot, brokerRoot string
 
@@ -96,7 +95,6 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 		_ = c.Close()
 		return nil, err
 	}
-	c.started.Store(true)
 	return c, nil
 }
 
@@ -104,6 +102,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	if err := c.prepare(ctx); err != nil {
 		return err
 	}
+	c.dropFormerBrokers(ctx)
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
 	// partition, and take the others out of sync.

@@ -32,13 +32,12 @@ func serverName(id int32) string { return fmt.Sprint("zk-", id) }
 // dataRoots returns the directories that hold zk-ID and mq-ID. That is dir, except where an earlier release of
 // "vivarium up" has put them into its subdirectories zk and mq. disk may be nil.
 func dataRoots(disk vfs.FS, dir string) (servers, brokers string) {
-	servers, brokers = filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
-	if dir == "" {
-		return "", ""
+	has := func(names ...string) bool {
+		_, err := cmp.Or(disk, vfs.OS).ReadDir(filepath.Join(dir, filepath.Join(names...)))
+		return err == nil // the start reports a directory that cannot be read
 	}
-	names, _ := cmp.Or(disk, vfs.OS).ReadDir(brokers) // the start reports a directory that cannot be read
-	if _, err := cmp.Or(disk, vfs.OS).ReadDir(servers); err == nil && slices.Contains(names, hostName(1)) {
-		return servers, brokers
+	if dir != "" && has("zk") && has("mq", hostName(1)) && !has(hostName(1)) {
+		return filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
 	}
 	return dir, dir
 }
@@ -234,7 +233,7 @@ func (c *Cluster) Token() string { return c.token }
 // owner is what the cluster adds to each broker.
 func (c *Cluster) owner() brokercfg.Owner {
 	o := brokercfg.Owner{
-		Token: c.token, Cluster: true, Succeeds: c.owned && !c.started.Load(),
+		Token: c.token, Cluster: true,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
 	}
 	if c.cfg.MemoryBytesMax > 0 {

@@ -54,7 +54,10 @@
 // password only that server knows. A new node adds itself as an observer, since a second voter would make both
 // indispensable. The controller's node gives out votes, then replicas, and then writes the number of nodes to
 // /cluster/nodes. That number tells which partitions were on every node, and keeps later topics with few replicas as
-// they are.
+// they are. node_remove.go has the way back.
+//
+// The server takes a new identity when a majority starts at new addresses (zk.Config.Relocate). The broker then starts
+// only when the registrations from before have ended, so a copy never dials its original's brokers.
 //
 // # Metrics
 //

@@ -14,8 +14,6 @@ type Owner struct {
 	Cluster bool
 	// OwnNetwork says that the network in memory, and so each client on it, ends with the owner.
 	OwnNetwork bool
-	// Succeeds says that the owner has just started the ensemble, so any registration there is that of a dead process.
-	Succeeds bool
 	// RemoveNode and MemoryFull are those of api.Config, and may be nil.
 	RemoveNode func(ctx context.Context, id int32) backend.Outcome
 	MemoryFull func(bytes int) string

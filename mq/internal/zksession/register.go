@@ -158,11 +158,10 @@ func registeredError(id int32, at []layout.Endpoint) error {
 
 // formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
 // cluster need not wait for that session to expire. There are none unless the process is known to be dead and this one
-// listens on the same addresses, or has started the ensemble. They go into the multi that registers, where the
-// incarnation's version proves that no third process has registered since.
+// listens on the same addresses. They go into the multi that registers, where the incarnation's version proves that no
+// third process has registered since.
 func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.Op {
-	succeeds := s.cfg.Owner.Succeeds
-	if !r.FormerDead && !succeeds {
+	if !r.FormerDead {
 		return nil
 	}
 	path := layout.BrokerPath(s.cfg.BrokerID)
@@ -170,7 +169,7 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.
 	if err != nil || found[0].Err != nil {
 		return nil
 	}
-	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !succeeds && !slices.Equal(reg.Endpoints, r.Endpoints) {
+	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !slices.Equal(reg.Endpoints, r.Endpoints) {
 		return nil
 	}
 	ops := []layout.Op{layout.Delete(path, layout.AnyVersion)}

@@ -159,7 +159,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
 	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters
-	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(serverRoot(cfg.DataDir), fmt.Sprint("zk-", cfg.ID))})
+	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))})
 	if err == nil {
 		fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
 	}

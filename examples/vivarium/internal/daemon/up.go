@@ -190,7 +190,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	defer cancel()
 	memory := zk.NewMemoryNetwork()
 	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
-		Servers: f.servers, Network: memory, DataDir: serverRoot(f.data), Logger: log, Server: s.server,
+		Servers: f.servers, Network: memory, DataDir: dataRoot(f.data, "zk"), Logger: log, Server: s.server,
 		Clients: func(id int64) []zk.Endpoint {
 			host := "zk-" + strconv.FormatInt(id, 10)
 			return []zk.Endpoint{
@@ -205,7 +205,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	s.broker.Zookeeper = zk.ClientConfig{} // its login is s.login
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
 		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
-		DataDir: f.data, Logger: log,
+		DataDir: dataRoot(f.data, "mq"), Logger: log,
 		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
 			all := slices.Clone(s.broker.Listeners) // further ones get free ports
@@ -247,11 +247,11 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	return f.Server, brokers, err
 }
 
-// serverRoot returns the directory that holds zk-ID. That is dir, except where an earlier release of up has made the
-// subdirectories zk and mq. A cluster or a node finds those by itself.
-func serverRoot(dir string) string {
+// dataRoot returns the directory that holds zk-ID or mq-ID, by the kind zk or mq. That is dir, except where an earlier
+// release of up has made a subdirectory for each kind.
+func dataRoot(dir, kind string) string {
 	if _, err := os.Stat(filepath.Join(dir, "mq", "mq-1")); dir != "" && err == nil {
-		return filepath.Join(dir, "zk")
+		return filepath.Join(dir, kind)
 	}
 	return dir
 }
