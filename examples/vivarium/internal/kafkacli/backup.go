@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -92,7 +94,9 @@ func replaceFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	if err = write(f); err == nil {
+	w := &syncingWriter{file: f}
+	w.syncs.SetLimit(1)
+	if err = cmp.Or(write(w), w.syncs.Wait()); err == nil {
 		err = f.Sync()
 	}
 	if err = cmp.Or(err, f.Close()); err == nil {
@@ -102,6 +106,23 @@ func replaceFile(name string, write func(io.Writer) error) error {
 		_ = os.Remove(f.Name()) // readers refuse what cannot be removed
 	}
 	return err
+}
+
+// syncBytes is how much is written before the next sync may begin.
+const syncBytes = 16 << 20
+
+// syncingWriter keeps the disk busy while a file is written, so that little is left for the last sync.
+type syncingWriter struct {
+	file     *os.File
+	syncs    errgroup.Group
+	unsynced int
+}
+
+func (w *syncingWriter) Write(b []byte) (int, error) {
+	if w.unsynced += len(b); w.unsynced > syncBytes && w.syncs.TryGo(w.file.Sync) {
+		w.unsynced = 0
+	}
+	return w.file.Write(b)
 }
 
 func describeBackup(i backup.Info) string {

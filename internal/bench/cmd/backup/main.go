@@ -42,6 +42,7 @@ type row struct {
 	args   []string
 	remove []string // afterwards
 	took   []time.Duration
+	cpu    time.Duration // of all repetitions, without the broker's
 	peakKB int64
 }
 
@@ -95,13 +96,13 @@ func run() error {
 	return nil
 }
 
-// execute runs a command, and returns its peak resident memory in KiB.
-func execute(ctx context.Context, args ...string) (int64, error) {
+// execute runs a command, and returns what it has used.
+func execute(ctx context.Context, args ...string) (*os.ProcessState, error) {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return 0, fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, out)
+		return nil, fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, out)
 	}
-	return int64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss), nil
+	return cmd.ProcessState, nil
 }
 
 // start starts vivarium up, and returns its broker's address.
@@ -129,7 +130,7 @@ func fill(ctx context.Context, program, addr string, megabytes int, text bool, p
 	if text {
 		var lines []byte
 		rng := rand.New(rand.NewPCG(1, 1))
-		for range 5000 {
+		for range 2000 { // more than a frame holds
 			var line []byte
 			for len(line) < recordBytes {
 				line = fmt.Appendf(line, `{"order":%d,"customer":"c-%05d","state":"paid","cents":%d},`, rng.IntN(1e9), rng.IntN(1e5), rng.IntN(1e5))
@@ -149,8 +150,12 @@ func fill(ctx context.Context, program, addr string, megabytes int, text bool, p
 
 func (r *row) measure(ctx context.Context) error {
 	began := time.Now()
-	peak, err := execute(ctx, r.args...)
-	r.took, r.peakKB = append(r.took, time.Since(began)), max(r.peakKB, peak)
+	used, err := execute(ctx, r.args...)
+	if err != nil {
+		return err
+	}
+	r.took, r.cpu = append(r.took, time.Since(began)), r.cpu+used.UserTime()+used.SystemTime()
+	r.peakKB = max(r.peakKB, int64(used.SysUsage().(*syscall.Rusage).Maxrss))
 	for i := 0; i < len(r.remove) && err == nil; i++ {
 		err = os.RemoveAll(r.remove[i])
 	}
@@ -160,9 +165,10 @@ func (r *row) measure(ctx context.Context) error {
 func (r *row) median() float64 { return slices.Sorted(slices.Values(r.took))[len(r.took)/2].Seconds() }
 
 func report(rows []*row, megabytes, broker int) {
-	fmt.Printf("| %d MB | seconds | MB/s | of cp | peak memory, MB |\n|---|--:|--:|--:|--:|\n", megabytes)
+	fmt.Printf("| %d MB | seconds | MB/s | of cp | CPU seconds of the command | peak memory, MB |\n|---|--:|--:|--:|--:|--:|\n", megabytes)
 	for _, r := range rows {
-		fmt.Printf("| %s | %.2f | %.0f | %.2f | %d |\n", r.name, r.median(), float64(megabytes)/r.median(), rows[0].median()/r.median(), r.peakKB*1024/1e6)
+		fmt.Printf("| %s | %.2f | %.0f | %.2f | %.2f | %d |\n",
+			r.name, r.median(), float64(megabytes)/r.median(), rows[0].median()/r.median(), r.cpu.Seconds()/float64(len(r.took)), r.peakKB*1024/1e6)
 	}
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", broker))
 	if m := regexp.MustCompile(`VmHWM:\s*(.*)`).FindSubmatch(status); m != nil {
