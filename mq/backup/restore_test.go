@@ -194,7 +194,8 @@ func TestRestoredNodeAndOriginalKeepApart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, nodes := zk.NewMemoryNetwork(), make([]*mq.Node, 3)
 		config := func(id int32, hosts ...string) mq.NodeConfig {
-			return mq.NodeConfig{ID: id, Hosts: hosts, Network: network, DataDir: "data", FS: vfs.NewMem(), Broker: mq.Config{Zookeeper: zk.ClientConfig{Chroot: "/shop"}}}
+			closed := mq.Config{ZookeeperSetACL: true, Zookeeper: zk.ClientConfig{Chroot: "/shop", SASL: &zk.SASLLogin{User: "kafka", Password: "k"}}}
+			return mq.NodeConfig{ID: id, Hosts: hosts, Network: network, DataDir: "data", FS: vfs.NewMem(), Broker: closed}
 		}
 		var wg sync.WaitGroup
 		for i := range int32(3) {

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cut"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -32,7 +33,7 @@ func (b *backup) snapshot(dst []byte) ([]byte, error) {
 	}
 	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, strings.TrimSuffix(b.cfg.Zookeeper.Chroot, "/")
 	if write == nil {
-		write, chroot = func(ctx context.Context, w io.Writer) error { return walkZnodes(ctx, session.ZK, w) }, ""
+		write, chroot = func(ctx context.Context, w io.Writer) error { return b.walkZnodes(ctx, w, synced) }, ""
 	}
 	r, w := io.Pipe()
 	context.AfterFunc(b.ctx, func() { _ = r.Close() })
@@ -96,12 +97,21 @@ func readableByAll(a backupfile.ACL) bool {
 	return a.Scheme == "world" && zk.Perm(a.Perms)&zk.PermRead != 0
 }
 
-// walkZnodes writes a backup of the znodes that a client sees, one after the other. To a client, containers and znodes
-// with a time to live look persistent.
-func walkZnodes(ctx context.Context, c *zk.Client, w io.Writer) error {
+// walkZnodes writes a backup of the znodes that a client sees, one after the other, from a zxid on. To a client,
+// containers and znodes with a time to live look persistent. It has a session of its own, since a long list of children
+// may break the connection.
+func (b *backup) walkZnodes(ctx context.Context, w io.Writer, zxid int64) error {
 	out := backupfile.NewWriter(w)
 	defer out.Abort()
-	err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: c.LastZxid()})
+	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
+		return err
+	}
+	c, err := zksession.Connect(ctx, &b.cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Abandon() // it has no ephemerals, and Close would wait for an ensemble that is away
+	err = c.Sync(ctx, "/")
 	for todo := []string{"/"}; len(todo) > 0 && err == nil; {
 		at := todo[len(todo)-1]
 		z, children, failed := readZnode(ctx, c, at)

@@ -59,6 +59,10 @@
 // The server takes a new identity when a majority starts at new addresses (zk.Config.Relocate). The broker then starts
 // only when the registrations from before have ended, so a copy never dials its original's brokers.
 //
+// # Backups
+//
+// backup.go is a broker's part in the steps of package cut, for one connection. backup_znodes.go reads the znodes.
+//
 // # Metrics
 //
 // Counters belong to replicas and are summed when they are read. For the cluster's series, a broker queries all brokers

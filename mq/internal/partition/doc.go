@@ -55,6 +55,10 @@
 // All methods may be called concurrently. Changes go one at a time, through a
 // ioMutex that no reader waits for; no other mutex is held across I/O.
 //
+// # Pins
+//
+// A [Pin] keeps a log's batches on disk for a backup, while the log start moves on. Compaction and erasure wait for it.
+//
 // # Erasure
 //
 // Records that have left the log may still be in its files. [Partition.Erase] removes the wal's leftovers, and replaces

@@ -47,7 +47,7 @@ func newRewriter(h backupfile.Header, c *Catalog, plan *Plan) *rewriter {
 func ofOldBrokers(path string) bool {
 	below := func(parent string) bool { return strings.HasPrefix(path, parent+"/") }
 	return path == layout.NodesPath || path == "/admin/reassign_partitions" || slices.ContainsFunc([]string{
-		layout.NodesPath, layout.IncarnationsPath, layout.SuspicionsPath, layout.ReportsPath, layout.TombstonesPath, layout.BrokersPath + "/removals",
+		layout.NodesPath, layout.IncarnationsPath, layout.SuspicionsPath, layout.ReportsPath, layout.TombstonesPath,
 	}, below)
 }
 

@@ -160,7 +160,7 @@ func restore(c *call) error {
 	if err != nil {
 		return err
 	}
-	c.printf("restored %s\n", describeBackup(info))
+	c.printf("restored the backup of %s\n", describeBackup(info))
 	if info.Chroot != "" {
 		c.warnf("vivarium restore: the brokers need the chroot %s, as the original's had\n", info.Chroot)
 	}
