@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -254,5 +256,21 @@ func TestHotKeyHoldsUpNoOther(t *testing.T) {
 		require.EqualValues(t, len(messages), purged)
 		require.NoError(t, q.Send(t.ctx, &Message{Key: []byte("hot"), Value: []byte("new")}))
 		require.Equal(t, []string{"new/1"}, t.receive(q, 2*time.Second, nil))
+	})
+}
+
+func TestMembersThatDiedWithTheirCoordinatorMakeRoom(t *testing.T) {
+	withQueuesUnder(t, Config{Properties: map[string]string{"group.share.max.size": "2"}}, func(t *queueTest, _ *testlog.Buffer) {
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, numbered(1)...))
+		require.NoError(t, q.Declare(t.ctx))
+		for _, id := range []string{"a", "b"} {
+			resp, err := t.c.RoundTrip(t.ctx, 1, &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail:eu", MemberID: id, SubscribedTopicNames: q.topics})
+			require.NoError(t, err)
+			require.Zero(t, resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+		}
+		require.ErrorIs(t, q.Receive(t.ctx, hang), ErrGroupMaxSizeReached)
+		t.restartBroker()
+		require.Equal(t, []string{"0/1"}, t.receive(q, 3*time.Second, nil))
 	})
 }

@@ -116,8 +116,9 @@ func (p *jobProgram) run(dir string, disk vfs.FS) error {
 	if p.life%2 == 0 {
 		err = errors.Join(err, q.Shutdown(ctx))
 	}
-	if _ = q.Close(); !errors.Is(<-received, mq.ErrClosed) {
-		err = errors.Join(err, errors.New("the receiver has not ended with its queue"))
+	_ = q.Close()
+	if ended := <-received; !errors.Is(ended, mq.ErrClosed) {
+		err = errors.Join(err, fmt.Errorf("the receiver has ended before its queue: %w", ended))
 	}
 	return errors.Join(err, client.Close(), cluster.Shutdown(ctx))
 }
@@ -171,7 +172,7 @@ func (p *jobProgram) handle(ctx context.Context, m *mq.Message) error {
 
 // finish waits until the queue is empty, and reports the dead letters.
 func (p *jobProgram) finish(client *mq.Client, q *mq.Queue) error {
-	for {
+	for patience := time.After(2 * time.Minute); ; {
 		info, err := q.Info(p.dead)
 		if err != nil {
 			return err
@@ -179,7 +180,11 @@ func (p *jobProgram) finish(client *mq.Client, q *mq.Queue) error {
 		if info.Ready+info.Locked+info.Retrying+info.Blocked+info.Delayed+info.Dying == 0 {
 			return p.report(client, info.Dead)
 		}
-		<-time.After(50 * time.Millisecond)
+		select {
+		case <-time.After(200 * time.Millisecond):
+		case <-patience:
+			return fmt.Errorf("the queue does not become empty: %+v", info)
+		}
 	}
 }
 
@@ -209,7 +214,8 @@ type jobLedger struct {
 	ending  lifeEnd
 	left    int
 	running map[string]bool
-	company bool // handlers have overlapped since none ran
+	// alone is the job that began last, unless it had company. Its verdict may be unsaved though its handler has ended.
+	alone *jobRecord
 }
 
 type jobRecord struct {
@@ -244,7 +250,10 @@ func (l *jobLedger) note(line string) lifeEnd {
 		l.ending = killed
 		return killed
 	case "begun":
-		l.company, l.running[name] = len(l.running) > 0, true
+		if l.alone = nil; len(l.running) == 0 {
+			l.alone = j
+		}
+		l.running[name] = true
 	default:
 		j.handled = j.handled || verb == "handled"
 		if delete(l.running, name); verb == "failed" {
@@ -261,13 +270,10 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 	l, r := &jobLedger{t: t, jobs: map[string]*jobRecord{}}, rand.New(rand.NewPCG(1, 3))
 	count := map[lifeEnd]int{}
 	run := func(life int, ending lifeEnd, lines int) {
-		l.ending, l.left, l.running, l.company = ending, lines, map[string]bool{}, false
+		l.ending, l.left, l.running, l.alone = ending, lines, map[string]bool{}, nil
 		live(life, l)
-		count[l.ending]++
-		for name := range l.running {
-			if !l.company {
-				l.jobs[name].lone++
-			}
+		if count[l.ending]++; l.ending == killed && l.alone != nil {
+			l.alone.lone++
 		}
 	}
 	for life := 0; count[killed] < ends || count[deployed] < ends; life++ {

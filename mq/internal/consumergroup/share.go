@@ -73,6 +73,7 @@ func (g *Groups) refusesNewShare(name string) bool {
 // ShareHeartbeat handles a ShareGroupHeartbeat, after SetTopics. The reply is a HeartbeatReply.
 func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	limits := g.cfg.Share(name)
+	g.makeRoom(now, name, &hb, limits.MembersMax)
 	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
 	if s == nil {
 		g.shares.Respond(hb.Token, refusal)
@@ -107,6 +108,22 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		}
 		return r
 	}}, s.record(name), s.memberRecord(name, hb.MemberID))
+}
+
+// makeRoom lets a new member of a full group replace one that this coordinator has only loaded. Sessions begin anew
+// with each coordinator, so the members of a process that keeps crashing with its broker would never run out. A
+// replaced member that is alive joins again.
+func (g *Groups) makeRoom(now int64, name string, hb *Heartbeat, membersMax int) {
+	s := g.shares.byName[name]
+	if s == nil || len(s.members) < membersMax || hb.Epoch != JoinEpoch || s.members[hb.MemberID] != nil {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.members)) {
+		if s.members[id].epoch == 0 && len(s.members) >= membersMax {
+			delete(s.members, id)
+			g.shares.write(now, name, &fsm.Flight{}, s.memberRecord(name, id))
+		}
+	}
 }
 
 // admitShare returns the group with the heartbeat's member in it, or nil and the reply.

@@ -28,7 +28,7 @@ type purgeFact struct {
 
 func newPurges(w *world) *purges {
 	u := &purges{world: w, store: &store{world: w, m: share.NewStore()}, leader: &leader{}}
-	u.set = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true}
+	u.set = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, Backlogs: true, EntriesMax: 14 + w.r.IntN(60)}
 	w.every(20*time.Millisecond, func() {
 		if !w.calm {
 			u.log.add(w.now(), fmt.Append(nil, w.r.IntN(6)), nil)
