@@ -35,7 +35,7 @@ func fill(v reflect.Value) {
 func samePlaces(t *testing.T, given, taken any, except ...string) {
 	t.Helper()
 	g, k := reflect.ValueOf(given), reflect.ValueOf(taken)
-	internal := []string{"Znodes", "SkipsACLs", "BackUpZnodes", "Settings"}
+	internal := []string{"Znodes", "SkipsACLs", "BackUpZnodes", "Owner", "Settings"}
 	settable := slices.DeleteFunc(slices.Collect(k.Type().Fields()), func(f reflect.StructField) bool { return !f.IsExported() || slices.Contains(internal, f.Name) })
 	require.Len(t, settable, g.NumField())
 	for field, f := range g.Fields() {
@@ -55,7 +55,7 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 		return []Listener{{Name: "a", Network: &tcpNetwork{}, Address: "b", Advertised: "c", TLS: &tls.Config{}, SASL: logins, PrincipalMappingRules: "d"}}
 	}
 	cfg := ClusterConfig{
-		Ensemble: &zk.Ensemble{}, Zookeeper: ensemble, Network: &tcpNetwork{}, FS: vfs.OS, Listen: listeners, Logger: slog.Default(),
+		Ensemble: &zk.Ensemble{}, Zookeeper: ensemble, Network: &tcpNetwork{}, FS: vfs.OS, Listen: listeners, Backup: new(strings.Reader), Logger: slog.Default(),
 		Broker: Config{Listeners: listeners(0), Network: &tcpNetwork{}, FS: vfs.OS, Zookeeper: ensemble, Logger: slog.Default()},
 	}
 	fill(reflect.ValueOf(&cfg).Elem())

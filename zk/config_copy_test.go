@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -139,7 +140,7 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	}
 
 	ensemble := filled(EnsembleConfig{
-		Network: network, FS: vfs.OS, Logger: slog.Default(), Server: cfg, DiskHook: func(int64, vfs.Op) error { return nil },
+		Backup: strings.NewReader("x"), Network: network, FS: vfs.OS, Logger: slog.Default(), Server: cfg, DiskHook: func(int64, vfs.Op) error { return nil },
 		Clients: func(int64) []Endpoint { return cfg.Clients },
 	})
 	passedOn(t, ensemble, ensemble.internal())
