@@ -133,7 +133,8 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)
 	if errors.Is(err, mq.ErrNodeRemoved) {
-		err = fmt.Errorf("%w: %w", cmdline.ErrUsage, err) // so that a service manager does not start it again
+		log.Error("the node does not start", "err", err)
+		return cmdline.ExitCode(2) // as for a wrong flag, so that a service manager does not start it again
 	}
 	if err != nil {
 		return unlessStopped(ctx, err, log)
