@@ -243,7 +243,8 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	var ticks []time.Time
 	if through = time.Now(); stored != nil {
 		last := r.resumeAfter(stored)
-		if ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed); through.Equal(last) {
+		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)
+		if through.Equal(last) && stored.Schedule == r.schedule.text { // a change is stored at once: the first tick may be missed
 			return last, false, nil
 		}
 	}

@@ -160,6 +160,40 @@ func TestRestartAfterAnOutage(t *testing.T) {
 	}
 }
 
+// A copy of the cluster has the states without their markers.
+func TestLastStateOfACopyIsRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := store{mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect(), topicPrefix + "report"}
+		require.NoError(t, s.ensure(t.Context()))
+		p, err := s.client.NewProducer(mq.ProducerConfig{})
+		require.NoError(t, err)
+		for _, text := range []string{"first", "second", "third"} {
+			require.NoError(t, p.SendSync(t.Context(), s.record(&state{Through: time.Now(), Schedule: text})))
+			stored, _, err := s.read(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, text, stored.Schedule)
+		}
+	})
+}
+
+func TestChangedScheduleCanMissItsFirstTick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		tick := time.Now().Add(time.Minute).Truncate(2 * time.Minute).Add(2 * time.Minute)
+		run := func(every time.Duration) {
+			defer start(t, c, Config{Every: every})()
+			<-time.After(3 * time.Second)
+		}
+		<-time.After(time.Until(tick) - time.Minute)
+		run(1000 * time.Hour)
+		run(2 * time.Minute)
+		<-time.After(time.Until(tick) + 40*time.Second)
+		run(2 * time.Minute)
+		ticks, _ := sent(t, c, mq.ReadCommitted)
+		require.Equal(t, []time.Time{tick.UTC()}, ticks)
+	})
+}
+
 func TestStateIsCheckedBeforeTheCommit(t *testing.T) {
 	now := time.Now()
 	require.NoError(t, checkWritten(&mq.Record{Offset: 8, Timestamp: now}, 7, now.Add(time.Second)))

@@ -1,6 +1,7 @@
 package periodic
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +17,7 @@ const topicPrefix = "periodic."
 
 var validName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,240}$`)
 
-// endPoll is how often a reader checks whether it has reached the end, which may be an aborted record or a marker.
+// endPoll is the longest pause between a reader's checks for the end, which may be an aborted record or a marker.
 const endPoll = 100 * time.Millisecond
 
 var errState = errors.New("the record is not the state of a schedule")
@@ -97,17 +98,17 @@ func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err 
 		return nil, err
 	}
 	defer c.Close()
-	for at := from; at < end; at, _ = c.Position(tp) {
-		poll, cancel := context.WithTimeout(ctx, endPoll)
+	for at, wait := from, time.Millisecond; at < end; at, _ = c.Position(tp) {
+		poll, cancel := context.WithTimeout(ctx, wait)
 		for last, err = range c.Records(poll) {
-			if err != nil || last.Offset >= end-2 { // only its marker can follow
-				cancel()
-				return last, err
+			if err != nil {
+				break
 			}
 		}
-		if cancel(); ctx.Err() != nil {
-			return nil, ctx.Err()
+		if cancel(); err != nil || ctx.Err() != nil {
+			return nil, cmp.Or(err, ctx.Err())
 		}
+		wait = min(2*wait, endPoll)
 	}
 	return last, nil
 }
