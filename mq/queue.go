@@ -190,7 +190,7 @@ type Queue struct {
 	// stagedDelays: it also supports them in transactions.
 	stagedDelays onceOK
 
-	sending     atomic.Int32 // calls of Send
+	sending     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
 	topicsAgain redeclarer
 
 	mu struct {

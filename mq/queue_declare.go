@@ -213,6 +213,7 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 	if told && (a.Limits != last.Limits || a.Plain != last.Plain || undone) || a.Levels > max(last.Levels, len(q.topics)) {
 		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels)); {
 		case err == nil:
+			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
 		case ctx.Err() != nil:
 			r.agreed, r.agreed.Differences = last, a.Differences // the next heartbeat tries again
 		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
@@ -343,7 +344,7 @@ func (q *Queue) createTopics(ctx context.Context) error {
 	})
 }
 
-// metadataChanged creates deleted topics for the calls of Send that wait for them. An idle queue leaves them deleted.
+// metadataChanged creates deleted topics for the messages that wait for them. An idle queue leaves them deleted.
 func (q *Queue) metadataChanged() {
 	if q.sending.Load() > 0 && q.c.missing(q.topics...) {
 		q.topicsAgain.start(q.ctx, q.c, q.createTopics)

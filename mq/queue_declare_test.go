@@ -222,9 +222,11 @@ func TestReceiverOfAnEarlierRelease(t *testing.T) {
 		got := resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords
 		require.Equal(t, []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{{FirstOffset: 2, LastOffset: 2, DeliveryCount: 1}}, got)
 		require.Contains(t, strings.Join(log.take(), ""), `about="DuplicateWindow, Filter, OrderByKey"`)
-		t.set(share.KeyDeliveriesMax, "3") // as the next such receiver does when it starts
-		t.pass(6 * time.Second)
-		require.Equal(t, "20", t.setting(share.KeyQueueDeliveries))
+		for range 2 {
+			t.set(share.KeyDeliveriesMax, "3") // as the next such receiver does when it starts
+			t.pass(5 * time.Second)            // one heartbeat
+			require.Equal(t, "20", t.setting(share.KeyQueueDeliveries))
+		}
 
 		heartbeat(-1)
 		t.pass(16 * time.Second)

@@ -50,10 +50,10 @@ var errNotRequest = errors.New("the message was not sent with Request")
 // client reads it from the first request until it is closed. Errors:
 //
 //   - ErrRejected, when a handler has returned Reject or failed the last delivery, and no other queue that has a
-//     receiver and wants the Subject can still reply;
+//     receiver and wants the request can still reply;
 //   - ErrUnknownTopicOrPartition, after 750 ms in which a responder that is starting may create the topic; after 5 s if
 //     this client has a Queue on the topic or has sent requests to it;
-//   - ctx's, joined with the rejections so far; ErrClosed; those of Producer.Send.
+//   - ctx's, joined with either of those; ErrClosed; those of Producer.Send.
 func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
 	w := newRequester()
 	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
@@ -65,6 +65,9 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 		return reply, nil
 	case err == nil:
 		err = oneLine(ctx.Err(), w.rejection)
+	}
+	if ctx.Err() != nil && c.missing(topic) && !errors.Is(err, ErrUnknownTopicOrPartition) {
+		err = oneLine(ErrUnknownTopicOrPartition, err)
 	}
 	return nil, &OpError{Op: "request from", Subject: topic, Err: err}
 }
@@ -149,7 +152,7 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 		return nil, errNilMessage
 	}
 	if m.delayed() || m.Priority != 0 {
-		return nil, errors.New("questions and answers have no Delay and no Priority")
+		return nil, errors.New("requests and replies have no Delay and no Priority")
 	}
 	return m.record(topic)
 }
@@ -169,7 +172,7 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, w 
 	if deadline, ok := ctx.Deadline(); ok && (request.TTL == 0 || time.Until(deadline) < request.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	w.subject = request.Subject
+	w.headers = r.Headers
 	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
 }
 
@@ -372,8 +375,9 @@ func (in *inbox) failIfAllRejected(id uint64) {
 	if err != nil || w == nil || w.replied {
 		return
 	}
-	for queue, subjects := range found.(map[string]share.Filter) {
-		if !slices.Contains(w.rejectedBy, queue) && subjects.Matches([]byte(w.subject), batch.Headers{}) {
+	headers := encodedHeaders(w.headers)
+	for queue, filter := range found.(map[string]share.Filter) {
+		if !slices.Contains(w.rejectedBy, queue) && filter.Matches(share.SubjectOf(headers), headers) {
 			return
 		}
 	}
@@ -381,8 +385,21 @@ func (in *inbox) failIfAllRejected(id uint64) {
 	wake.Up(w.wake)
 }
 
-// responders returns the share groups that have a member on a topic, as far as the client may see them, with the
-// subjects that they want. A group whose settings it may not read wants all.
+// encodedHeaders returns the headers of a record that was sent, as a filter reads them.
+func encodedHeaders(headers []Header) batch.Headers {
+	var b batch.Builder
+	all := make([]batch.RecordHeader, len(headers))
+	for i, h := range headers {
+		all[i] = batch.RecordHeader(h)
+	}
+	_ = b.Append(0, nil, nil, all) // they have fitted a batch before
+	r := b.Records()
+	r.Next()
+	return r.Record().Headers
+}
+
+// responders returns the share groups that have a member on a topic, as far as the client may see them, with their
+// filters. A group whose settings it may not read wants all.
 func (c *Client) responders(ctx context.Context, topic string) (map[string]share.Filter, error) {
 	found := map[string]share.Filter{}
 	err := c.retry(ctx, func() error {
@@ -396,8 +413,7 @@ func (c *Client) responders(ctx context.Context, topic string) (map[string]share
 	})
 	for name := range found {
 		entries, _ := c.DescribeGroupConfigs(ctx, name)
-		filter, _ := share.ParseFilter(byName(entries)[share.KeyFilter].Value)
-		found[name] = share.Filter{Subjects: filter.Subjects}
+		found[name], _ = share.ParseFilter(byName(entries)[share.KeyFilter].Value)
 	}
 	return found, err
 }
@@ -453,8 +469,8 @@ type requester struct {
 	replies []*Message
 	err     error
 	replied bool
-	// Only stored requests have these: the request's subject, the queues that have given it up, and their reasons.
-	subject    string
+	// Only stored requests have these: the request's headers, the queues that have given it up, and their reasons.
+	headers    []Header
 	rejectedBy []string
 	rejection  error
 }
@@ -511,7 +527,7 @@ func (a *requesters) deliver(id uint64, reply *Message, err error) {
 	case err != nil:
 		w.err = err
 	case len(w.replies) == repliesMax:
-		w.err = fmt.Errorf("more than %d answers wait for the loop", repliesMax)
+		w.err = fmt.Errorf("more than %d replies wait for the loop", repliesMax)
 	default:
 		w.replies, w.replied = append(w.replies, reply), true
 	}

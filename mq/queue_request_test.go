@@ -88,7 +88,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 			<-over
 			require.NoError(t, c.Restart(ctx, victim))
 		} else {
-			network.Isolate(fmt.Sprint("mq-", victim))
+			network.Isolate(fmt.Sprint("mq-", victim), "mq-1", "mq-2", "mq-3", "zk-1", "zk-2", "zk-3")
 			<-over
 			network.Heal()
 		}
@@ -112,6 +112,12 @@ func TestRequestToMissingTopic(t *testing.T) {
 			require.ErrorIs(t, err, ErrUnknownTopicOrPartition)
 			require.Equal(t, timeout < responderGrace, errors.Is(err, context.DeadlineExceeded))
 		}
+		t.queue(QueueConfig{}) // which may be about to create the topic
+		ctx, cancel := context.WithTimeout(t.ctx, time.Second)
+		defer cancel()
+		_, err = t.c.Request(ctx, "orders", &Message{})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorIs(t, err, ErrUnknownTopicOrPartition)
 		for topic, c := range map[string]struct {
 			requester *Client
 			late      time.Duration
@@ -153,6 +159,12 @@ func TestRejectedRequest(t *testing.T) {
 			}
 			return nil
 		})
+		respond(QueueConfig{Name: "west", Filter: Filter{Headers: map[string]string{"size": "large"}}}, func(ctx context.Context, m *Message) error {
+			<-time.After(time.Second)
+			return m.Reply(ctx, &Message{})
+		})
+		_, err := t.c.Request(t.ctx, "orders", &Message{Headers: []Header{{"size", []byte("large")}}})
+		require.NoError(t, err)
 		for subject, want := range map[string]string{
 			"tea": `"north": no such article`, "fails": "its last delivery has failed", "south.rejects": `"south": sold out`, "south.ignores": "no such article",
 		} {
@@ -161,7 +173,7 @@ func TestRejectedRequest(t *testing.T) {
 			require.ErrorContains(t, err, want)
 			require.Equal(t, subject == "south.ignores", errors.Is(err, context.DeadlineExceeded), subject)
 		}
-		_, err := request("south.replies")
+		_, err = request("south.replies")
 		require.NoError(t, err, "one queue's rejection does not hide another's reply")
 	})
 }

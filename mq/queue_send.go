@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -52,6 +54,8 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 	err := ErrClosed
 	var records []*Record
 	if !q.producer.isClosed() {
+		q.sending.Add(1)
+		context.AfterFunc(tx.ctx, func() { q.sending.Add(-1) }) // the records may be written as late as the commit
 		records, err = q.recordsOf(tx.ctx, messages)
 	}
 	if err == nil && slices.ContainsFunc(messages, (*Message).delayed) {
@@ -67,20 +71,25 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 	return err
 }
 
-// checkStagedDelays returns an error if a broker is of a release that refuses delayed messages in transactions.
+// stagedDelaysWait is how long checkStagedDelays waits for a broker.
+const stagedDelaysWait = time.Second
+
+// checkStagedDelays returns an error if a broker is of a release that refuses delayed messages in transactions. It
+// passes over a broker that does not respond: the leader checks too, only with a less specific error.
 func (q *Queue) checkStagedDelays(ctx context.Context) error {
-	return q.c.retry(ctx, func() error {
-		for id := range q.c.cluster.View().Brokers {
+	ctx, cancel := context.WithTimeout(ctx, stagedDelaysWait)
+	defer cancel()
+	var g errgroup.Group
+	for id := range q.c.cluster.View().Brokers {
+		g.Go(func() error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			if err != nil {
-				return err
+			if err == nil && !configs.combinesWishes() { // both came in one release
+				return unsupported("Message.Delay and Message.DeliverAt in a transaction")
 			}
-			if !configs.combinesWishes() { // both came in one release
-				return final(unsupported("Message.Delay and Message.DeliverAt in a transaction"))
-			}
-		}
-		return nil
-	})
+			return nil
+		})
+	}
+	return g.Wait()
 }
 
 // recordsOf creates the queue's missing topics, and returns the records of valid messages.

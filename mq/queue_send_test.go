@@ -119,3 +119,76 @@ func TestSendAfterDeleteTopicsIsNotLost(t *testing.T) {
 		require.Equal(t, []string{"after/1"}, t.receive(q, 8*time.Second, nil))
 	})
 }
+
+func TestCheckOfStagedDelaysPassesOverASilentBroker(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	withQueuesOn(t, 2, network, func(t *queueTest) {
+		var err error
+		t.c, err = t.cluster.ConnectWith(t.ctx, ClientConfig{Network: network.Host("app")})
+		require.NoError(t, err)
+		defer t.c.Close()
+		network.Partition("app", "mq-2")
+		ctx, cancel := context.WithTimeout(t.ctx, 3*time.Second)
+		defer cancel()
+		require.NoError(t, t.queue(QueueConfig{}).checkStagedDelays(ctx))
+		require.NoError(t, ctx.Err())
+	})
+}
+
+// A copy of the cluster takes what is listed. The brokers adopt no staged message behind an open transaction.
+func TestCommittedMessagesAreListedBehindAnOpenTransaction(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q, other := t.queue(QueueConfig{}), t.transactional("other")
+		send := func(tx *Transaction, p *Producer, value string) error {
+			return errors.Join(q.SendIn(tx, &Message{Key: []byte("k"), Value: []byte(value), Delay: time.Hour}), p.Flush(t.ctx))
+		}
+		listed := func() (values []string) {
+			t.pass(time.Second)
+			all, err := t.c.DelayedMessages(t.ctx, func(string) bool { return true })
+			require.NoError(t, err)
+			for _, m := range all {
+				values = append(values, string(m.Value))
+			}
+			return values
+		}
+		p := t.transactional("shop")
+		require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error {
+			require.NoError(t, send(tx, p, "open"))
+			require.Error(t, other.Transact(t.ctx, func(tx *Transaction) error { return errors.Join(send(tx, other, "aborted"), ErrRejected) }))
+			require.NoError(t, other.Transact(t.ctx, func(tx *Transaction) error { return send(tx, other, "committed") }))
+			require.Equal(t, []string{"committed"}, listed())
+			return nil
+		}))
+		require.Equal(t, []string{"open", "committed"}, listed())
+	})
+}
+
+func TestSendInCreatesADeletedTopic(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		other, err := t.cluster.Connect(t.ctx)
+		require.NoError(t, err)
+		defer other.Close()
+		q, p := t.queue(QueueConfig{}), t.transactional("shop")
+		for _, m := range []*Message{{Value: []byte("now")}, {Value: []byte("soon"), Delay: time.Second}} {
+			require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error { return q.SendIn(tx, &Message{}) }))
+			require.NoError(t, other.DeleteTopics(t.ctx, "orders"))
+			require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error { return q.SendIn(tx, m) }))
+			require.Equal(t, []string{string(m.Value) + "/1"}, t.receive(q, 3*time.Second, nil))
+		}
+		require.Zero(t, q.sending.Load())
+	})
+}
+
+func TestRightsOfSendIn(t *testing.T) {
+	withSecured(t, 1, SASLConfig{}, func(ctx context.Context, tt *testing.T, s *secured) {
+		t := &queueTest{tt, ctx, s.Cluster, s.as("alice")}
+		s.allow("alice", ACLRead, ACLTopic, "orders")
+		s.allow("alice", ACLDescribeConfigs, ACLGroup, "mail")
+		s.allow("alice", ACLWrite, ACLTransactionalID, "shop")
+		q, p := t.queue(QueueConfig{Name: "mail"}), t.transactional("shop")
+		send := func(tx *Transaction) error { return q.SendIn(tx, &Message{Delay: time.Hour}) }
+		require.ErrorIs(t, p.Transact(ctx, send), ErrTopicAuthorizationFailed)
+		s.allow("alice", ACLWrite, ACLTopic, "orders")
+		require.NoError(t, p.Transact(ctx, send))
+	})
+}

@@ -1,6 +1,7 @@
 package delay
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -15,10 +16,12 @@ type Waiting struct {
 	// Moved reports that a broker appended the message again after it had waited at a lower offset.
 	Moved bool
 	// Gains has the headers that strikes will add.
-	Gains []batch.RecordHeader
+	Gains  []batch.RecordHeader
+	staged bool
 }
 
 // Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
+// A staged message counts from its commit, since its adoption may wait long for another transaction.
 type Backlog struct {
 	// Wanted selects messages by their target topic.
 	Wanted func(topic string) bool
@@ -26,6 +29,7 @@ type Backlog struct {
 	Next     int64
 	ledger   Ledger
 	messages []Waiting
+	open     map[int64][]Waiting // the staged messages of open transactions, by producer id
 }
 
 // Read consumes batches that cover Next; the last may be truncated. It stops as soon as the backlog is Complete.
@@ -38,7 +42,9 @@ func (b *Backlog) Read(batches []byte, end int64) error {
 		if err == nil {
 			err = h.VerifyCRC(whole)
 		}
-		if err == nil {
+		if err == nil && h.IsControl() {
+			err = b.readMarker(h, whole)
+		} else if err == nil {
 			err = b.readBatch(h, slices.Clone(batch.Section(whole))) // never compressed
 		}
 		if err != nil {
@@ -56,9 +62,16 @@ func (b *Backlog) readBatch(h batch.Header, section []byte) error {
 		if record.Offset < b.Next {
 			continue
 		}
-		if a, ok := AddressOf(&record); !ok {
+		switch e, a, ok := EntryOf(&record); {
+		case !ok:
 			b.ledger.Note(&record)
-		} else if b.Wanted(string(a.Topic)) {
+		case !b.Wanted(string(a.Topic)):
+		case e.Staged:
+			if b.open == nil {
+				b.open = map[int64][]Waiting{}
+			}
+			b.open[h.ProducerID] = append(b.open[h.ProducerID], Waiting{Record: record, Address: a, staged: true})
+		default:
 			b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: h.ProducerID >= share.FirstProducerID})
 		}
 	}
@@ -66,10 +79,26 @@ func (b *Backlog) readBatch(h batch.Header, section []byte) error {
 	return r.Err()
 }
 
+func (b *Backlog) readMarker(h batch.Header, whole []byte) error {
+	marker, err := batch.ParseMarker(h, whole)
+	if err != nil || h.BaseOffset < b.Next {
+		return err
+	}
+	if b.Next = h.NextOffset(); marker.Type == batch.Commit {
+		b.messages = append(b.messages, b.open[h.ProducerID]...)
+	}
+	delete(b.open, h.ProducerID)
+	return nil
+}
+
 // Skip advances to the log start offset. Messages below it were delivered, or deleted by an administrator.
 func (b *Backlog) Skip(start int64) {
 	b.Next = max(b.Next, start)
-	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return w.Offset < start })
+	gone := func(w Waiting) bool { return w.Offset < start }
+	b.messages = slices.DeleteFunc(b.messages, gone)
+	for producer, staged := range b.open {
+		b.open[producer] = slices.DeleteFunc(staged, gone)
+	}
 }
 
 // Complete reports whether the log has been read up to end, and on to a point with no pending batch. There each message
@@ -78,7 +107,10 @@ func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledge
 
 // Messages returns the waiting messages in offset order.
 func (b *Backlog) Messages() []Waiting {
-	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return b.ledger.plan.left(w.Offset, w.Due) || b.ledger.cancelled[w.Offset] })
+	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool {
+		return !b.ledger.Waits(Entry{Offset: w.Offset, Due: w.Due, Staged: w.staged}, "")
+	})
+	slices.SortFunc(b.messages, func(v, w Waiting) int { return cmp.Compare(v.Offset, w.Offset) })
 	for i := range b.messages {
 		w := &b.messages[i]
 		w.Gains = b.ledger.Headers(w.Offset, w.Topic)
