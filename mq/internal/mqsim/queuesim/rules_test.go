@@ -74,6 +74,16 @@ func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, alone)
 }
 
+func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
+	s := share.State{Window: 4}
+	first := newBench(share.Settings{}, s)
+	first.p.Recover(s, 10)
+	second := newBench(share.Settings{}, first.accept())
+	second.add(10, "")
+	got, _ := second.fetch(share.Beside, 2)
+	require.Equal(t, []int64{4, 5}, got)
+}
+
 func TestRuleBusyKeysHoldUpNoOther(t *testing.T) {
 	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 40}, share.State{})
 	for range 100 {
