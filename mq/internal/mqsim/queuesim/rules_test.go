@@ -60,6 +60,9 @@ func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
 		require.Equal(t, i == 0, change > 0)
 		require.Less(t, b.accept(got...).Window, int64(16))
 	}
+	b.add(30, "")
+	_, change := b.fetch(share.Careful, 30)
+	require.Positive(t, change, "a fetch beyond the window")
 }
 
 func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
