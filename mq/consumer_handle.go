@@ -143,7 +143,14 @@ func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 }
 
 func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
-	declare := func() error { return h.c.c.ensureLetterTopic(ctx, h.cfg.DeadLetters, r.Topic) }
+	declare := func() error {
+		client := h.c.c
+		err := client.ensureTopic(ctx, h.cfg.DeadLetters, client.letterConfigs(ctx, r.Topic))
+		if err == nil {
+			client.disownTopic(ctx, h.cfg.DeadLetters) // a queue may have created it, and would delete these letters
+		}
+		return err
+	}
 	if err := h.created.do(declare); err != nil {
 		return err
 	}

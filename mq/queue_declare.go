@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -325,6 +326,31 @@ func (c *Client) ensureTopic(ctx context.Context, name string, configs map[strin
 	})
 }
 
+// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
+func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
+	owned := map[string]string{share.KeyOwned: "true"}
+	maps.Copy(owned, configs)
+	return c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if conn.IsVivarium() {
+			if err := c.ensureTopic(ctx, name, owned); !errors.Is(err, ErrInvalidConfig) { // earlier releases refuse the key
+				return final(err)
+			}
+		}
+		return final(c.ensureTopic(ctx, name, configs))
+	})
+}
+
+// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
+func (c *Client) disownTopic(ctx context.Context, name string) {
+	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
+		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
+	}
+}
+
 // createTopics creates the queue's missing topics, at first use and whenever the client has seen one deleted.
 func (q *Queue) createTopics(ctx context.Context) error {
 	deleted := q.c.missing(q.topics...)
@@ -333,7 +359,7 @@ func (q *Queue) createTopics(ctx context.Context) error {
 	}
 	return q.created.do(func() error {
 		for _, topic := range q.topics {
-			if err := q.c.ensureTopic(ctx, topic, nil); err != nil {
+			if err := q.c.ensureOwnedTopic(ctx, topic, nil); err != nil {
 				return fmt.Errorf("QueueConfig.Topic: %w", err)
 			}
 		}
@@ -392,9 +418,9 @@ func (d *redeclarer) start(ctx context.Context, c *Client, declare func(context.
 // letterBytes is roughly the most that a dead letter adds to the size of its message.
 const letterBytes = 8 << 10
 
-// ensureLetterTopic creates a missing dead-letter topic that accepts the largest message of the source topic.
-func (c *Client) ensureLetterTopic(ctx context.Context, name, source string) error {
-	return c.ensureTopic(ctx, name, map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)})
+// letterConfigs returns the configuration of a new dead-letter topic that accepts the largest message of its source.
+func (c *Client) letterConfigs(ctx context.Context, source string) map[string]string {
+	return map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)}
 }
 
 const keyBatchBytesMax = "max.message.bytes"
@@ -418,7 +444,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}
-	if err := q.c.ensureLetterTopic(ctx, name, q.cfg.Topic); err != nil {
+	if err := q.c.ensureOwnedTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	return q.c.retry(ctx, func() error {

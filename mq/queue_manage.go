@@ -137,7 +137,7 @@ func (c *Client) manage(ctx context.Context, what string, attempt func(context.C
 			return err
 		}
 		if !conn.IsVivarium() || conn.SetVersion(new(kmsg.DescribeShareGroupOffsetsRequest)) != nil {
-			return final(unsupported(what))
+			return unsupported(what)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.cfg.RequestTimeout)
 		defer cancel()
@@ -145,15 +145,8 @@ func (c *Client) manage(ctx context.Context, what string, attempt func(context.C
 		if err != nil {
 			c.cluster.RefreshSoon()
 		}
-		return finalIfUnsupported(err)
+		return err
 	})
-}
-
-func finalIfUnsupported(err error) error {
-	if errors.Is(err, errors.ErrUnsupported) {
-		return final(err)
-	}
-	return err
 }
 
 // manageError converts an error of package manage, which may be a nil *manage.Error.
@@ -196,7 +189,7 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op manage
 	err := k.do(ctx, (&manage.Request{Op: op, Queues: []manage.Queue{queue}}).Message(), func(resp kmsg.Response) error {
 		results, err := manage.Results(resp)
 		if err != nil || len(results) != 1 {
-			return finalIfUnsupported(cmp.Or(manageError(what, err), ErrProtocol))
+			return cmp.Or(manageError(what, err), ErrProtocol)
 		}
 		r = results[0]
 		return manageError(what, r.Error)
@@ -249,8 +242,9 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 
 // Delete deletes the queue from the cluster: its progress, settings and delayed messages, and its topics with those of
 // its priorities, dead letters and replies. It keeps and returns the topics that another queue or a consumer group
-// uses. Their delayed messages still reach those, but no queue of this name. Senders, and consumers without a group,
-// do not count as users.
+// uses, and those that no queue has created: they lack the configuration queue.owned=true. Their delayed messages
+// still arrive, but for no queue of this name. Like any new queue, a later one of this name reads a kept topic from its
+// oldest record. To empty a queue, call Purge.
 //
 // After a failure, call Delete again. A later Send or Receive creates the queue anew. Errors: ErrNonEmptyGroup while
 // the queue has receivers; ErrClosed; errors.ErrUnsupported as for Client.Queues.
@@ -476,7 +470,7 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 			return err
 		}
 		if !conn.IsVivarium() {
-			return final(unsupported("delayed messages"))
+			return unsupported("delayed messages")
 		}
 		// The list also omits the topic if the client is not authorized for it, which only another request reveals.
 		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}

@@ -265,10 +265,15 @@ func TestDeleteQueue(t *testing.T) {
 
 		require.NoError(t, t.c.CommitOffsets(t.ctx, "reader", map[TopicPartition]CommittedOffset{{"dead", 0}: {}}))
 		deleted(other, "orders", "orders.priority1", "dead")
-		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders.replies"}))
+		asking, cancel := context.WithTimeout(t.ctx, time.Second)
+		defer cancel()
+		requester, err := t.cluster.Connect(t.ctx)
+		require.NoError(t, err)
+		_, _ = requester.Request(asking, "orders", &Message{}) // it creates orders.replies
+		require.NoError(t, requester.Close())
 		require.NoError(t, q.Send(t.ctx, &Message{Delay: 10 * time.Second}))
 		deleted(q, "dead")
-		_, err := t.queue(QueueConfig{Name: "reader", Topic: "dead"}).Delete(t.ctx)
+		_, err = t.queue(QueueConfig{Name: "reader", Topic: "dead"}).Delete(t.ctx)
 		require.ErrorIs(t, err, ErrGroupIDNotFound, "a consumer group is no queue")
 		require.NoError(t, t.c.DeleteGroups(t.ctx, "reader"))
 		require.NoError(t, q.Declare(t.ctx))
@@ -294,6 +299,35 @@ func TestDeleteQueue(t *testing.T) {
 			}
 		}
 		walk("/")
+	})
+}
+
+func TestDeleteKeepsTopicsOfOthers(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders"}))
+		q := t.queue(QueueConfig{Priorities: 2, DeadLetters: "dead"})
+		require.NoError(t, q.Declare(t.ctx))
+		require.NoError(t, q.Send(t.ctx, &Message{}, &Message{Delay: 10 * time.Second}))
+
+		require.NoError(t, t.queue(QueueConfig{Topic: "events"}).Send(t.ctx, &Message{}))
+		c, err := t.c.NewConsumer(ConsumerConfig{Group: "billing", Topics: []string{"events"}, AutoOffsetReset: ResetEarliest})
+		require.NoError(t, err)
+		handling, cancel := context.WithTimeout(t.ctx, 5*time.Second)
+		defer cancel()
+		require.NoError(t, c.Handle(handling, HandleConfig{DeadLetters: "dead"}, func(context.Context, *Record) error { return Reject(nil) }))
+		require.NoError(t, c.Close())
+
+		kept, err := q.Delete(t.ctx)
+		require.NoError(t, err)
+		require.Equal(t, []string{"orders", "dead"}, kept)
+		t.elapse(10 * time.Second)
+		require.Len(t, t.records("orders"), 2, "a reader without a group gets the delayed message too")
+		require.Len(t, t.records("dead"), 1)
+
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "orders", ConfigChange{Name: "queue.owned", Value: "true"}))
+		kept, err = q.Delete(t.ctx)
+		require.NoError(t, err)
+		require.Equal(t, []string{"dead"}, kept)
 	})
 }
 
@@ -443,6 +477,7 @@ func TestManagingOnOtherBrokers(t *testing.T) {
 		_, err := c.Queues(ctx)
 		require.ErrorIs(t, err, errors.ErrUnsupported)
 		require.ErrorContains(t, err, "counting the messages of queues")
+		require.NoError(t, ctx.Err(), "it was retried")
 	})
 }
 

@@ -301,7 +301,7 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 }
 
 func (in *inbox) declare(ctx context.Context) error {
-	return in.producer.c.ensureTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
+	return in.producer.c.ensureOwnedTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
 }
 
 // check creates the reply topic again if it was deleted, and reports whether it still has the inbox's partition.

@@ -76,8 +76,8 @@ function controls({ name, paused }, button) {
   return h('div.buttons',
     paused ? button('Resume', 'resume', () => 'Resumed.') : button('Pause', 'pause', () => 'Paused.'),
     button('Purge', 'purge', answer => `Purged ${plural(answer.count, 'message')}.`, `Discard all messages of ${name} that no receiver holds, also the delayed ones?`),
-    button('Delete', 'delete', ({ kept }) => `Deleted.${kept ? ` Other groups use ${kept.join(', ')}, which stay.` : ''}`,
-      `Delete ${name} with its messages, its dead letters, and its topics unless other groups use them?`));
+    button('Delete', 'delete', ({ kept }) => `Deleted.${kept ? ` Kept with their records, which a new queue of this name would find again: ${kept.join(', ')}.` : ''}`,
+      `Delete ${name} with its messages, its dead letters, and its topics? Topics that other groups use, or that no queue has created, stay.`));
 }
 
 function tiles(q) {

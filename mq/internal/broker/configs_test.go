@@ -88,8 +88,9 @@ func TestDescribedConfigs(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("max.message.bytes", "2000", kmsg.IncrementalAlterConfigOpSet))
 		topic := r.configs(kmsg.ConfigResourceTypeTopic, "t")
-		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1))-1)
+		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1))-2)
 		require.NotContains(t, topic, "internal.segment.bytes")
+		require.NotContains(t, topic, "queue.owned")
 		require.Equal(t, "3600000 STATIC_BROKER_CONFIG | log.retention.ms=3600000 STATIC_BROKER_CONFIG | log.retention.hours=168 DEFAULT_CONFIG", topic["retention.ms"])
 		require.Equal(t, "604800000 DEFAULT_CONFIG", topic["segment.ms"])
 		require.Equal(t, "2000 DYNAMIC_TOPIC_CONFIG | max.message.bytes=2000 DYNAMIC_TOPIC_CONFIG | message.max.bytes=1048588 DEFAULT_CONFIG", topic["max.message.bytes"])

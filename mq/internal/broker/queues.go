@@ -107,7 +107,11 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	if topic == backend.ShareTopic {
 		return q.admin.EnsureDefaultTopic(ctx, topic)
 	}
-	return q.admin.EnsureTopic(ctx, topic, -1, -1, map[string]string{share.KeyTakesLetters: "true"})
+	config := map[string]string{share.KeyTakesLetters: "true"}
+	if q.view.Image().Management() { // the controller knows the key
+		config[share.KeyOwned] = "true"
+	}
+	return q.admin.EnsureTopic(ctx, topic, -1, -1, config)
 }
 
 // AddLetterSources implements queues.Cluster.

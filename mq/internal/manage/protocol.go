@@ -34,7 +34,7 @@ const (
 	CountDelayed  Op = "countDelayed"
 	CountMessages Op = "countMessages"
 	CountDead     Op = "countDead"
-	// Users says which of the topics something other than the queue uses. Any one broker serves it.
+	// Users says which of the topics another group uses, or no queue has created. Any one broker serves it.
 	Users       Op = "users"
 	ListDelayed Op = "listDelayed"
 	// CancelDelayed cancels the messages of Queue.Cancel, for all readers of their topics.

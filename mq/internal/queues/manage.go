@@ -308,7 +308,8 @@ func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool
 	}
 }
 
-// findUsers asks the cluster which of a queue's topics other groups use.
+// findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
+// whoever created it may read it without a group.
 func (s *Service) findUsers(img *meta.Image, q *managed) {
 	survey := &share.Survey{Positions: q.Topics, Except: []byte(q.name)}
 	needs := s.survey(img, survey)
@@ -317,7 +318,7 @@ func (s *Service) findUsers(img *meta.Image, q *managed) {
 		return
 	}
 	for _, topic := range q.Topics {
-		if len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) {
+		if t := img.Topics[topic]; len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || t != nil && !share.Owned(t.Config) {
 			q.result.Used = append(q.result.Used, topic)
 		} else {
 			q.result.Unused = append(q.result.Unused, topic)

@@ -120,6 +120,15 @@ func (p *Partition) dropCondemned() {
 	p.free = slices.DeleteFunc(p.free, func(offset int64) bool { return p.at(offset).phase != free })
 }
 
+// KeyOwned is the topic configuration that lets the deletion of a topic's last queue delete the topic. Queues set it on
+// the topics that they create.
+const KeyOwned = "queue.owned"
+
+// Owned reports whether a topic's configuration has KeyOwned on.
+func Owned(config map[string]string) bool {
+	return strings.EqualFold(strings.TrimSpace(config[KeyOwned]), "true")
+}
+
 // KeyDeleteFinished is the topic configuration that deletes what all queues have finished.
 const KeyDeleteFinished = "queue.delete.finished"
 

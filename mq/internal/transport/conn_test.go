@@ -2,6 +2,8 @@ package transport
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"testing"
@@ -69,4 +71,8 @@ func FuzzResponses(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestUnsupportedIsNotTemporary(t *testing.T) {
+	require.False(t, Temporary(fmt.Errorf("pausing: %w", errors.ErrUnsupported)))
 }

@@ -55,7 +55,7 @@ func Temporary(err error) bool {
 		code := kerr.Code(coded.Code())
 		return code.Retriable() || code == kerr.BrokerNotAvailable
 	}
-	return !errors.Is(err, kerr.ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) &&
+	return !errors.Is(err, kerr.ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errors.ErrUnsupported) &&
 		!errors.Is(err, errRequestTooLarge) && !errors.Is(err, errStringTooLong) && !tlsconn.Refused(err)
 }
 

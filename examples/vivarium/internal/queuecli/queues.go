@@ -46,7 +46,7 @@ var verbs = []verb{
 	{"pause", "NAME", "stop deliveries", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Pause(c.ctx), "paused") })},
 	{"resume", "NAME", "continue them", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Resume(c.ctx), "resumed") })},
 	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", placeFlags, onQueue((*call).purge)},
-	{"delete", "NAME", "delete the queue, and those of its topics that no other group uses", placeFlags, onQueue((*call).delete)},
+	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", placeFlags, onQueue((*call).delete)},
 	{"delayed", "NAME", "list delayed messages", placeAnd("json", "limit"), onQueue((*call).delayed)},
 	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", placeAnd("all"), onQueue((*call).cancel)},
 	{"dead", "NAME", "list dead letters with their reasons", placeAnd("json", "limit"), onQueue((*call).dead)},

@@ -46,7 +46,8 @@ func (c *call) purge(q *mq.Queue) error {
 func (c *call) delete(q *mq.Queue) error {
 	kept, err := q.Delete(c.ctx)
 	if err = c.said(err, "deleted"); err == nil && len(kept) > 0 {
-		_, err = fmt.Fprintln(c.stdout, "kept, because other groups use them:", strings.Join(kept, ", "))
+		_, err = fmt.Fprintf(c.stdout, "kept, because other groups use them or no queue has created them: %s\n"+
+			"a new queue of this name would find their records again\n", strings.Join(kept, ", "))
 	}
 	return err
 }

@@ -20,8 +20,10 @@ var vital = []string{
 	"cleanup.policy", "delete.retention.ms", "max.message.bytes", "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes", "retention.ms",
 }
 
-// local settings concern only the source's brokers, and are not copied.
-var local = []string{"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "remote.storage.enable"}
+// local settings concern only the source's cluster, and are not copied.
+var local = []string{
+	"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "queue.owned", "remote.storage.enable",
+}
 
 var unbounded = strconv.FormatInt(math.MaxInt64, 10)
 
