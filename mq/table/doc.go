@@ -17,10 +17,11 @@
 // # When the topic changes
 //
 // Every 5 s, and in Sync, a table compares itself with the topic. It reads the topic anew if that has more partitions,
-// was created again, or has lost records; and if the table was behind for longer than delete.retention.ms, so that it
+// was created again, or was truncated; and if the table was behind for longer than delete.retention.ms, so that it
 // may have missed a tombstone. Meanwhile reads return the old state, and afterwards watchers get the difference.
 //
 // Added partitions give a key a new partition. Among the partitions that have the key, the record with the latest
 // timestamp wins. Delete removes the key from all of them. Another producer's tombstone hides a value in another
-// partition only until compaction removes that tombstone.
+// partition only until compaction removes that tombstone, as for every reader of the topic. So do not add partitions
+// to a topic in which anything but a table deletes keys.
 package table

@@ -152,6 +152,23 @@ func (s *store) sync(ctx context.Context, list listEnds) error {
 	}
 }
 
+// remove writes a key's tombstones. Partitions that were added since the last check may have the key too, and a value
+// that stays in one of them would come back after compaction.
+func (s *store) remove(ctx context.Context, key string) error {
+	if s.ctx.Err() != nil {
+		return mq.ErrClosed
+	}
+	info, err := s.client.DescribeTopic(ctx, s.topic)
+	if r := s.reader(); err == nil && len(info.Partitions) > len(r.next) {
+		r.stop(errOutdated)
+		err = s.reload(ctx, r)
+	}
+	if err != nil {
+		return err
+	}
+	return s.write(ctx, key, nil)
+}
+
 // write sends a value or a tombstone, and waits until the table has read it.
 func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()

@@ -81,7 +81,7 @@ func (t *Table[V]) Put(ctx context.Context, key string, v V) error {
 
 // Delete removes a key, which need not exist. It returns as Put does.
 func (t *Table[V]) Delete(ctx context.Context, key string) error {
-	return t.failedAt("delete", key, t.s.write(ctx, key, nil))
+	return t.failedAt("delete", key, t.s.remove(ctx, key))
 }
 
 // Sync returns when the table has everything that any producer had written at the call. It waits for the transactions

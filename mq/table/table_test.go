@@ -253,6 +253,23 @@ func TestAddedPartitions(t *testing.T) {
 	})
 }
 
+func TestDeleteBeforeAddedPartitionsAreNoticed(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.create(1, true)
+		early := s.open()
+		require.NoError(s, s.client.CreatePartitions(s.ctx, "t", 7))
+		time.Sleep(time.Second) // the broker learns of them; the first check is later
+		late := s.open()
+		for i := range 4 {
+			require.NoError(s, late.Put(s.ctx, strconv.Itoa(i), i))
+		}
+		for i := range 4 {
+			require.NoError(s, early.Delete(s.ctx, strconv.Itoa(i)))
+		}
+		s.awaitRecords(0) // no value is left to come back
+	})
+}
+
 func TestOtherProducersAfterAddedPartitions(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		s.create(1, false)
