@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/table"
+	"github.com/vivarium-go/vivarium/mq/typed"
 )
 
 // TestTableOnApache takes a table through transactions, Kafka's own compaction and added partitions.
@@ -100,4 +101,78 @@ func TestTableOnApache(t *testing.T) {
 	put("1", 100)
 	remove("2")
 	agree("keys have moved")
+}
+
+// TestHooksAndTypesOnApache carries a context and a typed value through a retry in a queue, a request, a relay, a
+// producer and a consumer.
+func TestHooksAndTypesOnApache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	side := harness.StartKraftKafkasAs(t, "4.4.0", 1, true)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	type pathKey struct{}
+	pathOf := func(ctx context.Context) string { path, _ := ctx.Value(pathKey{}).(string); return path }
+	client, err := mq.Connect(ctx, mq.ClientConfig{
+		Seeds: side.Addrs, Logger: harness.Logger(t),
+		OnSend: func(ctx context.Context, op *mq.Operation) func(error) {
+			op.Headers.Set("path", pathOf(ctx)+"/"+string(op.Kind))
+			return nil
+		},
+		OnHandle: func(ctx context.Context, op *mq.Operation) (context.Context, func(error)) {
+			return context.WithValue(ctx, pathKey{}, op.Headers.Get("path")), nil
+		},
+	})
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "results"}))
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "jobs", Topic: "jobs", DeadLetters: "dlq.jobs", RetryBackoff: time.Millisecond})
+	require.NoError(t, err)
+	prices, err := client.NewQueue(mq.QueueConfig{Name: "prices", Topic: "prices"})
+	require.NoError(t, err)
+	require.NoError(t, prices.Declare(ctx))
+	relay, err := client.OpenRelay(ctx, "news")
+	require.NoError(t, err)
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+
+	var numbers typed.Adapter[int]
+	_, err = relay.Subscribe(ctx, mq.SubscriptionConfig{}, numbers.Handler(func(ctx context.Context, n int, _ *mq.Message) error {
+		r, err := numbers.Record("results", nil, n+1)
+		return errors.Join(err, producer.SendSync(ctx, r))
+	}))
+	require.NoError(t, err)
+	go prices.Receive(ctx, numbers.Handler(func(ctx context.Context, n int, m *mq.Message) error {
+		reply, err := numbers.Message(2 * n)
+		return errors.Join(err, m.Reply(ctx, reply))
+	}))
+	go jobs.Receive(ctx, numbers.Handler(func(ctx context.Context, _ int, m *mq.Message) error {
+		if m.Deliveries == 1 {
+			return errors.New("not yet")
+		}
+		reply, err := client.Request(ctx, "prices", &mq.Message{Value: m.Value})
+		if err != nil {
+			return err
+		}
+		return relay.Publish(ctx, &mq.Message{Value: reply.Value})
+	}))
+	require.NoError(t, errors.Join(jobs.Send(ctx, &mq.Message{Value: []byte("{")}), numbers.Send(ctx, jobs, 20)))
+
+	first := func(topic string) (value, path string) {
+		c, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{topic}})
+		require.NoError(t, err)
+		for r, err := range c.Records(ctx) {
+			require.NoError(t, err)
+			return string(r.Value), pathOf(r.Context())
+		}
+		return "no record", ""
+	}
+	value, path := first("results")
+	require.Equal(t, "41 /queue/relay/record", value+" "+path)
+	_, path = first("prices")
+	require.Equal(t, "/queue/request", path)
+	value, path = first("dlq.jobs")
+	require.Equal(t, "{", value, "the message that cannot be decoded")
+	require.Empty(t, path, "Kafka copies no headers to a dead letter")
 }
