@@ -46,8 +46,8 @@ type ClusterConfig struct {
 	Backup io.Reader
 	// Seed seeds backoffs, and which unsynced writes survive on a killed broker's memory disk. 0: a random seed.
 	Seed uint64
-	// Logger receives what an operator should know, each line with its broker. Nil: the brokers log nothing; for
-	// clients see ClientConfig.Logger.
+	// Logger receives what an operator should know, each line with its broker. Nil: see Config.Logger for
+	// the brokers, and ClientConfig.Logger for clients.
 	Logger *slog.Logger
 	// MemoryBytesMax bounds the logs of all brokers together, replicas included, in a cluster without a DataDir. Beyond
 	// it producers get ErrPolicyViolation, with a text that names this field, until retention or a deletion has made

@@ -24,7 +24,7 @@ type FileConfig struct {
 	// JAASFile is the path of a JAAS file with the sections KafkaServer and Client. Set it before calling BrokerConfig.
 	// Empty: the file that the key java.security.auth.login.config names, if any.
 	JAASFile string
-	// Logger becomes Config.Logger, and also logs the reloading of key stores. Nil: nothing is logged.
+	// Logger becomes Config.Logger, and also logs the reloading of key stores. Nil: see Config.Logger.
 	Logger *slog.Logger
 	// Warnings lists unknown keys and values that may not do what the operator meant, each with file and line.
 	// BrokerConfig and SharedConfig append to it.

@@ -259,6 +259,9 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 		return err
 	}
 	if !skip {
+		if h.IsTransactional() && y.c.cfg.Isolation != ReadCommitted {
+			y.c.warnOfUncommitted(y.pp.tp.Topic)
+		}
 		section := batch.Section(b)
 		if h.Codec() != batch.None {
 			if section, err = codec.Decompress(nil, section, h.Codec(), y.c.cfg.BatchBytesMax); err != nil {
@@ -283,6 +286,18 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 		y.pp.covered.CompareAndSwap(covered, h.NextOffset())
 	}
 	return nil
+}
+
+// warnOfUncommitted is called for records whose transaction may be open or aborted. It warns once if they are the input
+// of another transaction.
+func (c *Consumer) warnOfUncommitted(topic string) {
+	c.mu.Lock()
+	input := c.txn.on
+	c.mu.Unlock()
+	if input && !c.warned.Swap(true) {
+		c.c.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
+			"group", c.cfg.Group, "topic", topic)
+	}
 }
 
 // records yields the records of a batch's decompressed section.

@@ -131,7 +131,7 @@ func ExampleProducer_Process_uncommitted() {
 	check(err)
 	fmt.Println(producer.Process(ctx, consumer, func(*mq.Transaction, *mq.Record) error { return errors.New("enough") }))
 	// Output:
-	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted" group=billing
+	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted" group=billing topic=orders
 	// enough
 }
 

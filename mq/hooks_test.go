@@ -13,6 +13,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 type pathKey struct{}
@@ -201,17 +204,54 @@ func TestAlertsWithoutALogger(t *testing.T) {
 		require.NoError(t, c.Handle(soon(), HandleConfig{DeadLetters: "dead"}, func(context.Context, *Record) error { return Reject(nil) }))
 
 		p := txnProducer(t, client)
-		for group, isolation := range map[string]Isolation{"dirty": ReadUncommitted, "clean": ReadCommitted} {
-			c, err := client.NewConsumer(ConsumerConfig{Group: group, Topics: []string{"t"}, Isolation: isolation})
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "txn"}))
+		for range 2 {
+			require.NoError(t, p.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: "txn"}) }))
+		}
+		c, err = client.NewConsumer(ConsumerConfig{Group: "outside", Topics: []string{"txn"}})
+		require.NoError(t, err)
+		nextRecord(ctx, t, c)
+		for _, cfg := range []ConsumerConfig{
+			{Group: "dirty", Topics: []string{"txn"}}, {Group: "plain", Topics: []string{"t"}}, {Group: "clean", Topics: []string{"txn"}, Isolation: ReadCommitted},
+		} {
+			c, err := client.NewConsumer(cfg)
 			require.NoError(t, err)
 			require.ErrorIs(t, p.Process(soon(), c, func(*Transaction, *Record) error { return nil }), context.DeadlineExceeded)
 		}
 	})
 	for text, want := range map[string]int{
 		`a handler has panicked err="panic: in a queue"`: 1, "a message is given up queue=alerts": 1,
-		"a record is given up group=handled": 1, "ReadCommitted group=dirty": 1, "group=clean": 0,
+		"a record is given up group=handled": 1, "ReadCommitted group=dirty": 1,
+		"group=clean": 0, "group=plain": 0, "group=outside": 0, "the broker gives up": 0,
 	} {
 		require.Equal(t, want, strings.Count(out.String(), text), "%s in\n%s", text, &out)
+	}
+}
+
+func TestMessagesThatEndWithoutAHandlerAreReportedOnce(t *testing.T) {
+	var out testlog.Buffer
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&out)
+	for logger, want := range map[*slog.Logger]int{nil: 1, slog.New(slog.DiscardHandler): 0} {
+		inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
+			node, err := StartNode(ctx, NodeConfig{ID: 1, Hosts: []string{"mq1"}, Network: zk.NewMemoryNetwork(), Logger: logger})
+			require.NoError(t, err)
+			defer node.Close()
+			client, err := node.Connect(ctx)
+			require.NoError(t, err)
+			q, err := client.NewQueue(QueueConfig{Name: "ends", Topic: "t", DeadLetters: "dead", DeliveriesMax: 1, LockDuration: 15 * time.Second})
+			require.NoError(t, err)
+			require.NoError(t, q.Send(ctx, &Message{TTL: time.Second}, &Message{TTL: time.Second}, &Message{}))
+			time.Sleep(2 * time.Second)
+			receiving, stop := context.WithTimeout(ctx, 20*time.Second)
+			defer stop()
+			for range q.Messages(receiving) { // settles nothing
+			}
+		})
+		text := out.Take()
+		require.Equal(t, want, strings.Count(text, `queue=ends topic=t partition=0 messages=2 "first offset"=0 reason="the time to live has passed"`), text)
+		require.Equal(t, want, strings.Count(text, `queue=ends message="t/0 at offset 2" deliveries=1 err="Settle was not called in time"`), text)
+		require.Equal(t, 2*want, strings.Count(text, "queue=ends"), text)
 	}
 }
 

@@ -61,7 +61,7 @@ type NodeConfig struct {
 	// Clients are further addresses. TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300.
 	// SuperDigest, DisableDigest and DigestAlgorithm must not be set.
 	Server zk.Config
-	// Logger receives what an operator should know. Nil: the node logs nothing; for clients see ClientConfig.Logger.
+	// Logger receives what an operator should know. Nil: see Config.Logger, and ClientConfig.Logger for clients.
 	Logger *slog.Logger
 }
 

@@ -76,7 +76,7 @@ func (l *lease) beginLocked() bool {
 	case l.overdue(time.Now()):
 		l.loseLocked()
 	case l.s.r.clock.expired(m):
-		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}})
+		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}, failed: l, failure: errExpired})
 	default:
 		l.setLocked(leaseHanded)
 		if l.ctx.Context = l.s.r.ctx; l.s.r.q.cfg.HandlerTimeout > 0 {
@@ -88,7 +88,11 @@ func (l *lease) beginLocked() bool {
 	return false
 }
 
-var errHandlerTimeout = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", context.DeadlineExceeded)
+var (
+	errHandlerTimeout = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", context.DeadlineExceeded)
+	errExpired        = errors.New(share.ReasonExpired)
+	errUnsettled      = errors.New("Settle was not called in time")
+)
 
 // abandonAfter returns how long after its start a handler with a time limit is abandoned.
 func (q *Queue) abandonAfter() time.Duration {
@@ -235,7 +239,7 @@ func (l *lease) judgeLocked(v verdict) {
 
 func (l *lease) loseLocked() {
 	if r := l.s.r; l.state == leaseHanded && l.unattended {
-		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
+		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.changed.Signal()
 	}
 	l.endLocked(leaseLost)
@@ -275,8 +279,8 @@ func (l *lease) tickLocked(now time.Time) {
 	case l.overdue(now):
 		forgotten, left := l.state == leaseHanded && l.unattended, l.s.lock-now.Sub(l.locked)
 		if l.loseLocked(); forgotten && l.s.notices && left > 0 { // a lock that runs out would pass for a crash, and not count
-			remark := share.Remark{Wait: millisUp(left), Reason: "Settle was not called in time"}
-			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark})
+			remark := share.Remark{Wait: millisUp(left), Reason: errUnsettled.Error()}
+			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
 		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.releaseLocked(l.uncounted)

@@ -69,7 +69,7 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 // than once, and its side effects other than sending are repeated.
 //
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
-// it logs a warning once for a consumer without ReadCommitted. Process must be the consumer's only loop.
+// without that, the first record of a transaction causes a warning. Process must be the consumer's only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
 	for failures := 0; ; {
 		again, err := p.transact(ctx, func(tx *Transaction) error {
@@ -198,10 +198,6 @@ func (tx *Transaction) records(c *Consumer, yield func(*Record, error) bool) {
 		tx.fail(err)
 		yield(nil, err)
 		return
-	}
-	if c.cfg.Isolation != ReadCommitted && !c.warned.Swap(true) {
-		tx.t.p.c.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
-			"group", c.cfg.Group)
 	}
 	var until time.Time
 	c.records(tx.ctx, true, func(r *Record, err error) bool {

@@ -74,7 +74,12 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		}
 	}
 	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
-	b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID))))
+	if id := slog.Int("broker", int(cfg.BrokerID)); b.cfg.Logger == brokercfg.NoLogger {
+		b.alerts, b.stopLog = loglimit.Wrap(slog.Default().With(id))
+	} else {
+		b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(id))
+		b.alerts = b.cfg.Logger
+	}
 	b.changes = newChangeLog(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)

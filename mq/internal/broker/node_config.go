@@ -189,7 +189,7 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 	if err := c.takeNested(); err != nil {
 		return err
 	}
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Logger = cmp.Or(c.Logger, brokercfg.NoLogger)
 	if memory, ok := c.Network.(*zk.MemoryNetwork); ok {
 		c.Network = memory.Host(own.name)
 	}

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -56,6 +57,7 @@ func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partition
 type parts struct {
 	ctx    context.Context // ends with the broker
 	cfg    brokercfg.Config
+	alerts *slog.Logger // cfg.Logger, or the default logger if the program has set none
 	random *random
 	dialer *peer.Dialer
 	view   *zksession.View

@@ -38,7 +38,7 @@ func startQueues(b *parts) *queueHost {
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		Pace:        memnet.Pace(b.cfg.Network),
-		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
+		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.alerts,
 	})
 	return q
 }

@@ -201,11 +201,12 @@ func (c Config) WithDefaults() Config {
 			k.Set(&c.Settings, c.property(k))
 		}
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, NoLogger)
 	return c
 }
+
+// NoLogger replaces a nil Logger, and discards. A broker tells it from a discarding logger that the program has set.
+var NoLogger = slog.New(slog.DiscardHandler)
 
 // Storage returns the broker's file system and its data directories. Without FS and DataDir, each call returns a new
 // in-memory file system.

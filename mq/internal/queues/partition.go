@@ -162,11 +162,16 @@ func (p *partition) changeLocked() *share.Call {
 
 // storeResponded handles the store's response to a change. After a failure, run sends the change again.
 func (p *partition) storeResponded(a share.Response) {
+	var unjudged []share.GivenUp
 	p.mu.Lock()
-	defer p.unlock()
 	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
-		p.mu.core.Saved(millis())
+		unjudged = p.mu.core.Saved(millis())
 		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
+	}
+	p.unlock()
+	for _, g := range unjudged {
+		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
 	}
 }
 

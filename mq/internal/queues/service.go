@@ -69,7 +69,9 @@ type Config struct {
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
 	Logger        *slog.Logger
-	Pace          *beat.Pace // nil outside of tests
+	// Alerts is told of messages that end without a handler's verdict. It writes even if the program has set no Logger.
+	Alerts *slog.Logger
+	Pace   *beat.Pace // nil outside of tests
 }
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.

@@ -169,7 +169,7 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 		}
 		p.unlock(e, Open, due)
 	}
-	if e.fate > Done && a.Reason != "" {
+	if e.unjudged = Open; e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
 }

@@ -8,6 +8,36 @@ type Letter struct {
 	Reason string
 }
 
+// GivenUp counts the records that were given up for one reason.
+type GivenUp struct {
+	Reason  string
+	First   int64 // the lowest offset
+	Records int
+}
+
+// tally adds an entry with an unjudged fate to the counts.
+func tally(counts []GivenUp, e *entry) []GivenUp {
+	reason := "the last delivery ended without a verdict"
+	switch {
+	case e.unjudged == Expired:
+		reason = ReasonExpired
+	case e.unjudged == Rejected:
+		reason = ReasonUnwanted
+	case e.suspect:
+		reason = ReasonCrashed
+	}
+	for i := range counts {
+		if counts[i].Reason == reason {
+			counts[i].Records++
+			return counts
+		}
+	}
+	return append(counts, GivenUp{reason, e.offset, 1})
+}
+
+// ReasonExpired is what a log says of a record with the fate Expired.
+const ReasonExpired = "the time to live has passed"
+
 // Letters returns the next dead letters. If they have a ticket, the caller writes them as one batch and calls
 // LettersWritten. Otherwise they are the oldest n at most, and the caller stamps as many as fit into a batch. Only one
 // batch has a ticket at a time.

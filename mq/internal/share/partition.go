@@ -43,6 +43,8 @@ type entry struct {
 	doom    Fate // the fate that it gets instead of becoming free; not saved
 	mode    Mode // locked: that of its fetch
 	suspect bool
+	// unjudged is the fate that is being saved, if it gives the record up without a member's verdict.
+	unjudged Fate
 }
 
 // Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
@@ -165,6 +167,9 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if fate == Open && e.count >= p.set.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
+	if fate > Done && e.fate == Open {
+		e.unjudged = fate
+	}
 	if fate != Open && p.set.DeadLetters == "" {
 		fate = Done
 	}
@@ -250,12 +255,17 @@ func (p *Partition) run(e *entry) Run {
 	return r
 }
 
-// Saved records that the Store has the last change.
-func (p *Partition) Saved(now int64) {
+// Saved records that the Store has the last change. It returns what that change has given up without a member's
+// verdict, which no member can therefore report.
+func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 	p.saved, p.exposure.saved = p.sent, p.exposure.sent
 	before := len(p.free)
 	for _, offset := range p.flying {
-		p.place(now, p.at(offset))
+		e := p.at(offset)
+		if e.unjudged != Open {
+			unjudged, e.unjudged = tally(unjudged, e), Open
+		}
+		p.place(now, e)
 	}
 	if len(p.free) > before {
 		slices.Sort(p.free)
@@ -263,6 +273,7 @@ func (p *Partition) Saved(now int64) {
 	if p.gone > len(p.entries)/2 {
 		p.entries, p.gone = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone }), 0
 	}
+	return unjudged
 }
 
 // Has reports whether the change with this number is saved.

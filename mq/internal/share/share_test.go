@@ -142,6 +142,22 @@ func TestFailingRecordsComeInSmallerCompany(t *testing.T) {
 	}
 }
 
+func TestSavedTellsOnceWhatNoVerdictGaveUp(t *testing.T) {
+	for _, letters := range []string{"", "dead"} {
+		p := NewPartition(0, "", &Settings{DeliveriesMax: 1, LocksMax: 100, LockDuration: 1, DeadLetters: letters}, State{})
+		p.Acquire(0, &Fetch{Records: 4, Bytes: 1}, oneBatch(4))
+		p.Acknowledge(0, 0, []Ack{{Last: 1, Verdicts: []int8{Reject, Release}}})
+		p.Tick(1)
+		p.Change()
+		require.Equal(t, []GivenUp{{"the last delivery ended without a verdict", 2, 2}}, p.Saved(1))
+		if letters != "" {
+			p.Stamp(4, 1)
+			p.Change()
+			require.Empty(t, p.Saved(1))
+		}
+	}
+}
+
 func TestOnlyTheFirstRecordExceedsTheBytesOfAFetch(t *testing.T) {
 	g := oneBatch(3)
 	for i := range g.Records {
