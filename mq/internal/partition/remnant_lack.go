@@ -130,14 +130,18 @@ func (l *Lack) accounts(log *Partition, h *batch.Header, want, has []byte, compa
 	}) && explained
 }
 
-// search reads about bytesMax of the log for records that supersede the absent ones. At the log's end the rest is
-// lacking.
+// search reads about bytesMax of the log for records that supersede the absent ones. The rest is lacking at the
+// log's end, or at its first open transaction, which may yet be aborted and which compaction has not passed.
 func (l *Lack) search(log *Partition, bytesMax int64) (done bool, err error) {
-	for buf := []byte(nil); len(l.absent) > 0 && max(l.searched, log.LogStart()) < log.LEO(); bytesMax -= int64(len(buf)) {
+	end := log.LEO()
+	log.mu.Lock()
+	end = log.mu.st.txns.lastStable(end)
+	log.mu.Unlock()
+	for buf := []byte(nil); len(l.absent) > 0 && max(l.searched, log.LogStart()) < end; bytesMax -= int64(len(buf)) {
 		if bytesMax <= 0 {
 			return false, nil
 		}
-		if buf, err = log.Read(buf[:0], max(l.searched, log.LogStart()), 1<<20, math.MaxInt64); err != nil {
+		if buf, err = log.Read(buf[:0], max(l.searched, log.LogStart()), 1<<20, end); err != nil {
 			return false, err
 		}
 		if len(buf) == 0 {

@@ -97,6 +97,7 @@ func TestRemnantTellsASalvageFromCompaction(t *testing.T) {
 		"superseded later":           {append(with(2, nil), record(8, "b", 0)), Range{}},
 		"aborted":                    {with(5, batch.AppendReduced(nil, headerOf(t, old[5]), nil, batch.None, 0, 0)), Range{}},
 		"followed by an aborted one": {with(2, nil), Range{2, 3}},
+		"followed by an open one":    {append(with(2, nil), record(8, "b", 9)), Range{2, 3}},
 		"a marker is missing":        {with(4, nil), Range{4, 5}},
 		"a marker is another":        {with(4, marker(4, 7, batch.Abort)), Range{4, 5}},
 	} {
