@@ -24,7 +24,10 @@ const (
 // watchdog is the part of a broker's shell that finds out whether it can serve.
 type watchdog struct {
 	ticks       int
-	faulty      int // ticks of the disk's fault
+	faulty      int  // ticks of the disk's fault
+	sluggish    bool // the disk is always slow, though it works
+	patience    replica.Patience
+	sparing     bool
 	damper      replica.Damper
 	reported    layout.DiskFault
 	silent      map[int32]int // ticks for which each other broker has not responded
@@ -52,8 +55,15 @@ func (b *broker) diagnose() {
 
 func (b *broker) fitness(n int32) func(int32) replica.Fitness {
 	return func(id int32) replica.Fitness {
-		return replica.Fitness{Leads: b.diagnosis.Leads(id, b.topicID, n), Follows: b.diagnosis.Follows(id, b.id, b.topicID, n)}
+		unreported := b.reported == layout.DiskStalled && b.diagnosis.Disk(b.id) == "" && !slices.ContainsFunc(b.c.brokers, b.knowsReleased)
+		return replica.Outlook{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, Sparing: b.sparing}.Fitness(id, b.topicID, n)
 	}
+}
+
+// knowsReleased reports whether a broker of a release without reports is live, as far as b knows.
+func (b *broker) knowsReleased(o *broker) bool {
+	_, live := b.image[layout.BrokerPath(o.id)]
+	return live && o.released
 }
 
 // check is a tick of the watchdog.
@@ -72,6 +82,10 @@ func (b *broker) check() {
 		b.reported = b.diskFault
 		b.resignations++
 	}
+	slow := b.sluggish || b.diskFault == layout.DiskStalled && b.faulty > noticeTicks/2
+	others := slices.ContainsFunc(b.c.brokers, func(o *broker) bool { return o != b && b.diagnosis.Disk(o.id) == layout.DiskStalled })
+	b.sparing = b.patience.Tick(slow, b.reported == layout.DiskStalled, others)
+	b.ctl.Spare(b.sparing)
 	b.ctl.Report(layout.Report{Incarnation: b.incarnation, Disk: b.reported, Unreached: b.unreached(), Acknowledged: b.diagnosis.Accusers(b.id)})
 	if b.unconfirmed++; b.conn != nil && b.registered {
 		b.unconfirmed = 0
@@ -175,7 +189,7 @@ func (k *checker) reporting(b *broker, ops []layout.Op) {
 		return
 	}
 	for _, o := range k.c.brokers {
-		if _, live := b.image[layout.BrokerPath(o.id)]; live && o.released {
+		if b.knowsReleased(o) {
 			k.failf("broker %d reports beside broker %d, whose release knows no reports", b.id, o.id)
 		}
 	}
@@ -207,7 +221,7 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 	}
 	drills := []func(*rand.Rand) error{
 		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
-		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
+		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff, c.drillSharedStall, c.drillSlowRelievers,
 	}
 	if c.brokers[0].released {
 		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
@@ -338,6 +352,58 @@ func (c *cluster) drillAllFull(*rand.Rand) error {
 		}
 	}
 	return c.rests()
+}
+
+// drillSharedStall stalls all disks, and ends the stall for one broker after the other. Nothing may move.
+func (c *cluster) drillSharedStall(r *rand.Rand) error {
+	defer c.setLagTicks(c.lagTicks)
+	c.setLagTicks(1000)
+	c.rebalance(nil) // so that the balancer has nothing left to do
+	if err := c.runFor(time.Second); err != nil {
+		return err
+	}
+	controller := c.controller()
+	var before []layout.PartitionState
+	for _, t := range c.check.truth {
+		before = append(before, t.state.Clone())
+	}
+	for _, b := range c.brokers {
+		b.diskFault = layout.DiskStalled
+	}
+	for i, n := range r.Perm(len(c.brokers)) {
+		c.e.After(5*time.Second+time.Duration(i)*400*time.Millisecond, c.brokers[n].healDisk)
+	}
+	if err := c.runFor(12 * time.Second); err != nil {
+		return err
+	}
+	for n, t := range c.check.truth {
+		if !t.state.Equal(before[n]) {
+			return fmt.Errorf("a shared stall has changed partition %d from %+v to %+v", n, before[n], t.state)
+		}
+	}
+	if c.controller() != controller {
+		return fmt.Errorf("a shared stall has replaced the controller")
+	}
+	return c.commits()
+}
+
+// drillSlowRelievers hangs one disk while all others are always slow. Their brokers take over, a little later.
+func (c *cluster) drillSlowRelievers(r *rand.Rand) error {
+	defer c.setLagTicks(c.lagTicks)
+	c.setLagTicks(1000)
+	for _, b := range c.brokers {
+		b.sluggish = true
+		defer func() { b.sluggish = false }()
+	}
+	b := c.replicaOf(r)
+	b.diskFault = layout.DiskStalled
+	if err := c.runFor(6 * time.Second); err != nil {
+		return err
+	}
+	if c.controller() == b {
+		return fmt.Errorf("no slow broker has replaced the controller, whose disk hangs")
+	}
+	return c.commits()
 }
 
 // drillIdle fills a disk while nobody writes. Its broker has caught up, and must stay out of the ISRs all the same.

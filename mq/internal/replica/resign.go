@@ -23,6 +23,23 @@ type Fitness struct {
 	Follows bool // it is able to copy from this broker
 }
 
+// Outlook is what a broker knows about the health of all brokers.
+type Outlook struct {
+	Broker     int32
+	Diagnosis  *layout.Diagnosis
+	Unreported bool // its own disk has stalled, and its report of that is on its way
+	Sparing    bool // see Patience
+}
+
+// Fitness judges a broker's replica of a partition.
+func (o Outlook) Fitness(broker int32, topic layout.ID, partition int32) Fitness {
+	d := o.Diagnosis
+	// If all disks stall, the followers' reports may arrive before the leader's. It must not drop them meanwhile.
+	leads := d.Leads(broker, topic, partition) && (broker != o.Broker || !o.Unreported)
+	spared := o.Sparing && d.Disk(broker) == layout.DiskStalled && !d.Cut(broker, o.Broker)
+	return Fitness{Leads: leads, Follows: spared || d.Follows(broker, o.Broker, topic, partition)}
+}
+
 // suspension is what decides whether a replica serves clients.
 type suspension struct {
 	lapsed   bool
@@ -152,4 +169,27 @@ func (d *Damper) Observe(now int, faulty bool) bool {
 		d.sick, d.changed = false, now
 	}
 	return d.sick
+}
+
+// spareTicks is how long a broker whose own disk was slow lets the others recover from a stall.
+const spareTicks = 30
+
+// Patience decides whether the stalls of other brokers are probably this one's too, as on a shared disk. Such a stall
+// ends for one broker after the other, and the first must not take over all partitions from the rest. It has a limit,
+// or a disk that is always slow would keep its broker from relieving one that hangs.
+type Patience struct {
+	left   int // ticks until the broker's own disk was last slow too long ago
+	spared int // ticks in which other brokers have reported a stall, and this one has had none
+}
+
+// Tick takes whether the broker's own disk is slow, whether it has stalled, and whether another broker reports a stall.
+// It returns whether stalled brokers are to keep what they have.
+func (p *Patience) Tick(slow, stalled, others bool) (sparing bool) {
+	if p.left = max(p.left-1, 0); slow || stalled {
+		p.left = spareTicks
+	}
+	if p.spared++; stalled || !others {
+		p.spared = 0
+	}
+	return p.left > 0 && p.spared < spareTicks
 }

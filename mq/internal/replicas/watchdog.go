@@ -22,8 +22,6 @@ const (
 	// how long the ensemble must be silent before another broker's metadata makes the session lapse, and how long the
 	// broker must be without a server before a stall does.
 	stuckTicks = 10
-	// spareTicks is how long a broker whose own disk was slow lets the others recover from a stall.
-	spareTicks = 30
 	// reportedPartitionsMax bounds the partitions that a report lists, and so its size. Beyond it, it concerns all.
 	reportedPartitionsMax = 10_000
 	// diagnosisSlack is how long the brokers may take to act on a fault that one of them has noticed.
@@ -52,10 +50,8 @@ type watchdog struct {
 	disks []diskWatch
 	links linkWatch
 	// wedged says that a stalled directory has held up the host's loop, which serves all directories.
-	wedged bool
-	// slowUntil is spareTicks after the last tick at which a disk was slow. spared counts the ticks in which other
-	// brokers have reported a stall, and this one has had none.
-	slowUntil, spared int
+	wedged   bool
+	patience replica.Patience
 
 	unconfirmed int // ticks since the ensemble may last have heard of the session
 	serverless  int // ticks since the broker was last registered and connected
@@ -147,21 +143,13 @@ func (w *watchdog) checkDisks() (changed bool) {
 	return changed
 }
 
-// checkSparing decides whether the stalls of other brokers are probably this one's too, as on a shared disk. Such a
-// stall ends for one broker after the other, and the first must not take over all partitions from the rest. The
-// patience has a limit, or a disk that is always slow would keep its broker from relieving one that hangs.
+// checkSparing tells the replicas and the controller whether to spare brokers with stalled disks.
 func (w *watchdog) checkSparing(img *meta.Image, session *zksession.Session) {
-	stalled := w.diskFault() == layout.DiskStalled
-	if stalled || slices.ContainsFunc(w.disks, func(d diskWatch) bool { return d.dir.Slow() }) {
-		w.slowUntil = w.now + spareTicks
-	}
+	slow := slices.ContainsFunc(w.disks, func(d diskWatch) bool { return d.dir.Slow() })
 	others := !img.Diagnosis.Empty() && slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool {
 		return id != w.self && img.Diagnosis.Disk(id) == layout.DiskStalled
 	})
-	if w.spared++; stalled || !others {
-		w.spared = 0
-	}
-	sparing := w.now < w.slowUntil && w.spared < spareTicks
+	sparing := w.patience.Tick(slow, w.diskFault() == layout.DiskStalled, others)
 	if changed := w.vitals.sparing.Swap(sparing) != sparing; session != nil && (changed || session != w.reportedIn) {
 		session.Controller.Spare(sparing)
 	}
@@ -305,11 +293,8 @@ func (h *Host) Resignations() int64 { return h.vitals.resignations.Load() }
 // healthConfig adds to a core's configuration what it needs to deal with sick brokers.
 func (h *Host) healthConfig(key logdir.Key, cfg replica.Config) replica.Config {
 	cfg.Fitness = func(broker int32) replica.Fitness {
-		d := &h.view.Image().Diagnosis
-		// If all disks stall, the followers' reports may arrive before the leader's. It must not drop them meanwhile.
-		leads := d.Leads(broker, key.Topic, key.Index) && (broker != h.self || !h.vitals.unreported.Load())
-		spared := h.vitals.sparing.Load() && d.Disk(broker) == layout.DiskStalled && !d.Cut(broker, h.self)
-		return replica.Fitness{Leads: leads, Follows: spared || d.Follows(broker, h.self, key.Topic, key.Index)}
+		o := replica.Outlook{Broker: h.self, Diagnosis: &h.view.Image().Diagnosis, Unreported: h.vitals.unreported.Load(), Sparing: h.vitals.sparing.Load()}
+		return o.Fitness(broker, key.Topic, key.Index)
 	}
 	cfg.DiagnosisTicks = h.quietTicks() + unreachedTicks + acknowledgeTicks + inTicks(diagnosisSlack)
 	cfg.FetchTicks = 2*h.quietTicks() + visitTicks
