@@ -376,3 +376,27 @@ func TestUnfinishedRequestsHaveALimit(t *testing.T) {
 		require.NoError(t, <-done)
 	})
 }
+
+// A client that dies while its request waits loses its session in time, though the server has not read the connection's
+// end.
+func TestWaitingRequestKeepsNoDeadClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutstandingBytesMax: 1 << 20, TickTime: time.Second, MaxSessionTimeout: time.Minute}})
+		set := request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/", Data: make([]byte, 900<<10), Version: -1})
+		for range 4 {
+			w := dialWire(t, e, 1)
+			defer w.Close()
+			require.EqualValues(t, 30_000, w.connect(jute.ConnectRequest{Timeout: 30_000, Password: make([]byte, 16)}).Timeout)
+			w.raw(set[:len(set)-1])
+		}
+		synctest.Wait()
+		w := dialWire(t, e, 1)
+		w.connect(jute.ConnectRequest{Timeout: 3000, Password: make([]byte, 16)})
+		go func() { _, _ = w.Write(set) }()
+		time.Sleep(10 * time.Second)
+		require.EqualValues(t, 5, e.Server(1).Stats().Sessions)
+		require.NoError(t, w.Close())
+		time.Sleep(5 * time.Second)
+		require.EqualValues(t, 4, e.Server(1).Stats().Sessions)
+	})
+}

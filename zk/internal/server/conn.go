@@ -228,8 +228,9 @@ func (c *conn) standIn() (stop func()) {
 		if stopped.Load() || c.ended() {
 			return
 		}
-		c.hear()
-		c.serveRead(jute.XidPing, jute.OpPing, new(jute.Reader), false)
+		if full, _ := c.serveRead(jute.XidPing, jute.OpPing, new(jute.Reader), false); !full {
+			c.hear() // not if the client has hung up, or reads nothing
+		}
 		c.flush(false)
 		again()
 	}
