@@ -198,12 +198,7 @@ func (k *checker) reporting(b *broker, ops []layout.Op) {
 // TestSickness runs the drills without the minute of other faults that comes before them in TestSim.
 func TestSickness(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/mqsim", Name: "TestSickness", Seeds: "1-24", Run: func(e *sim.Engine) error {
-		c := draw(e)
-		c.calm()
-		e.After(time.Second, c.create)
-		for _, k := range c.clients {
-			e.After(2*time.Second, k.run)
-		}
+		c := startCalm(e)
 		err, r := c.runFor(5*time.Second), e.Rand("sickness drill")
 		for i := 0; i < 2 && err == nil; i++ {
 			err = c.drillSickness(r)
@@ -214,6 +209,36 @@ func TestSickness(t *testing.T) {
 	}}.Test(t)
 }
 
+// TestSharedStall runs the drills in which every broker's disk is slow.
+func TestSharedStall(t *testing.T) {
+	sim.Batch{Package: "./mq/internal/mqsim", Name: "TestSharedStall", Seeds: "1-8", Run: func(e *sim.Engine) error {
+		c, r := startCalm(e), e.Rand("sickness drill")
+		err := c.runFor(5 * time.Second)
+		if c.brokers[0].released { // nobody reports
+			return err
+		}
+		for _, drill := range []func(*rand.Rand) error{c.drillSharedStall, c.drillSlowRelievers} {
+			if err == nil {
+				err = drill(r)
+			}
+		}
+		e.Count("ops", uint64(c.clients[0].sent))
+		e.Count("faults", 2)
+		return err
+	}}.Test(t)
+}
+
+// startCalm returns a cluster that gets a topic and clients, and no random faults.
+func startCalm(e *sim.Engine) *cluster {
+	c := draw(e)
+	c.calm()
+	e.After(time.Second, c.create)
+	for _, k := range c.clients {
+		e.After(2*time.Second, k.run)
+	}
+	return c
+}
+
 // drillSickness gives a healed cluster one fault of R18, and checks that service goes on.
 func (c *cluster) drillSickness(r *rand.Rand) error {
 	for _, b := range c.brokers {
@@ -221,7 +246,7 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 	}
 	drills := []func(*rand.Rand) error{
 		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
-		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff, c.drillSharedStall, c.drillSlowRelievers,
+		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
 	}
 	if c.brokers[0].released {
 		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
