@@ -216,6 +216,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	var probe redial.Probe
 	defer probe.Stop()
 	pace, dozed := memnet.Pace(cn.c.cfg.Network), false
+	pace.Enlist(cn.c.SessionID())
 	for pinged, probed, resumed := int64(0), int64(0), int64(0); ; {
 		select {
 		case <-cn.stop:

@@ -153,6 +153,7 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 	if f.Server != 0 {
 		e.mustKnow(f.Server)
 	}
+	e.hook.wake()
 	return &Injected{e, e.hook.faults.Add(e.t, rule)}
 }
 

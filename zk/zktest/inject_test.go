@@ -1,14 +1,18 @@
 package zktest_test
 
 import (
+	"context"
 	"io"
+	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
@@ -86,6 +90,7 @@ func TestSessionsInADoze(t *testing.T) {
 		_, err := client.Create(t.Context(), "/e", nil, zk.Ephemeral)
 		require.NoError(t, err)
 		gone := make(chan zk.Event, 1)
+		require.NoError(t, watcher.Sync(t.Context(), "/e")) // its server may lag
 		_, err = watcher.Exists(t.Context(), "/e", zk.Watch(func(ev zk.Event) { gone <- ev }))
 		require.NoError(t, err)
 		connected := client.WhileConnected()
@@ -95,6 +100,73 @@ func TestSessionsInADoze(t *testing.T) {
 		client.Abandon()
 		require.Equal(t, zk.EventDeleted, (<-gone).Type)
 		require.Less(t, time.Since(began), 3*time.Second)
+	})
+}
+
+// cable is a test's own network, which loses everything that its client sends once it is cut.
+type cable struct {
+	zk.Network
+	cut atomic.Bool
+}
+
+func (c *cable) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := c.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return cableConn{conn, c}, nil
+}
+
+type cableConn struct {
+	net.Conn
+	*cable
+}
+
+func (c cableConn) Write(p []byte) (int, error) {
+	if c.cut.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+// The ensemble does not know of this fault, and still ends the session after its timeout.
+func TestSilentClientAfterIdleTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		own := &cable{Network: e.Memory}
+		client := e.ConnectConfig(zk.ClientConfig{Network: own, SessionTimeout: 6 * time.Second})
+		_, err := client.Create(t.Context(), "/e", nil, zk.Ephemeral)
+		require.NoError(t, err)
+		gone := make(chan zk.Event, 1)
+		_, err = e.Connect().Exists(t.Context(), "/e", zk.Watch(func(ev zk.Event) { gone <- ev }))
+		require.NoError(t, err)
+		time.Sleep(5 * time.Minute)
+		own.cut.Store(true)
+		time.Sleep(6500 * time.Millisecond)
+		require.Len(t, gone, 1)
+		client.Abandon()
+	})
+}
+
+func TestFaultEndsADoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		e.Connect()
+		time.Sleep(5 * time.Hour)
+		e.Inject(zktest.Ping, zktest.Fault{Times: 2, Delay: time.Millisecond}).Wait(2)
+	})
+}
+
+func TestKilledServerLogsNoError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &testlog.Buffer{}
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: slog.New(slog.NewTextHandler(log, nil))})
+		client := e.Connect()
+		e.SlowDisk(1, 100*time.Millisecond)
+		client.Go(t.Context(), zk.CreateOp("/a", nil, zk.Persistent), func(zk.OpResult) {})
+		time.Sleep(50 * time.Millisecond)
+		e.Kill(1)
+		require.NotContains(t, log.Take(), "level=ERROR")
 	})
 }
 

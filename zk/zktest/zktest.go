@@ -314,6 +314,7 @@ func (e *Ensemble) FillDisk(id int64) {
 func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 	e.t.Helper()
 	e.mustKnow(id)
+	e.hook.wake()
 	disk := e.Disk(id)
 	if disk == nil {
 		e.t.Fatalf("zktest: the disk of server %d cannot hang or be filled: it is not in memory, since DataDir is set", id)

@@ -29,6 +29,7 @@ type Pace struct {
 	// stretched has the timers that wait for roundEnd, with their own periods.
 	stretched map[*time.Timer]time.Duration
 	woken     chan struct{} // closed by Wake; nil if nobody rests
+	enlisted  sync.Map      // its keys are the sessions whose clients doze too
 }
 
 // NewPace returns a Pace that has just been woken.
@@ -61,6 +62,24 @@ func (p *Pace) WakeFor(d time.Duration) {
 		close(p.woken)
 	}
 	p.woken, p.roundEnd = nil, time.Time{}
+}
+
+// Enlist records that a session's client uses the Pace.
+func (p *Pace) Enlist(session int64) {
+	if p != nil {
+		p.enlisted.Store(session, true)
+	}
+}
+
+// Heard reports a request or ping of a session. A client that has not enlisted keeps the cluster awake, because servers
+// that doze would take hours to notice its silence.
+func (p *Pace) Heard(session int64, timeout time.Duration) {
+	if p == nil {
+		return
+	}
+	if _, dozes := p.enlisted.Load(session); !dozes {
+		p.WakeFor(timeout)
+	}
 }
 
 // Hold keeps the cluster awake until it is called with false.

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"slices"
 	"time"
@@ -119,4 +120,20 @@ func (s *Server) joinTest(expire func(ctx context.Context, session int64) bool) 
 	if s.hook != nil {
 		s.hook.Started(s.cfg.ID, expire)
 	}
+}
+
+// untilKilled is the log of a server's store. The writes of a server that a test has killed fail, which is no news.
+type untilKilled struct {
+	slog.Handler
+	s *Server
+}
+
+// Enabled implements slog.Handler.
+func (h untilKilled) Enabled(ctx context.Context, level slog.Level) bool {
+	return !h.s.killed() && h.Handler.Enabled(ctx, level)
+}
+
+// WithAttrs implements slog.Handler.
+func (h untilKilled) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return untilKilled{h.Handler.WithAttrs(attrs), h.s}
 }

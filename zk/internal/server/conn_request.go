@@ -183,6 +183,7 @@ func (q *requestReader) handle(frame []byte) error {
 			return err
 		}
 	}
+	q.c.s.pace.Heard(q.c.session, q.c.timeout)
 	if q.c.s.hook != nil {
 		if taken, err := q.intercept(&h, &body); taken {
 			return err
