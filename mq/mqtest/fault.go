@@ -13,10 +13,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
 )
 
 // AnyRequest makes Inject match requests of every type.
 const AnyRequest kmsg.Key = -1
+
+// Relay is the type of the requests that carry an mq.Relay's subscriptions, messages and replies. One request may carry
+// several of them.
+const Relay kmsg.Key = relay.Key
+
+// keyName returns the name of a request type.
+func keyName(key kmsg.Key) string {
+	switch key {
+	case AnyRequest:
+		return "any request"
+	case Relay:
+		return "Relay"
+	}
+	return key.Name()
+}
 
 // Always, as Fault.Times, keeps a fault until it is removed.
 const Always = -1
@@ -78,7 +94,7 @@ type Request struct {
 
 // String returns the request's type, the groups and topics that it names, and its broker.
 func (r *Request) String() string {
-	return fmt.Sprintf("%s at broker %d", strings.Join(slices.Insert(intercept.Names(r.Body), 0, kmsg.NameForKey(r.Body.Key())), " "), r.Broker)
+	return fmt.Sprintf("%s at broker %d", strings.Join(slices.Insert(intercept.Names(r.Body), 0, keyName(kmsg.Key(r.Body.Key()))), " "), r.Broker)
 }
 
 // Context ends when the broker closes the connection or stops. It is for Fault.Handle only.
@@ -101,9 +117,9 @@ type Injected struct {
 //
 //	c.Inject(kmsg.Produce, mqtest.Fault{Topic: "orders", Times: 2, Err: mq.ErrNotLeaderOrFollower})
 //
-// It spares the requests between brokers, and those of the Cluster's own fixtures and checks. A request that has
-// arrived already is not hit, such as a Fetch that waits for records. If several faults with an effect match, the
-// oldest applies. The test fails if such a fault was never hit, and shows the requests that came instead.
+// It spares the requests between brokers, and those of the Cluster's own fixtures and checks. If several faults with an
+// effect match, the oldest applies. The test fails if such a fault was never hit, and shows the requests that came
+// instead. Such a fault for fetches first ends those that are waiting, so that no later record gets past it.
 func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	c.t.Helper()
 	f.Partitions = slices.Clone(f.Partitions)
@@ -115,7 +131,7 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	}
 	wrong := rule.Check()
 	switch {
-	case key != AnyRequest && key.Request() == nil:
+	case key != AnyRequest && key != Relay && key.Request() == nil:
 		wrong = "there is no such request"
 	case f.Applied && f.Err == 0 && f.Handle == nil:
 		wrong = "Applied needs Err"
@@ -128,7 +144,15 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	if f.Broker != 0 {
 		c.mustKnow(f.Broker)
 	}
-	return &Injected{c, c.faults.Add(c.t, rule)}
+	injected := &Injected{c, c.faults.Add(c.t, rule)}
+	ctx, cancel := c.context()
+	defer cancel()
+	if !rule.Observes && (key == AnyRequest || key == kmsg.Fetch || key == kmsg.ShareFetch) {
+		for _, end := range c.fetchEnders.Range {
+			end.(func(context.Context))(ctx)
+		}
+	}
+	return injected
 }
 
 // Hits returns how many requests the fault has hit, including those that it still holds.
@@ -148,10 +172,7 @@ func (i *Injected) Remove() { i.fault.Remove() }
 
 // describe names the request type and the selectors.
 func (f *Fault) describe(key kmsg.Key) string {
-	text := "any request"
-	if key != AnyRequest {
-		text = key.Name()
-	}
+	text := keyName(key)
 	add := func(set bool, format string, value any) {
 		if set {
 			text += fmt.Sprintf(format, value)
@@ -178,6 +199,11 @@ func (f *Fault) matches(r *Request) bool {
 
 // hook implements intercept.Hook.
 type hook struct{ c *Cluster }
+
+// Started implements intercept.Hook.
+func (h hook) Started(broker int32, endFetches func(context.Context)) {
+	h.c.fetchEnders.Store(broker, endFetches)
+}
 
 // Watching implements intercept.Hook.
 func (h hook) Watching() bool { return h.c.faults.Armed() }

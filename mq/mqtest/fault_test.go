@@ -3,6 +3,7 @@ package mqtest_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
@@ -117,6 +119,71 @@ func TestFetchInASession(t *testing.T) {
 			fault.Remove()
 		}
 		require.Equal(t, []string{"early", "late"}, mqtest.Values(got))
+	})
+}
+
+// The consumer and the receiver are waiting for records when the fault comes.
+func TestWaitingFetchesAreHit(t *testing.T) {
+	inBubble(t, single, func(t *testing.T, c *mqtest.Cluster) {
+		c.CreateTopic("t", 1)
+		client, handled := c.Connect(), make(chan bool, 2)
+		consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(t, err)
+		q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
+		require.NoError(t, err)
+		go q.Receive(t.Context(), func(context.Context, *mq.Message) error { handled <- true; return nil })
+		go consumer.Handle(t.Context(), mq.HandleConfig{}, func(context.Context, *mq.Record) error { handled <- true; return nil })
+		time.Sleep(5100 * time.Millisecond)
+		c.Inject(kmsg.Fetch, mqtest.Fault{Topic: "t", Hold: true})
+		c.Inject(kmsg.ShareFetch, mqtest.Fault{Group: "q", Hold: true})
+		c.Produce("t", "a")
+		time.Sleep(2 * time.Second)
+		require.Empty(t, handled)
+		c.Heal()
+		time.Sleep(2 * time.Second)
+		require.Len(t, handled, 2)
+	})
+}
+
+func TestRelayIsHit(t *testing.T) {
+	inBubble(t, single, func(t *testing.T, c *mqtest.Cluster) {
+		listener, err := c.Connect().OpenRelay(t.Context(), "news")
+		require.NoError(t, err)
+		heard := make(chan string, 4)
+		_, err = listener.Subscribe(t.Context(), mq.SubscriptionConfig{}, func(_ context.Context, m *mq.Message) error { heard <- string(m.Value); return nil })
+		require.NoError(t, err)
+		r, err := c.Connect().OpenRelay(t.Context(), "news")
+		require.NoError(t, err)
+		publish := func(f mqtest.Fault, value string) (time.Duration, error) {
+			f.Topic = "news"
+			fault := c.Inject(mqtest.Relay, f)
+			time.Sleep(3 * time.Second)
+			began := time.Now()
+			err := errors.Join(r.Publish(t.Context(), &mq.Message{Value: []byte(value)}), r.Flush(t.Context()))
+			require.Equal(t, "Relay news at broker 1", fault.Requests()[0].String())
+			return time.Since(began), err
+		}
+		_, err = publish(mqtest.Fault{Err: mq.ErrNotLeaderOrFollower}, "refused")
+		require.ErrorIs(t, err, mq.ErrMessagesLost)
+		_, err = publish(mqtest.Fault{LoseResponse: true}, "unconfirmed")
+		require.ErrorIs(t, err, mq.ErrMessagesLost)
+		took, err := publish(mqtest.Fault{Delay: 200 * time.Millisecond}, "late")
+		require.NoError(t, err)
+		require.Equal(t, 200*time.Millisecond, took)
+		require.Equal(t, []string{"unconfirmed", "late"}, []string{<-heard, <-heard})
+	})
+}
+
+func TestClientsOfOtherKinds(t *testing.T) {
+	inBubble(t, single, func(t *testing.T, c *mqtest.Cluster) {
+		c.Produce("t", "a")
+		seen := c.Inject(mqtest.AnyRequest, mqtest.Fault{ClientID: "vivarium-shop"})
+		client, err := c.ConnectWith(t.Context(), mq.ClientConfig{ClientID: "vivarium-shop", Network: c.Network.Host("shop")})
+		require.NoError(t, err)
+		defer client.Close()
+		require.NotZero(t, seen.Hits(), "it is no broker")
+		_, err = backup.Write(t.Context(), c.Connect(), io.Discard, backup.Config{})
+		require.NoError(t, err)
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -32,6 +33,8 @@ type Cluster struct {
 	t      testing.TB
 	faults inject.Set[*Request, Fault]
 	client atomic.Pointer[mq.Client] // see own
+	// fetchEnders has what intercept.Hook.Started was given, by broker.
+	fetchEnders sync.Map
 }
 
 // realPorts marks the configuration of RealPorts.
@@ -211,6 +214,7 @@ func (c *Cluster) FillDisk(id int32) {
 func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
 	c.t.Helper()
 	c.mustKnow(id)
+	c.wake()
 	disk := c.Disk(id)
 	if disk == nil {
 		c.t.Fatalf("mqtest: the disk of broker %d cannot hang or be filled: it is not in memory, since DataDir is set", id)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
@@ -68,6 +69,17 @@ func TestLogOfAKill(t *testing.T) {
 	require.Equal(t, 1, strings.Count(output, "recovered"), output)
 	require.Contains(t, output, "broker=2 topic=orders partitions=5 offsets=20\n")
 	require.NotRegexp(t, "level=(WARN|ERROR)", output)
+}
+
+func TestLogBeforeATimeout(t *testing.T) {
+	var during, after strings.Builder
+	overhear(t, func(t *overheard) {
+		mqtest.Start(t, single)
+		testwatch.PrintRunning(&during)
+	})
+	testwatch.PrintRunning(&after)
+	require.Regexp(t, "(?s)TestLogBeforeATimeout is about to time out.*msg=listening", during.String())
+	require.NotContains(t, after.String(), t.Name())
 }
 
 func TestForgottenCluster(t *testing.T) {

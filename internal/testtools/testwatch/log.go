@@ -16,8 +16,22 @@ const (
 	keptBytesMax = 1 << 20
 )
 
+// running has the logs of the tests that have not ended, as its keys.
+var running sync.Map
+
+// PrintRunning prints the logs of the tests that have not ended.
+func PrintRunning(w io.Writer) {
+	for key := range running.Range {
+		l := key.(*testLog)
+		l.mu.Lock()
+		fmt.Fprintf(w, "%s is about to time out; the servers' log:\n%s", l.test, l.kept)
+		l.mu.Unlock()
+	}
+}
+
 // testLog keeps a log until the test's result is known.
 type testLog struct {
+	test    string
 	mu      sync.Mutex
 	out     io.Writer // nil after the end of the test, where writing would panic
 	kept    []byte
@@ -68,8 +82,10 @@ func Logger(t Test) (log *slog.Logger, end func()) {
 	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
 		return nil, func() {}
 	}
-	l := &testLog{out: t.Output()}
+	l := &testLog{test: t.Name(), out: t.Output()}
+	running.Store(l, true)
 	return slog.New(slog.NewTextHandler(l, nil)), func() {
+		running.Delete(l)
 		l.end(t.Failed() || bytes.Contains(debug.Stack(), []byte("\npanic("))) // a panic fails the test only after its cleanups
 	}
 }

@@ -20,6 +20,7 @@ type Test interface {
 	Errorf(format string, args ...any)
 	Failed() bool
 	Logf(format string, args ...any)
+	Name() string
 	Output() io.Writer
 }
 

@@ -3,13 +3,16 @@ package api
 import (
 	"bytes"
 	"context"
+	"maps"
 	"net"
-	"regexp"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -24,26 +27,79 @@ func routine(req kmsg.Request) bool {
 		return req.MemberEpoch > 0 // our receivers repeat their subscription in each
 	case *kmsg.ShareFetchRequest:
 		return req.ShareSessionEpoch > 0 && len(req.Topics) == 0
+	case *relay.Request:
+		return len(req.Ops) == 0
 	}
 	return false
 }
 
-// brokerClientID matches the client ids with which brokers call one another.
-var brokerClientID = regexp.MustCompile(`^(broker-\d+|vivarium-[a-z]+)$`)
+// startHooked is start for a server with a test's hook.
+func (r *reader) startHooked(cl *call, body []byte) error {
+	r.noteFetch(nil, nil)
+	if cl.key == keyBackup || !cl.api.serves(cl.version) || r.host != "localhost" && isBrokerID(cl.clientID) {
+		return r.start(cl, body)
+	}
+	fetches := cl.key == kmsg.Fetch || cl.key == kmsg.ShareFetch
+	if fetches {
+		r.noteFetch(cl, nil) // first, so that a fault which comes now either sees the request or ends its wait
+	}
+	if taken, err := r.intercept(cl, body); taken {
+		return err
+	}
+	err := r.start(cl, body)
+	if fetches && err == nil {
+		r.noteFetch(cl, r.waiting)
+	}
+	return err
+}
+
+func (c *conn) noteFetch(cl *call, waiting longPoll) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.fetch, c.mu.waiting = cl, waiting
+}
+
+// endFetches makes the clients' fetches respond with what there is. It returns when they have, or when ctx ends.
+func (s *Server) endFetches(ctx context.Context) {
+	s.mu.Lock()
+	conns := slices.Collect(maps.Keys(s.mu.conns))
+	s.mu.Unlock()
+	for _, c := range conns {
+		c.mu.Lock()
+		cl := c.mu.fetch
+		c.mu.Unlock()
+		for cl != nil && c.cutFetch(cl) && retry.Sleep(ctx, time.Millisecond) == nil {
+		}
+	}
+}
+
+// cutFetch cuts a fetch short, and reports whether its response is still to be made.
+func (c *conn) cutFetch(cl *call) (pending bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pending = c.mu.fetch == cl && !cl.done && !c.mu.closed
+	if pending && c.mu.waiting != nil {
+		c.mu.waiting.cut()
+	}
+	return pending
+}
 
 // intercept shows a client's request to the test's hook, and reports whether that has dealt with it.
 func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	hook := r.s.cfg.Hook
-	if !hook.Watching() || cl.key == keyRelay || !cl.api.serves(cl.version) || r.host != "localhost" && brokerClientID.MatchString(cl.clientID) {
+	if !hook.Watching() {
 		return false, nil
 	}
 	if cl.steady {
 		body = cl.req.AppendTo(nil)
 	}
-	req := cl.key.Request()
+	req := requestFor(cl.key)
 	req.SetVersion(cl.version)
 	if wire.Decode(req, slices.Clone(body)) != nil {
 		return false, nil // the ordinary path reports it
+	}
+	if cl.key == keyRelay && routine(req) {
+		return false, nil
 	}
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
 		r.addSessionPartitions(fetch)
@@ -60,6 +116,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if respond == nil {
 		return false, nil
 	}
+	r.noteFetch(nil, nil)
 	ctx, cancel := context.WithCancel(r.s.ctx)
 	defer cancel()
 	if !r.awaitSent(cancel) {
@@ -106,7 +163,7 @@ func (c *conn) interruptLocked() {
 func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Request) (kmsg.Response, error) {
 	cl := &call{
 		c: r.conn, api: outer.api, key: outer.key, version: outer.version, clientID: outer.clientID, flexible: outer.flexible,
-		kind: outer.kind, req: outer.key.Request(), inline: true, captured: make(chan []byte, 1),
+		kind: outer.kind, req: requestFor(outer.key), inline: true, captured: make(chan []byte, 1),
 	}
 	cl.req.SetVersion(cl.version)
 	req.SetVersion(cl.version)
@@ -116,6 +173,9 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 		err = cl.apiVersions(req.AppendTo(nil))
 	} else {
 		err = r.serve(cl, req.AppendTo(nil))
+	}
+	if cl.key == keyRelay { // it doubles as a poll, which the client's next request cannot cut short now
+		r.cutWaiting()
 	}
 	if err != nil && len(captured) == 0 {
 		return nil, err

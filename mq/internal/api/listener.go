@@ -214,7 +214,12 @@ func (s *Server) fromBroker(br *bufio.Reader) bool {
 	if err != nil {
 		return false
 	}
-	switch id := string(head[idAt:]); id {
+	return isBrokerID(string(head[idAt:]))
+}
+
+// isBrokerID reports whether brokers call one another with a client id.
+func isBrokerID(id string) bool {
+	switch id {
 	case "vivarium-replica", "vivarium-watch", "vivarium-probe", "vivarium-forward":
 		return true
 	default:

@@ -231,10 +231,13 @@ func (r *reader) handle(a *api) error {
 	r.clientID = cl.clientID
 	cl.kind, cl.arrived = kindOf(cl.key), time.Since(r.s.meter.began)
 	if r.s.cfg.Hook != nil {
-		if taken, err := r.intercept(cl, body); taken {
-			return err
-		}
+		return r.startHooked(cl, body)
 	}
+	return r.start(cl, body)
+}
+
+// start gives a call its place among the responses, and serves it.
+func (r *reader) start(cl *call, body []byte) error {
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}

@@ -126,6 +126,9 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.mu.gates = map[*Listener]*descriptors.Gate{}
 	s.wg.Go(s.janitor)
+	if cfg.Hook != nil {
+		cfg.Hook.Started(b.Metadata.Self(), s.endFetches)
+	}
 	return s
 }
 
@@ -211,6 +214,9 @@ func (s *Server) janitor() {
 				c.lastFrame.Add(min(0, 1-int64(time.Since(began)/janitorPeriod)))
 			}
 			if why, level := c.overdue(now, idle, stall); why != "" {
+				if dozing && level == slog.LevelInfo { // or thousands of idle connections fill the log of a test's week
+					level = slog.LevelDebug
+				}
 				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
 				c.close()
 			}

@@ -11,6 +11,9 @@ import (
 
 // Hook sees the requests of all clients, and none of those between brokers. The goroutines of all connections call it.
 type Hook interface {
+	// Started is told of a broker that begins to serve. endFetches makes the fetches that wait there respond, so that
+	// their clients send new ones. It returns when they have responded, or when ctx ends.
+	Started(broker int32, endFetches func(ctx context.Context))
 	// Watching reports whether Intercept wants to see requests at the moment.
 	Watching() bool
 	// Intercept returns nil to leave a request alone. Otherwise the broker calls respond once all earlier requests of
@@ -100,6 +103,8 @@ func (s subject) with(entry reflect.Value, list string) subject {
 	take := func(into *string, v reflect.Value) {
 		if v = reflect.Indirect(v); v.Kind() == reflect.String && v.Len() > 0 {
 			*into = v.String()
+		} else if v.Kind() == reflect.Slice { // a relay's topic
+			*into = string(v.Bytes())
 		}
 	}
 	switch list {

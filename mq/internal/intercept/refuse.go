@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -65,6 +66,12 @@ func (r Refusal) ofWhole(req kmsg.Request) bool {
 // Refuse returns the response in which the picked entries of a request have failed. The broker serves the others. It
 // returns nil if the connection has ended or has to: that is how a broker refuses a Produce without acknowledgement.
 func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
+	if req.Key() == relay.Key {
+		if r.Applied && serve(req) == nil {
+			return nil, nil
+		}
+		return &relay.Response{Code: r.Code}, nil
+	}
 	rest := kmsg.Key(req.Key()).Request()
 	rest.SetVersion(req.GetVersion())
 	if err := wire.Decode(rest, req.AppendTo(nil)); err != nil {
