@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 )
 
-// A test binary that times out runs no cleanups, so the servers' logs are printed shortly before. The timer starts here,
-// because inside a synctest bubble a test can neither ask for its deadline nor wait for real time.
+// A test binary that times out runs no cleanups, so the servers' logs are printed shortly before. The timer starts
+// here, because inside a synctest bubble a test can neither ask for its deadline nor wait for real time.
 func init() {
 	var timeout time.Duration
 	for _, arg := range os.Args {

@@ -76,8 +76,8 @@ type conn struct {
 		draining  bool      // no more requests are read
 		muted     time.Time // a quota suspends reading until then
 		interrupt func()    // ends the wait of a test's hook; may be nil
-		// fetch is the latest request if that is a Fetch or ShareFetch which a test's hook has left alone, and waiting is
-		// its wait once that has begun.
+		// fetch is the latest request if that is a Fetch or ShareFetch which a test's hook has left alone, and
+		// waiting is its wait once that has begun.
 		fetch   *call
 		waiting longPoll
 	}

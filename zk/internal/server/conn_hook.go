@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -125,15 +126,15 @@ func (s *Server) joinTest(expire func(ctx context.Context, session int64) bool) 
 // untilKilled is the log of a server's store. The writes of a server that a test has killed fail, which is no news.
 type untilKilled struct {
 	slog.Handler
-	s *Server
+	killed *atomic.Bool // may be nil
 }
 
 // Enabled implements slog.Handler.
 func (h untilKilled) Enabled(ctx context.Context, level slog.Level) bool {
-	return !h.s.killed() && h.Handler.Enabled(ctx, level)
+	return (h.killed == nil || !h.killed.Load()) && h.Handler.Enabled(ctx, level)
 }
 
 // WithAttrs implements slog.Handler.
 func (h untilKilled) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return untilKilled{h.Handler.WithAttrs(attrs), h.s}
+	return untilKilled{h.Handler.WithAttrs(attrs), h.killed}
 }
