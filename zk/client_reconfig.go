@@ -16,7 +16,7 @@ const ConfigPath = "/zookeeper/config"
 // Reconfiguration is a change of an ensemble: either Joining and Leaving, or
 // Members; both are ErrBadArguments.
 type Reconfiguration struct {
-	Joining []ServerSpec // servers to add, or whose role or addresses change; each needs a Client address
+	Joining []ServerSpec // servers to add or change; each needs a Client address if all members have one
 	Leaving []int64      // ids of servers to remove
 	Members []ServerSpec // the whole new configuration
 	Version int64        // the Membership.Version that it replaces; -1: whatever is in force

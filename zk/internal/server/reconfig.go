@@ -128,7 +128,8 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 			return nil, fmt.Errorf("zk: joining server %.100q is not server.N=host:port:port;port", joining)
 		}
 		spec, err := ParseServerSpec(id, value)
-		if err == nil && spec.Client == "" {
+		// That port has no TLS, so an ensemble that does without it must be able to grow without it.
+		if err == nil && spec.Client == "" && !slices.ContainsFunc(m.Servers, func(s ServerSpec) bool { return s.Client == "" }) {
 			err = errors.New("no client port")
 		}
 		if err != nil {

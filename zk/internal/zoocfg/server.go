@@ -164,6 +164,8 @@ func (f *FileConfig) clients(c *server.Config) error {
 		errs = append(errs, err)
 		static, staticPort, _ := net.SplitHostPort(plain)
 		switch {
+		case plain == "" && f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort) && f.isSecureHost(host):
+			continue // the line names the secure port
 		case plain != "" && f.DynamicConfigFile != "": // a reconfiguration replaces that file, and not this one
 			if staticPort != port {
 				f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, m.ID, port)
@@ -196,6 +198,11 @@ func (f *FileConfig) clients(c *server.Config) error {
 		f.warn("neither clientPort nor secureClientPort is set: no client will get in")
 	}
 	return errors.Join(errs...)
+}
+
+// isSecureHost reports whether a listener on host would collide with that of secureClientPort.
+func (f *FileConfig) isSecureHost(host string) bool {
+	return server.IsUnspecified(host) || server.IsUnspecified(f.SecureAddress) || !differ(host, f.SecureAddress)
 }
 
 // differ says whether two hosts are certainly not the same: addresses that are not equal.

@@ -9,6 +9,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"io"
 	"math/big"
 	"net"
@@ -65,6 +66,18 @@ func TestCLIOverTLS(t *testing.T) {
 		require.Zero(t, command.Run(t.Context(), c.args, &out, &errs), &errs)
 		require.Contains(t, out.String(), c.want)
 	}
+
+	trustOnly := "zookeeper.client.secure=true\nzookeeper.ssl.trustStore.location=" + store
+	require.NoError(t, os.WriteFile(properties, []byte(trustOnly), 0o600))
+	var errs testlog.Buffer
+	require.Equal(t, 1, command.Run(t.Context(), []string{"cli", "-client-configuration", properties, "-server", addr, "ls", "/"}, io.Discard, &errs))
+	require.Contains(t, errs.String(), " to "+addr+": ", "the reason, and not only ConnectionLoss")
+
+	// A member's line may name the secure port, which opens no other.
+	ports := freePorts(t, 3)
+	text := fmt.Sprintf("dataDir=%s\nsecureClientPort=%d\nsecureClientPortAddress=127.0.0.1\nadmin.enableServer=false\nserver.1=127.0.0.1:%d:%d;%[2]d\n", t.TempDir(), ports[0], ports[1], ports[2])
+	require.NoError(t, os.WriteFile(config, []byte(text+keys), 0o600))
+	require.Equal(t, []string{fmt.Sprint("127.0.0.1:", ports[0])}, startProcess(t, "zk", "-config", config).ready(t))
 }
 
 // writeStore writes a PEM file with a key and its self-signed certificate.
