@@ -219,7 +219,8 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		if next, err = s.Follow(next, batches); err != nil {
 			return err
 		}
-		if err := a.out.Frame(backupfile.KindBatches, batches); err != nil {
+		free, err := a.out.Take(backupfile.KindBatches, batches)
+		if s.leader.conn.SwapBuffer(free); err != nil {
 			return output(err)
 		}
 		if a.catalog.Info.BatchBytes += int64(len(batches)); a.cfg.Progress != nil {

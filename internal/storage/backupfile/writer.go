@@ -18,6 +18,8 @@ const (
 	znodesBytes = 256 << 10
 	// sampleBytes of a large payload tell whether compressing it pays.
 	sampleBytes = 32 << 10
+	// joinBytes is the longest payload that is copied to its header, to save a write.
+	joinBytes = 16 << 10
 )
 
 // Writer writes a stream. It compresses frames in parallel, and one goroutine writes them in order until Close or
@@ -32,10 +34,11 @@ type Writer struct {
 	err     error
 }
 
-// frame has the buffers of one frame, which begin with space for its header.
+// frame has the buffers of one frame.
 type frame struct {
+	head          [frameHeader]byte
 	plain, packed []byte
-	sealed        chan []byte // gets the buffer to write
+	sealed        chan []byte // gets the bytes to store
 }
 
 // NewWriter returns a writer of a stream to w. The caller must call Close or Abort.
@@ -50,24 +53,32 @@ func NewWriter(w io.Writer) *Writer {
 
 func (w *Writer) run(to io.Writer) {
 	defer close(w.done)
-	magic := append([]byte(Magic), version)
-	chain := crc32.Checksum(magic, castagnoli)
+	next := append([]byte(Magic), version)
+	chain := crc32.Checksum(next, castagnoli)
 	for f := range w.queue {
-		b := <-f.sealed
-		chain = crc32.Update(chain, castagnoli, b[:14])
-		binary.BigEndian.PutUint32(b[14:], chain)
-		if w.written == 0 {
-			b = append(magic, b...)
+		stored := <-f.sealed
+		chain = crc32.Update(chain, castagnoli, f.head[:14])
+		next = binary.BigEndian.AppendUint32(append(next, f.head[:14]...), chain)
+		if len(stored) <= joinBytes {
+			next, stored = append(next, stored...), nil
 		}
-		n, err := to.Write(b)
-		if w.written += int64(n); err == nil && n < len(b) {
-			err = io.ErrShortWrite
+		if w.err = w.write(to, next); w.err == nil && stored != nil {
+			w.err = w.write(to, stored)
 		}
-		if w.err = err; err != nil {
+		if w.err != nil {
 			return
 		}
+		next = next[:0]
 		w.free <- f
 	}
+}
+
+func (w *Writer) write(to io.Writer, b []byte) error {
+	n, err := to.Write(b)
+	if w.written += int64(n); err == nil && n < len(b) {
+		return io.ErrShortWrite
+	}
+	return err
 }
 
 // JSON writes a frame with a Header, or with what describes a partition.
@@ -97,15 +108,26 @@ func (w *Writer) flushZnodes() error {
 
 // Frame writes a frame. It does not keep payload.
 func (w *Writer) Frame(kind Kind, payload []byte) error {
+	return w.add(kind, len(payload), func(f *frame) { f.plain = append(f.plain[:0], payload...) })
+}
+
+// Take is Frame without a copy. It keeps payload, up to its capacity, and returns a buffer that it no longer needs.
+func (w *Writer) Take(kind Kind, payload []byte) (free []byte, err error) {
+	err = w.add(kind, len(payload), func(f *frame) { free, f.plain = f.plain[:0], payload })
+	return free, err
+}
+
+// add writes a frame, to which fill gives a payload of that length.
+func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 	if err := w.flushZnodes(); err != nil {
 		return err
 	}
-	if len(payload) > FrameBytesMax {
-		return fmt.Errorf("a frame of %d bytes, and a backup takes %d", len(payload), FrameBytesMax)
+	if length > FrameBytesMax {
+		return fmt.Errorf("a frame of %d bytes, and a backup takes %d", length, FrameBytesMax)
 	}
 	select {
 	case f := <-w.free:
-		f.plain = append(append(f.plain[:0], make([]byte, frameHeader)...), payload...)
+		fill(f)
 		go f.seal(kind)
 		w.queue <- f
 		return nil
@@ -116,24 +138,22 @@ func (w *Writer) Frame(kind Kind, payload []byte) error {
 
 // seal compresses the payload if that pays, and fills in the header except for the chain.
 func (f *frame) seal(kind Kind) {
-	b, payload, codec := f.plain, f.plain[frameHeader:], byte(codecNone)
+	b, payload, codec := f.plain, f.plain, byte(codecNone)
 	if (len(payload) <= 2*sampleBytes || f.pack(payload[len(payload)/2:][:sampleBytes])) && f.pack(payload) {
 		b, codec = f.packed, codecSnappy
 	}
-	b[0], b[1] = byte(kind), codec
-	binary.BigEndian.PutUint32(b[2:], uint32(len(b)-frameHeader))
-	binary.BigEndian.PutUint32(b[6:], uint32(len(payload)))
-	binary.BigEndian.PutUint32(b[10:], crc32.Checksum(b[frameHeader:], castagnoli))
+	f.head[0], f.head[1] = byte(kind), codec
+	binary.BigEndian.PutUint32(f.head[2:], uint32(len(b)))
+	binary.BigEndian.PutUint32(f.head[6:], uint32(len(payload)))
+	binary.BigEndian.PutUint32(f.head[10:], crc32.Checksum(b, castagnoli))
 	f.sealed <- b
 }
 
 // pack compresses src into f.packed, and reports whether that saves an eighth.
 func (f *frame) pack(src []byte) bool {
-	most := frameHeader + s2.MaxEncodedLen(len(src))
-	f.packed = slices.Grow(f.packed[:0], most)[:most]
-	n := len(s2.EncodeSnappy(f.packed[frameHeader:], src))
-	f.packed = f.packed[:frameHeader+n]
-	return n < len(src)-len(src)/8
+	most := s2.MaxEncodedLen(len(src))
+	f.packed = s2.EncodeSnappy(slices.Grow(f.packed[:0], most)[:most], src)
+	return len(f.packed) < len(src)-len(src)/8
 }
 
 // Close completes the stream, and returns its length.

@@ -136,6 +136,9 @@ func (c *Conn) AwaitResponse() error {
 	return err
 }
 
+// SwapBuffer leaves the bytes of the last response to the caller, and gives the connection another buffer, or nil.
+func (c *Conn) SwapBuffer(free []byte) { c.in = free }
+
 // Receive reads the response to the request that was sent with the correlation id. The response's byte slices, and the
 // strings of a Fetch response, are valid until the next Receive.
 func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
