@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -10,6 +11,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -20,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -241,6 +244,50 @@ func TestFixtureDoesNotExpire(t *testing.T) {
 	require.True(t, slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == "retention.ms" && e.Value == "-1" }))
 }
 
+// The manual's way to keep the records of a topic whose own retention has passed since the backup.
+func TestExpiredRecordsCanBeKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, oneBroker)
+		client := c.Connect()
+		fill(t, client, "a", 20, "retention.ms", "60000")
+		stream := must(writeWhile(t, client, backup.Config{}, func() {}))(t)
+		require.NoError(t, c.Close())
+		time.Sleep(30 * 24 * time.Hour)
+		for interval, left := range map[time.Duration]int{time.Second: 0, time.Hour: 20} {
+			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Backup: bytes.NewReader(stream), Broker: mq.Config{LogRetentionCheckInterval: interval}})
+			time.Sleep(10 * time.Second)
+			require.Len(t, read(t, c.Connect(), "a"), left)
+		}
+	})
+}
+
+func TestPurgedCancelledAndStagedMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, client := t.Context(), mqtest.Start(t, oneBroker).Connect()
+		mail, teller := must(client.NewQueue(mailCfg))(t), must(client.NewProducer(mq.ProducerConfig{TransactionalID: "teller"}))(t)
+		later := func(value string) *mq.Message { return &mq.Message{Value: []byte(value), Delay: 5 * time.Second} }
+		require.NoError(t, mail.Send(ctx, &mq.Message{Value: []byte("purged")}, later("purged")))
+		require.EqualValues(t, 2, must(mail.Purge(ctx))(t))
+		require.NoError(t, mail.Send(ctx, later("cancelled"), later("kept")))
+		for m, err := range mail.Delayed(ctx) {
+			if require.NoError(t, err); string(m.Value) == "cancelled" {
+				require.Equal(t, 1, must(mail.CancelDelayed(ctx, m.Ref))(t))
+			}
+		}
+		var stream bytes.Buffer
+		other := must(client.NewProducer(mq.ProducerConfig{TransactionalID: "other"}))(t)
+		require.NoError(t, teller.Transact(ctx, func(tx *mq.Transaction) error {
+			require.NoError(t, mail.SendIn(tx, later("open")))
+			time.Sleep(100 * time.Millisecond)
+			require.NoError(t, other.Transact(ctx, func(tx *mq.Transaction) error { return mail.SendIn(tx, later("committed")) }))
+			_, err := backup.Write(ctx, client, &stream, backup.Config{})
+			return err
+		}))
+		mail = must(restored(t, stream.Bytes()).Connect().NewQueue(mailCfg))(t)
+		require.ElementsMatch(t, []string{"kept", "committed"}, receive(t, mail, 10*time.Second))
+	})
+}
+
 func TestDeletedRecordsAreNotInABackup(t *testing.T) {
 	for _, f := range frames(t, must(os.ReadFile(golden))(t)) {
 		require.NotContains(t, string(f.payload), "forget me")
@@ -314,6 +361,39 @@ func TestEveryFrameIsNeeded(t *testing.T) {
 	for i := range all {
 		_, err := backup.Verify(t.Context(), seal(t, slices.Delete(slices.Clone(all), i, i+1)))
 		require.ErrorIs(t, err, backup.ErrDamaged, "frame %d", i)
+	}
+}
+
+// Streams with the right checksums, whose znodes do not fit together.
+func TestImpossibleZnodesAreRefused(t *testing.T) {
+	var first layout.ID
+	for name, change := range map[string]func(z *backupfile.Znode){
+		"a path that leaves the tree": func(z *backupfile.Znode) { z.Path = strings.Replace(z.Path, "/secret", "/../secret", 1) },
+		"topics that share a directory": func(z *backupfile.Znode) {
+			if layout.ParsePath(z.Path).Kind == layout.KindTopic {
+				topic := must(layout.DecodeTopic(z.Data))(t)
+				first = cmp.Or(first, topic.ID)
+				z.Data = layout.EncodeTopic(layout.Topic{ID: first, Replicas: topic.Replicas})
+			}
+		},
+	} {
+		var stream bytes.Buffer
+		w := backupfile.NewWriter(&stream)
+		for _, f := range frames(t, must(os.ReadFile(golden))(t)) {
+			if f.kind != backupfile.KindZnodes {
+				require.NoError(t, w.Frame(f.kind, f.payload))
+				continue
+			}
+			require.NoError(t, backupfile.EachZnode(f.payload, func(z *backupfile.Znode) error {
+				change(z)
+				return w.Znode(z)
+			}))
+		}
+		must(w.Close())(t)
+		disk := vfs.NewMem()
+		_, err := backup.Restore(t.Context(), &stream, backup.RestoreConfig{DataDir: "data", FS: disk})
+		require.ErrorIs(t, err, backup.ErrDamaged, name)
+		require.Empty(t, must(disk.ReadDir("data"))(t), name)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"testing"
@@ -151,6 +152,49 @@ func TestBackupFailsBeyondItsBounds(t *testing.T) {
 			require.ErrorIs(t, err, backup.ErrDamaged)
 		})
 	}
+}
+
+// Backups that hang when no log is pinned any more lose their places at the broker too.
+func TestHungBackupsMakeWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := mqtest.Start(t, oneBroker).Connect()
+		fill(t, client, "a", 1)
+		var hung sync.WaitGroup
+		defer hung.Wait()
+		for range 8 {
+			hung.Go(func() {
+				_, _ = writeWhile(t, client, backup.Config{KeepMax: time.Second}, func() { time.Sleep(5 * time.Second) })
+			})
+			synctest.Wait()
+		}
+		_, err := backup.Write(t.Context(), client, io.Discard, backup.Config{Timeout: time.Millisecond})
+		require.ErrorContains(t, err, "too many backups")
+		must(backup.Write(t.Context(), client, io.Discard, backup.Config{Timeout: 2 * time.Second}))(t)
+	})
+}
+
+// The buffers go round between the connection and the stream's writer.
+func TestLogOfManyFrames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, source := mqtest.Start(t, oneBroker).Connect(), rand.NewChaCha8([32]byte{})
+		p := producer(t, client)
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "a", Partitions: 1}))
+		for range 7 {
+			value := make([]byte, 600_000)
+			_, _ = source.Read(value)
+			require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "a", Value: value}))
+		}
+		var stream slowWriter
+		must(backup.Write(t.Context(), client, &stream, backup.Config{}))(t)
+		require.EqualValues(t, 7, must(backup.Verify(t.Context(), &stream))(t).Offsets)
+	})
+}
+
+type slowWriter struct{ bytes.Buffer }
+
+func (w *slowWriter) Write(b []byte) (int, error) {
+	time.Sleep(time.Millisecond)
+	return w.Buffer.Write(b)
 }
 
 func TestBackupGivesWayOnAFullDisk(t *testing.T) {

@@ -37,7 +37,7 @@ type Backend struct {
 
 // Backup serves the requests of one connection's backup.
 type Backup interface {
-	// Run enforces the backup's bounds. When its context ends, Run releases all that it holds, and returns.
+	// Run enforces the bounds. At one of them, or when its context ends, Run releases all that it holds, and returns.
 	Run()
 	// Serve appends the encoded cut.Response to dst. It may block.
 	Serve(dst []byte, req *cut.Args) []byte

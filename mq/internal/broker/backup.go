@@ -33,7 +33,8 @@ const (
 // backup implements backend.Backup: it is this broker's part in one attempt of a backup. Package cut has the steps.
 type backup struct {
 	*parts
-	ctx        context.Context // ends with the connection
+	ctx        context.Context // ends with the connection, or at a bound
+	cancel     context.CancelFunc
 	privileged bool
 	wg         sync.WaitGroup // the writer of the znodes
 
@@ -63,7 +64,8 @@ type backupRefusal struct {
 }
 
 func (b *parts) newBackup(ctx context.Context, privileged bool) backend.Backup {
-	return &backup{parts: b, ctx: ctx, privileged: privileged, turn: make(chan struct{}, 1), logs: map[cut.Part]*pinnedLog{}}
+	ctx, cancel := context.WithCancel(ctx)
+	return &backup{parts: b, ctx: ctx, cancel: cancel, privileged: privileged, turn: make(chan struct{}, 1), logs: map[cut.Part]*pinnedLog{}}
 }
 
 // Run implements backend.Backup.
@@ -77,12 +79,15 @@ func (b *backup) Run() {
 			b.cfg.Logger.Warn("a backup is given up", "err", err)
 			b.end(backupRefusal{kerr.PolicyViolation, err})
 		}
+		live = b.ended == nil
 		<-b.turn
 	}
 	b.wg.Wait()
 }
 
+// end frees the appends, the logs and the snapshot of the znodes.
 func (b *backup) end(why error) {
+	b.cancel()
 	if b.ended = why; b.release != nil {
 		b.release()
 	}
@@ -98,8 +103,12 @@ func (l *pinnedLog) unpin() {
 	}
 }
 
-// checkBounds returns why the logs cannot stay pinned, or nil.
+// checkBounds returns why the backup cannot go on, or nil. The time counts even if no log is pinned, since a client
+// that hangs would keep the snapshot of the znodes, and its place among the backups that a broker serves.
 func (b *backup) checkBounds() error {
+	if b.next > cut.Begin && time.Since(b.began).Milliseconds() > b.bounds.KeepMillis {
+		return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
+	}
 	kept := int64(0)
 	for _, l := range b.logs {
 		if l.done || l.pin == nil {
@@ -107,8 +116,6 @@ func (b *backup) checkBounds() error {
 		}
 		n := l.pin.Kept()
 		switch kept += n; {
-		case time.Since(b.began).Milliseconds() > b.bounds.KeepMillis:
-			return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
 		case kept > b.bounds.KeepBytes:
 			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.bounds.KeepBytes)
 		case n > 0 && l.replica.Dir().Full():
@@ -175,10 +182,10 @@ func appendJSON[T any](dst []byte, value T) ([]byte, error) {
 }
 
 func (b *backup) begin(dst []byte, req *cut.Args) ([]byte, error) {
+	b.bounds, b.began = *req, time.Now()
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
-	b.bounds, b.began = *req, time.Now()
 	return appendJSON(dst, b.pinLeaders())
 }
 

@@ -43,7 +43,8 @@ type Plan struct {
 	Name string
 	// Dirs are the directories to write, by broker. They may be those of some brokers only.
 	Dirs map[int32]Dir
-	// Ensemble is given the znodes as a backup, once the brokers' directories are complete.
+	// Ensemble is given the znodes as a backup, once the brokers' directories are complete. If it refuses them with
+	// backupfile.ErrDamaged, it has written nothing.
 	Ensemble func(znodes []byte) error
 }
 
@@ -80,14 +81,16 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	w.free = make(chan []byte, partitionsAtOnce)
 	w.writers.SetLimit(partitionsAtOnce)
 	info, err := w.write(ctx, r)
+	if err == nil {
+		if err = plan.Ensemble(w.znodes.Bytes()); err != nil && !errors.Is(err, backupfile.ErrDamaged) {
+			return Info{}, err // the marks stay, since some servers may have their directories
+		}
+	}
 	if err != nil {
 		for _, d := range w.dirs {
 			err = errors.Join(err, d.Discard())
 		}
 		return Info{}, err
-	}
-	if err := plan.Ensemble(w.znodes.Bytes()); err != nil {
-		return Info{}, err // the marks stay, since some servers may have their directories
 	}
 	for _, d := range w.dirs {
 		err = errors.Join(err, d.Commit())

@@ -123,13 +123,14 @@ type sink interface {
 type scanner struct {
 	sink    sink
 	catalog *Catalog
-	seen    map[partitionName]bool
-	section *Section // nil before the first
-	next    int64    // its next offset
+	seen    map[logID]string // with the name of the topic
+	section *Section         // nil before the first
+	next    int64            // its next offset
 }
 
-type partitionName struct {
-	topic string
+// logID decides a partition's directory, which no two may share.
+type logID struct {
+	topic layout.ID
 	index int32
 }
 
@@ -145,7 +146,7 @@ func scan(ctx context.Context, r io.Reader, to sink) (Info, error) {
 			return s.catalog.Info, s.checkComplete()
 		case err != nil:
 		case kind == backupfile.KindHeader:
-			s = scanner{sink: to, catalog: NewCatalog(&in.Header), seen: map[partitionName]bool{}}
+			s = scanner{sink: to, catalog: NewCatalog(&in.Header), seen: map[logID]string{}}
 			err = to.begin(&in.Header, s.catalog)
 		case kind == backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, s.znode)
@@ -179,14 +180,15 @@ func (s *scanner) partition(payload []byte) error {
 	if err := json.Unmarshal(payload, next); err != nil {
 		return backupfile.Damaged("the description of a partition: %v", err)
 	}
-	name, known := partitionName{next.Topic, next.Partition}, false
+	id, known := logID{index: next.Partition}, false
 	if t := s.catalog.Topics[next.Topic]; t != nil {
+		id.topic = t.ID
 		_, known = t.States[next.Partition]
 	}
-	if !known || s.seen[name] || next.Start < 0 || next.End < next.Start {
+	if !known || s.seen[id] != "" || next.Start < 0 || next.End < next.Start {
 		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
 	}
-	s.seen[name], s.section, s.next = true, next, next.Start
+	s.seen[id], s.section, s.next = next.Topic, next, next.Start
 	s.catalog.AddSection(next)
 	return s.sink.partition(next)
 }
@@ -202,7 +204,7 @@ func (s *scanner) checkSection() error {
 func (s *scanner) checkComplete() error {
 	for name, t := range s.catalog.Topics {
 		for i := range t.States {
-			if !s.seen[partitionName{name, i}] {
+			if s.seen[logID{t.ID, i}] != name {
 				return backupfile.Damaged("it lacks the records of %s-%d", name, i)
 			}
 		}

@@ -165,8 +165,8 @@ func restore(c *call) error {
 		c.warnf("vivarium restore: the brokers need the chroot %s, as the original's had\n", info.Chroot)
 	}
 	if age := time.Since(info.Time); age > oldBackup {
-		c.warnf("vivarium restore: the backup is %v old, and brokers apply retention as soon as they start; "+
-			"to keep what has expired since, raise log.retention.ms and offsets.retention.minutes\n", age.Round(time.Hour))
+		c.warnf("vivarium restore: the backup is %v old, and retention will remove what has expired since; "+
+			"to keep it, start the brokers with a higher log.retention.check.interval.ms and offsets.retention.minutes, and then raise retention.ms\n", age.Round(time.Hour))
 	}
 	return nil
 }
