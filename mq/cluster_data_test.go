@@ -3,6 +3,7 @@ package mq
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -58,6 +59,8 @@ func TestNestedFields(t *testing.T) {
 
 		cfg.DataDir, cfg.FS = "outer", disk
 		require.ErrorContains(m, cfg.Validate(), `Broker.DataDir is "nested", but the data is in "outer"`)
+		cfg.DataDir = surely(filepath.Abs("nested"))
+		require.NoError(m, cfg.Validate())
 		_, err := StartCluster(m.ctx, ClusterConfig{DataDir: "outer", FS: disk, Broker: nested})
 		require.ErrorContains(m, err, `Broker.DataDir is "nested", but the data is in "outer"`)
 		_, err = StartCluster(m.ctx, ClusterConfig{Broker: nested, MemoryBytesMax: 1})
@@ -140,6 +143,25 @@ func TestMemoryBound(t *testing.T) {
 				eventually(m.T, m.ctx, "the topic's files stay", func() bool { return cluster.Disk(id).Used() < empty+size })
 			}
 		}
+	})
+}
+
+func TestFullMemoryStillDeliversDelayedMessages(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		cluster := startTestCluster(m.ctx, m.T, ClusterConfig{Brokers: 1, Servers: 1, MemoryBytesMax: 2 << 20})
+		c := surely(cluster.Connect(m.ctx))
+		defer c.Close()
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "orders", Partitions: 1}))
+		test := &queueTest{m.T, m.ctx, cluster, c}
+		q, sent := test.queue(QueueConfig{}), 0
+		for ; sent < 100; sent++ {
+			if err := q.Send(m.ctx, &Message{Value: make([]byte, 100<<10), Delay: 3 * time.Second}); err != nil {
+				require.ErrorContains(m, err, "MemoryBytesMax")
+				break
+			}
+		}
+		require.Positive(m, sent)
+		require.Equal(m, sent, len(test.receive(q, 10*time.Second, nil)))
 	})
 }
 

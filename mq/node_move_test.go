@@ -250,3 +250,57 @@ func TestWaitingNodeNamesWhatItDials(t *testing.T) {
 		require.Regexp(m, `level=WARN msg="a node that is not among the hosts still has a vote.* voter=3 address=c:2888`, log.String())
 	})
 }
+
+// aliases is a host of a network in memory on which every host is also known as HOST.lan.
+type aliases struct{ Network }
+
+func (a aliases) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	return a.Network.DialContext(ctx, network, strings.Replace(address, ".lan:", ":", 1))
+}
+
+func (a aliases) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	return a.Network.Listen(ctx, network, strings.Replace(address, ".lan:", ":", 1))
+}
+
+// Lists that give the same machines other names are no move, whether a node has data, has lost it, or is new.
+func TestNodesSpellTheirHostsDifferently(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		start := func(id int32, hosts ...string) {
+			m.cfg.Network = aliases{m.network.Host(strings.TrimSuffix(hosts[id-1], ".lan"))}
+			var err error
+			m.nodes[id], err = m.try(30*time.Second, id, m.disks[id], hosts...)
+			require.NoError(m, err)
+			require.Zero(m, m.nodes[id].Server().Status().MovedAt)
+			m.ready(id)
+		}
+		m.cfg.Network = aliases{m.network}
+		m.start(1, 2, 3)
+		m.put(1, "before")
+		m.kill(1)
+		start(1, "a", "b.lan", "c.lan")
+		m.kill(2)
+		m.disks[2] = vfs.NewMem()
+		start(2, "a.lan", "b", "c.lan")
+		start(4, "a.lan", "b.lan", "c.lan", "d")
+		for id := int32(1); id <= 4; id++ {
+			m.kill(id)
+			start(id, "a.lan", "b.lan", "c.lan", "d.lan")
+		}
+		m.holds(2, "before")
+	})
+}
+
+// The first of the copy's hosts is the original's, whose broker has the same cluster id.
+func TestClientOfACopyStaysInTheCopy(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		m.put(1, "before")
+		c := m.copies("a", "y", "z")
+		c.start(2, 3)
+		client := surely(c.nodes[2].Connect(m.ctx))
+		defer client.Close()
+		for _, b := range surely(client.Cluster(m.ctx)).Brokers {
+			require.Regexp(m, "y|z", b.Host)
+		}
+	})
+}

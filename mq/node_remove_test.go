@@ -9,7 +9,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // removed waits until a node has stopped after its removal.
@@ -162,4 +164,39 @@ func surely[T any](v T, err error) T {
 		panic(err)
 	}
 	return v
+}
+
+// A node of an earlier release joins again after its removal, and leaves the record of that behind.
+func TestRemovalOfANodeThatCameBack(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		z := surely(zk.Connect(m.ctx, m.nodes[1].ZookeeperConfig()))
+		defer z.Close()
+		surely(z.Create(m.ctx, layout.RemovedPath(3), nil, zk.Persistent))
+		c := surely(m.nodes[1].Connect(m.ctx))
+		defer c.Close()
+		require.NoError(m, c.RemoveNode(m.ctx, 3))
+		require.Equal(m, 2, m.voters(1))
+		m.removed(3)
+	})
+}
+
+// Voter 0 has the server 254, and the others no longer list it. Nor do they list the voter that joins.
+func TestRemovalOfAnUnlistedVoter(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.cfg.Hosts, m.cfg.Voters = nil, []string{"0@a:9093", "1@b:9093", "2@c:9093"}
+		m.start(0, 1, 2)
+		m.kill(0, 1, 2)
+		m.cfg.Voters = m.cfg.Voters[1:]
+		m.start(1, 2)
+		c := surely(m.nodes[1].Connect(m.ctx))
+		defer c.Close()
+		require.ErrorIs(m, c.RemoveNode(m.ctx, 254), ErrBrokerIDNotRegistered)
+		require.NoError(m, c.RemoveNode(m.ctx, 0))
+		require.Equal(m, 2, m.voters(1))
+		m.cfg.Voters = append(m.cfg.Voters, "1000@d:9093")
+		m.nodes[3] = surely(m.try(time.Minute, 1000, m.disks[3]))
+		m.ready(3)
+		require.Equal(m, 3, m.voters(1))
+	})
 }

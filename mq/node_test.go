@@ -49,7 +49,7 @@ func withMachines(t *testing.T, fn func(m *machines)) {
 		}
 		t.Cleanup(func() {
 			mute()
-			m.kill(1, 2, 3, 4, 5)
+			m.kill(0, 1, 2, 3, 4, 5)
 		})
 		fn(m)
 	})

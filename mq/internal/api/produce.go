@@ -134,7 +134,8 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 		}
 	}
 	if refuse == kerr.None && s.cfg.MemoryFull != nil {
-		if why := s.cfg.MemoryFull(len(rp.Records)); why != "" {
+		// Brokers go on moving delayed messages and dead letters: their queues could not be emptied otherwise.
+		if why := s.cfg.MemoryFull(len(rp.Records)); why != "" && !op.cl.fromQueues() {
 			done(backend.AppendResult{Code: kerr.PolicyViolation, Message: why, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
 			return
 		}
@@ -355,4 +356,9 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 		}
 	}
 	return joined
+}
+
+// fromQueues reports whether a Produce request has the client id with which a broker writes for its queues.
+func (cl *call) fromQueues() bool {
+	return strings.HasPrefix(cl.clientID, "broker-") && isBrokerID(cl.clientID)
 }

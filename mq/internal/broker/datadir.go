@@ -129,7 +129,11 @@ func (c *NodeConfig) snapshotServers(ctx context.Context, root string, servers i
 
 // checkNestedDir refuses a directory in a nested configuration that is neither the outer one nor what follows from it.
 func checkNestedDir(field, nested string, allowed ...string) error {
-	if nested == "" || slices.ContainsFunc(allowed, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(nested) }) {
+	absolute := func(dir string) string {
+		full, _ := filepath.Abs(dir) // empty without a working directory
+		return cmp.Or(full, filepath.Clean(dir))
+	}
+	if nested == "" || slices.ContainsFunc(allowed, func(dir string) bool { return absolute(dir) == absolute(nested) }) {
 		return nil
 	}
 	return fmt.Errorf("%s is %q, but the data is in %q: set only the outer DataDir", field, nested, allowed[0])
@@ -180,7 +184,7 @@ func (c *ClusterConfig) takeNested() error {
 	case c.MemoryBytesMax > 0 && c.DataDir != "":
 		return fmt.Errorf("MemoryBytesMax is for a cluster in memory, and this one is in %q", c.DataDir)
 	}
-	return checkNestedDir("Broker.DataDir", b.DataDir, c.DataDir)
+	return checkNestedDir("Broker.DataDir", b.DataDir, c.DataDir, BrokerDir(c.DataDir, 1))
 }
 
 // takeNested uses or refuses the directories in Broker and Server, and warns of their other fields that the node sets.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -153,7 +154,16 @@ func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 			return h.id
 		}
 	}
-	return int32(s.ID) // of a node that has joined since this one started
+	// An unlisted node has joined since this one started, or was retired. Its id may have wrapped around.
+	known := n.Broker.view.Image().Features
+	if _, ok := known[int32(s.ID)]; !ok {
+		for _, id := range slices.Sorted(maps.Keys(known)) {
+			if kafkacfg.ServerID(id) == s.ID {
+				return id
+			}
+		}
+	}
+	return int32(s.ID)
 }
 
 // ownListener returns the index of the listener that the node's own clients use.
@@ -164,13 +174,17 @@ func (n *Node) ownListener() int {
 	return 0
 }
 
-// Seeds are the addresses of the brokers that the configuration names.
+// Seeds are the addresses of the brokers that the configuration names, and that are in the cluster now. At another
+// host the original of a copied cluster may run, with the same cluster id.
 func (n *Node) Seeds() (seeds []string) {
 	if len(n.cfg.Voters) > 0 {
 		return []string{n.Broker.Addrs()[n.ownListener()]}
 	}
+	img := n.Broker.view.Image()
 	for _, h := range n.hosts {
-		seeds = append(seeds, peer.HostPort(h.name, h.kafka))
+		if n.cfg.isOwn(h) || img.Brokers[h.id] != nil {
+			seeds = append(seeds, peer.HostPort(h.name, h.kafka))
+		}
 	}
 	return seeds
 }

@@ -49,9 +49,7 @@ func (n *Node) keep() {
 				period = nodeTick
 			}
 			if _, member := memberOf(members, n.spec().ID); !member && gone.has(n.cfg.ID) {
-				n.log.Info("this node has been removed from the cluster, and stops")
-				n.cancel(ErrNodeRemoved)
-				return nil
+				return n.leave(ctx)
 			}
 			if err != nil || !n.Broker.admin.Controls() {
 				return err

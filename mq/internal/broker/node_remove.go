@@ -70,6 +70,17 @@ func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
 	return nil
 }
 
+// leave ends a node that is no longer a member. After a power failure the others need its vote until they have stored
+// an entry that follows the reconfiguration, so it makes a write first.
+func (n *Node) leave(ctx context.Context) error {
+	if _, err := n.super.Set(ctx, layout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	n.log.Info("this node has been removed from the cluster, and stops")
+	n.cancel(ErrNodeRemoved)
+	return nil
+}
+
 // remove takes the first step if that is still to do, and reports how far the removal is.
 func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
 	var out backend.Outcome
@@ -97,22 +108,26 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		return out, err
 	}
 	gone, err := readDepartures(ctx, c, st)
-	if err != nil || slices.Contains(gone.removed, id) {
-		return out, err
-	}
-	members, _, err := c.Config(ctx)
 	if err != nil {
 		return out, err
 	}
+	members, _, err := c.Config(ctx)
+	_, member := memberOf(members, kafkacfg.ServerID(id))
+	wasRemoved := slices.Contains(gone.removed, id)
+	if err != nil || wasRemoved && !member {
+		return out, err
+	}
 	plan := n.planRemoval(members, n.Broker.view.Image(), append(slices.Clone(gone.leaving), id))
-	if !gone.has(id) {
+	if !slices.Contains(gone.leaving, id) {
 		if out = n.refuseRemoval(members, plan, id); out.Code != kerr.None {
 			return out, nil
 		}
 		// The version keeps two removals from each counting on the other node.
-		_, err := c.Multi(ctx, zk.SetOp(nodesPath, grown, st.Version),
-			zk.CreateOp(layout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...))
-		if err != nil {
+		ops := []zk.Op{zk.SetOp(nodesPath, grown, st.Version), zk.CreateOp(layout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
+		if wasRemoved { // it has joined again with an earlier release
+			ops = append(ops, zk.DeleteOp(layout.RemovedPath(id), zk.AnyVersion))
+		}
+		if _, err := c.Multi(ctx, ops...); err != nil {
 			return out, err
 		}
 		n.log.Info("a node is being removed", "removing", id, "partitions", plan.left[id])

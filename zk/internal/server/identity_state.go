@@ -409,7 +409,7 @@ func (s *loop) reviewPlace() bool {
 	active, book := s.active.Load(), s.book.Load()
 	_, member := active.member(s.cfg.ID)
 	own, majority := active.movedIn(book, s.cfg.ID)
-	confined := own && !s.reached || !own && majority && (s.invited || s.blank || !member)
+	confined := own && !s.reached || !own && majority && (s.invited || (s.blank || !member) && !s.reached)
 	if leader := s.cards[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(cardMoving) {
 		confined = false // no move is under way, and the list is out of date
 	}
