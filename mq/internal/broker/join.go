@@ -107,6 +107,9 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 		b.host.ResumeMoves()
 	}
 	b.registered()
+	if first {
+		s.AwaitRegistrations(ctx)
+	}
 	s.Start()
 	return nil
 }

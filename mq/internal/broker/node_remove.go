@@ -117,6 +117,9 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 	if err != nil || wasRemoved && !member {
 		return out, err
 	}
+	if session := n.Broker.view.Session(); session != nil { // a node that has just started must count as running
+		session.AwaitRegistrations(ctx)
+	}
 	plan := n.planRemoval(members, n.Broker.view.Image(), append(slices.Clone(gone.leaving), id))
 	if !slices.Contains(gone.leaving, id) {
 		if out = n.refuseRemoval(members, plan, id); out.Code != kerr.None {

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -91,6 +93,26 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 	}
 	s.inc.Store(reg.Incarnation)
 	return nil
+}
+
+// catchUpWait bounds AwaitRegistrations: a registration may end before the image has it.
+const catchUpWait = time.Second
+
+// AwaitRegistrations waits until the image has the brokers that are registered now. The image follows the ensemble with
+// a delay, and a new controller that missed a registration would take that broker out of its ISRs.
+func (s *Session) AwaitRegistrations(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
+	defer cancel()
+	if s.ZK.Sync(ctx, layout.BrokerIDsPath) != nil {
+		return
+	}
+	ids, _, _ := s.ZK.Children(ctx, layout.BrokerIDsPath) // after an error there is nothing to wait for
+	_ = s.view.Await(ctx, func(img *meta.Image) bool {
+		return !slices.ContainsFunc(ids, func(name string) bool {
+			id, err := strconv.ParseInt(name, 10, 32)
+			return err == nil && img.Brokers[int32(id)] == nil
+		})
+	})
 }
 
 // overtaken reports whether another process has raised the broker's incarnation. That is not the only cause of a bad
