@@ -22,6 +22,9 @@ type backlogs struct {
 	starving int
 	from     int64 // no backlog begins earlier
 	records  int64 // how many they hold; settings that change make it an estimate
+	// unordered is an offset from which on every record with a key was ordered by it. A backlog follows no earlier entry,
+	// because the next leader would take the unordered records after that for a part of it.
+	unordered int64
 }
 
 // backlogAfter returns the backlog that follows an entry, or nil.
@@ -50,7 +53,7 @@ func (s *backlogs) setStarving(b *backlog, on bool) {
 
 // load finds the backlogs of a state.
 func (s *backlogs) load(state *State) {
-	s.records = state.Backlogged
+	s.records, s.unordered = state.Backlogged, state.Next
 	for _, r := range state.Runs {
 		if r.Key != 0 && (r.More || s.byKey[r.Key] != nil) {
 			s.open(r.Key, r.Last+1, state.Next)
@@ -81,11 +84,14 @@ func (p *Partition) shelve(r *Record, key uint64) bool {
 			return true
 		}
 	}
+	if key == 0 && r.Key != nil {
+		s.unordered = r.Offset + 1
+	}
 	if key == 0 || !p.set.Backlogs || p.tracked() < p.set.pendingMax()/2 {
 		return false
 	}
 	last, ok := p.lastOfKey[key]
-	if !ok || p.at(last).phase != blocked {
+	if !ok || last < s.unordered || p.at(last).phase != blocked {
 		return false
 	}
 	s.open(key, r.Offset, r.Offset+1)

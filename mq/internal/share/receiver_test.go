@@ -80,3 +80,31 @@ func TestUnlimitedDeliveryCountStops(t *testing.T) {
 		save()
 	}
 }
+
+// A deploy may switch order off and on again. What was read in between has entries, or is finished.
+func TestBacklogHasNoRecordThatWasReadWithoutOrder(t *testing.T) {
+	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Backlogs: true, EntriesMax: 8}
+	page := &Page{To: 8, Records: make([]Record, 8)}
+	for i := range page.Records {
+		page.Records[i].Offset, page.Records[i].Key = int64(i), []byte("hot")
+	}
+	p := NewPartition(0, "g", set, State{})
+	for i, end := range []int64{2, 4, 8} {
+		set.Ordered = i != 1
+		p.ReadAhead(0, page, end)
+	}
+	state, _ := p.Change()
+	p = NewPartition(0, "g", set, state)
+	var got []int64
+	for range 20 {
+		f := Fetch{Holder: 1, Records: 1, Bytes: 1, Strict: true}
+		p.Acquire(0, &f, page)
+		for _, d := range f.Got {
+			got = append(got, d.Offset)
+			p.Acknowledge(0, 1, []Ack{{First: d.Offset, Last: d.Offset, Verdicts: []int8{Accept}}})
+		}
+		p.Change()
+		p.Saved(0)
+	}
+	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7}, got)
+}
