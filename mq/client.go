@@ -88,8 +88,10 @@ type Client struct {
 	inboxes sync.Map
 	alerts  alerts
 	stopLog func()
-	// isolating is set while one of the client's receivers runs suspects. See isolation.
-	isolating atomic.Bool
+	// isolating says since when one of the client's receivers runs suspects, and handed sums their receiver.handed.
+	// See isolation.
+	isolating atomic.Pointer[time.Time]
+	handed    atomic.Int64
 
 	mu struct {
 		sync.Mutex

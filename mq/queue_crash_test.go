@@ -170,6 +170,68 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 	})
 }
 
+// suspect sends a message to a queue, and leaves it a suspect.
+func (t *queueTest) suspect(q *Queue) {
+	require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("suspect")}))
+	ctx, cancel := context.WithCancel(t.ctx)
+	defer cancel()
+	require.NoError(t, q.Receive(ctx, func(ctx context.Context, m *Message) error {
+		m.lease.s.breakConnection()
+		<-ctx.Done()
+		cancel()
+		return nil
+	}))
+}
+
+func TestSuspectRunsWithoutTheOtherQueuesOfItsClient(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q, other := t.queue(QueueConfig{}), t.queue(QueueConfig{Name: "returns", Topic: "returns"})
+		t.suspect(q)
+		require.NoError(t, other.Send(t.ctx, numbered(100)...))
+		var running, begun atomic.Int32
+		t.beginHandling(other, func(context.Context, *Message) error {
+			begun.Add(1)
+			running.Add(1)
+			defer running.Add(-1)
+			<-time.After(300 * time.Millisecond)
+			return nil
+		})
+		var company, during, later int32
+		require.Equal(t, []string{"suspect/1"}, t.receive(q, 2*othersPauseMax, func(context.Context, *Message) error {
+			company, during = running.Load(), -begun.Load()
+			t.pass(othersPauseMax / 2)
+			during += begun.Load()
+			later = -begun.Load()
+			t.pass(othersPauseMax)
+			later += begun.Load()
+			return nil
+		}))
+		require.Zero(t, company+during)
+		require.Positive(t, later, "the suspect's handler may wait for the other queue")
+	})
+}
+
+func TestStuckReceiverHoldsUpNoOtherQueuesSuspects(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q, other := t.queue(QueueConfig{WaitMax: -1}), t.queue(QueueConfig{Name: "returns", Topic: "returns"})
+		t.suspect(other)
+		t.suspect(t.queue(QueueConfig{}))
+		require.NoError(t, q.Send(t.ctx, numbered(1)...))
+		var got []string
+		for m, err := range q.Messages(t.ctx) {
+			if err != nil {
+				require.ErrorIs(t, err, ErrNoMessage)
+				break
+			}
+			got = append(got, string(m.Value))
+			if require.NoError(t, m.Settle(t.ctx, nil)); len(got) == 1 { // the loop's body goes on, within the isolation
+				require.Equal(t, []string{"suspect/1"}, t.receive(other, companyWaitMax+2*time.Second, nil))
+			}
+		}
+		require.Equal(t, []string{"suspect", "0"}, got)
+	})
+}
+
 func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 	for name, c := range map[string]struct {
 		end     func(t *queueTest)

@@ -268,6 +268,7 @@ func (l *lease) countLocked(n int) {
 		s.m.fetched += n
 	case leaseHanded:
 		s.r.handed += n
+		s.r.q.c.handed.Add(int64(n))
 	case leaseBackoff:
 		s.backingOff += n
 	}

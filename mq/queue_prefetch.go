@@ -232,21 +232,39 @@ func (s *shareSession) polledLocked() bool { return s.emptyIn < s.r.poll.from }
 // When a broker reports one, the receiver gives back what it has fetched and waits for its handlers. Then it asks for
 // one suspect at a time, each after the verdict on the last is saved, until no broker has any.
 //
-// Only one receiver of a Client does so at a time. The others go on with their other messages meanwhile, because a
-// suspect's handler may wait for them.
+// Only one receiver of a Client does so at a time. The others pause, or their crashes would count against the suspect.
+// But they soon go on with their other messages, because a suspect's handler may wait for them.
 type isolation struct {
 	on    bool
 	since time.Time
+	// able is when the receiver last had a suspect or an idle handler. If that is long ago it is stuck, and leaves the
+	// turn to the Client's other receivers until a handler asks for a message.
+	able  time.Time
+	stuck bool
 	asked *shareSession // its fetch of a suspect is in flight
 	lease *lease        // the suspect, until its verdict is saved
 }
 
-// companyWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the whole receiver.
-const companyWaitMax = 30 * time.Second
+const (
+	// companyWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the receiver.
+	companyWaitMax = 30 * time.Second
+	// othersPauseMax is how long an isolation pauses the Client's other receivers. Suspects wait for their running
+	// handlers for half of that time.
+	othersPauseMax = 5 * time.Second
+)
+
+// yieldsToSuspects reports whether the receiver is to start no handler, because another one has just begun an isolation.
+func (r *receiver) yieldsToSuspects() bool {
+	since := r.q.c.isolating.Load()
+	return since != nil && time.Since(*since) < othersPauseMax
+}
 
 // isolateLocked begins, continues or ends the isolation, after anything that it may have waited for.
 func (r *receiver) isolateLocked() {
-	a := &r.alone
+	a, now := &r.alone, time.Now()
+	if a.lease != nil || r.idle > 0 {
+		a.able = now
+	}
 	if l := a.lease; l != nil && l.state >= leaseJudged && len(l.s.verdicts) == 0 && l.s.ack == nil {
 		a.lease = nil
 	}
@@ -254,16 +272,19 @@ func (r *receiver) isolateLocked() {
 		return
 	}
 	next := r.suspiciousLocked()
+	if a.stuck = a.stuck || a.on && now.Sub(a.able) >= companyWaitMax; a.stuck {
+		next = nil
+	}
 	switch {
 	case next != nil && a.on:
 		wake.Up(next.wake)
 		return
-	case next != nil && !r.stopped() && r.q.c.isolating.CompareAndSwap(false, true):
-		a.on, a.since = true, time.Now()
+	case next != nil && !r.stopped() && r.q.c.isolating.CompareAndSwap(nil, new(now)):
+		a.on, a.since, a.able = true, now, now
 		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name)
 	case next == nil && a.on:
 		a.on = false
-		r.q.c.isolating.Store(false)
+		r.q.c.isolating.Store(nil)
 	default:
 		return
 	}
@@ -300,7 +321,9 @@ func (r *receiver) suspiciousLocked() (next *shareSession) {
 // asksAloneLocked reports whether the session is to fetch a suspect now.
 func (s *shareSession) asksAloneLocked() bool {
 	r, a := s.r, &s.r.alone
-	quiet := r.idle == r.pace.Handlers && r.handed == 0 || r.idle > 0 && time.Since(a.since) >= companyWaitMax
+	waited := time.Since(a.since)
+	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
+	quiet := r.idle == r.pace.Handlers && r.handed == 0 && !others || r.idle > 0 && waited >= companyWaitMax
 	return quiet && a.lease == nil && a.asked == nil && s.conn != nil && s.fetch == nil && !s.paused && !r.stopped() && r.suspiciousLocked() == s
 }
 

@@ -270,7 +270,7 @@ func (r *receiver) end() error {
 	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
 	r.wg.Wait()
 	if r.cancelNet(); r.alone.on {
-		r.q.c.isolating.Store(false)
+		r.q.c.isolating.Store(nil)
 	}
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class)
@@ -322,6 +322,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 			r.changed.Wait()
 			continue
 		}
+		r.alone.stuck = false
 		m := r.turnLocked()
 		if m == nil {
 			if r.emptyLocked() {
@@ -361,6 +362,9 @@ func (r *receiver) turnLocked() *shareMember {
 		if l := r.alone.lease; l != nil && l.state == leaseFetched {
 			return l.s.m
 		}
+		return nil
+	}
+	if r.yieldsToSuspects() {
 		return nil
 	}
 	var ready, expected uint
