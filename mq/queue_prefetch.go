@@ -253,7 +253,7 @@ const (
 	othersPauseMax = 5 * time.Second
 )
 
-// yieldsToSuspects reports whether the receiver is to start no handler, because another one has just begun an isolation.
+// yieldsToSuspects reports whether the receiver is to start no handler, because another has just begun an isolation.
 func (r *receiver) yieldsToSuspects() bool {
 	since := r.q.c.isolating.Load()
 	return since != nil && time.Since(*since) < othersPauseMax

@@ -22,7 +22,7 @@ type backlogs struct {
 	starving int
 	from     int64 // no backlog begins earlier
 	records  int64 // how many they hold; settings that change make it an estimate
-	// unordered is an offset from which on every record with a key was ordered by it. A backlog follows no earlier entry,
+	// Every record with a key from the offset unordered on was ordered by it. A backlog follows no earlier entry,
 	// because the next leader would take the unordered records after that for a part of it.
 	unordered int64
 }
