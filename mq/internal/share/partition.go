@@ -96,7 +96,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 			}
 		}
 	}
-	p.exposure.below = s.SuspectsEnd
+	p.exposure = exposure{saved: promise{next: s.Next}, sent: promise{next: s.Next}, below: s.SuspectsEnd}
 	p.backlogs.load(&s)
 	p.endBacklogs()
 	for _, offset := range heads {

@@ -65,6 +65,14 @@ func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
 	require.Positive(t, change, "a fetch beyond the window")
 }
 
+func TestRuleANewLeadersWindowIgnoresFinishedRecords(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{Next: 300, Recall: 300})
+	b.add(400, "")
+	got, change := b.fetch(share.Careful, 8)
+	require.Positive(t, change)
+	require.Less(t, b.accept(got...).Window, int64(16))
+}
+
 func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 	s := share.State{Next: 100, Recall: 100, Window: 4, Runs: []share.Run{{First: 0, Last: 99, Count: 1}}}
 	b, alone := newBench(share.Settings{}, s), []int64(nil)
