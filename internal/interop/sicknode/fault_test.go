@@ -53,7 +53,7 @@ func catalogue() [][]fault {
 			{name: "damage-running", inject: whileRunning(damage(flipBit, segments)), changesFiles: true},
 			{name: "damage-cut", inject: whileDown(damage(cutInHalf, segments)), changesFiles: true},
 			{name: "damage-remove", inject: whileDown(damage(remove, segments)), changesFiles: true},
-			{name: "damage-journal", inject: whileDown(damage(flipBit, "mq-*/topics/packed/*.seg")), changesFiles: true},
+			{name: "damage-journal", inject: whileDown(damageJournal), changesFiles: true},
 			{name: "damage-zk-log", inject: whileDown(damage(flipBit, "zk-*/log/*.seg")), changesFiles: true},
 			{name: "damage-metadata", inject: whileDown(damageMetadata), changesFiles: true},
 		},
@@ -207,7 +207,10 @@ func freeze(r *run, victim *node) func() {
 	return func() { volumeIoctl(r.t, victim.volume, ioctlThaw) }
 }
 
-func wipe(r *run, victim *node) { require.NoError(r.t, os.RemoveAll(victim.data())) }
+func wipe(r *run, victim *node) {
+	require.NoError(r.t, os.RemoveAll(victim.data()))
+	victim.wiped = true
+}
 
 // restore takes a snapshot of the victim's directory, lets clients write on, and starts the victim from the snapshot.
 func restore(killOthers bool) func(*run, *node) func() {
@@ -246,6 +249,17 @@ func damage(how func(r *run, path string, used []byte), pattern string) func(*ru
 		require.NotEmpty(r.t, most, "no file matches %s", pattern)
 		how(r, fullest, most)
 	}
+}
+
+// damageJournal flips a bit in the journal of packed partitions. A node that was wiped may have none, since it can copy
+// its small replicas into files of their own; then the bit is in one of those files.
+func damageJournal(r *run, victim *node) {
+	pattern := "mq-*/topics/packed/*.seg"
+	if victim.wiped && len(matches(r, victim, pattern)) == 0 {
+		r.logf("node %d has had no journal since it was wiped", victim.id)
+		pattern = segments
+	}
+	damage(flipBit, pattern)(r, victim)
 }
 
 // damageMetadata flips a bit in one of the small files. It spares broker.json and myid: a node never guesses its

@@ -32,6 +32,7 @@ type node struct {
 	volume string // holds its data directory
 	argv   []string
 	log    nodeLog
+	wiped  bool // its data directory was emptied at some time
 
 	process *os.Process   // nil while the test wants it down
 	exited  chan struct{} // closed when process has ended
