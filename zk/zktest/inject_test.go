@@ -77,7 +77,7 @@ func TestHoldAndHandshake(t *testing.T) {
 		require.Equal(t, "/a", <-done)
 		held.Wait(1)
 		e.WaitGone("/c")
-		e.Heal()
+		held.Remove()
 		require.Equal(t, []string{"/b", "/c"}, []string{<-done, <-done})
 	})
 }
