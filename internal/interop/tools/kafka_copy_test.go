@@ -162,8 +162,12 @@ func copyUnderFire(t *testing.T, vivarium string, from, to copySide) map[string]
 	stop()
 	writer.Wait()
 	for _, step := range [][2]string{{"--groups=read.*", `^copied topics=4 partitions=8 records=\d+ positions=5\n$`}, {"--verify", `^verified topics=4 partitions=8 records=\d+ positions=5 removed=0 behind=0\n$`}} {
-		out, err := exec.CommandContext(t.Context(), vivarium, append(args, step[0])...).CombinedOutput()
-		require.NoError(t, err, "%s", out)
+		var notices strings.Builder // a slow broker causes some
+		cmd := exec.CommandContext(t.Context(), vivarium, append(args, step[0])...)
+		cmd.Stderr = &notices
+		out, err := cmd.Output()
+		require.NoError(t, err, "%s%s", out, &notices)
+		require.NotContains(t, notices.String(), "still waiting") // copy is at work, not waiting
 		require.Regexp(t, step[1], string(out))
 		t.Logf("%s", out)
 	}

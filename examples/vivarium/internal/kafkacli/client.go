@@ -60,6 +60,7 @@ func (c *call) connect(clientID string) error {
 	}
 	c.progress(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
 	c.client, err = cmdline.ConnectKafka(c.step(), cfg, func(line string) { c.printError(errors.New(line)) })
+	c.endStep() // or a command that goes on without steps would be reported as waiting
 	c.doing("waiting for the brokers")
 	return err
 }
