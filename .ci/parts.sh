@@ -72,7 +72,12 @@ part_checks() {
 
 part_tests() { gotest ./...; }
 
-part_race() { gotest -race -short ./...; }
+# internal/tidy only reads source.
+part_race() {
+  local packages
+  mapfile -t packages < <(go list ./... | grep -v /internal/tidy$)
+  gotest -race -short "${packages[@]}"
+}
 
 # simulate PACKAGE FIXED FRESH runs the seeds 1 to FIXED, then FRESH seeds that no run has tried before.
 simulate() {
