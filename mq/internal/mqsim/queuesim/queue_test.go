@@ -94,6 +94,7 @@ func newQueue(w *world, receive func(func())) *queue {
 	if q.combined = &q.set; sim.Chance(w.r, 0.5) {
 		q.disagree()
 	}
+	w.queues = append(w.queues, q)
 	q.elect()
 	w.every(15*time.Millisecond, q.produce)
 	w.every(200*time.Millisecond, q.sweep)
@@ -366,6 +367,12 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 			f.due = max(f.due, now+a.Wait)
 		}
 	})
+}
+
+// busy reports whether the leader has read records that it has not finished and saved. A lost record is not among them.
+func (q *queue) busy() bool {
+	p := q.leaders[0].p
+	return p != nil && (!p.Idle() || p.Tally(q.now(), 0).First >= 0)
 }
 
 func (q *queue) final() {

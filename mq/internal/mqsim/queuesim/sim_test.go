@@ -3,6 +3,7 @@ package queuesim
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -45,10 +46,11 @@ func TestMutants(t *testing.T) {
 }
 
 type world struct {
-	e    *sim.Engine
-	r    *rand.Rand
-	calm bool
-	err  error
+	e      *sim.Engine
+	r      *rand.Rand
+	calm   bool
+	queues []*queue
+	err    error
 }
 
 func run(e *sim.Engine) error {
@@ -80,8 +82,11 @@ func run(e *sim.Engine) error {
 	}
 	nemesis.Stop()
 	w.calm = true
-	if err := e.RunUntil(chaos+heal, check); err != nil {
-		return err
+	// Suspects run one at a time, so a slow receiver can need several periods for its backlog.
+	for end := chaos + heal; end == chaos+heal || end <= chaos+5*heal && slices.ContainsFunc(w.queues, (*queue).busy); end += heal {
+		if err := e.RunUntil(end, check); err != nil {
+			return err
+		}
 	}
 	for _, final := range finals {
 		final()
