@@ -301,7 +301,8 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 	t.Logf("%d jobs through %d kills and %d deploys; dead letters: %v", len(l.jobs), count[killed], count[deployed], dead)
 }
 
-// liveAsChild is the process of liveInProcess. It waits for a line after each of its own, and stops at the line "deploy".
+// liveAsChild is the process of liveInProcess. It waits for a line after each of its own, and stops at the line
+// "deploy".
 func liveAsChild(args string) error {
 	number, dir, _ := strings.Cut(args, " ")
 	life, err := strconv.Atoi(number)

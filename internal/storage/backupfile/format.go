@@ -3,7 +3,7 @@
 // package zk needs. Package mq/internal/restore gives a meaning to partitions and batches.
 //
 //	stream   "vivback" | version u8 = 1 | frames
-//	frame    kind u8 | codec u8 | stored length u32 | length u32 | CRC-32C of the stored bytes u32 | chain u32 | stored bytes
+//	frame    kind u8 | codec u8 | stored length u32 | length u32 | stored bytes' CRC-32C u32 | chain u32 | stored bytes
 //
 // chain is the CRC-32C of the 14 bytes before it, continued from the chain of the previous frame. So a reader can trust
 // the lengths before it allocates, and notices a frame that is missing, repeated or from another backup.
