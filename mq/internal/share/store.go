@@ -60,10 +60,22 @@ type Progress struct {
 // compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
 type kept struct {
 	version
-	key         []byte // of slot 0, once that was written
-	slot, slots int    // the last slot written, and the highest that may have a record
-	gone        bool   // there is no snapshot, or its tombstone is in flight
-	orphan      bool   // the next sweep deletes it unless the topic exists
+	former      []uint64 // the last owners that were replaced, whose claims may still arrive again
+	key         []byte   // of slot 0, once that was written
+	slot, slots int      // the last slot written, and the highest that may have a record
+	gone        bool     // there is no snapshot, or its tombstone is in flight
+	orphan      bool     // the next sweep deletes it unless the topic exists
+}
+
+// replaceOwner fences the owner, unless that is the same.
+func (k *kept) replaceOwner(owner uint64) {
+	if owner == k.owner {
+		return
+	}
+	if k.owner != 0 {
+		k.former = append(k.former[max(len(k.former)-formerMax+1, 0):], k.owner)
+	}
+	k.owner, k.number = owner, 0
 }
 
 // version is the value of a record.
@@ -78,6 +90,8 @@ const (
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
 	slotsMax  = 255
 	smallRuns = 4
+	// formerMax bounds kept.former.
+	formerMax = 16
 	// responseMax is how long a Call waits for its records to be replicated, in milliseconds.
 	responseMax = 5000
 	// flyingMax bounds the writes in flight.
@@ -139,6 +153,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	k := s.find(group, part)
 	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
 	if slot == 0 {
+		k.replaceOwner(v.owner)
 		k.version, k.gone = v, false
 	} else if !k.gone {
 		k.number, k.state = v.number, k.state.changed(&v.state)
@@ -171,7 +186,8 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 		s.save(now, token, c)
 	case c.Op == Reset:
 		k := s.find(c.Group, c.Part)
-		k.gone, k.owner, k.state = false, 0, c.State
+		k.replaceOwner(0)
+		k.gone, k.state = false, c.State
 		s.write(now, token, c, k, 0, k.state)
 	case c.Op == Delete:
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
@@ -196,10 +212,15 @@ func (s *Store) parts(group string) []Part {
 	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
 }
 
+// claim never starts an owner's numbers again: a late copy of its first change would then rewind the state.
 func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	k := s.find(c.Group, c.Part)
 	if c.LeaderEpoch < k.leaderEpoch {
 		s.Respond(token, Response{Code: kerr.FencedLeaderEpoch})
+		return
+	}
+	if slices.Contains(k.former, c.Owner) {
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
 	if k.gone {
@@ -209,7 +230,8 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	if c.End < k.state.Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
 		k.state = k.state.cut(c.End)
 	}
-	k.leaderEpoch, k.owner, k.number = c.LeaderEpoch, c.Owner, 0
+	k.replaceOwner(c.Owner)
+	k.leaderEpoch = c.LeaderEpoch
 	s.write(now, token, c, k, 0, k.state)
 }
 

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -158,5 +160,41 @@ func TestRuleAFullRosterHonorsEveryWish(t *testing.T) {
 	for i, w := range wishes {
 		of := set.For(w.Topic)
 		require.True(t, set.Honors(w) && of.Takes(group, w.Topic, &log[i]) && (of.Ordered || !w.Ordered), i)
+	}
+}
+
+func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
+	claim := share.Call{Op: share.Claim, Owner: 1, End: 100}
+	save := func(n int64) share.Call {
+		return share.Call{Op: share.Save, Owner: 1, Number: n, State: share.State{Next: 10 * n}}
+	}
+	for name, between := range map[string]share.Call{
+		"same owner": save(2), "next owner": {Op: share.Claim, Owner: 2, End: 100}, "reset": {Op: share.Reset, State: share.State{Next: 20}},
+	} {
+		for _, moves := range []bool{false, true} {
+			m, log := share.NewStore(), []fsm.Record(nil)
+			serve := func(c share.Call) share.Response {
+				m.Serve(0, 1, &c)
+				rd, _ := m.Ready()
+				for _, w := range rd.Writes {
+					log = append(log, w.Records...)
+					m.Written(w.ID, 0, kerr.None)
+					rd, _ = m.Ready()
+				}
+				return rd.Replies[0].Value.(share.Response)
+			}
+			for _, c := range []share.Call{claim, save(1), save(2), between} {
+				require.Zero(t, serve(c).Code, name)
+			}
+			if moves {
+				m = share.NewStore()
+				for _, r := range log {
+					require.NoError(t, m.Load(0, r.Key, r.Value))
+				}
+			}
+			serve(claim)
+			require.Equal(t, kerr.FencedStateEpoch, serve(save(1)).Code, name)
+			require.EqualValues(t, 20, serve(share.Call{Op: share.Read}).State.Next, name)
+		}
 	}
 }
