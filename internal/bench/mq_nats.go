@@ -18,6 +18,7 @@ type natsOf struct {
 	servers     int
 	inProcess   bool // clients connect in memory, else over TCP
 	disk, fsync bool // streams are files, synced at each message or every two minutes
+	workQueue   bool // the stream deletes what is acknowledged
 }
 
 // natsServers is nats-server with JetStream in this process.
@@ -109,10 +110,14 @@ func (s *natsServers) createStream(ctx context.Context) error {
 	if s.of.disk {
 		storage = jetstream.FileStorage
 	}
+	retention := jetstream.LimitsPolicy
+	if s.of.workQueue {
+		retention = jetstream.WorkQueuePolicy
+	}
 	return await(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
-		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: mqTopic, Subjects: []string{mqTopic}, Storage: storage, Replicas: s.of.servers})
+		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: mqTopic, Subjects: []string{mqTopic}, Storage: storage, Retention: retention, Replicas: s.of.servers})
 		return err
 	})
 }

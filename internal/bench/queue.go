@@ -233,7 +233,8 @@ func (b *natsBus) Close() error {
 	return b.natsServers.Close()
 }
 
-func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
+// fill publishes the jobs that wait, and returns their consumer.
+func (b *natsBus) fill(ctx context.Context, waiting int) (jetstream.Consumer, error) {
 	for i := range waiting {
 		if _, err := b.js.PublishAsync(mqTopic, b.value); err != nil {
 			return nil, err
@@ -246,7 +247,11 @@ func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
 			}
 		}
 	}
-	c, err := b.js.CreateConsumer(ctx, mqTopic, jetstream.ConsumerConfig{Durable: mqTopic, AckPolicy: jetstream.AckExplicitPolicy})
+	return b.js.CreateConsumer(ctx, mqTopic, jetstream.ConsumerConfig{Durable: mqTopic, AckPolicy: jetstream.AckExplicitPolicy})
+}
+
+func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
+	c, err := b.fill(ctx, waiting)
 	if err != nil {
 		return nil, err
 	}
