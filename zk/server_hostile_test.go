@@ -397,6 +397,7 @@ func TestWaitingRequestKeepsNoDeadClient(t *testing.T) {
 		require.EqualValues(t, 5, e.Server(1).Stats().Sessions)
 		require.NoError(t, w.Close())
 		time.Sleep(5 * time.Second)
+		synctest.Wait()
 		require.EqualValues(t, 4, e.Server(1).Stats().Sessions)
 	})
 }
