@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -20,9 +21,17 @@ import (
 //   - it has been suspected, by any broker;
 //   - it has won an election for controller in spite of them;
 //   - the broker that is refused is suspected itself, which points to the network.
+//
+// A firewall can also make all others refuse one broker. If that broker suspected them all, it would be left as the only
+// member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
+// wait until the last suspect accepts connections again, or has proved dead by not refuting the suspicion.
 
 // refusedDials is how many dials in a row must be refused.
 const refusedDials = 2
+
+// RefuteAfter is how long a suspected broker waits before it declares that it is alive. Its port does refuse
+// connections, so its partitions should move first. A suspect that stays silent for twice as long is dead.
+const RefuteAfter = time.Second
 
 // Peer is one registration of a broker.
 type Peer struct {
@@ -64,6 +73,8 @@ type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the broker has joined since
 	refuted     bool                    // the znode is to be deleted
+	since       time.Time               // of this broker's first dial of the suspect
+	confirmed   bool                    // the suspect has had the time to refute it
 }
 
 func newFailover() failover {
@@ -89,12 +100,18 @@ func (c *Controller) contact(p Peer) *contact {
 }
 
 // Dialed reports the outcome of a dial.
-func (c *Controller) Dialed(p Peer, outcome Dial) {
+func (c *Controller) Dialed(p Peer, outcome Dial, now time.Time) {
 	k := c.contact(p)
 	if k == nil || !slices.Contains(c.watched, p) {
 		return
 	}
 	c.stirred = true
+	if s := c.suspicions[p.Broker]; c.suspected(p.Broker) {
+		if s.since.IsZero() {
+			s.since = now
+		}
+		s.confirmed = now.Sub(s.since) >= 2*RefuteAfter
+	}
 	switch outcome {
 	case DialAccepted:
 		k.refused, k.spent = 0, false
@@ -134,7 +151,15 @@ func (c *Controller) refuses(broker int32) bool {
 
 // accuses reports whether this broker has reason for a new suspicion of another.
 func (c *Controller) accuses(broker int32) bool {
-	return c.refuses(broker) && !c.contacts[broker].spent && !c.isLeaving(broker)
+	return c.refuses(broker) && !c.contacts[broker].spent && !c.isLeaving(broker) && !c.mayBeCutOff()
+}
+
+// mayBeCutOff reports whether a broker that has been suspected still refuses this one, and may be alive.
+func (c *Controller) mayBeCutOff() bool {
+	return slices.ContainsFunc(c.watched, func(p Peer) bool {
+		dead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
+		return c.refuses(p.Broker) && c.contacts[p.Broker].spent && !dead
+	})
 }
 
 // noteElected follows the election of a controller, which shows that its broker is alive.
@@ -228,13 +253,14 @@ func (c *Controller) watch() {
 	c.watched = peers
 }
 
-// planSuspicions records new suspicions, and deletes those that are refuted or whose registration is gone.
+// planSuspicions records a new suspicion, and deletes those that are refuted or whose registration is gone.
 func (c *Controller) planSuspicions() {
 	write := pending{failover: true}
 	var ops []layout.Op
 	for _, p := range c.watched {
 		if c.accuses(p.Broker) {
 			write.accused, ops = append(write.accused, p), append(ops, c.accusation(p))
+			break
 		}
 	}
 	for _, b := range slices.Sorted(maps.Keys(c.suspicions)) {

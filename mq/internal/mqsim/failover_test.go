@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
@@ -32,6 +33,7 @@ type route struct{ from, to int32 }
 type gate struct {
 	outcome controller.Dial
 	fetches bool // the connection for fetches broke too
+	probes  bool // and the watchdog's probes fail
 }
 
 func (b *broker) rewatch() {
@@ -45,7 +47,7 @@ func (b *broker) rewatch() {
 	}
 	if b.ctl.Suspected() && !b.refuting {
 		b.refuting = true
-		b.after(time.Second, func() { b.refuting = false; b.ctl.Refute(); b.drain() })
+		b.after(controller.RefuteAfter, func() { b.refuting = false; b.ctl.Refute(); b.drain() })
 	}
 }
 
@@ -76,7 +78,7 @@ func (b *broker) dialed(p controller.Peer, w *watch, outcome controller.Dial) {
 	if outcome == controller.DialAccepted {
 		delete(b.accused, p)
 	}
-	b.ctl.Dialed(p, outcome)
+	b.ctl.Dialed(p, outcome, time.Unix(0, 0).Add(b.c.e.Now()))
 	b.drain()
 }
 
@@ -122,7 +124,7 @@ func (c *cluster) shutGates(r *rand.Rand, outcome controller.Dial) {
 	for _, from := range c.brokers {
 		for _, to := range c.brokers {
 			if (victim == 0 || to.id == victim) && (all || sim.Chance(r, 0.5)) {
-				c.gates[route{from.id, to.id}] = gate{outcome, fetches}
+				c.gates[route{from.id, to.id}] = gate{outcome: outcome, fetches: fetches}
 				from.hangUp(to.id)
 			}
 		}
@@ -177,6 +179,46 @@ func (c *cluster) drillRefusals(r *rand.Rand) error {
 	}
 	clear(c.gates)
 	return c.runFor(3 * time.Second)
+}
+
+// drillRejected has a firewall reject the connections between one broker and all others, which the brokers notice one
+// after the other. Every partition must keep a healthy member in its ISR, and go on.
+func (c *cluster) drillRejected(r *rand.Rand) error {
+	defer c.setLagTicks(c.lagTicks)
+	c.setLagTicks(1000)
+	b := c.replicaOf(r)
+	for _, o := range c.brokers {
+		if o != b {
+			c.gates[route{b.id, o.id}], c.gates[route{o.id, b.id}] = rejected, rejected
+			c.e.After(time.Duration(sim.LogUniform(r, 1e6, 1e9)), func() { b.hangUp(o.id) })
+			c.e.After(time.Duration(sim.LogUniform(r, 1e7, 3e9)), func() { o.hangUp(b.id) })
+		}
+	}
+	for range 140 {
+		if err := c.runFor(50 * time.Millisecond); err != nil {
+			return err
+		}
+		for n, t := range c.check.truth {
+			if slices.Equal(t.state.ISR, []int32{b.id}) {
+				return fmt.Errorf("broker %d, which all others reject, is alone in the ISR of partition %d", b.id, n)
+			}
+		}
+	}
+	return c.commits()
+}
+
+// TestRejected runs drillRejected.
+func TestRejected(t *testing.T) {
+	sim.Batch{Package: "./mq/internal/mqsim", Name: "TestRejected", Seeds: "1-16", Run: func(e *sim.Engine) error {
+		c := startCalm(e)
+		err := c.runFor(5 * time.Second)
+		if err == nil && !c.brokers[0].released { // otherwise nobody suspects or reports
+			err = c.drillRejected(e.Rand("sickness drill"))
+		}
+		e.Count("ops", uint64(c.clients[0].sent))
+		e.Count("faults", 1)
+		return err
+	}}.Test(t)
 }
 
 // drillKill kills a broker. Others must have taken over within half a second, while it is still registered.

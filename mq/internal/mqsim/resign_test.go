@@ -100,7 +100,7 @@ func (b *broker) check() {
 func (b *broker) unreached() (all []layout.Registration) {
 	for _, o := range b.c.brokers {
 		n, live := b.image[layout.BrokerPath(o.id)]
-		cut := b.c.gates[route{b.id, o.id}] == severed || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
+		cut := b.c.gates[route{b.id, o.id}].probes || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
 		if b.silent[o.id]++; !live || o == b || o.up && !cut {
 			b.silent[o.id] = 0
 		}
@@ -128,8 +128,8 @@ func (b *broker) visit(p *partition) {
 	}
 }
 
-// severed is a route that nothing passes.
-var severed = gate{controller.DialFailed, true}
+// Routes that nothing passes: packets are dropped, or a firewall rejects them.
+var severed, rejected = gate{controller.DialFailed, true, true}, gate{controller.DialRefused, true, true}
 
 // cutPort cuts the routes to a broker's port, those from it to the others' ports, or both.
 func (c *cluster) cutPort(b *broker, in, out bool) {
