@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
@@ -189,7 +188,7 @@ func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
 		addr := s.c.Broker(s.victim).Addr()
 		s.net.fail(addr, syscall.ECONNREFUSED)
 		s.produceToAll()
-		pause(ctx, controller.RefuteAfter/2)
+		pause(ctx, zksession.RefuteAfter/2)
 		require.Zero(t, s.stat(layout.SuspicionsPath).NumChildren, "the broker fetches")
 		before := s.c.Broker(s.other).view.Image()
 		pause(ctx, longSession)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -22,16 +21,16 @@ import (
 //   - it has won an election for controller in spite of them;
 //   - the broker that is refused is suspected itself, which points to the network.
 //
-// A firewall can also make all others refuse one broker. If that broker suspected them all, it would be left as the only
+// A firewall can also make all others refuse one broker. If that broker suspected them all, it would be the only
 // member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
 // wait until the last suspect accepts connections again, or has proved dead by not refuting the suspicion.
 
 // refusedDials is how many dials in a row must be refused.
 const refusedDials = 2
 
-// RefuteAfter is how long a suspected broker waits before it declares that it is alive. Its port does refuse
+// RefuteMillis is how long a suspected broker waits before it declares that it is alive. Its port does refuse
 // connections, so its partitions should move first. A suspect that stays silent for twice as long is dead.
-const RefuteAfter = time.Second
+const RefuteMillis = 1000
 
 // Peer is one registration of a broker.
 type Peer struct {
@@ -73,7 +72,8 @@ type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the broker has joined since
 	refuted     bool                    // the znode is to be deleted
-	since       time.Time               // of this broker's first dial of the suspect
+	dialed      bool                    // this broker has dialed the suspect since,
+	dialedAt    int64                   // first at this time
 	confirmed   bool                    // the suspect has had the time to refute it
 }
 
@@ -100,17 +100,17 @@ func (c *Controller) contact(p Peer) *contact {
 }
 
 // Dialed reports the outcome of a dial.
-func (c *Controller) Dialed(p Peer, outcome Dial, now time.Time) {
+func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	k := c.contact(p)
 	if k == nil || !slices.Contains(c.watched, p) {
 		return
 	}
 	c.stirred = true
 	if s := c.suspicions[p.Broker]; c.suspected(p.Broker) {
-		if s.since.IsZero() {
-			s.since = now
+		if !s.dialed {
+			s.dialed, s.dialedAt = true, nowMillis
 		}
-		s.confirmed = now.Sub(s.since) >= 2*RefuteAfter
+		s.confirmed = nowMillis-s.dialedAt >= 2*RefuteMillis
 	}
 	switch outcome {
 	case DialAccepted:

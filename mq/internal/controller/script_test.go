@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/script"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -64,7 +63,7 @@ func (s *stage) run(c *script.Cmd) {
 		}
 	case "dial":
 		for _, outcome := range c.Positional() {
-			s.c.Dialed(Peer{int32(c.Int("id")), int64(c.IntOr("incarnation", 1))}, map[string]Dial{"accepted": DialAccepted, "refused": DialRefused, "failed": DialFailed}[outcome], time.Unix(int64(c.IntOr("second", 0)), 0))
+			s.c.Dialed(Peer{int32(c.Int("id")), int64(c.IntOr("incarnation", 1))}, map[string]Dial{"accepted": DialAccepted, "refused": DialRefused, "failed": DialFailed}[outcome], 1000*int64(c.IntOr("second", 0)))
 		}
 	case "watched":
 		s.printf("%v", s.c.Watched())

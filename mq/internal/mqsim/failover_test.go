@@ -47,7 +47,7 @@ func (b *broker) rewatch() {
 	}
 	if b.ctl.Suspected() && !b.refuting {
 		b.refuting = true
-		b.after(controller.RefuteAfter, func() { b.refuting = false; b.ctl.Refute(); b.drain() })
+		b.after(controller.RefuteMillis*time.Millisecond, func() { b.refuting = false; b.ctl.Refute(); b.drain() })
 	}
 }
 
@@ -78,7 +78,7 @@ func (b *broker) dialed(p controller.Peer, w *watch, outcome controller.Dial) {
 	if outcome == controller.DialAccepted {
 		delete(b.accused, p)
 	}
-	b.ctl.Dialed(p, outcome, time.Unix(0, 0).Add(b.c.e.Now()))
+	b.ctl.Dialed(p, outcome, b.c.e.Now().Milliseconds())
 	b.drain()
 }
 

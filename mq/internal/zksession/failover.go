@@ -16,6 +16,8 @@ const (
 	// A watched broker is dialed again after a pause that doubles from redialPause to RedialPauseMax. A connection that
 	// lasts RedialPauseMax resets the pause.
 	redialPause, RedialPauseMax = time.Millisecond, time.Second
+	// RefuteAfter is how long a suspected broker waits before it declares that it is alive.
+	RefuteAfter = controller.RefuteMillis * time.Millisecond
 	// failoverWaitMax is how long responses wait for the successors of a broker that has hung up.
 	failoverWaitMax = 250 * time.Millisecond
 	// dyingMax is how long a killed process may still accept connections: the kernel closes its sockets one by one.
@@ -75,7 +77,7 @@ func (r *Controller) watchPeers() {
 			refute = nil
 		} else if refute == nil {
 			r.log.Info("this broker is taken for dead: its address has refused another broker", "listener", r.cfg.InterBrokerListenerName)
-			refute = time.After(controller.RefuteAfter)
+			refute = time.After(RefuteAfter)
 		}
 		for p, cancel := range watching {
 			if !slices.Contains(peers, p) {
@@ -106,7 +108,7 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	endWait, redial := func() {}, retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
-		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Now()) }
+		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Now().UnixMilli()) }
 		r.step(report)
 		if err == nil {
 			since, lasted := time.Now(), time.AfterFunc(dyingMax, endWait)
