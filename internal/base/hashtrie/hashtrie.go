@@ -1,0 +1,181 @@
+// Package hashtrie has an immutable map. A change returns a new map that shares all but one path of a tree with the
+// old one, so that publishing a version for each change does not copy all entries each time.
+package hashtrie
+
+import (
+	"hash/maphash"
+	"iter"
+	"slices"
+)
+
+const (
+	levelBits = 4
+	fanout    = 1 << levelBits
+	// leafMax is how many entries a leaf holds before it splits.
+	leafMax = 8
+)
+
+// seed is random, because clients choose the keys.
+var seed = maphash.MakeSeed()
+
+// Map is an immutable map, which is safe for concurrent use. The zero value is empty. Two Maps are == only if they have
+// the same entries, and a Map is == to its copies.
+type Map[K comparable, V any] struct {
+	root *node[K, V]
+	len  int
+}
+
+// node has either children, chosen by the next bits of the hash, or entries. A nil node is empty.
+type node[K comparable, V any] struct {
+	children *[fanout]*node[K, V]
+	entries  []*entry[K, V]
+}
+
+type entry[K comparable, V any] struct {
+	hash  uint64
+	key   K
+	value V
+}
+
+// Len returns the number of entries.
+func (m Map[K, V]) Len() int { return m.len }
+
+// Lookup returns the value of a key, and whether the map has it. It does not allocate.
+func (m Map[K, V]) Lookup(key K) (value V, ok bool) {
+	n := m.root
+	if n == nil {
+		return value, false
+	}
+	hash := maphash.Comparable(seed, key)
+	for rest := hash; n.children != nil; rest >>= levelBits {
+		if n = n.children[rest%fanout]; n == nil {
+			return value, false
+		}
+	}
+	if i := n.index(hash, key); i >= 0 {
+		return n.entries[i].value, true
+	}
+	return value, false
+}
+
+// Get returns the value of a key, or the zero value.
+func (m Map[K, V]) Get(key K) V {
+	value, _ := m.Lookup(key)
+	return value
+}
+
+// With returns a map in which the key has this value.
+func (m Map[K, V]) With(key K, value V) Map[K, V] {
+	if _, ok := m.Lookup(key); !ok {
+		m.len++
+	}
+	m.root = m.root.with(&entry[K, V]{maphash.Comparable(seed, key), key, value}, 0)
+	return m
+}
+
+// Without returns a map that lacks the key.
+func (m Map[K, V]) Without(key K) Map[K, V] {
+	if _, ok := m.Lookup(key); ok {
+		m.root, m.len = m.root.without(maphash.Comparable(seed, key), key, 0), m.len-1
+	}
+	return m
+}
+
+// All yields the entries in no particular order.
+func (m Map[K, V]) All() iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) {
+		m.root.each(func(e *entry[K, V]) bool { return yield(e.key, e.value) })
+	}
+}
+
+// Changed yields each key that only one of two maps has, or that was set between them, even to the same value. If one
+// map was made from the other, the cost is that of the changes.
+func (m Map[K, V]) Changed(other Map[K, V]) iter.Seq[K] {
+	return func(yield func(K) bool) { m.root.changed(other.root, yield) }
+}
+
+func (n *node[K, V]) index(hash uint64, key K) int {
+	for i, e := range n.entries {
+		if e.hash == hash && e.key == key {
+			return i
+		}
+	}
+	return -1
+}
+
+// with returns a copy of the node that has the entry. The levels above have used shift bits of the hash.
+func (n *node[K, V]) with(e *entry[K, V], shift uint) *node[K, V] {
+	if n == nil {
+		return &node[K, V]{entries: []*entry[K, V]{e}}
+	}
+	var children [fanout]*node[K, V]
+	switch i := n.index(e.hash, e.key); {
+	case i >= 0:
+		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:], []*entry[K, V]{e})}
+	case n.children != nil:
+		children = *n.children
+	case len(n.entries) < leafMax || shift >= 64:
+		return &node[K, V]{entries: slices.Concat(n.entries, []*entry[K, V]{e})}
+	}
+	for _, e := range append(slices.Clip(n.entries), e) {
+		child := &children[e.hash>>shift%fanout]
+		*child = (*child).with(e, shift+levelBits)
+	}
+	return &node[K, V]{children: new(children)}
+}
+
+// without returns a copy of the node without a key that it has, or nil if that was its last.
+func (n *node[K, V]) without(hash uint64, key K, shift uint) *node[K, V] {
+	if n.children == nil {
+		if len(n.entries) == 1 {
+			return nil
+		}
+		i := n.index(hash, key)
+		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:])}
+	}
+	children, i := *n.children, hash>>shift%fanout
+	if children[i] = children[i].without(hash, key, shift+levelBits); children == [fanout]*node[K, V]{} {
+		return nil
+	}
+	return &node[K, V]{children: &children}
+}
+
+func (n *node[K, V]) each(yield func(*entry[K, V]) bool) bool {
+	if n == nil {
+		return true
+	}
+	for _, e := range n.entries {
+		if !yield(e) {
+			return false
+		}
+	}
+	return n.children == nil || !slices.ContainsFunc(n.children[:], func(child *node[K, V]) bool { return !child.each(yield) })
+}
+
+// changed compares two nodes at the same place of their trees.
+func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
+	if n == other {
+		return true
+	}
+	if n != nil && other != nil && n.children != nil && other.children != nil {
+		for i, child := range n.children {
+			if !child.changed(other.children[i], yield) {
+				return false
+			}
+		}
+		return true
+	}
+	if n != nil && n.children != nil {
+		n, other = other, n
+	}
+	var few []*entry[K, V] // those of n, a leaf, that other has not shown yet
+	if n != nil {
+		few = slices.Clone(n.entries)
+	}
+	more := other.each(func(e *entry[K, V]) bool {
+		same := slices.Contains(few, e)
+		few = slices.DeleteFunc(few, func(f *entry[K, V]) bool { return f.key == e.key })
+		return same || yield(e.key)
+	})
+	return more && !slices.ContainsFunc(few, func(e *entry[K, V]) bool { return !yield(e.key) })
+}
