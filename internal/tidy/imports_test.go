@@ -27,10 +27,10 @@ var layers = map[string][]string{
 	"mq/internal/backend":         {"mq/internal/cut", "mq/internal/manage", "mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
 	"mq/internal/api":             {"mq/internal/cut", "mq/internal/intercept", "mq/internal/manage", "mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
-	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "mq/internal/share", "wal", "internal"},
+	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "mq/internal/share", "mq/internal/superseded", "wal", "internal"},
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/logdir", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base/owner"},
 	"mq/internal/pack":            {"wal", "internal"},
-	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/invariant"},
+	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/hashtrie", "internal/base/invariant"},
 	"mq/internal/metrics":         {"mq/internal/manage", "mq/internal/replicas", "mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta", "internal/base/promtext"},
 	"mq/internal/burst":           {"wal/vfs", "internal/base/descriptors", "internal/base/sendfile"},
 	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "internal"},
@@ -84,8 +84,10 @@ var layers = map[string][]string{
 	"mq/internal/cut":     {"mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/restore": {"mq/internal/backend", "mq/internal/batch", "mq/internal/brokercfg", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/group", "mq/internal/layout", "mq/internal/logdir", "mq/internal/meta", "mq/internal/partition", "mq/internal/share", "mq/internal/txn", "wal", "internal/storage"},
 
-	"mq/internal/acl":     {"mq/internal/layout"},
-	"mq/internal/quota":   {"mq/internal/layout"},
+	"mq/internal/superseded": {"wal/vfs"},
+
+	"mq/internal/acl":     {"mq/internal/layout", "internal/base/hashtrie"},
+	"mq/internal/quota":   {"mq/internal/layout", "internal/base/hashtrie"},
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
@@ -120,7 +122,7 @@ var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes"
 var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/security/digestmd5", "internal/security/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
-	"mq/internal/consumergroup", "internal/base/placement",
+	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 }
 

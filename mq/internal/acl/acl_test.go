@@ -47,9 +47,9 @@ func TestSetJudgesAsTheList(t *testing.T) {
 			require.True(t, ok)
 			e := b.Entry
 			e.Host = strings.Replace(e.Host, "::1", "0:0:0:0:0:0:0:1", 1)
-			entries, err := Decode(Encode(append(set.Entries(r), e)))
+			list, err := set.List(r).Read(with(set.List(r), e).Value())
 			require.NoError(t, err)
-			set.Put(r, entries)
+			set.Put(r, list)
 			all = append(all, b)
 		}
 		c, some := Client{"User:a", "::1"}, false
@@ -101,7 +101,7 @@ func TestJudgeEvery(t *testing.T) {
 		set := new(Set).Clone()
 		for range rng.IntN(5) {
 			r := pick(rng, Resource{Topic, Literal, Wildcard}, Resource{Topic, pick(rng, Literal, Prefixed), pick(rng, "a", "ab", "b")}, Resource{Group, Literal, "a"})
-			set.Put(r, append(set.Entries(r), Entry{pick(rng, "User:a", "User:b", everybody), Wildcard, pick(rng, Read, Write, All), pick(rng, Allow, Allow, Deny)}))
+			set.Put(r, with(set.List(r), Entry{pick(rng, "User:a", "User:b", everybody), Wildcard, pick(rng, Read, Write, All), pick(rng, Allow, Allow, Deny)}))
 		}
 		for _, open := range []bool{false, true} {
 			grants := func(v Verdict) bool { return v == Allowed || open && v == NoACL }

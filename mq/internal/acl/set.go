@@ -2,10 +2,13 @@ package acl
 
 import (
 	"cmp"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
 // Client is the party that asks.
@@ -25,57 +28,46 @@ func CanonicalHost(host string) string {
 
 // Set is all ACLs of a cluster. The zero value has none. A set that is shared does not change: changes go to a Clone.
 type Set struct {
-	lists map[Resource]*list
+	lists hashtrie.Map[Resource, List]
 	// prefixes are the lengths that prefixes have or had, ascending: a name is looked up once for each.
 	prefixes []int
 }
 
-// list is what is said of one resource.
-type list struct {
-	entries []Entry
-	// by has the entries by principal, with canonical hosts.
-	by map[string][]Entry
-}
+// Clone returns a set that can be changed. It copies nothing.
+func (s *Set) Clone() *Set { return new(*s) }
 
-// Clone returns a set that can be changed.
-func (s *Set) Clone() *Set {
-	c := &Set{lists: make(map[Resource]*list, len(s.lists)), prefixes: slices.Clone(s.prefixes)}
-	maps.Copy(c.lists, s.lists)
-	return c
-}
-
-// Put replaces the entries of a resource.
-func (s *Set) Put(r Resource, entries []Entry) {
-	if len(entries) == 0 {
-		delete(s.lists, r)
+// Put replaces the list of a resource.
+func (s *Set) Put(r Resource, l List) {
+	if l.value == nil {
+		s.lists = s.lists.Without(r)
 		return
 	}
-	l := &list{entries: entries, by: map[string][]Entry{}}
-	for _, e := range entries {
-		e.Host = CanonicalHost(e.Host)
-		l.by[e.Principal] = append(l.by[e.Principal], e)
-	}
-	s.lists[r] = l
+	s.lists = s.lists.With(r, l)
 	if i, known := slices.BinarySearch(s.prefixes, len(r.Name)); r.Pattern == Prefixed && !known {
-		s.prefixes = slices.Insert(s.prefixes, i, len(r.Name))
+		s.prefixes = slices.Insert(slices.Clone(s.prefixes), i, len(r.Name))
 	}
 }
 
 // Closed returns entries that deny everybody everything: what counts for a znode that cannot be read.
 func Closed() []Entry { return []Entry{{everybody, Wildcard, All, Deny}} }
 
-// Entries returns those of a resource. They must not be changed.
-func (s *Set) Entries(r Resource) []Entry {
-	if l := s.lists[r]; l != nil {
-		return l.entries
-	}
-	return nil
-}
+// List returns the ACLs of a resource.
+func (s *Set) List(r Resource) List { return s.lists.Get(r) }
 
 // Resources returns the resources that a filter selects, sorted.
 func (s *Set) Resources(f *Filter) []Resource {
 	var found []Resource
-	for r := range s.lists {
+	if f.ResourceName != nil && f.ResourcePatternType != kmsg.ACLResourcePatternTypeMatch {
+		for t := range Types {
+			for _, r := range [...]Resource{{Type(t), Literal, *f.ResourceName}, {Type(t), Prefixed, *f.ResourceName}} {
+				if r.Fits(f) && s.List(r).value != nil {
+					found = append(found, r)
+				}
+			}
+		}
+		return found
+	}
+	for r := range s.lists.All() {
 		if r.Fits(f) {
 			found = append(found, r)
 		}
@@ -99,17 +91,17 @@ const (
 
 // Judge says whether a client may do something to a resource. It does not allocate.
 func (s *Set) Judge(c Client, op Operation, t Type, name string) Verdict {
-	return max(s.lists[Resource{t, Literal, name}].judge(c, op), s.judgeAll(c, op, t, name))
+	return max(s.List(Resource{t, Literal, name}).judge(c, op), s.judgeAll(c, op, t, name))
 }
 
 // judgeAll goes by the ACLs that are about every resource whose name begins with prefix.
 func (s *Set) judgeAll(c Client, op Operation, t Type, prefix string) Verdict {
-	v := s.lists[Resource{t, Literal, Wildcard}].judge(c, op)
+	v := s.List(Resource{t, Literal, Wildcard}).judge(c, op)
 	for _, n := range s.prefixes {
 		if n > len(prefix) {
 			break
 		}
-		v = max(v, s.lists[Resource{t, Prefixed, prefix[:n]}].judge(c, op))
+		v = max(v, s.List(Resource{t, Prefixed, prefix[:n]}).judge(c, op))
 	}
 	return v
 }
@@ -120,7 +112,7 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 	if v >= Allowed {
 		return v
 	}
-	for r, l := range s.lists {
+	for r, l := range s.lists.All() {
 		if r.Type == t && l.judge(c, op) == Allowed && s.judgeAll(c, op, t, r.Name) != Denied {
 			return Allowed
 		}
@@ -135,7 +127,7 @@ func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 	if rest != Allowed && rest != NoACL {
 		return rest
 	}
-	for r, l := range s.lists {
+	for r, l := range s.lists.All() {
 		if r.Type == t && max(l.judge(c, op), s.judgeAll(c, op, t, r.Name)) != Allowed {
 			return NotAllowed
 		}
@@ -145,30 +137,10 @@ func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 
 // JudgeNamed is Judge by those ACLs alone that name the resource literally, or by a prefix of more than stem bytes.
 func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) Verdict {
-	v := s.lists[Resource{t, Literal, name}].judge(c, op)
+	v := s.List(Resource{t, Literal, name}).judge(c, op)
 	for _, n := range s.prefixes {
 		if stem < n && n <= len(name) {
-			v = max(v, s.lists[Resource{t, Prefixed, name[:n]}].judge(c, op))
-		}
-	}
-	return v
-}
-
-func (l *list) judge(c Client, op Operation) Verdict {
-	if l == nil {
-		return NoACL
-	}
-	v := NotAllowed
-	for _, principal := range [...]string{c.Principal, everybody} {
-		for _, e := range l.by[principal] {
-			about := e.Operation == op || e.Operation == All
-			switch {
-			case e.Host != Wildcard && e.Host != c.Host:
-			case e.Permission == Deny && about:
-				return Denied
-			case e.Permission == Allow && (about || implies(e.Operation, op)):
-				v = Allowed
-			}
+			v = max(v, s.List(Resource{t, Prefixed, name[:n]}).judge(c, op))
 		}
 	}
 	return v

@@ -40,11 +40,14 @@ type Admin struct {
 	creating map[string]bool
 	// missed is when it was last logged that an internal topic cannot be created, by topic.
 	missed map[string]time.Time
+	// notifications are the names of change notifications that were listed and have not expired, by their parent.
+	notifications map[string][]string
 }
 
 // New returns an admin that works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
 	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, missed: map[string]time.Time{}}
+	a.notifications = map[string][]string{}
 	a.producerIDs.lock = make(chan struct{}, 1)
 	return a
 }

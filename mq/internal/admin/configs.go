@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -185,7 +186,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		case err == nil:
 			a.awaitConfig(ctx, &node, next)
 			if node.broker != "" {
-				expireNotifications(ctx, session.ZK, layout.ConfigChangesPath)
+				a.expireNotifications(ctx, session.ZK, layout.ConfigChangesPath)
 			}
 			return backend.Outcome{}
 		case zksession.OutcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
@@ -232,26 +233,39 @@ func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[stri
 // notificationAge is how long a change notification is kept, as in Apache Kafka.
 const notificationAge = 15 * time.Minute
 
-// expireNotifications removes old change notifications, the oldest first and ReadChunk at most. What fails is left to
-// the next change.
-func expireNotifications(ctx context.Context, c *zk.Client, parent string) {
-	names, _, err := c.Children(ctx, parent)
-	if err != nil || len(names) == 0 {
-		return
+// expireNotifications removes old change notifications, the oldest first and ReadChunk at most. It lists them again
+// only when all of the last list are gone. What fails is left to the next list.
+func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent string) {
+	a.mu.Lock()
+	names := a.notifications[parent]
+	a.mu.Unlock()
+	if len(names) == 0 {
+		names, _, _ = c.Children(ctx, parent)
+		slices.Sort(names)
 	}
 	ops := make([]zk.Op, 0, zksession.ReadChunk)
 	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
 		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
+	}
+	if len(ops) == 0 {
+		return
 	}
 	found, err := c.MultiRead(ctx, ops...)
 	if err != nil {
 		return
 	}
 	for i := range found {
-		if r := &found[i]; r.Err == nil && time.Now().UnixMilli()-r.Stat.Ctime > notificationAge.Milliseconds() {
+		if r := &found[i]; r.Err == nil {
+			if time.Now().UnixMilli()-r.Stat.Ctime <= notificationAge.Milliseconds() {
+				break
+			}
 			_ = c.Delete(ctx, r.Path, zk.AnyVersion)
 		}
+		names = names[1:]
 	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.notifications[parent] = names
 }
 
 // AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session

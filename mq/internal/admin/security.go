@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"path"
-	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -30,21 +28,26 @@ const (
 )
 
 // UpdateACLs implements backend.Security.
-func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) backend.Outcome {
-	var next []acl.Entry
+func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
+	img := a.Image()
+	known := img.ACLs.List(r)
+	var next acl.List
 	u := znodeUpdate{
-		path: r.Path(),
+		path: r.Path(), known: known.Value(), knownZxid: img.ACLZxid(r),
 		change: func(data []byte) ([]byte, backend.Outcome) {
-			entries, _ := acl.Decode(data) // an unreadable value decodes as a denial, which can be deleted
-			if next = change(slices.Clone(entries)); slices.Equal(next, entries) {
+			list, _ := known.Read(data) // an unreadable value decodes as a denial, which can be deleted
+			var gone []acl.Entry
+			next, gone = list.Apply(change)
+			if removed = append(removed, gone...); bytes.Equal(next.Value(), list.Value()) {
 				return data, backend.Outcome{}
 			}
-			return acl.Encode(next), backend.Outcome{}
+			return next.Value(), backend.Outcome{}
 		},
-		shown: func(img *meta.Image) bool { return slices.Equal(img.ACLs.Entries(r), next) },
+		shown: func(img *meta.Image) bool { return bytes.Equal(img.ACLs.List(r).Value(), next.Value()) },
 	}
 	u.notificationPrefix, u.notification = r.Announcement()
-	return a.update(ctx, &u)
+	out := a.update(ctx, &u)
+	return removed, out
 }
 
 // UpdateClientConfig implements backend.Security.
@@ -64,7 +67,7 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 			}
 			return layout.EncodeConfig(next), out
 		},
-		shown: func(img *meta.Image) bool { return maps.Equal(img.ClientConfigs[e], next) },
+		shown: func(img *meta.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) },
 	})
 }
 
@@ -76,6 +79,19 @@ type znodeUpdate struct {
 	notification       []byte
 	change             func(data []byte) ([]byte, backend.Outcome)
 	shown              func(*meta.Image) bool
+	// known, if it is not nil, stands for the znode's value while that has the mzxid knownZxid.
+	known     []byte
+	knownZxid int64
+}
+
+// read returns the znode's value. It does not transfer a value that is known: a list of ACLs may be long.
+func (u *znodeUpdate) read(ctx context.Context, c *zk.Client) ([]byte, zk.Stat, error) {
+	if u.known != nil {
+		if stat, err := c.Exists(ctx, u.path); err == nil && stat.Mzxid == u.knownZxid {
+			return u.known, stat, nil
+		}
+	}
+	return c.Get(ctx, u.path)
 }
 
 // update writes an update, which any broker may do, and waits until the image shows it.
@@ -90,7 +106,7 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	for {
-		out, err := u.try(ctx, session.ZK, a.cfg)
+		out, err := a.try(ctx, session.ZK, u)
 		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
 		switch {
 		case out.Code != kerr.None:
@@ -107,11 +123,11 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	}
 }
 
-func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out backend.Outcome, err error) {
+func (a *Admin) try(ctx context.Context, c *zk.Client, u *znodeUpdate) (out backend.Outcome, err error) {
 	if err := c.Sync(ctx, "/"); err != nil { // or a stale value could make a revocation seem needless
 		return out, err
 	}
-	data, stat, err := c.Get(ctx, u.path)
+	data, stat, err := u.read(ctx, c)
 	missing := errors.Is(err, zk.ErrNoNode)
 	if err != nil && !missing {
 		return out, err
@@ -124,21 +140,21 @@ func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Conf
 	case len(next) > max(securityBytesMax, len(data)):
 		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
 	case missing:
-		op = zksession.CreateOp(cfg, u.path, next, zk.Persistent)
+		op = zksession.CreateOp(a.cfg, u.path, next, zk.Persistent)
 	case next == nil && stat.NumChildren == 0:
 		op = zk.DeleteOp(u.path, stat.Version)
 	default:
 		op = zk.SetOp(u.path, next, stat.Version)
 	}
-	write := []zk.Op{op, zksession.CreateOp(cfg, u.notificationPrefix, u.notification, zk.PersistentSequential)}
+	write := []zk.Op{op, zksession.CreateOp(a.cfg, u.notificationPrefix, u.notification, zk.PersistentSequential)}
 	results, err := c.Multi(ctx, write...)
 	if errors.Is(err, zk.ErrNoNode) {
-		if err = zksession.EnsurePaths(ctx, cfg, c, path.Dir(u.path), path.Dir(u.notificationPrefix)); err == nil {
+		if err = zksession.EnsurePaths(ctx, a.cfg, c, path.Dir(u.path), path.Dir(u.notificationPrefix)); err == nil {
 			results, err = c.Multi(ctx, write...)
 		}
 	}
-	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // every 50th time, since it lists all notifications
-		expireNotifications(ctx, c, path.Dir(u.notificationPrefix))
+	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // every 50th time, since it reads many notifications
+		a.expireNotifications(ctx, c, path.Dir(u.notificationPrefix))
 	}
 	return out, err
 }

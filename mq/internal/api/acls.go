@@ -46,10 +46,8 @@ func (s *Server) describeACLs(cl *call, req *kmsg.DescribeACLsRequest) {
 	set := s.backend.Metadata.Image().ACLs
 	for _, r := range set.Resources(f) {
 		out := kmsg.DescribeACLsResponseResource{ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern}
-		for _, e := range set.Entries(r) {
-			if e.Fits(f) {
-				out.ACLs = append(out.ACLs, kmsg.DescribeACLsResponseResourceACL{Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission})
-			}
+		for _, e := range set.List(r).Select(f) {
+			out.ACLs = append(out.ACLs, kmsg.DescribeACLsResponseResourceACL{Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission})
 		}
 		if len(out.ACLs) > 0 {
 			resp.Resources = append(resp.Resources, out)
@@ -81,9 +79,7 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 		updates.SetLimit(updatesMax)
 		for r := range places {
 			updates.Go(func() error {
-				out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
-					return distinct(append(entries, added[r]...))
-				})
+				_, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Add: added[r]})
 				for _, at := range places[r] {
 					result(at, out)
 				}
@@ -121,22 +117,12 @@ func (s *Server) selected(f *acl.Filter) []acl.Resource {
 		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
 	}
 	set := s.backend.Metadata.Image().ACLs
-	return slices.DeleteFunc(set.Resources(f), func(r acl.Resource) bool {
-		return !slices.ContainsFunc(set.Entries(r), func(e acl.Entry) bool { return e.Fits(f) })
-	})
+	return slices.DeleteFunc(set.Resources(f), func(r acl.Resource) bool { return len(set.List(r).Select(f)) == 0 })
 }
 
 // deleteEntries deletes the entries of one resource that a filter selects, and adds them to the result.
 func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
-	var gone []acl.Entry // of all attempts: one whose response was lost may have succeeded
-	out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
-		return slices.DeleteFunc(entries, func(e acl.Entry) bool {
-			if e.Fits(f) {
-				gone = append(gone, e)
-			}
-			return e.Fits(f)
-		})
-	})
+	gone, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Remove: f})
 	if out.Code != kerr.None && len(gone) == 0 {
 		result.ErrorCode, result.ErrorMessage = int16(out.Code), optional(out.Text)
 	}

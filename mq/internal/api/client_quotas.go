@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 	"fmt"
+	"iter"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -20,8 +21,7 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 		return
 	}
 	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
-	configs := s.backend.Metadata.Image().ClientConfigs
-	for e, config := range configs {
+	for e, config := range s.quotaCandidates(req) {
 		if !selectsEntity(req, e) {
 			continue
 		}
@@ -40,6 +40,22 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 			resp.Entries = append(resp.Entries, entry)
 		}
 	}
+}
+
+// quotaCandidates yields the configurations that a valid filter may select: one, if the filter names an entity exactly.
+func (s *Server) quotaCandidates(req *kmsg.DescribeClientQuotasRequest) iter.Seq2[quota.Entity, map[string]string] {
+	configs := s.backend.Metadata.Image().ClientConfigs
+	var e quota.Entity
+	for _, c := range req.Components {
+		if c.MatchType != kmsg.QuotasMatchTypeExact {
+			return configs.All()
+		}
+		*e.Part(c.EntityType) = quota.Named(*c.Match)
+	}
+	if !req.Strict {
+		return configs.All()
+	}
+	return func(yield func(quota.Entity, map[string]string) bool) { yield(e, configs.Get(e)) }
 }
 
 func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {

@@ -22,14 +22,14 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 		requested[u.Name]++
 	}
 	if len(req.Users) == 0 {
-		for e := range configs {
+		for e := range configs.All() {
 			requested[e.User.Name] = 0
 		}
 	}
 	for _, user := range slices.Sorted(maps.Keys(requested)) {
 		r := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user}
 		for _, m := range sasl.SCRAMs {
-			if c, ok := sasl.ParseCredential(configs[quota.Entity{User: quota.Named(user)}][m.Name]); ok {
+			if c, ok := sasl.ParseCredential(configs.Get(quota.Entity{User: quota.Named(user)})[m.Name]); ok {
 				r.CredentialInfos = append(r.CredentialInfos, kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{Mechanism: m.Code, Iterations: int32(c.Iterations)})
 			}
 		}

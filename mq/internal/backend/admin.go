@@ -56,9 +56,11 @@ type Dirs interface {
 
 // Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
 type Security interface {
-	// UpdateACLs replaces a resource's entries by the result of change, which may be called again with newer entries.
-	UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) Outcome
-	// UpdateClientConfig is like UpdateACLs for an entity's configuration. It writes nothing if change fails.
+	// UpdateACLs changes a resource's entries. It returns those that any of its attempts has removed, since one whose
+	// response was lost may have succeeded.
+	UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) ([]acl.Entry, Outcome)
+	// UpdateClientConfig lets change modify an entity's configuration, and may call it again with a newer one. It writes
+	// nothing if change fails.
 	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
 }
 

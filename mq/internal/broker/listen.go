@@ -86,7 +86,7 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 	how.Unmetered = how.InterBroker && len(b.cfg.Listeners) > 1
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
 		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
-			return b.view.Image().ClientConfigs[quota.Entity{User: quota.Named(user)}]
+			return b.view.Image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})
 		})
 	}
 	return how, err

@@ -71,9 +71,11 @@ func anybody(user string) *sasl.Client {
 
 // only makes a permission the one ACL of a resource.
 func (g *guarded) only(user string, op acl.Operation, kind acl.Type, name string) {
-	require.Zero(g.t, g.c.Broker(1).admin.UpdateACLs(g.ctx, acl.Resource{Type: kind, Pattern: acl.Literal, Name: name}, func([]acl.Entry) []acl.Entry {
-		return []acl.Entry{{Principal: "User:" + user, Host: "*", Operation: op, Permission: acl.Allow}}
-	}))
+	_, out := g.c.Broker(1).admin.UpdateACLs(g.ctx, acl.Resource{Type: kind, Pattern: acl.Literal, Name: name}, acl.Change{
+		Remove: &acl.Filter{Operation: kmsg.ACLOperationAny, PermissionType: kmsg.ACLPermissionTypeAny},
+		Add:    []acl.Entry{{Principal: "User:" + user, Host: "*", Operation: op, Permission: acl.Allow}},
+	})
+	require.Zero(g.t, out)
 	synctest.Wait()
 }
 

@@ -11,7 +11,7 @@ import (
 // Node is a znode as it was read.
 type Node struct {
 	Path  string
-	Data  []byte // not kept
+	Data  []byte // the Builder may keep it
 	Czxid int64
 	Mzxid int64
 	// Ctime is when it was created, in milliseconds.
@@ -86,7 +86,7 @@ func (b *Builder) Set(n Node) error {
 	}
 	b.seen[n.Path] = n.Mzxid
 	if ref.Kind == layout.KindACL || ref.Kind == layout.KindClientConfig {
-		return b.putSecurity(ref, n.Data)
+		return b.putSecurity(ref, n)
 	}
 	err := b.put(ref, &n)
 	if err != nil {
@@ -283,7 +283,7 @@ func (b *Builder) drop(ref layout.Ref) {
 	case layout.KindGroupConfig:
 		delete(b.groupConfigs(), ref.Entity)
 	case layout.KindACL, layout.KindClientConfig:
-		_ = b.putSecurity(ref, nil)
+		_ = b.putSecurity(ref, Node{})
 	}
 }
 

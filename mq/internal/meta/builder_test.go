@@ -2,10 +2,13 @@ package meta_test
 
 import (
 	"math/rand/v2"
+	"runtime"
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -85,4 +88,27 @@ func TestBuilderTombstonesAndRest(t *testing.T) {
 	require.Error(t, b.Set(node(layout.ClusterIDPath, []byte("{"), 3, 1)))
 	img, _ = b.Image()
 	require.Empty(t, img.ClusterID)
+}
+
+// An image shares the users and ACLs that did not change with the image before it.
+func TestOneMoreEntityCopiesLittle(t *testing.T) {
+	config := layout.EncodeConfig(map[string]string{"producer_byte_rate": "1"})
+	for parent, data := range map[string][]byte{
+		layout.UserConfigsPath: config, layout.LiteralACLsPath + "/Topic": acl.Encode(acl.Closed()),
+	} {
+		b, n := NewBuilder(), 0
+		add := func(count int) (bytes uint64) {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			for range count {
+				n++
+				require.NoError(t, b.Set(Node{Path: parent + "/e" + strconv.Itoa(n), Data: data, Mzxid: int64(n)}))
+				b.Image()
+			}
+			runtime.ReadMemStats(&after)
+			return after.TotalAlloc - before.TotalAlloc
+		}
+		first := add(100)
+		require.Less(t, add(900), 20*first, parent)
+	}
 }

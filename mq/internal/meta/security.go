@@ -1,8 +1,7 @@
 package meta
 
 import (
-	"maps"
-
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -16,15 +15,21 @@ type Security struct {
 	// access.
 	ACLsHidden bool
 	// ClientConfigs are the configurations of users, client ids and addresses.
-	ClientConfigs map[quota.Entity]map[string]string
+	ClientConfigs hashtrie.Map[quota.Entity, map[string]string]
 	// Quotas holds the quotas among ClientConfigs; nil if there are none.
 	Quotas *quota.Table
+
+	// aclZxids has the mzxid of each znode from which ACLs has a list.
+	aclZxids hashtrie.Map[acl.Resource, int64]
 }
+
+// ACLZxid returns the mzxid of the znode from which the image has a resource's ACLs, or 0.
+func (s *Security) ACLZxid(r acl.Resource) int64 { return s.aclZxids.Get(r) }
 
 // securityChanges is the Builder's state for Security.
 type securityChanges struct {
-	acls, configs bool            // the next image has its own copy
-	hidden        map[string]bool // by path
+	acls   bool            // the next image has its own copy
+	hidden map[string]bool // by path
 }
 
 // Hide records that ZooKeeper does not let the broker read a znode. A later Set or Remove of the path clears that.
@@ -47,8 +52,8 @@ func (b *Builder) acls() *acl.Set {
 	return b.image.ACLs
 }
 
-// putSecurity decodes a znode that holds ACLs or a client's configuration. data is nil if the znode was deleted.
-func (b *Builder) putSecurity(ref layout.Ref, data []byte) error {
+// putSecurity decodes a znode that holds ACLs or a client's configuration. n is zero if the znode was deleted.
+func (b *Builder) putSecurity(ref layout.Ref, n Node) error {
 	if ref.Kind == layout.KindACL {
 		delete(b.security.hidden, ref.Entity)
 		set := b.acls()
@@ -56,8 +61,12 @@ func (b *Builder) putSecurity(ref layout.Ref, data []byte) error {
 		if !ok {
 			return nil
 		}
-		entries, err := acl.Decode(data)
-		set.Put(r, entries)
+		list, err := set.List(r).Read(n.Data)
+		if set.Put(r, list); list.Value() == nil {
+			b.image.aclZxids = b.image.aclZxids.Without(r)
+		} else {
+			b.image.aclZxids = b.image.aclZxids.With(r, n.Mzxid)
+		}
 		return err
 	}
 	e, ok := quota.ParsePath(ref.Entity)
@@ -65,25 +74,20 @@ func (b *Builder) putSecurity(ref layout.Ref, data []byte) error {
 		return nil
 	}
 	next := b.other()
-	if !b.security.configs {
-		configs := make(map[quota.Entity]map[string]string, len(next.ClientConfigs))
-		maps.Copy(configs, next.ClientConfigs)
-		next.ClientConfigs, b.security.configs = configs, true
+	config, err := layout.DecodeSecretConfig(n.Data)
+	if len(config) > 0 {
+		next.ClientConfigs = next.ClientConfigs.With(e, config)
+	} else {
+		next.ClientConfigs = next.ClientConfigs.Without(e)
 	}
-	config, err := layout.DecodeSecretConfig(data)
-	if next.ClientConfigs[e] = config; len(config) == 0 {
-		delete(next.ClientConfigs, e)
-	}
+	next.Quotas = next.Quotas.With(e, config)
 	return err
 }
 
-// finishSecurity computes ACLsHidden and Quotas for the next image.
+// finishSecurity computes ACLsHidden for the next image.
 func (b *Builder) finishSecurity() {
 	if b.security.acls {
 		b.image.ACLsHidden = len(b.security.hidden) > 0
 	}
-	if b.security.configs {
-		b.image.Quotas = quota.NewTable(b.image.ClientConfigs)
-	}
-	b.security.acls, b.security.configs = false, false
+	b.security.acls = false
 }

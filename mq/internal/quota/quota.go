@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
 // Kind is what a quota limits.
@@ -59,43 +61,59 @@ func (k Kind) In(config map[string]string) (float64, bool) {
 }
 
 // Table has the limits of all entities, by kind. It does not change.
-type Table [len(Keys)]map[Entity]float64
+type Table [len(Keys)]hashtrie.Map[Entity, []spelled]
 
-// NewTable returns the quotas among configurations; nil if there is none.
-func NewTable(configs map[Entity]map[string]string) *Table {
-	var t *Table
-	for e, config := range configs {
-		if ip, err := netip.ParseAddr(e.IP.Name); err == nil {
-			e.IP.Name = ip.Unmap().WithZone("").String()
+// spelled is the limit from one znode. An address has a znode for each spelling, and the lowest limit holds.
+type spelled struct {
+	address string
+	limit   float64
+}
+
+// With returns a table in which an entity has the quotas of this configuration. A table without quotas is nil.
+func (t *Table) With(e Entity, config map[string]string) *Table {
+	var next Table
+	if t != nil {
+		next = *t
+	}
+	address := e.IP.Name
+	if ip, err := netip.ParseAddr(address); err == nil {
+		e.IP.Name = ip.Unmap().WithZone("").String()
+	}
+	for k := range Kind(len(Keys)) {
+		limits := slices.DeleteFunc(slices.Clone(next[k].Get(e)), func(s spelled) bool { return s.address == address })
+		if limit, ok := k.In(config); ok {
+			limits = append(limits, spelled{address, limit})
 		}
-		for k := range Kind(len(Keys)) {
-			limit, ok := k.In(config)
-			if !ok {
-				continue
-			}
-			if t == nil {
-				t = &Table{}
-			}
-			if t[k] == nil {
-				t[k] = map[Entity]float64{}
-			}
-			if other, twice := t[k][e]; !twice || limit < other { // an address in two spellings
-				t[k][e] = limit
-			}
+		if len(limits) > 0 {
+			next[k] = next[k].With(e, limits)
+		} else {
+			next[k] = next[k].Without(e)
 		}
 	}
-	return t
+	if next == (Table{}) {
+		return nil
+	}
+	return &next
+}
+
+func (t *Table) limit(k Kind, e Entity) (least float64, ok bool) {
+	for _, s := range t[k].Get(e) {
+		if !ok || s.limit < least {
+			least, ok = s.limit, true
+		}
+	}
+	return least, ok
 }
 
 // Find returns the limit that holds for a client, by Kafka's order from the most specific entity on. All clients with
 // the same sharers have it together.
 func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity, ok bool) {
-	if len(t[k]) == 0 {
+	if t[k].Len() == 0 {
 		return 0, sharers, false
 	}
 	for _, u := range [...]Part{Named(user), Default, {}} {
 		for _, c := range [...]Part{Named(client), Default, {}} {
-			if limit, ok = t[k][Entity{User: u, Client: c}]; !ok {
+			if limit, ok = t.limit(k, Entity{User: u, Client: c}); !ok {
 				continue
 			}
 			if u.Given {
@@ -112,8 +130,8 @@ func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity
 
 // ConnectionRate returns how many connections an address may make a second.
 func (t *Table) ConnectionRate(host string) (limit float64, ok bool) {
-	if limit, ok = t[Connections][Entity{IP: Named(host)}]; !ok {
-		limit, ok = t[Connections][Entity{IP: Default}]
+	if limit, ok = t.limit(Connections, Entity{IP: Named(host)}); !ok {
+		limit, ok = t.limit(Connections, Entity{IP: Default})
 	}
 	return limit, ok
 }

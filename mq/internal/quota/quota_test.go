@@ -13,18 +13,18 @@ func TestMostSpecificQuotaHolds(t *testing.T) {
 		"users/u/clients/c", "users/u/clients/<default>", "users/u", "users/<default>/clients/c", "users/<default>/clients/<default>", "users/<default>",
 		"clients/c", "clients/<default>",
 	}
-	configs := map[Entity]map[string]string{{User: Named("x")}: {"SCRAM-SHA-256": "x", "producer_byte_rate": "NaN"}}
-	require.Nil(t, NewTable(configs))
+	var table *Table
+	require.Nil(t, table.With(Entity{User: Named("x")}, map[string]string{"SCRAM-SHA-256": "x", "producer_byte_rate": "NaN"}))
 	for n := len(order); n > 0; n-- {
 		e, ok := ParsePath("/config/" + order[n-1])
 		require.True(t, ok)
-		configs[e] = map[string]string{"producer_byte_rate": strconv.Itoa(n)}
-		limit, sharers, _ := NewTable(configs).Find(Produce, "u", "c")
+		table = table.With(e, map[string]string{"producer_byte_rate": strconv.Itoa(n)})
+		limit, sharers, _ := table.Find(Produce, "u", "c")
 		require.EqualValues(t, n, limit)
 		require.Equal(t, e.User.Given, sharers.User == Named("u"))
 		require.Equal(t, e.Client.Given, sharers.Client == Named("c"))
 	}
-	_, _, ok := NewTable(configs).Find(Fetch, "u", "c")
+	_, _, ok := table.Find(Fetch, "u", "c")
 	require.False(t, ok)
 }
 
@@ -56,4 +56,18 @@ func FuzzPath(f *testing.F) {
 			require.Equal(t, e, back)
 		}
 	})
+}
+
+func TestAddressInTwoSpellings(t *testing.T) {
+	var table *Table
+	set := func(address, rate string) float64 {
+		table = table.With(Entity{IP: Named(address)}, map[string]string{"connection_creation_rate": rate})
+		limit, _ := table.ConnectionRate("::1")
+		return limit
+	}
+	require.EqualValues(t, 5, set("0:0:0:0:0:0:0:1", "5"))
+	require.EqualValues(t, 5, set("::1", "9"))
+	require.EqualValues(t, 7, set("0:0:0:0:0:0:0:1", "7"))
+	require.EqualValues(t, 9, set("0:0:0:0:0:0:0:1", ""))
+	require.Nil(t, table.With(Entity{IP: Named("::1")}, nil))
 }
