@@ -27,7 +27,7 @@
 //	clock.go        the times of sending and of the append
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
-//	state.go        what is saved; store.go keeps it, codec.go has its formats
+//	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead
 //	redriven.go     which dead letters were sent back
 //	settings.go     the settings of a group

@@ -102,7 +102,10 @@ func (s *State) add(r Run) {
 }
 
 // changed returns the state after a change. It modifies neither.
-func (s *State) changed(change *State) State {
+func (s *State) changed(change *State) State { return s.overlaid(change, false) }
+
+// overlaid is changed, and keeps the runs that are Done if the result is to be a change itself.
+func (s *State) overlaid(change *State, keepDone bool) State {
 	out := *change
 	out.Runs = make([]Run, 0, len(s.Runs))
 	old, from := s.Runs, int64(0)
@@ -116,7 +119,7 @@ func (s *State) changed(change *State) State {
 		}
 	}
 	for _, r := range change.Runs {
-		if keepBelow(r.First); r.Fate != Done {
+		if keepBelow(r.First); r.Fate != Done || keepDone {
 			out.add(r)
 		}
 		from = r.Last + 1

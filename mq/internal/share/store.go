@@ -59,7 +59,10 @@ type Progress struct {
 // Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
 // compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
 type kept struct {
-	version
+	leaderEpoch int32
+	owner       uint64
+	number      int64
+	state       history
 	former      []uint64 // the last owners that were replaced, whose claims may still arrive again
 	key         []byte   // of slot 0, once that was written
 	slot, slots int      // the last slot written, and the highest that may have a record
@@ -154,9 +157,10 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
 	if slot == 0 {
 		k.replaceOwner(v.owner)
-		k.version, k.gone = v, false
+		k.leaderEpoch, k.number, k.state, k.gone = v.leaderEpoch, v.number, history{base: v.state}, false
 	} else if !k.gone {
-		k.number, k.state = v.number, k.state.changed(&v.state)
+		k.number = v.number
+		k.state.add(v.state)
 	}
 	return nil
 }
@@ -187,13 +191,13 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	case c.Op == Reset:
 		k := s.find(c.Group, c.Part)
 		k.replaceOwner(0)
-		k.gone, k.state = false, c.State
-		s.write(now, token, c, k, 0, k.state)
+		k.gone, k.state = false, history{base: c.State}
+		s.write(now, token, c, k, 0, *k.state.now())
 	case c.Op == Delete:
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
 	case c.Op == Read:
 		if k := s.groups[c.Group][c.Part]; k != nil && !k.gone {
-			s.Respond(token, Response{State: k.state})
+			s.Respond(token, Response{State: *k.state.now()})
 		} else {
 			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
 		}
@@ -201,7 +205,8 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 		var a Response
 		for _, part := range s.parts(c.Group) {
 			if k := s.groups[c.Group][part]; !k.gone {
-				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, k.state.Start(), k.state.Next - k.state.Pending()})
+				state := k.state.now()
+				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, state.Start(), state.Next - state.Pending()})
 			}
 		}
 		s.Respond(token, a)
@@ -224,15 +229,15 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 		return
 	}
 	if k.gone {
-		k.gone, k.state = false, c.State
+		k.gone, k.state = false, history{base: c.State}
 	}
 	// Within an epoch the log only grows, and the End of a delayed claim is stale.
-	if c.End < k.state.Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
-		k.state = k.state.cut(c.End)
+	if c.End < k.state.now().Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
+		k.state = history{base: k.state.now().cut(c.End)}
 	}
 	k.replaceOwner(c.Owner)
 	k.leaderEpoch = c.LeaderEpoch
-	s.write(now, token, c, k, 0, k.state)
+	s.write(now, token, c, k, 0, *k.state.now())
 }
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
@@ -242,9 +247,10 @@ func (s *Store) save(now int64, token fsm.Token, c *Call) {
 		return
 	}
 	again := c.Number == k.number
-	k.number, k.state = c.Number, k.state.changed(&c.State)
-	if again || k.slot == slotsMax || len(k.state.Runs) <= smallRuns+len(c.State.Runs) {
-		s.write(now, token, c, k, 0, k.state)
+	k.number = c.Number
+	k.state.add(c.State)
+	if again || k.slot == slotsMax || k.state.within(smallRuns+len(c.State.Runs)) {
+		s.write(now, token, c, k, 0, *k.state.now())
 	} else {
 		s.write(now, token, c, k, k.slot+1, c.State)
 	}

@@ -209,7 +209,7 @@ func (s *Store) EachNeed(except string, keep func(Part, int64)) {
 	for group, parts := range s.groups {
 		for part, k := range parts {
 			if !k.gone && group != except {
-				keep(part, k.state.Needs())
+				keep(part, k.state.now().Needs())
 			}
 		}
 	}

@@ -1,0 +1,50 @@
+package share
+
+import "slices"
+
+// eagerRuns is the size up to which a State takes each change at once.
+const eagerRuns = 64
+
+// history is a State, as an earlier one and the changes since. Applying a change copies all runs, and a group that
+// keeps order has a run for each record, of which a change names a few. So changes gather until they are as large as
+// the State, or somebody reads it.
+type history struct {
+	base    State
+	changes []State
+	runs    int // of the changes, and one more for each
+}
+
+// add appends a change. It does not keep the change's Runs.
+func (h *history) add(change State) {
+	next := h.base.Next
+	if n := len(h.changes); n > 0 {
+		next = h.changes[n-1].Next
+	}
+	h.runs += len(change.Runs) + 1
+	if len(h.base.Runs) <= eagerRuns+h.runs || change.Next < next { // merged changes would forget a lower Next
+		*h = history{base: h.now().changed(&change)}
+		return
+	}
+	change.Runs = slices.Clone(change.Runs)
+	h.changes = append(h.changes, change)
+}
+
+// within reports whether the State is known to have no more than so many runs.
+func (h *history) within(runs int) bool { return len(h.changes) == 0 && len(h.base.Runs) <= runs }
+
+// now returns the State after all changes.
+func (h *history) now() *State {
+	if len(h.changes) > 0 {
+		*h = history{base: h.base.changed(merged(h.changes))}
+	}
+	return &h.base
+}
+
+// merged returns one change with the effect of several. Merging halves copies each run only a few times.
+func merged(changes []State) *State {
+	if len(changes) == 1 {
+		return &changes[0]
+	}
+	half := len(changes) / 2
+	return new(merged(changes[:half]).overlaid(merged(changes[half:]), true))
+}

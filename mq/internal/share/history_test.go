@@ -1,0 +1,49 @@
+package share
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// ordered returns the state of a group that keeps order, with a run for each record.
+func ordered(records int64) State {
+	s := State{Next: records}
+	for i := range records {
+		s.add(Run{First: i, Last: i, Key: uint64(1 + i%10)})
+	}
+	return s
+}
+
+func TestHistoryIsItsChangesInTurn(t *testing.T) {
+	for seed := range uint64(20) {
+		rng := rand.New(rand.NewPCG(seed, 1))
+		want := ordered(500)
+		h := history{base: want}
+		for range 200 {
+			change := State{Next: want.Next + rng.Int64N(20) - 1, Window: rng.Int64N(9)}
+			for at := rng.Int64N(change.Next); at < change.Next; at += 5 + rng.Int64N(change.Next/2) {
+				change.add(Run{First: at, Last: at + rng.Int64N(5), Fate: Fate(rng.IntN(3)), Count: int16(rng.IntN(2))})
+			}
+			want = want.changed(&change)
+			h.add(change)
+			if clear(change.Runs); rng.IntN(40) == 0 {
+				require.Equal(t, want, *h.now(), "seed %d", seed)
+			}
+		}
+		require.Equal(t, want, *h.now(), "seed %d", seed)
+	}
+}
+
+func TestSmallChangesDoNotCopyTheState(t *testing.T) {
+	h, copies := history{base: ordered(PendingMax)}, 0
+	for i := range int64(slotsMax) {
+		before := &h.base.Runs[0]
+		if h.add(State{Next: PendingMax, Runs: []Run{{First: i, Last: i, Fate: Done}}}); before != &h.base.Runs[0] {
+			copies++
+		}
+	}
+	require.Zero(t, copies)
+	require.EqualValues(t, slotsMax, h.now().Start())
+}
