@@ -3,18 +3,28 @@ package partition
 import (
 	"cmp"
 	"errors"
-	"hash/maphash"
 	"io"
 	"math"
 	"sort"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/superseded"
 	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// compactKeysMax bounds one compaction's keys, at about 50 bytes of memory each. The next compaction takes the rest.
-const compactKeysMax = 1 << 20
+const (
+	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
+	compactFewKeys = 1 << 17
+	// compactRecordsMax bounds the new records of a compaction that sorts, and so its memory, to about 64 MiB. The next
+	// compaction takes the rest.
+	compactRecordsMax = 1 << 28
+	// compactKeysMax bounds the table of a compaction that has no space to sort, at about 50 bytes a key.
+	compactKeysMax = 1 << 20
+)
+
+var errCannotSort = errors.New("no space or descriptor for sorting keys")
 
 // compaction is a compaction in progress.
 type compaction struct {
@@ -28,10 +38,14 @@ type compaction struct {
 
 	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
 	lastBase, end int64 // the base offset of the log's last batch, and the log end
-	covered       int64 // latest knows the keys up to here
+	covered       int64 // the keys are known up to here
 	ripe          int64 // tombstones below this offset are removed
-	latest        map[keyHash]int64
-	seeds         [2]maphash.Seed
+
+	// What is superseded follows from latest, the offset of each new key's last record, or else is in sorted.
+	latest map[superseded.Hash]int64
+	hasher superseded.Hasher
+	sorted superseded.Set
+	number uint64 // of the next record that is copied, as sorted counts
 
 	heads      heads
 	txns       cleaner
@@ -44,9 +58,6 @@ type compaction struct {
 	section, records, packed, out []byte
 }
 
-// keyHash stands for a key. A collision would lose a record, but 128 unpredictable bits do not collide.
-type keyHash [2]uint64
-
 // Compact removes superseded records and expired tombstones, if the settings make that due at now (milliseconds), and
 // returns how many. Records without a key stay. It considers only sealed segments below upTo, the high watermark, and
 // below the last stable offset. Appends and reads continue; a crash leaves the log unchanged or compacted.
@@ -58,14 +69,20 @@ type keyHash [2]uint64
 func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
 	p.compacting.lock()
 	defer p.compacting.unlock()
+	if removed, err = p.compact(now, upTo, pace, true); errors.Is(err, errCannotSort) {
+		return p.compact(now, upTo, pace, false)
+	}
+	return removed, err
+}
+
+// compact is one run. Unless it may sort, it takes only as many keys as its table holds.
+func (p *Partition) compact(now, upTo int64, pace func(bytes int) error, sorts bool) (removed int, err error) {
 	c, err := p.planCompaction(now, upTo)
 	if c == nil || err != nil {
 		return 0, err
 	}
 	c.pace = pace
-	if err := c.scanKeys(); err != nil {
-		return 0, err
-	}
+	// The replacement comes first, so that all passes read the same segments.
 	r, err := c.log.NewTailReplacement(uint64(c.from), uint64(c.to-1))
 	if errors.Is(err, wal.ErrGone) {
 		return 0, nil // retention was quicker
@@ -74,8 +91,15 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 		return 0, err
 	}
 	defer r.Abort()
+	c.narrow(r.Segments())
+	if err := c.findSuperseded(sorts); err != nil {
+		return 0, err
+	}
 	if err := c.copyTo(r); err != nil {
 		return 0, err
+	}
+	if all := c.log.Segments(); len(all) == 0 || int64(all[0].First) > c.from {
+		return 0, nil // retention was quicker, and a pass may have missed records
 	}
 	err = c.commit(r)
 	return c.removed, err
@@ -184,13 +208,29 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 	}
 }
 
-// scanKeys finds each key's last record in the uncompacted part. In the compacted part every key is unique.
-func (c *compaction) scanKeys() error {
-	c.latest, c.seeds = map[keyHash]int64{}, [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+// findSuperseded reads the keys: into a table if they are few, and otherwise by sorting them.
+func (c *compaction) findSuperseded(sorts bool) error {
+	if !sorts {
+		return c.scanKeys(compactKeysMax)
+	}
+	if err := c.scanKeys(compactFewKeys); err != nil || c.covered == c.to {
+		return err
+	}
+	err := c.sortKeys()
+	if vfs.Exhausted(err) {
+		return errCannotSort
+	}
+	return err
+}
+
+// scanKeys finds each key's last record in the uncompacted part, until it has keysMax. In the compacted part every key
+// is unique.
+func (c *compaction) scanKeys(keysMax int) error {
+	c.latest, c.hasher = map[superseded.Hash]int64{}, superseded.NewHasher()
 	c.covered = c.to
 	dirty := max(c.was.done, c.from)
 	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
-		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, compactKeysMax) {
+		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
 			c.covered = h.BaseOffset
 			return false, nil
 		}
@@ -199,7 +239,7 @@ func (c *compaction) scanKeys() error {
 		if section, ok := c.unpack(h, b); ok && !c.txns.isAborted(h) {
 			for r := batch.NewReader(*h, section); r.Next(); {
 				if rec := r.Record(); rec.Key != nil {
-					c.latest[c.hash(rec.Key)] = rec.Offset
+					c.latest[c.hasher.Hash(rec.Key)] = rec.Offset
 				}
 			}
 		}
@@ -217,8 +257,47 @@ func (c *compaction) scanKeys() error {
 	return err
 }
 
-func (c *compaction) hash(key []byte) keyHash {
-	return keyHash{maphash.Bytes(c.seeds[0], key), maphash.Bytes(c.seeds[1], key)}
+// sortKeys replaces what scanKeys has found, for a log with many new keys. It reads the compacted part too.
+func (c *compaction) sortKeys() error {
+	finder := superseded.NewFinder(c.p.cfg.FS, c.p.path(keysFile))
+	defer finder.Close()
+	c.latest, c.covered = nil, c.to
+	c.heads.open = c.heads.older().open
+	var old uint64 // records in the compacted part
+	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+		if finder.Records()-old >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
+			c.covered = h.BaseOffset
+			return false, nil
+		}
+		c.heads.see(h)
+		c.txns.see(h)
+		if section, ok := c.unpack(h, b); ok {
+			aborted := c.txns.isAborted(h)
+			for r := batch.NewReader(*h, section); r.Next(); {
+				key := r.Record().Key
+				if aborted {
+					key = nil
+				}
+				if err := finder.Add(key); err != nil {
+					return false, err
+				}
+			}
+		}
+		if h.NextOffset() <= c.was.done {
+			old = finder.Records()
+		}
+		return true, nil
+	})
+	if err != nil {
+		return err
+	}
+	c.sorted, err = finder.Find(old, func(bytes int) error {
+		if c.p.isClosed() {
+			return ErrClosed
+		}
+		return c.pace(bytes)
+	})
+	return err
 }
 
 // unpack returns a batch's records, or false to keep it as is: a marker, or an unreadable batch, which consumers skip.
@@ -232,19 +311,20 @@ func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 	return c.section, err == nil
 }
 
-// copyTo fills the replacement with what stays.
-func (c *compaction) copyTo(r *wal.Replacement) error {
-	// The run may end earlier than planned.
-	segments := r.Segments()
+// narrow limits the run to the segments that the log lets it replace, which may be fewer than planned.
+func (c *compaction) narrow(segments []wal.SegmentInfo) {
 	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
 		all := c.log.Segments()
 		if i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last }); i < len(all) {
 			c.to = min(c.to, int64(all[i].First))
 		}
-		c.covered = min(c.covered, c.to)
 	}
 	c.from = int64(segments[0].First)
-	splits := splitsByAge(segments, c.settings.Compaction.MergeSpan)
+}
+
+// copyTo fills the replacement with what stays.
+func (c *compaction) copyTo(r *wal.Replacement) error {
+	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
 	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
 		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
 			r.Roll()
@@ -316,10 +396,11 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 
 // keeps reports whether a record stays.
 func (c *compaction) keeps(rec *batch.Record) bool {
-	if rec.Key == nil {
+	number := c.number
+	if c.number++; rec.Key == nil {
 		return true
 	}
-	if last, ok := c.latest[c.hash(rec.Key)]; ok && last > rec.Offset {
+	if c.sorted.Has(number) || c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset {
 		c.removed++
 		return false
 	}
@@ -341,6 +422,7 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 
 // drops is keeps for the records of aborted transactions.
 func (c *compaction) drops(*batch.Record) bool {
+	c.number++
 	c.removed++
 	return false
 }

@@ -3,7 +3,9 @@ package partition
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,7 +27,7 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 	const keys, keysMax = 100, 25
 	b := newBench(t, vfs.NewMem(), func(c *Config) {
 		compacting(c)
-		c.Settings.Compaction.DirtyRatio, c.Settings.Compaction.keysMax = 0, keysMax
+		c.Settings.Compaction.DirtyRatio, c.Settings.Compaction.keysMax, c.Settings.Compaction.recordsMax = 0, keysMax, keysMax
 	}).lead(1)
 	b.fill(2*keys, keys)
 	b.seal()
@@ -35,7 +37,7 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 		c, err := b.planCompaction(0, b.LEO())
 		require.NoError(t, err)
 		c.pace = free
-		require.NoError(t, c.scanKeys())
+		require.NoError(t, c.scanKeys(compactKeysMax))
 		require.Len(t, c.latest, keysMax)
 		b.clean(0)
 	}
@@ -78,5 +80,37 @@ func TestCompactionUnderAReader(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.Equal(t, values(want, math.MaxInt64), values(got, math.MaxInt64))
+	}
+}
+
+// A log with more keys than the table holds takes one run if they can be sorted, and several if the disk is too full.
+func TestCompactionSortsManyKeys(t *testing.T) {
+	const keys, keysMax = 100, 25
+	for _, full := range []bool{false, true} {
+		writes := 0
+		b := newBench(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, keysFile) {
+				if writes++; full {
+					return syscall.ENOSPC
+				}
+			}
+			return nil
+		}), func(c *Config) {
+			compacting(c)
+			c.Settings.Compaction.DirtyRatio, c.Settings.Compaction.keysMax = 0, keysMax
+		}).lead(1)
+		b.fill(2*keys, keys)
+		b.add(1, keyed(batch.NewSpec(), batch.LZ4, slices.Repeat([][2]string{{"k0", "v"}}, 1100)...)) // overflows its bucket
+		b.seal()
+		all, _ := b.entries(t, 0)
+		runs := 0
+		for ; b.DirtyBytes() > 0; runs++ {
+			b.clean(0)
+		}
+		require.Positive(t, writes)
+		require.Equal(t, full, runs > 1)
+		got, _ := b.entries(t, 0)
+		require.Len(t, got, keys+1)
+		require.Equal(t, values(all, math.MaxInt64), values(got, math.MaxInt64))
 	}
 }

@@ -75,7 +75,7 @@ func compacting(c *Config) {
 func compactingBy(seed uint64) func(*Config) {
 	return func(c *Config) {
 		compacting(c)
-		c.Settings.Compaction.keysMax = int(seed % 2 * 6)
+		c.Settings.Compaction.keysMax, c.Settings.Compaction.recordsMax = int(seed%2*6), seed%4/2*12
 	}
 }
 

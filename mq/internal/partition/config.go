@@ -122,8 +122,9 @@ type Compaction struct {
 	// MergeSpan bounds the time between the first and the last append of segments that are merged into one; 0: no
 	// bound. A segment that kept taking in newer records would never be old enough for retention.
 	MergeSpan int64
-	// keysMax is what tests have in place of compactKeysMax.
-	keysMax int
+	// Tests set keysMax in place of compactFewKeys and compactKeysMax, and recordsMax in place of compactRecordsMax.
+	keysMax    int
+	recordsMax uint64
 }
 
 // durable says that a batch counts once it is synced.

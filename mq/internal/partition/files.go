@@ -25,6 +25,7 @@ const (
 	stateFile    = "state"
 	oldStateFile = "state.old"
 	logDir       = "log"
+	keysFile     = "keys.tmp" // see package superseded
 )
 
 const (

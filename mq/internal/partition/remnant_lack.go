@@ -2,12 +2,12 @@ package partition
 
 import (
 	"errors"
-	"hash/maphash"
 	"math"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/superseded"
 )
 
 // A log that was copied from a salvaged one, at first or second hand, lacks records and markers in its midst, and so
@@ -22,8 +22,8 @@ type Lack struct {
 	Gaps bool
 
 	// absent has the offset of each key's last record that a compacted log lacks, until a later one is found.
-	absent map[keyHash]int64
-	seeds  [2]maphash.Seed
+	absent map[superseded.Hash]int64
+	hasher superseded.Hasher
 	// searched is the offset from which the log has yet to be searched for later ones.
 	searched int64
 	// aborted are the producers whose last batch the log counts as aborted.
@@ -42,16 +42,12 @@ func (l *Lack) addGap(r Range) {
 	l.Gaps = true
 }
 
-func (l *Lack) hash(key []byte) keyHash {
-	return keyHash{maphash.Bytes(l.seeds[0], key), maphash.Bytes(l.seeds[1], key)}
-}
-
 // Lacking compares about bytesMax of the batches from an offset on with a log, and adds to lack. It returns the offset
 // at which to go on: math.MaxInt64 once lack is complete. compacts says that compaction may have thinned the log.
 func (r *Remnant) Lacking(log *Partition, lack *Lack, offset, bytesMax int64, compacts bool) (next int64, err error) {
 	if lack.absent == nil {
-		lack.absent, lack.aborted, lack.searched = map[keyHash]int64{}, map[int64]bool{}, math.MaxInt64
-		lack.seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+		lack.absent, lack.aborted, lack.searched = map[superseded.Hash]int64{}, map[int64]bool{}, math.MaxInt64
+		lack.hasher = superseded.NewHasher()
 	}
 	var has []byte
 	_, err = r.Skip(offset, math.MaxInt64)
@@ -123,9 +119,9 @@ func (l *Lack) accounts(log *Partition, h *batch.Header, want, has []byte, compa
 		case rec.Key == nil || len(l.absent) >= compactKeysMax:
 			explained = false
 		case rec.Value == nil && rec.Offset < log.Erased():
-			delete(l.absent, l.hash(rec.Key))
+			delete(l.absent, l.hasher.Hash(rec.Key))
 		default:
-			l.absent[l.hash(rec.Key)], l.searched = rec.Offset, min(l.searched, rec.Offset)
+			l.absent[l.hasher.Hash(rec.Key)], l.searched = rec.Offset, min(l.searched, rec.Offset)
 		}
 	}) && explained
 }
@@ -156,7 +152,7 @@ func (l *Lack) search(log *Partition, bytesMax int64) (done bool, err error) {
 				continue
 			}
 			eachRecord(&h, b, func(rec batch.Record) {
-				if key := l.hash(rec.Key); rec.Key != nil && l.absent[key] < rec.Offset {
+				if key := l.hasher.Hash(rec.Key); rec.Key != nil && l.absent[key] < rec.Offset {
 					delete(l.absent, key)
 				}
 			})
