@@ -59,8 +59,8 @@ type Security interface {
 	// UpdateACLs changes a resource's entries. It returns those that any of its attempts has removed, since one whose
 	// response was lost may have succeeded.
 	UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) ([]acl.Entry, Outcome)
-	// UpdateClientConfig lets change modify an entity's configuration, and may call it again with a newer one. It writes
-	// nothing if change fails.
+	// UpdateClientConfig lets change modify an entity's configuration, and may call it again with a newer one. It
+	// writes nothing if change fails.
 	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
 }
 

@@ -96,13 +96,13 @@ func TestOneMoreEntityCopiesLittle(t *testing.T) {
 	for parent, data := range map[string][]byte{
 		layout.UserConfigsPath: config, layout.LiteralACLsPath + "/Topic": acl.Encode(acl.Closed()),
 	} {
-		b, n := NewBuilder(), 0
+		b, n := meta.NewBuilder(), 0
 		add := func(count int) (bytes uint64) {
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
 			for range count {
 				n++
-				require.NoError(t, b.Set(Node{Path: parent + "/e" + strconv.Itoa(n), Data: data, Mzxid: int64(n)}))
+				require.NoError(t, b.Set(meta.Node{Path: parent + "/e" + strconv.Itoa(n), Data: data, Mzxid: int64(n)}))
 				b.Image()
 			}
 			runtime.ReadMemStats(&after)

@@ -1,9 +1,9 @@
-// Package superseded finds the records of a log whose key occurs again later, for logs with too many keys for one table.
+// Package superseded finds the records of a log whose key occurs again later, even if no table could hold all keys.
 //
 // A Finder numbers the records, and sorts the hashes of their keys into buckets, which overflow into a temporary file.
-// Equal keys meet in one bucket, so it needs a table for only one bucket at a time. The result is a bit for each record.
-// The cost grows with the number of records, whereas a table that takes a part of the keys at a time would need a pass
-// over the whole log for each part.
+// Equal keys meet in one bucket, so it needs a table for only one bucket at a time. The result is a bit for each
+// record. The cost grows with the number of records, whereas a table that takes a part of the keys at a time would need
+// a pass over the whole log for each part.
 //
 // The file has no name once it is open, so a crash leaves nothing. It is never synced.
 package superseded
@@ -108,8 +108,8 @@ func (f *Finder) overflow(b *bucket) error {
 	return nil
 }
 
-// Find returns the records that one with the number from or a higher one supersedes. Only the keys of those need memory.
-// pace is called with the bytes that were searched since its last call; its error ends the search.
+// Find returns the records that one with the number from or a higher one supersedes. Only the keys of those need
+// memory. pace is called with the bytes that were searched since its last call; its error ends the search.
 func (f *Finder) Find(from uint64, pace func(bytes int) error) (Set, error) {
 	found, later := make(Set, (f.records+63)/64), map[Hash]struct{}{}
 	search := func(entries []byte) error { // backwards
