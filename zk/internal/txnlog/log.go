@@ -86,7 +86,10 @@ func (s *Store) change(keep zab.Zxid, f func(*wal.Log) error) error {
 	log := s.log()
 	last, _ := log.Last()
 	err := f(log)
-	if errors.Is(err, wal.ErrPoisoned) || err != nil && !vfs.Exhausted(err) {
+	if err == nil {
+		return nil
+	}
+	if errors.Is(err, wal.ErrPoisoned) || !vfs.Exhausted(err) {
 		s.failed = &failure{floor: min(last, uint64(keep)), ceiling: last}
 	}
 	return classify(s.logPath(), err)

@@ -244,3 +244,17 @@ func story(fs vfs.FS, durable *zab.Recovered) error {
 	}
 	return nil
 }
+
+func TestAppendAllocatesNothing(t *testing.T) {
+	o, err := open(vfs.NewMem(), 1)
+	require.NoError(t, err)
+	defer o.Close()
+	const runs = 200
+	es := entries(1, 1, runs+1)
+	require.Zero(t, testing.AllocsPerRun(runs, func() {
+		if err := o.Append(es[:1]); err != nil {
+			t.Fatal(err)
+		}
+		es = es[1:]
+	}))
+}
