@@ -3,7 +3,6 @@ package server
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -71,6 +70,7 @@ func (s *loop) apply(entries []zab.Entry) {
 		s.publish()
 		s.observe(&s.stats.progress.applied, entries)
 		s.afterApplying()
+		s.clock.step()
 	}
 }
 
@@ -174,10 +174,8 @@ func (s *loop) publish() {
 		}
 		s.pub.Unlock()
 	}
-	var now time.Duration
-	if len(b.done) > 0 {
-		now = time.Since(s.started)
-	}
+	s.clock.step()
+	now := s.clock.read().Sub(s.started)
 	for i := range b.done {
 		c := &b.done[i]
 		if c.done != nil {
@@ -306,7 +304,7 @@ func (s *loop) observe(to *summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
 	}
-	now := time.Now().UnixMilli()
+	now := s.clock.read().UnixMilli()
 	for i := 0; i < len(entries); {
 		first := &entries[i]
 		at, ok := entryTime(first)

@@ -48,7 +48,8 @@ func (s *Server) writeDisk() {
 			continue
 		}
 		began := time.Now()
-		e := s.written(&w, began, s.untilWritten(func() error { return s.persist(&w) }))
+		err := s.untilWritten(func() error { return s.persist(&w) })
+		e := s.written(&w, time.Since(began), err)
 		s.flushLinks(true, 0)
 		s.inbox.push(e)
 	}
@@ -93,6 +94,7 @@ func (s *Server) noteWrite(err error) {
 func (s *loop) await(write func() error) error {
 	s.watchdog.Enter()
 	defer s.watchdog.Leave()
+	defer s.clock.step()
 	return s.untilWritten(write)
 }
 
@@ -145,8 +147,8 @@ func (s *loop) checkDisk() {
 }
 
 // written ends a write: it queues the messages that waited for it, and returns the loop's event.
-func (s *Server) written(w *diskWrite, began time.Time, err error) event {
-	s.stats.synced(w.write, time.Since(began))
+func (s *Server) written(w *diskWrite, took time.Duration, err error) event {
+	s.stats.synced(w.write, took)
 	if err == nil && s.killed() {
 		err = errKilled // the write may have followed the cloning of the disk
 	}

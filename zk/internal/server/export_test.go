@@ -15,6 +15,7 @@ const (
 	EnsembleTickTime  = ensembleTickTime
 	EnsembleSyncLimit = ensembleSyncLimit
 	DigestsKept       = digestsKept
+	GatherRounds      = gatherRounds
 	PasswordBytes     = passwordBytes
 	PeerNonceBytes    = peerNonceBytes
 	SecretProperty    = secretProperty
@@ -75,6 +76,9 @@ func (s *loop) MovePeer(to ServerSpec) { s.connect(to, true) }
 
 // Disputed says whether others contradict the state of this leader.
 func (s *loop) Disputed() bool { return s.poll.open && s.poll.disputed }
+
+// Gathers is how many more rounds begin by yielding.
+func (s *loop) Gathers() int { return s.gathers }
 
 // AppliedBytes is what was applied since the last snapshot.
 func (s *loop) AppliedBytes() int { return s.appliedBytes }

@@ -25,7 +25,6 @@ type leadership struct {
 	token     uint64
 	backlog   []admitted // waits for space in the protocol's queue
 	lastTime  int64      // ms, of the newest entry
-	timed     bool       // the clock was read for it in this round of the loop
 	secret    bool       // the session secret was proposed
 	moved     bool       // a new identity was proposed, see relocate
 	entries   byteSlab
@@ -415,9 +414,7 @@ func (s *loop) reap(now time.Duration) {
 // leaderTime returns the next entry's timestamp, in ms since 1970: this leader's clock, but never less than that of an
 // earlier entry of the epoch.
 func (s *loop) leaderTime() int64 {
-	if !s.lead.timed {
-		s.lead.lastTime, s.lead.timed = max(s.lead.lastTime, time.Now().UnixMilli()), true
-	}
+	s.lead.lastTime = max(s.lead.lastTime, s.clock.read().UnixMilli())
 	return s.lead.lastTime
 }
 

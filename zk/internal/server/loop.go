@@ -23,9 +23,7 @@ func (s *loop) run() {
 	var events []event
 	s.drain()
 	for {
-		if s.lead != nil {
-			s.lead.timed = false
-		}
+		s.clock.step()
 		few, first := true, zab.ServerID(0)
 		select {
 		case <-s.ctx.Done():
@@ -35,8 +33,11 @@ func (s *loop) run() {
 			s.onTick()
 			s.sleep()
 		case <-s.inbox.wake:
-			nowait.Gather()
+			s.gather()
 			events = s.inbox.take(events[:0])
+			if len(events) > max(1, len(*s.links.Load())) { // a lone write brings one message of each peer
+				s.gathers = gatherRounds
+			}
 			s.catchUp()
 			for i := range events {
 				s.busy = s.busy || !events[i].signOfLife()
@@ -51,9 +52,22 @@ func (s *loop) run() {
 				events = nil
 			}
 		}
+		s.clock.step()
 		s.drain()
 		s.flushLinks(few, first)
 		s.wakeIfBusy()
+	}
+}
+
+// gatherRounds is for how many rounds after a batch the loop expects another.
+const gatherRounds = 16
+
+// gather lets runnable goroutines add to the mailbox, if there have been batches lately. A lone client has nothing to
+// add, and yielding would make its writes take a fifth longer.
+func (s *loop) gather() {
+	if s.gathers > 0 {
+		s.gathers--
+		nowait.Gather()
 	}
 }
 
@@ -123,6 +137,9 @@ func (s *loop) drain() {
 		if rd.Memberships != nil {
 			s.onMemberships(rd.Memberships) // first: work that waited for the last one to be applied is decided in apply
 		}
+		if len(rd.Committed) > 1 {
+			s.gathers = gatherRounds
+		}
 		s.apply(rd.Committed)
 		for _, b := range rd.Barriers {
 			s.onBarrier(b)
@@ -149,15 +166,16 @@ func (s *loop) writesOnLoop() bool {
 
 // writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
 func (s *loop) writeOnLoop(w diskWrite) {
-	began := time.Now()
+	began := s.clock.read()
 	s.watchdog.Enter()
 	err := s.persist(&w)
 	s.watchdog.Leave()
+	s.clock.step()
 	if err != nil && s.mayRepeat(err) {
 		s.disk <- w
 		return
 	}
-	e := s.written(&w, began, err)
+	e := s.written(&w, s.clock.read().Sub(began), err)
 	s.onPersisted(&e)
 }
 

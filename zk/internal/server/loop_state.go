@@ -38,6 +38,8 @@ type loop struct {
 	asideState
 	spaceState
 
+	clock   stepClock
+	gathers int // rounds that will still begin by yielding; see gather
 	ticker  beat.Timer
 	ticks   int // those for which the loop woke up
 	rest    rest
@@ -67,6 +69,21 @@ type loop struct {
 	touched        []int64
 	expired        []int64
 }
+
+// stepClock reads the time at most once for each step of the loop: handling the events, writing, applying. A lone write
+// asks for the time about twenty times on its way through three servers.
+type stepClock struct{ now time.Time }
+
+// read returns the time at which this step first asked.
+func (c *stepClock) read() time.Time {
+	if c.now.IsZero() {
+		c.now = time.Now()
+	}
+	return c.now
+}
+
+// step ends a step.
+func (c *stepClock) step() { c.now = time.Time{} }
 
 // rest is a run of ticks that an idle loop sleeps through. The clocks still count them, and a rest begins only if no
 // timeout can expire during it. Any event other than a sign of life ends it.

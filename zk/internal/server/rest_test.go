@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -100,5 +101,39 @@ func TestSilenceIsNoticedOnTimeAtRest(t *testing.T) {
 		time.Sleep(2 * tick)
 		synctest.Wait()
 		require.Zero(t, loyal())
+	})
+}
+
+func TestLoopYieldsOnlyAfterBatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFlock(t, nil)
+		for id := int64(1); id <= 3; id++ {
+			f.start(id, true, specs(1, 2, 3)...)
+		}
+		f.ready(1, 2, 3)
+		time.Sleep(beat.Next(time.Second, beat.Rest) + time.Millisecond) // between two ticks
+		leader := f.servers[f.leader()]
+		yielding := func() (n int) {
+			synctest.Wait()
+			for _, s := range f.servers {
+				s.OnLoop(t.Context(), func(l *server.Loop) { n += min(l.Gathers(), 1) })
+			}
+			return n
+		}
+		nothing := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindNone})
+		write := func(together int) {
+			leader.OnLoop(t.Context(), func(l *server.Loop) {
+				for range together {
+					l.Request(nothing, func(jute.Code) {})
+				}
+			})
+			synctest.Wait()
+		}
+		write(8)
+		require.Equal(t, 3, yielding())
+		for range server.GatherRounds {
+			write(1)
+		}
+		require.Zero(t, yielding())
 	})
 }

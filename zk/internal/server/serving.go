@@ -35,7 +35,8 @@ func (s *loop) checkReadOnly(now time.Duration) {
 
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
-	s.serving.set((s.lead != nil || s.fence.passed) && s.tree.Load().Property(secretProperty) != nil && s.placing.Load() != placeConfined)
+	hasSecret := s.serving.isOpen() || s.tree.Load().Property(secretProperty) != nil // a server keeps its tree while it serves
+	s.serving.set((s.lead != nil || s.fence.passed) && hasSecret && s.placing.Load() != placeConfined)
 }
 
 // dropStranded closes clients' connections when there has been no leader for a
