@@ -2,6 +2,8 @@ package partition
 
 import (
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,4 +25,20 @@ func TestAppendAsFollowerNow(t *testing.T) {
 		b.crash(mem.CrashClone(rand.New(rand.NewPCG(seed, 0))))
 		require.EqualValues(t, 4, b.LEO())
 	}
+}
+
+// The append that writes zeros ahead waits for their sync, so they come in short steps.
+func TestZerosAheadAreFew(t *testing.T) {
+	dir := t.TempDir()
+	b := newBench(t, vfs.OS, func(c *Config) { c.Dir, c.Settings = dir, Settings{SegmentBytes: 64 << 20} }).lead(1)
+	var most int64
+	for range 20 {
+		b.add(1, plain(1, 60<<10, 1000))
+		require.NoError(t, b.Flush())
+		segment := b.log.Load().Segments()[0]
+		file, err := os.Stat(filepath.Join(dir, logDir, segment.File))
+		require.NoError(t, err)
+		most = max(most, file.Size()-segment.Bytes)
+	}
+	require.EqualValues(t, 256<<10, most)
 }

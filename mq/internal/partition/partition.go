@@ -248,11 +248,17 @@ func (p *Partition) wal() (*wal.Log, error) {
 	return l, err
 }
 
+// preallocateBytes is the longest step of the zeros ahead of a log's records. The append that writes them waits for
+// their sync, and all replicas of all evenly loaded partitions take each step at about the same time.
+const preallocateBytes = 256 << 10
+
 // openLog opens the log in the place that at names.
 func (p *Partition) openLog(at *Config) (*wal.Log, error) {
-	l, err := wal.Open(filepath.Join(at.Dir, logDir), wal.Config{
-		FS: at.FS, SegmentBytes: p.segmentBytes(p.settings.Load()), Flusher: at.Flusher, Logger: p.cfg.Logger, NoLock: true,
-	})
+	cfg := wal.Config{FS: at.FS, SegmentBytes: p.segmentBytes(p.settings.Load()), Flusher: at.Flusher, Logger: p.cfg.Logger, NoLock: true}
+	if !p.inMemory {
+		cfg.PreallocateBytes = preallocateBytes
+	}
+	l, err := wal.Open(filepath.Join(at.Dir, logDir), cfg)
 	if err != nil {
 		return nil, err
 	}
