@@ -37,8 +37,9 @@ func TestMain(m *testing.M) {
 // fakeBackend has one partition, t-0, that holds fixed bytes.
 type fakeBackend struct {
 	backend.Metadata
-	img  *meta.Image
-	data []byte
+	img   *meta.Image
+	data  []byte
+	alone atomic.Int32 // calls of AppendAlone
 }
 
 func (f *fakeBackend) Image() *meta.Image { return f.img }
@@ -66,6 +67,7 @@ type fakePartition struct {
 func (p *fakePartition) Cold(int) bool { return false }
 
 func (p *fakePartition) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
+	p.f.alone.Add(1)
 	p.Append(records, budget, acks, done)
 }
 

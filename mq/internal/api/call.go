@@ -38,6 +38,8 @@ type call struct {
 	inline bool
 	// prompt makes whichever goroutine responds also try to write, rather than wake the writer.
 	prompt bool
+	// followed reports that the next request had begun to arrive when this one was read.
+	followed bool
 	// waiting is set by the handler of a request that waits for data.
 	waiting longPoll
 	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request in an Envelope.

@@ -18,7 +18,7 @@
 //
 // A frame's buffer grows as its bytes arrive, and the connection reuses it for the next frame. A handler must copy the
 // bytes that it keeps after it returns, and for Produce and Fetch the strings too. Response buffers are pooled, and
-// belong to their call until they are written.
+// belong to their call until they are written. The read buffer has 4 KiB, and 64 KiB after a Produce longer than that.
 //
 // # Limits
 //
@@ -28,9 +28,9 @@
 // # Fetches
 //
 // Waking a goroutine costs more than a small write, so a fetch waits without one. While the broker has just one small
-// Produce, that connection's reader responds to the followers, and the goroutine that moves the high watermark responds
-// to the producer; the writer gets what the socket does not take at once. Up to 16 of a consumer's partitions stay
-// watched between its fetches.
+// Produce, and no request follows it in the read buffer, that connection's reader responds to the followers, and the
+// goroutine that moves the high watermark responds to the producer; the writer gets what the socket does not take at
+// once. Up to 16 of a consumer's partitions stay watched between its fetches.
 //
 // A fetch session (KIP-227) lasts as long as its connection. A follower lists only the partitions whose position
 // changed, and its idle ones cost nothing; a consumer's session only saves bytes. A follower that is outside the ISR

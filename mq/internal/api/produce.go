@@ -49,7 +49,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
 	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
-	cl.prompt = s.producing.Add(1) == 1 && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
+	cl.prompt = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	refuse := kerr.None
 	switch {
 	case cl.version < produceVersionMin:

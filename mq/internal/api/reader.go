@@ -17,6 +17,9 @@ import (
 
 const (
 	readBufferBytes = 4 << 10
+	// produceBufferBytes is the read buffer of a connection whose Produce has not fitted into readBufferBytes. One read
+	// then brings a batch of the usual size, and shows whether another request follows.
+	produceBufferBytes = 64 << 10
 	// frameKeepBytes is the largest frame buffer a connection keeps between requests.
 	frameKeepBytes = 2 << 20
 	// frameStepBytes is how much of a frame is allocated before any of it has arrived.
@@ -135,6 +138,9 @@ func (r *reader) readOne() error {
 	}
 	r.frameSince.Store(0)
 	err := r.handle(a)
+	if key == kmsg.Produce && size > readBufferBytes && r.br.Size() < produceBufferBytes && r.br.Buffered() == 0 {
+		r.br = bufio.NewReaderSize(r.nc, produceBufferBytes)
+	}
 	if cap(r.frame) > frameKeepBytes {
 		r.frame, r.steady = nil, wire.Steady{}
 	}
@@ -223,7 +229,7 @@ func (r *reader) enqueue(cl *call) error {
 
 // handle decodes the request in the frame and calls its handler.
 func (r *reader) handle(a *api) error {
-	cl := &call{c: r.conn, api: a, inline: true, clientID: r.clientID}
+	cl := &call{c: r.conn, api: a, inline: true, followed: r.br.Buffered() > 0, clientID: r.clientID}
 	body, err := cl.parseHeader(r.frame, &r.steady)
 	if err != nil {
 		return err
