@@ -33,6 +33,7 @@ type Conn struct {
 	br       *bufio.Reader // of Net
 	corr     int32         // the correlation id of the last request
 	out, in  []byte
+	steady   *wire.Steady // nil unless Stream was called
 	bytesMax int
 	login    *sasl.Client
 	renewAt  time.Time // when the next request has to log in again first; zero: never
@@ -44,6 +45,15 @@ type Conn struct {
 func NewConn(nc net.Conn, clientID string, bytesMax int) *Conn {
 	format := kmsg.NewRequestFormatter(kmsg.FormatterClientID(clientID))
 	return &Conn{Net: nc, Format: format, br: bufio.NewReader(nc), bytesMax: bytesMax}
+}
+
+// streamBufferBytes is the read buffer after Stream: one read brings a response with a few batches of the usual size.
+const streamBufferBytes = 64 << 10
+
+// Stream prepares a connection without requests in flight for one Fetch after the other. From then on a whole response
+// is valid only until the next Receive.
+func (c *Conn) Stream() {
+	c.br, c.steady = bufio.NewReaderSize(c.Net, streamBufferBytes), new(wire.Steady)
 }
 
 // LogIn authenticates. Send repeats the login before its lifetime ends.
@@ -161,6 +171,11 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 		return nil, fmt.Errorf("mq: broker answered request %d, want %d", got, corr)
 	}
 	body := c.in[4:]
+	if c.steady != nil {
+		if resp := c.steady.Response(req.Key(), req.GetVersion(), body); resp != nil {
+			return resp, nil
+		}
+	}
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) {

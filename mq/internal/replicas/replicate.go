@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 const (
@@ -56,7 +57,8 @@ type fetchLoop struct {
 	retrying  bool
 	retryAt   time.Time // when retry fires
 	syncWait  *time.Timer
-	dirty     []dirtyReplica // scratch
+	dirty     []dirtyReplica    // scratch
+	req       kmsg.FetchRequest // the last one, whose memory the next reuses
 }
 
 // position is where a replica fetches from.
@@ -244,6 +246,7 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 		return err
 	}
 	c.Patience = peer.DialTimeout
+	c.Stream()
 	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.Close)
 	return nil
 }
@@ -328,8 +331,9 @@ func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error)
 // request builds the Fetch for the unsent positions, and marks them as sent.
 func (f *fetchLoop) request() *kmsg.FetchRequest {
 	cfg := f.host.cfg
-	req := kmsg.NewPtrFetchRequest()
-	req.SetVersion(FetchVersion)
+	req, lists := &f.req, f.req.Topics[:0]
+	*req = kmsg.NewFetchRequest()
+	req.Version, req.Topics = FetchVersion, lists
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(cfg.ReplicaFetchWaitMax.Milliseconds()), 1, cfg.ReplicaFetchResponseBytesMax
 	req.ReplicaState.ID, req.ReplicaState.Epoch = f.host.self, -1
 	req.SessionID, req.SessionEpoch = f.session, f.epoch
@@ -342,9 +346,8 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		if !ok {
 			i = len(req.Topics)
 			topics[key.Topic] = i
-			t := kmsg.NewFetchRequestTopic()
-			t.TopicID = key.Topic
-			req.Topics = append(req.Topics, t)
+			t := wire.Extend(&req.Topics)
+			t.TopicID, t.Partitions = key.Topic, t.Partitions[:0]
 		}
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
@@ -379,16 +382,17 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
-	// If only one partition got records, the fetcher can only wait for their sync, so it syncs them itself. Not with
-	// several data directories: a disk that hangs would hold up the partitions of the others.
-	syncNow := f.warm(resp) == 1 && len(f.host.cfg.ExtraDataDirs) == 0
+	// After the last partition with records the fetcher can only wait for the syncs, so it does that partition's itself.
+	// Not with several data directories: a disk that hangs would hold up the partitions of the others.
+	unfed := f.warm(resp)
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
+			unfed -= min(len(rp.RecordBatches), 1)
 			if q := f.sent[key]; q != nil {
-				f.takePartition(q, rp, syncNow)
+				f.takePartition(q, rp, unfed == 0 && len(f.host.cfg.ExtraDataDirs) == 0)
 			}
 		}
 	}
