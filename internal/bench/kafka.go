@@ -32,7 +32,7 @@ func kafkaRows() []Row {
 		r.Subjects = append(r.Subjects, Subject{Name: "three files", Role: Ceiling, Start: start})
 		return r
 	}
-	return []Row{
+	return append([]Row{
 		messageRow("kafka/async-100B", "produce 100 B, R3", rate, produceMany(100), memory.is(kafkaTimes(2)), cached, synced.is(kafkaTimes(1.5)), kafka, kafkaSynced, natsR3, null),
 		besideDisk(messageRow("kafka/async-1KB", "produce 1 KB, R3", rate, produceMany(1000), memory.is(kafkaTimes(3)), cached, synced.is(kafkaTimes(2)), kafka, kafkaSynced), threeFiles(1000)),
 		messageRow("kafka/raw-read", "read 1 MiB batches, R1", "MB/s", readBatches, ours("in memory", commandOf{rf: 1}).is(kafkaTimes(1.3)),
@@ -44,7 +44,7 @@ func kafkaRows() []Row {
 		messageRow("kafka/embedded-produce", "our client in process: produce 100 B, R1", rate, produceMany(100), oursRF1.is(Target{Ratio: 2}), kfakeInMemory),
 		messageRow("kafka/embedded-consume", "our client in process: consume 100 B, R1", rate, consumeAll(100), oursRF1.is(Target{Ratio: 2.5}), kfakeInMemory),
 		messageRow("kafka/memory", "resident memory of a broker at 20,000 × 1 KiB a second, R3", "MB", residentUnderLoad, syncedApart.is(Target{Value: 60}), kafka),
-	}
+	}, steadyRows()...)
 }
 
 // withTopic creates the topic, and writes a record to each partition: then all followers fetch. On an error it closes k.

@@ -33,14 +33,23 @@ replica.socket.receive.buffer.bytes=-1
 // apacheKafka is three nodes of Apache Kafka, each a process that is broker and controller.
 type apacheKafka struct {
 	*processes
-	nodes []*process
-	seeds []string
+	nodes  []*process
+	seeds  []string
+	warmed map[string]bool // by which loads
 }
 
 // startKafka gives a subject a topic of its own. The cluster is started and warmed at its first use, and kept.
 func startKafka(rf int, fsync bool) func(context.Context, *Env) (messageLog, error) {
+	return startKafkaWarmedBy("franz-go", (*apacheKafka).warm, rf, fsync)
+}
+
+// startKafkaWarmedBy is startKafka with a load of that name, which warms the cluster once.
+func startKafkaWarmedBy(load string, warm func(*apacheKafka, context.Context, *Env) error, rf int, fsync bool) func(context.Context, *Env) (messageLog, error) {
 	return func(ctx context.Context, env *Env) (messageLog, error) {
 		a, err := shared(env, "Kafka", func() (*apacheKafka, error) { return newApacheKafka(ctx, env) })
+		if err == nil && !a.warmed[load] {
+			a.warmed[load], err = true, warm(a, ctx, env)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -48,11 +57,17 @@ func startKafka(rf int, fsync bool) func(context.Context, *Env) (messageLog, err
 	}
 }
 
-func newApacheKafka(ctx context.Context, env *Env) (*apacheKafka, error) {
-	jars, err := maven.Jars(ctx, "kafka-"+kafkaRelease, maven.KafkaPOM(kafkaRelease))
+// kafkaJars returns the class path of what a POM depends on.
+func kafkaJars(ctx context.Context, name, pom string) (string, error) {
+	jars, err := maven.Jars(ctx, name, pom)
 	if errors.Is(err, maven.ErrUnavailable) {
 		err = fmt.Errorf("%w: %w", ErrMissing, err)
 	}
+	return filepath.Join(jars, "*"), err
+}
+
+func newApacheKafka(ctx context.Context, env *Env) (*apacheKafka, error) {
+	jars, err := kafkaJars(ctx, "kafka-"+kafkaRelease, maven.KafkaPOM(kafkaRelease))
 	if err != nil {
 		return nil, err
 	}
@@ -60,11 +75,8 @@ func newApacheKafka(ctx context.Context, env *Env) (*apacheKafka, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &apacheKafka{processes: ps}
-	if err = a.startNodes(ctx, filepath.Join(jars, "*")); err == nil {
-		err = a.warm(ctx, env)
-	}
-	if err != nil {
+	a := &apacheKafka{processes: ps, warmed: map[string]bool{}}
+	if err := a.startNodes(ctx, jars); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	return a, nil

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk"
@@ -17,6 +18,7 @@ type commandOf struct {
 	rf          int
 	disk, fsync bool // else memory, else the page cache
 	apart       bool // a process for each broker, on disk; else one for all
+	nodes       bool // likewise, and each process has a ZooKeeper server too
 }
 
 func startCommand(of commandOf) func(context.Context, *Env) (messageLog, error) {
@@ -50,9 +52,12 @@ func (of commandOf) start(ctx context.Context, ps *processes, command string, k 
 	if of.disk {
 		args = append(args, "-data", filepath.Join(ps.dir, "up"))
 	}
-	if of.apart {
+	switch {
+	case of.apart:
 		err = startApart(ctx, ps, command, k)
-	} else {
+	case of.nodes:
+		err = startNodes(ps, command)
+	default:
 		_, err = ps.start(command, args...)
 	}
 	if err != nil {
@@ -65,6 +70,25 @@ func (of commandOf) start(ctx context.Context, ps *processes, command string, k 
 			return err
 		}
 		k.seeds = append(k.seeds, strings.Split(addrs, ",")...)
+	}
+	return nil
+}
+
+// startNodes starts three processes of vivarium node.
+func startNodes(ps *processes, command string) error {
+	addrs, err := freePorts(9)
+	if err != nil {
+		return err
+	}
+	var hosts []string
+	for three := range slices.Chunk(addrs, 3) {
+		hosts = append(hosts, "127.0.0.1"+strings.ReplaceAll(strings.Join(three, ""), "127.0.0.1", ""))
+	}
+	for id := 1; id <= 3; id++ {
+		data := filepath.Join(ps.dir, fmt.Sprint("node-", id))
+		if _, err := ps.start(command, "node", "-id", fmt.Sprint(id), "-hosts", strings.Join(hosts, ","), "-data", data); err != nil {
+			return err
+		}
 	}
 	return nil
 }

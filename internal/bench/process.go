@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // process is a server that a subject has started.
@@ -85,6 +87,13 @@ func (p *process) awaitOutput(ctx context.Context, pattern string) (string, erro
 			return "", fmt.Errorf("%s: %w: %s", p.cmd.Path, err, out[max(0, len(out)-1000):])
 		}
 	}
+}
+
+// processorTime is the user and system time of all threads that the process has had.
+func (p *process) processorTime() (time.Duration, error) {
+	var ts unix.Timespec
+	err := unix.ClockGettime(int32(^p.cmd.Process.Pid<<3|2), &ts) // the clock that clock_getcpuclockid(3) returns
+	return time.Duration(ts.Nano()), err
 }
 
 // residentMB is the process's resident set, in millions of bytes.

@@ -1,0 +1,169 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/maven"
+)
+
+// The steady load is so many records a second of so many bytes. Apache's producer sends them in batches of batchBytes.
+const (
+	steadyRate  = 20_000
+	steadyBytes = 1024
+	batchBytes  = 16 << 10
+)
+
+// steadyRows put the steady load on three brokers, with Apache's ProducerPerformance.
+func steadyRows() []Row {
+	var (
+		relaxed     = messageKind{name: "vivarium nodes, page cache, Java", start: startCommand(commandOf{rf: 3, disk: true, nodes: true})}
+		synced      = messageKind{name: "vivarium nodes, synced, Java", start: startCommand(commandOf{rf: 3, disk: true, fsync: true, nodes: true})}
+		kafka       = messageKind{name: "Kafka", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, 3, false)}
+		kafkaSynced = messageKind{name: "Kafka synced", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, 3, true)}
+	)
+	cost := messageRow("kafka/steady-processor", "processor time of three brokers at 20,000 × 1 KiB a second, R3", "ms/s", processorTime,
+		relaxed.is(Target{Ratio: 3, Versus: []string{"Kafka"}}), synced.is(Target{Ratio: 2, Versus: []string{"Kafka"}}), kafka, kafkaSynced)
+	tail := messageRow("kafka/steady-p99", "the producer's p99 at 20,000 × 1 KiB a second, R3", "ms", producerP99,
+		relaxed, synced.is(Target{Ratio: 1.0 / 3, OfCeiling: true}))
+	tail.Subjects = append(tail.Subjects, Subject{Name: "three files", Role: Ceiling, Start: threeSteadyFiles})
+	cost.Lower, tail.Lower = true, true
+	return []Row{cost, tail}
+}
+
+// performance is a run of ProducerPerformance at steadyRate.
+type performance struct {
+	recordBytes, batchBytes int
+	warm, dur               time.Duration // the latencies of the first part do not count
+}
+
+func recordsIn(d time.Duration) int { return int(d.Seconds() * steadyRate) }
+
+// run returns the 99th percentile of the producer's latency, in whole milliseconds.
+func (r performance) run(ctx context.Context, env *Env, k *kafka) (p99 float64, err error) {
+	jars, err := kafkaJars(ctx, "kafka-tools-"+kafkaRelease, strings.Replace(maven.KafkaPOM(kafkaRelease), "kafka_2.13", "kafka-tools", 1))
+	if err != nil {
+		return 0, err
+	}
+	ps, err := newProcesses(env)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, ps.Close()) }()
+	measured := max(recordsIn(r.dur), 1)
+	// The second compiler would take a core from the brokers for as long as a run lasts.
+	p, err := ps.start("java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars,
+		"org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", strings.Join(k.seeds, ","), "--topic", mqTopic,
+		"--throughput", strconv.Itoa(steadyRate), "--record-size", strconv.Itoa(r.recordBytes), "--command-property", fmt.Sprint("batch.size=", r.batchBytes),
+		"--warmup-records", strconv.Itoa(recordsIn(r.warm)), "--num-records", strconv.Itoa(recordsIn(r.warm)+measured))
+	if err != nil {
+		return 0, err
+	}
+	select { // awaitOutput would wake a hundred times a second
+	case <-p.ended:
+	case <-ctx.Done():
+	}
+	summary := fmt.Sprint(measured) // it counts the records that were acknowledged
+	if r.warm > 0 {
+		summary += " steady state"
+	}
+	text, err := p.awaitOutput(ctx, `(?m)^`+summary+` records sent.* (\d+) ms 99th`)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseFloat(text, 64)
+}
+
+// warmSteadily sends the steady load with short records: code is compiled by how often it has run.
+func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
+	if env.Warm == 0 {
+		return nil
+	}
+	l, err := a.topic(ctx, 3, false)
+	if err != nil {
+		return err
+	}
+	const shrink = 32
+	warming, cancel := context.WithTimeout(ctx, env.Warm) // a cold cluster falls far behind the load
+	defer cancel()
+	_, err = performance{recordBytes: steadyBytes / shrink, batchBytes: batchBytes / shrink, dur: env.Warm}.run(warming, env, l.(*kafka))
+	if warming.Err() != nil {
+		err = ctx.Err()
+	}
+	return errors.Join(err, l.Close())
+}
+
+// processorTime is the user and system time that the brokers' processes take for a second of the steady load.
+func processorTime(_ context.Context, env *Env, l messageLog) (*Bench, error) {
+	k := l.(*kafka)
+	used := func() (total time.Duration, err error) {
+		for _, b := range k.brokers {
+			d, unread := b.processorTime()
+			total, err = total+d, errors.Join(err, unread)
+		}
+		return total, err
+	}
+	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
+		before, unread := used()
+		_, failed := performance{recordBytes: steadyBytes, batchBytes: batchBytes, dur: env.Dur}.run(ctx, env, k)
+		after, err := used()
+		return (after - before).Seconds() * 1e3 / env.Dur.Seconds(), errors.Join(unread, failed, err)
+	}}, nil
+}
+
+// producerP99 leaves out as long a time as it measures, up to 5 s, in which the producer's own code is compiled.
+func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
+	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
+		return performance{recordBytes: steadyBytes, batchBytes: batchBytes, warm: min(env.Dur, 5*time.Second), dur: env.Dur}.run(ctx, env, l.(*kafka))
+	}}, nil
+}
+
+// threeSteadyFiles appends the steady load to three files, and returns the 99th percentile of the milliseconds from when a batch is
+// due until all three have synced it. Each file takes all batches that are due with one write and one sync.
+func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
+	const interval = time.Second * batchBytes / (steadyRate * steadyBytes)
+	dir, remove, err := env.TempDir()
+	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {
+		var g errgroup.Group
+		var took [3][]time.Duration
+		batches, data, begin := int(env.Dur/interval)+1, payload(64*batchBytes), time.Now()
+		for i := range took {
+			g.Go(func() error {
+				f, err := os.Create(filepath.Join(dir, fmt.Sprint(i)))
+				if err != nil {
+					return err
+				}
+				defer f.Close()
+				for next := 0; next < batches && err == nil; {
+					<-time.After(time.Duration(next)*interval - time.Since(begin))
+					due := min(int(time.Since(begin)/interval)+1, batches, next+len(data)/batchBytes)
+					_, err = f.Write(data[:(due-next)*batchBytes])
+					err = errors.Join(err, unix.Fdatasync(int(f.Fd())))
+					for ; next < due; next++ {
+						took[i] = append(took[i], time.Since(begin)-time.Duration(next)*interval)
+					}
+				}
+				return err
+			})
+		}
+		if err := g.Wait(); err != nil {
+			return 0, err
+		}
+		all := took[0]
+		for n := range all {
+			all[n] = max(all[n], took[1][n], took[2][n])
+		}
+		slices.Sort(all)
+		return micros(all[len(all)*99/100]) / 1e3, nil
+	}}, err
+}
