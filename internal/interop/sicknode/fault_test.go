@@ -209,7 +209,6 @@ func freeze(r *run, victim *node) func() {
 
 func wipe(r *run, victim *node) {
 	require.NoError(r.t, os.RemoveAll(victim.data()))
-	victim.wiped = true
 }
 
 // restore takes a snapshot of the victim's directory, lets clients write on, and starts the victim from the snapshot.
@@ -251,15 +250,16 @@ func damage(how func(r *run, path string, used []byte), pattern string) func(*ru
 	}
 }
 
-// damageJournal flips a bit in the journal of packed partitions. A node that was wiped may have none, since it can copy
-// its small replicas into files of their own; then the bit is in one of those files.
+// damageJournal flips a bit in the journal of packed partitions. The repair of a journal gives its replicas files of
+// their own, so the node may have no journal the next time; then the bit is in a segment.
 func damageJournal(r *run, victim *node) {
 	pattern := "mq-*/topics/packed/*.seg"
-	if victim.wiped && len(matches(r, victim, pattern)) == 0 {
-		r.logf("node %d has had no journal since it was wiped", victim.id)
+	if victim.unpacked && len(matches(r, victim, pattern)) == 0 {
+		r.logf("node %d has had no journal since the last one was repaired", victim.id)
 		pattern = segments
 	}
 	damage(flipBit, pattern)(r, victim)
+	victim.unpacked = true
 }
 
 // damageMetadata flips a bit in one of the small files. It spares broker.json and myid: a node never guesses its

@@ -25,14 +25,14 @@ type ports struct{ kafka, zookeeper, quorum, metrics int }
 
 // node is one member of the cluster. Only the test's goroutine starts and ends its process.
 type node struct {
-	id     int
-	host   string
-	ports  ports
-	netns  string // the file of its network namespace; empty: the test's own
-	volume string // holds its data directory
-	argv   []string
-	log    nodeLog
-	wiped  bool // its data directory was emptied at some time
+	id       int
+	host     string
+	ports    ports
+	netns    string // the file of its network namespace; empty: the test's own
+	volume   string // holds its data directory
+	argv     []string
+	log      nodeLog
+	unpacked bool // its journal was damaged at some time
 
 	process *os.Process   // nil while the test wants it down
 	exited  chan struct{} // closed when process has ended
