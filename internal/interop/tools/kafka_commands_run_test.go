@@ -25,7 +25,8 @@ var scriptClasses = map[string]string{
 	"topics": "TopicCommand", "console-producer": "ConsoleProducer", "console-consumer": "ConsoleConsumer", "consumer-groups": "ConsumerGroupCommand",
 	"configs": "ConfigCommand", "acls": "AclCommand", "get-offsets": "GetOffsetShell", "delete-records": "DeleteRecordsCommand",
 	"reassign-partitions": "ReassignPartitionsCommand", "log-dirs": "LogDirsCommand",
-	"share-groups": "ShareGroupCommand", "transactions": "TransactionsCommand", "cluster": "ClusterTool",
+	"share-groups": "ShareGroupCommand", "console-share-consumer": "ConsoleShareConsumer", "transactions": "TransactionsCommand", "cluster": "ClusterTool",
+	"groups": "GroupsCommand", "share-consumer-perf-test": "ShareConsumerPerformance",
 	"dump-log": "DumpLogSegments", "producer-perf-test": "ProducerPerformance", "consumer-perf-test": "ConsumerPerformance",
 }
 

@@ -78,7 +78,7 @@ func TestCompletion(t *testing.T) {
 			}
 			_, script, _ := run(t, "completion "+shell)
 			for line, want := range map[string]string{
-				"con":               "console console-producer console-consumer consumer-groups configs",
+				"con":               "console console-producer console-consumer consumer-groups console-share-consumer configs",
 				"help top":          "topics",
 				"up -kafka":         "-kafka-config -kafka-port",
 				"topics --list --j": "--json",

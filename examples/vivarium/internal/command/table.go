@@ -48,9 +48,11 @@ func sections() []section {
 			script("delete-records", "delete records below an offset", local+"--offset-json-file offsets.json"),
 		}},
 		{title: "Groups, queues and transactions", commands: []subcommand{
+			script("groups", "list the groups of all types", local+"--list"),
 			script("consumer-groups", "show lag and members; reset and delete offsets", local+"--describe --group billing"),
 			{"queues", queuecli.Run, "count, declare, pause, purge and delete queues; their delayed messages and dead letters", local + "list"},
 			script("share-groups", "show and reset the offsets of share groups", local+"--describe --group mail"),
+			script("console-share-consumer", "print records as a member of a share group, and acknowledge them", local+"--topic jobs --group mail"),
 			script("transactions", "list transactions; find and abort those that hang", local+"list"),
 		}},
 		{title: "The cluster", commands: []subcommand{
@@ -67,6 +69,7 @@ func sections() []section {
 			script("copy", "copy topics, groups and queues to another cluster", "--from old:9092 --to new:9092 --state ./copy"),
 			script("perf-producer", "measure writing", local+"--topic orders --num-records 100000 --record-size 100 --throughput -1"),
 			script("perf-consumer", "measure reading", local+"--topic orders --num-records 100000"),
+			script("perf-share-consumer", "measure reading as a member of a share group", local+"--topic orders --num-records 100000"),
 		}},
 		{title: "ZooKeeper", commands: []subcommand{
 			{"cli", zkcli.Shell, "read and change znodes, as zkCli.sh does", "-server localhost:2181 ls /"},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -12,7 +13,7 @@ import (
 
 var consoleConsumerTool = &tool{
 	name: "console-consumer", script: "kafka-console-consumer", about: "prints the records of topics", run: consoleConsumer,
-	flags: []flag{
+	flags: slices.Concat([]flag{
 		bootstrapFlag,
 		{"topic", "NAME", "the topic"},
 		{"include|whitelist", "REGEXP", "all topics that match, also later ones"},
@@ -23,16 +24,20 @@ var consoleConsumerTool = &tool{
 		{"max-messages", "INT", "end after so many records"},
 		{"timeout-ms", "LONG", "end when no record has come for so long"},
 		{"isolation-level", "LEVEL", "sets isolation.level"},
-		{"formatter-property|property", "KEY=VALUE…", "print.timestamp, print.partition, print.offset, print.headers, print.key, print.value, key.separator, line.separator, headers.separator, null.literal"},
-		{"formatter-config", "FILE", "such properties in a file"},
-		{"formatter", "CLASS", "one of Kafka's formatters"},
-		{"key-deserializer", "CLASS", "one of Kafka's deserializers"},
-		{"value-deserializer", "CLASS", "one of Kafka's deserializers"},
 		{"skip-message-on-error", "", "go on after a record that cannot be formatted"},
-		{"enable-systest-events", "", "print shutdown_complete at the end"},
 		{"command-property|consumer-property", "KEY=VALUE…", "a property of the consumer"},
 		{"command-config|consumer.config", "FILE", "properties of the consumer"},
-	},
+	}, printFlags),
+}
+
+// printFlags are the flags that say how console-consumer and console-share-consumer print.
+var printFlags = []flag{
+	{"formatter-property|property", "KEY=VALUE…", "print.timestamp, print.partition, print.offset, print.delivery, print.headers, print.key, print.value, key.separator, line.separator, headers.separator, null.literal"},
+	{"formatter-config", "FILE", "such properties in a file"},
+	{"formatter", "CLASS", "one of Kafka's formatters"},
+	{"key-deserializer", "CLASS", "one of Kafka's deserializers"},
+	{"value-deserializer", "CLASS", "one of Kafka's deserializers"},
+	{"enable-systest-events", "", "print shutdown_complete at the end"},
 }
 
 func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
@@ -66,41 +71,67 @@ func consoleConsumer(c *call) error {
 	if err != nil {
 		return err
 	}
-	format, err := newFormatter(c)
+	format, err := newFormatter(c, noDelivery)
 	if err != nil {
 		return err
 	}
-	var line []byte
-	var unfit error
-	k := &consumption{c: c, cfg: cfg, limit: c.number("max-messages", -1), idle: milliseconds(c.number("timeout-ms", -1))}
-	k.each = func(r *mq.Record) (err error) {
-		if line, err = format(line[:0], r); err == nil {
-			_, err = c.Write(line) // unbuffered: the record may be committed as soon as this returns
-			return err
-		}
-		if err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err); c.has("skip-message-on-error") {
-			c.printError(err)
-			return nil
-		}
-		unfit = err
+	p := newPrinter(c, format)
+	p.cfg = cfg
+	p.each = func(r *mq.Record) error {
+		_, err := p.print(r, c.has("skip-message-on-error"))
 		return err
 	}
-	if err := k.connect("console-consumer"); err != nil {
+	return p.consume(p.run)
+}
+
+// printer is a consumption that prints its records.
+type printer struct {
+	consumption
+	format formatter
+	line   []byte
+	unfit  error // why the record that has ended the command could not be formatted
+}
+
+func newPrinter(c *call, format formatter) *printer {
+	return &printer{
+		consumption: consumption{c: c, limit: c.number("max-messages", -1), idle: milliseconds(c.number("timeout-ms", -1))},
+		format:      format,
+	}
+}
+
+// print writes a record to standard output. A record that cannot be formatted is an error, unless mayOmit is set.
+func (p *printer) print(r *mq.Record, mayOmit bool) (omitted bool, err error) {
+	if p.line, err = p.format(p.line[:0], r); err == nil {
+		_, err = p.c.Write(p.line) // unbuffered: the record may be committed as soon as this returns
+		return false, err
+	}
+	if err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err); mayOmit {
+		p.c.printError(err)
+		return true, nil
+	}
+	p.unfit = err
+	return false, err
+}
+
+// consume connects, calls run, and reports the end as the scripts do.
+func (p *printer) consume(run func() error) error {
+	c := p.c
+	if err := p.connect(c.tool.name); err != nil {
 		return err
 	}
 	if c.progress(nil); c.toFile {
-		c.progress(func() string { return fmt.Sprintf("%d records", k.done.Load()) })
+		c.progress(func() string { return fmt.Sprintf("%d records", p.done.Load()) })
 	}
-	// The script ends with status 0 after an error of the consumer.
-	if err := k.run(); err != nil && unfit == nil && c.outputError() == nil {
+	// The scripts end with status 0 after an error of the consumer.
+	if err := run(); err != nil && p.unfit == nil && c.outputError() == nil {
 		if errors.Is(err, errIdle) {
 			err = fmt.Errorf("TimeoutException: %w", err)
 		}
 		c.warnf("ERROR Error processing message, terminating consumer process: %v\n", err)
 	}
-	c.warnf("Processed a total of %d messages\n", k.done.Load())
+	c.warnf("Processed a total of %d messages\n", p.done.Load())
 	if c.has("enable-systest-events") {
 		c.printf("shutdown_complete\n")
 	}
-	return unfit
+	return p.unfit
 }

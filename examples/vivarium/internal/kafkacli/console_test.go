@@ -99,7 +99,7 @@ func TestLinesCostNoAllocations(t *testing.T) {
 	require.NoError(t, err)
 	parser, err := newLineParser(s)
 	require.NoError(t, err)
-	format, r, in, out := defaultFormatter(s), new(mq.Record), []byte("k\tv"), []byte(nil)
+	format, r, in, out := defaultFormatter(s, noDelivery), new(mq.Record), []byte("k\tv"), []byte(nil)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		_ = parser.parse(in, r)
 		out, _ = format(out[:0], r)

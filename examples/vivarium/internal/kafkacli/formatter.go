@@ -14,7 +14,13 @@ import (
 // formatter appends the text of a record, or of one of its columns.
 type formatter func(dst []byte, r *mq.Record) ([]byte, error)
 
-func newFormatter(c *call) (formatter, error) {
+// noDelivery is the column print.delivery of a record that no share group has delivered.
+func noDelivery(dst []byte, _ *mq.Record) ([]byte, error) {
+	return append(dst, "Delivery:NOT_PRESENT"...), nil
+}
+
+// newFormatter returns the formatter that the flags ask for. delivery is its column print.delivery.
+func newFormatter(c *call, delivery formatter) (formatter, error) {
 	s, err := c.readSettings("formatter-config", "formatter-property")
 	if err != nil {
 		return nil, err
@@ -26,7 +32,7 @@ func newFormatter(c *call) (formatter, error) {
 	}
 	switch className(c.text("formatter")) {
 	case "", "DefaultMessageFormatter", "LoggingMessageFormatter":
-		format := defaultFormatter(s)
+		format := defaultFormatter(s, delivery)
 		return format, s.err
 	case "OffsetsMessageFormatter":
 		if strings.HasPrefix(c.text("formatter"), "kafka.") {
@@ -50,7 +56,7 @@ func timestampType(logAppendTime bool) string {
 	return "CreateTime"
 }
 
-func defaultFormatter(s *settings) formatter {
+func defaultFormatter(s *settings, delivery formatter) formatter {
 	number := func(dst []byte, label string, n int64) ([]byte, error) {
 		return strconv.AppendInt(append(append(dst, label...), ':'), n, 10), nil
 	}
@@ -66,8 +72,8 @@ func defaultFormatter(s *settings) formatter {
 	})
 	column("partition", func(dst []byte, r *mq.Record) ([]byte, error) { return number(dst, "Partition", int64(r.Partition)) })
 	column("offset", func(dst []byte, r *mq.Record) ([]byte, error) { return number(dst, "Offset", r.Offset) })
-	// The script has these two columns, and never a value for them.
-	column("delivery", func(dst []byte, _ *mq.Record) ([]byte, error) { return append(dst, "Delivery:NOT_PRESENT"...), nil })
+	column("delivery", delivery)
+	// The scripts have this column, and never a value for it.
 	column("epoch", func(dst []byte, _ *mq.Record) ([]byte, error) { return append(dst, "Epoch:NOT_PRESENT"...), nil })
 	column("headers", headersFormatter(s))
 	column("key", func(dst []byte, r *mq.Record) ([]byte, error) { return key(dst, r.Key) })

@@ -267,3 +267,58 @@ func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 	}
 	c.printf("\n%s", table(rows, since(c, kafka4, growing("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", since(c, kafka4, 10, 15)), col("STATUS", 15)))
 }
+
+var allGroupsTool = &tool{
+	name: "groups", script: "kafka-groups", about: "lists the groups of all types", run: listAllGroups,
+	flags: []flag{
+		bootstrapFlag, configFileFlag, jsonFlag,
+		{"list", "", "print each group with its type and protocol"},
+		{"group-type", "TYPE", "only groups of this type: classic, consumer, share or streams"},
+		{"protocol", "NAME", "only groups with this protocol type"},
+		{"consumer", "", "only groups of consumers, under either protocol"},
+		{"share", "", "only share groups"},
+		{"streams", "", "only streams groups"},
+	},
+}
+
+var allGroupTypes = []string{"Classic", "Consumer", "Share", "Streams"}
+
+type groupTypeRow struct {
+	Group    string `json:"group"`
+	Type     string `json:"type"`
+	Protocol string `json:"protocol"`
+}
+
+func listAllGroups(c *call) error {
+	kind := spelled(allGroupTypes, c.text("group-type"))
+	if c.has("group-type") && kind == "" {
+		return usagef("--group-type %q is none of %s", c.text("group-type"), strings.Join(allGroupTypes, ", "))
+	}
+	err := cmp.Or(c.oneOf("list"), c.apart("consumer", "share", "streams", "group-type"), c.apart("consumer", "share", "streams", "protocol"))
+	if err == nil {
+		err = c.connect(adminClientID)
+	}
+	if err != nil {
+		return err
+	}
+	all, err := c.client.ListGroups(c.step())
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	width := 20
+	for _, g := range all {
+		switch name := spelled(allGroupTypes, g.Type); {
+		case kind != "" && name != kind, c.has("protocol") && g.ProtocolType != c.text("protocol"):
+		case c.has("share") && name != "Share", c.has("streams") && name != "Streams":
+		case c.has("consumer") && name != "Consumer" && g.ProtocolType != "consumer" && g.ProtocolType != "":
+		default:
+			emit(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
+			rows = append(rows, []string{g.Group, name, g.ProtocolType})
+			width = max(width, len([]rune(g.Group)), len([]rune(g.ProtocolType)))
+		}
+	}
+	titles, body, _ := strings.Cut(table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width)), "\n")
+	c.printf("%s\n%s", titles, strings.ReplaceAll(body, "\n", " \n")) // the script ends each row with a blank
+	return nil
+}

@@ -36,9 +36,33 @@ var perfConsumerTool = &tool{
 	},
 }
 
+var perfShareConsumerTool = &tool{
+	name: "perf-share-consumer", script: "kafka-share-consumer-perf-test", run: perfShareConsumer,
+	about: "measures how fast a member of a share group reads and accepts records",
+	flags: []flag{
+		bootstrapFlag,
+		{"topic", "NAME", "the topic"},
+		{"num-records|messages", "LONG", "how many records to read"},
+		{"group", "NAME", "the share group; the default is perf-share-consumer"},
+		{"timeout", "LONG", "end when no record has come for so many milliseconds; the default is 10000"},
+		{"fetch-size", "INT", "sets fetch.max.bytes"},
+		{"threads", "INT", "must be 1; for more members, run the command several times"},
+		{"show-detailed-stats", "", "print a line for each interval too"},
+		{"show-consumer-stats", "", "print a line for the member too"},
+		{"reporting-interval", "LONG", "the interval's milliseconds; the default is 5000"},
+		{"date-format", "PATTERN", "the default is " + defaultDateFormat},
+		{"hide-header", "", "leave out the titles"},
+		{"print-metrics", "", "print totals and rates as metrics too"},
+		{"command-property", "KEY=VALUE…", "a property of the consumer"},
+		{"command-config|consumer.config", "FILE", "properties of the consumer"},
+		{"socket-buffer-size", "INT", noEffect},
+	},
+}
+
 const (
-	defaultDateFormat = "yyyy-MM-dd HH:mm:ss:SSS"
-	perfConsumerID    = "perf-consumer-client"
+	perfShareConsumerID = "perf-share-consumer-client"
+	defaultDateFormat   = "yyyy-MM-dd HH:mm:ss:SSS"
+	perfConsumerID      = "perf-consumer-client"
 )
 
 // readMeter prints the reports of perf-consumer.
@@ -125,8 +149,7 @@ func perfConsumer(c *call) error {
 	began := time.Now()
 	m.reported.since, m.unassigned = began, began
 	if err := k.run(); errors.Is(err, errIdle) {
-		c.printf("WARNING: Exiting before consuming the expected number of %s: timeout (%d ms) exceeded. You can use the --timeout option to increase the timeout.\n",
-			since(c, kafka4, "records", "messages"), k.idle.Milliseconds())
+		k.printTimeout()
 	} else if err != nil {
 		return err
 	}
@@ -136,6 +159,70 @@ func perfConsumer(c *call) error {
 	}
 	printMetrics(c, "consumer-fetch-manager-metrics", perfConsumerID, map[string]float64{
 		"records-consumed-total": float64(m.records), "records-consumed-rate": perSecond(m.records, ended.Sub(began)),
+	})
+	return nil
+}
+
+// printTimeout says that a measurement has ended before its number of records.
+func (k *consumption) printTimeout() {
+	k.c.printf("WARNING: Exiting before consuming the expected number of %s: timeout (%d ms) exceeded. You can use the --timeout option to increase the timeout.\n",
+		since(k.c, kafka4, "records", "messages"), k.idle.Milliseconds())
+}
+
+// shareFigures returns a line of perf-share-consumer: the totals, and the rates since an earlier tally.
+func (m *readMeter) shareFigures(from tally, now time.Time) string {
+	d := now.Sub(from.since)
+	return fmt.Sprintf("%s, %s, %.4f, %.4f, %.4f, %d, %d", m.date(from.since), m.date(now), float64(m.bytes)/mebibyte,
+		perSecond(m.bytes-from.bytes, d)/mebibyte, perSecond(m.records-from.records, d), m.records, d.Milliseconds())
+}
+
+func perfShareConsumer(c *call) error {
+	m := &readMeter{c: c, dateFormat: cmp.Or(c.text("date-format"), defaultDateFormat)}
+	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
+		return usagef("--date-format: %v", err)
+	}
+	if c.number("threads", 1) != 1 {
+		return usagef("--threads %s: this program runs one member; for more, run it several times", c.text("threads"))
+	}
+	// Ignore the group.id of the properties file: a measurement would take the records of the application that owns it.
+	c.props.set("group.id", cmp.Or(c.text("group"), c.tool.name), "--group")
+	k := &consumption{c: c, limit: c.number("num-records", 0), idle: milliseconds(c.number("timeout", 10_000))}
+	member, err := newShareMember(k, "")
+	if err := cmp.Or(c.oneOf("topic"), c.oneOf("num-records"), c.atLeast(0, "num-records"), c.atLeast(1, "reporting-interval"), err); err != nil {
+		return err
+	}
+	if err := k.connect(perfShareConsumerID); err != nil {
+		return err
+	}
+	c.release = kafka4 // older releases have no such script
+	if !c.has("hide-header") {
+		c.printf("start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms\n")
+	}
+	c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
+	began := tally{since: time.Now()}
+	detailed, every, last := c.has("show-detailed-stats"), milliseconds(c.number("reporting-interval", 5000)), began
+	member.judge = func(r *mq.Record, _ int) (int8, error) {
+		err := m.add(r)
+		if detailed && time.Since(last.since) >= every {
+			now := time.Now()
+			c.printf("%s for share consumer 1\n", m.shareFigures(last, now))
+			last = tally{since: now, records: m.records, bytes: m.bytes}
+		}
+		return ackAccept, err
+	}
+	err = member.receive()
+	if err != nil && !errors.Is(err, errIdle) {
+		return err
+	}
+	if c.has("show-consumer-stats") {
+		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.props.text("client.id", perfShareConsumerID), m.shareFigures(began, k.ended))
+	}
+	if err != nil {
+		k.printTimeout()
+	}
+	c.printf("%s\n", m.shareFigures(began, k.ended))
+	printMetrics(c, "consumer-share-fetch-manager-metrics", perfShareConsumerID, map[string]float64{
+		"records-consumed-total": float64(m.records), "records-consumed-rate": perSecond(m.records, k.ended.Sub(began.since)),
 	})
 	return nil
 }

@@ -36,7 +36,7 @@ type tool struct {
 var scripts = []*tool{
 	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
 	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool, reassignTool, logDirsTool,
-	shareGroupsTool, transactionsTool, clusterTool,
+	shareGroupsTool, consoleShareConsumerTool, perfShareConsumerTool, allGroupsTool, transactionsTool, clusterTool,
 }
 
 // find is [Find] for the tool itself.

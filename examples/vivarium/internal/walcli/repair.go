@@ -2,6 +2,7 @@ package walcli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -21,11 +22,15 @@ import (
 func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("repair")
 	apply := flags.Bool("apply", false, "keep all that is whole, give up the rest, and set the damaged files aside; without it nothing changes")
-	paths, err := parsePaths(flags, "repair [-apply] DIR…", args, stderr)
+	asJSON := flags.Bool("json", false, "print a JSON array, with an object for each data directory")
+	paths, err := parsePaths(flags, "repair [-apply] [--json] DIR…", args, stderr)
 	if err != nil {
 		return err
 	}
-	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout), apply: *apply}
+	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout), apply: *apply, rows: []repairRow{}}
+	if *asJSON {
+		r.out = io.Discard
+	}
 	for _, path := range paths {
 		before := len(r.dirs)
 		if err := r.find(filepath.Clean(path)); err != nil {
@@ -36,11 +41,16 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 	}
 	for _, dir := range r.dirs {
-		if err := errors.Join(r.repair(dir), ctx.Err()); err != nil {
-			return err
+		if err = errors.Join(r.repair(dir), ctx.Err()); err != nil {
+			break
 		}
 	}
+	if *asJSON { // also after an error: earlier directories may have been repaired
+		err = errors.Join(err, json.NewEncoder(stdout).Encode(r.rows))
+	}
 	switch {
+	case err != nil:
+		return err
 	case r.repairable > 0 && !r.apply:
 		return fmt.Errorf("there is damage, and nothing was changed; to keep what is whole and give up the rest: vivarium repair -apply %s", strings.Join(paths, " "))
 	case r.left > 0:
@@ -75,6 +85,18 @@ type dataRepair struct {
 	apply            bool
 	dirs             []string // of brokers and servers
 	repairable, left int      // lines of damage
+	rows             []repairRow
+}
+
+// repairRow is the report on one data directory, for --json.
+type repairRow struct {
+	Directory string   `json:"directory"`
+	State     string   `json:"state"` // whole, damaged or repaired
+	Damage    []string `json:"damage,omitempty"`
+	Lost      []string `json:"lost,omitempty"`
+	Left      []string `json:"unrepairable,omitempty"`
+	Aside     string   `json:"aside,omitempty"`
+	Advice    string   `json:"advice,omitempty"`
 }
 
 func isBrokerDir(dir string) bool {
@@ -155,6 +177,7 @@ func (r *dataRepair) repair(dir string) error {
 	}
 	r.print(dir, lines, err)
 	if err == nil && report.Advice != "" {
+		r.rows[len(r.rows)-1].Advice = report.Advice
 		fmt.Fprintf(r.out, "  %s\n", report.Advice)
 	}
 	return err
@@ -171,6 +194,7 @@ func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 	case r.apply && failed == nil && len(report.Damage) > 0:
 		state, lost = "repaired", "lost"
 	}
+	r.rows = append(r.rows, repairRow{Directory: dir, State: state, Damage: report.Damage, Lost: report.Lost, Left: report.Left, Aside: report.Aside})
 	fmt.Fprintf(r.out, "%s: %s\n", dir, state)
 	for _, part := range []struct {
 		title string

@@ -33,6 +33,7 @@ func TestRepairOfFormat1(t *testing.T) {
 			}
 		}
 		require.Regexp(t, `would be lost: topic with id \S+ partition 0: offsets \d+-\d+\n(.|\n)*repair -apply`, repair(t, 1, dir))
+		require.Regexp(t, `^\[\{"directory":".*mq-1","state":"damaged","damage":\[.*"lost":\["topic with id .*"state":"whole"\}\]\n`, repair(t, 1, dir, "--json"))
 		require.Regexp(t, `mq-1: repaired\n(.|\n)*  lost: topic with id`, repair(t, 0, dir, "-apply"))
 		repair(t, 0, dir)
 		checkPasses(t, dir)

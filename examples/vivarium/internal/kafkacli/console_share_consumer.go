@@ -1,0 +1,412 @@
+package kafkacli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var consoleShareConsumerTool = &tool{
+	name: "console-share-consumer", script: "kafka-console-share-consumer", run: consoleShareConsumer,
+	about: "prints the records of a topic as a member of a share group",
+	flags: slices.Concat([]flag{
+		bootstrapFlag,
+		{"topic", "NAME", "the topic"},
+		{"group", "NAME", "sets group.id"},
+		{"max-messages", "INT", "end after so many records"},
+		{"timeout-ms", "INT", "end when no record has come for so long"},
+		{"release", "", "release the printed records, so that they are delivered again"},
+		{"reject", "", "reject the printed records"},
+		{"reject-message-on-error", "", "reject a record that cannot be formatted, and go on"},
+		{"command-property|consumer-property", "KEY=VALUE…", "a property of the consumer"},
+		{"command-config|consumer-config", "FILE", "properties of the consumer"},
+	}, printFlags),
+}
+
+// The acknowledgement types of KIP-932.
+const (
+	ackGap int8 = iota // the offset holds no record
+	ackAccept
+	ackRelease
+	ackReject
+)
+
+const (
+	shareFetchRecordsMax = 500
+	shareFetchBytesMax   = 8 << 20
+	shareRecordLimitMode = 1 // of ShareFetch: the broker locks no more than MaxRecords
+	// shareFetchWait is how long each broker may hold a fetch while the topic is quiet. The member asks them in turn.
+	shareFetchWait = 100 * time.Millisecond
+	// shareRequestTimeout bounds a request, so that a broker that hangs does not stop the others' records for long.
+	shareRequestTimeout = 5 * time.Second
+	// shareAssignmentPoll is the time between heartbeats while the member has no partition, or one has failed.
+	shareAssignmentPoll = 250 * time.Millisecond
+)
+
+// shareRetriableCodes are the codes that the protocol does not call retriable, though a new member epoch or a new
+// session gets past them.
+var shareRetriableCodes = []mq.Error{
+	mq.ErrUnknownMemberID, mq.ErrFencedMemberEpoch, mq.ErrFencedStateEpoch, mq.ErrInvalidRecordState, mq.ErrBrokerNotAvailable,
+}
+
+type (
+	acquiredRange = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+	ackRange      = kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch
+)
+
+// shareMember is a plain member of a share group. It does not use mq.Queue, which would change the group's settings,
+// read the topics of priorities, and hide its own headers.
+//
+// One goroutine heartbeats, fetches, handles and acknowledges, so the member holds no lock between two fetches.
+type shareMember struct {
+	*consumption
+	group, id string
+	bytesMax  int32 // of a fetch
+	// judge handles a record and returns its acknowledgement type. An error ends the member.
+	judge func(r *mq.Record, deliveries int) (int8, error)
+
+	epoch         int32
+	nextHeartbeat time.Time
+	assigned      []kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition
+	topicID       [16]byte
+	leaders       map[int32][]int32      // the assigned partitions, by leader
+	sessions      map[int32]shareSession // by broker
+	stopped       error                  // why no further record is handled
+}
+
+// shareSession is a member's session with one broker.
+type shareSession struct {
+	epoch      int32 // of the next request; 0 opens a new session
+	partitions []int32
+}
+
+func consoleShareConsumer(c *call) error {
+	if err := cmp.Or(c.oneOf("topic"), c.apart("reject", "release")); err != nil {
+		return err
+	}
+	verdict, deliveries := ackAccept, 0
+	if c.has("release") {
+		verdict = ackRelease
+	} else if c.has("reject") {
+		verdict = ackReject
+	}
+	format, err := newFormatter(c, func(dst []byte, _ *mq.Record) ([]byte, error) {
+		return fmt.Appendf(dst, "Delivery:%d", deliveries), nil
+	})
+	if err != nil {
+		return err
+	}
+	p := newPrinter(c, format)
+	m, err := newShareMember(&p.consumption, c.tool.name)
+	if err != nil {
+		return err
+	}
+	m.judge = func(r *mq.Record, count int) (int8, error) {
+		deliveries = count
+		if omitted, err := p.print(r, c.has("reject-message-on-error")); omitted || err != nil {
+			return ackReject, err
+		}
+		return verdict, nil
+	}
+	return p.consume(m.receive)
+}
+
+// newShareMember returns a member of the group that the properties name, or else of defaultGroup.
+func newShareMember(k *consumption, defaultGroup string) (*shareMember, error) {
+	props := k.c.props
+	return &shareMember{
+		consumption: k, group: props.text("group.id", defaultGroup), id: rand.Text(),
+		bytesMax: int32(cmp.Or(props.count("fetch.max.bytes"), shareFetchBytesMax)), sessions: make(map[int32]shareSession),
+	}, props.err
+}
+
+// receive handles records until the limit is reached or the command is interrupted. Any other end is an error.
+func (m *shareMember) receive() error {
+	defer m.leave()
+	var failingSince time.Time
+	warned, wait, lastRecord := false, time.Duration(0), time.Now()
+	for m.done.Load() != m.limit && m.c.ctx.Err() == nil {
+		before := m.done.Load()
+		err := m.poll(wait)
+		switch {
+		case m.stopped != nil:
+			return m.stopped
+		case m.c.ctx.Err() != nil:
+			return nil
+		case err == nil:
+			failingSince, warned = time.Time{}, false
+		case !mayRetryShare(err):
+			return err
+		case failingSince.IsZero():
+			failingSince = time.Now()
+		case !warned && time.Since(failingSince) >= time.Second:
+			m.c.warnf("WARN %v\n", err)
+			warned = true
+		}
+		if wait = shareFetchWait; m.done.Load() != before {
+			wait, lastRecord = 0, time.Now()
+		} else if m.idle >= 0 && time.Since(lastRecord) >= m.idle {
+			return errIdle
+		}
+		if err != nil || len(m.leaders) == 0 {
+			_ = retry.Sleep(m.c.ctx, shareAssignmentPoll)
+			m.nextHeartbeat = time.Time{}
+		}
+	}
+	return nil
+}
+
+func mayRetryShare(err error) bool {
+	if code, refused := errors.AsType[mq.Error](err); refused {
+		return code.Retriable() || slices.Contains(shareRetriableCodes, code)
+	}
+	return !errors.Is(err, mq.ErrVersion) && !errors.Is(err, mq.ErrProtocol)
+}
+
+// poll sends a heartbeat if one is due, and fetches once from each leader.
+func (m *shareMember) poll(wait time.Duration) (err error) {
+	if !time.Now().Before(m.nextHeartbeat) {
+		if err = m.heartbeat(); err == nil {
+			err = m.findLeaders()
+		}
+	}
+	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
+		if err != nil && !mayRetryShare(err) || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
+			break
+		}
+		if failed := m.fetch(broker, wait); failed != nil {
+			m.sessions[broker], err = shareSession{}, failed
+		}
+	}
+	return err
+}
+
+// send makes one attempt at a request. An interrupt does not cancel it, so that handled records are acknowledged.
+func (m *shareMember) send(to route, req kmsg.Request) (kmsg.Response, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.c.ctx), shareRequestTimeout)
+	defer cancel()
+	broker, err := to(ctx, 0)
+	if err != nil {
+		return nil, err
+	}
+	return m.c.client.RoundTrip(ctx, broker, req)
+}
+
+func (m *shareMember) heartbeatRequest(epoch int32) *kmsg.ShareGroupHeartbeatRequest {
+	return &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: m.group, MemberID: m.id, MemberEpoch: epoch}
+}
+
+// heartbeat joins the group or stays in it, and takes the assignment.
+func (m *shareMember) heartbeat() error {
+	req := m.heartbeatRequest(m.epoch)
+	if req.SubscribedTopicNames = []string{m.c.text("topic")}; m.c.props.has("client.rack") {
+		req.RackID = new(m.c.props.text("client.rack", ""))
+	}
+	defer func() { m.c.endStep() }()
+	return request(m.c, groupCoordinator(m.c, m.group).route, req, func(r *kmsg.ShareGroupHeartbeatResponse) error {
+		err := responseError(m.group, r.ErrorCode, r.ErrorMessage)
+		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrFencedMemberEpoch) {
+			m.epoch = 0
+		}
+		if err != nil {
+			return err
+		}
+		m.epoch, m.nextHeartbeat = r.MemberEpoch, time.Now().Add(milliseconds(int64(r.HeartbeatIntervalMillis)))
+		if r.Assignment != nil {
+			m.assigned = r.Assignment.TopicPartitions
+		}
+		return nil
+	})
+}
+
+// findLeaders groups the assigned partitions by their leaders. A partition without a leader is an error.
+func (m *shareMember) findLeaders() error {
+	if len(m.assigned) == 0 {
+		m.leaders = nil
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(m.c.ctx, shareRequestTimeout)
+	defer cancel()
+	topic, err := m.c.client.DescribeTopic(ctx, m.c.text("topic"))
+	if err != nil {
+		return err
+	}
+	if m.leaders = make(map[int32][]int32); topic.ID != m.topicID { // the topic was created anew
+		m.topicID = topic.ID
+		clear(m.sessions)
+	}
+	for _, a := range m.assigned {
+		for _, p := range topic.Partitions {
+			switch {
+			case a.TopicID != topic.ID || !slices.Contains(a.Partitions, p.Partition):
+			case p.Leader < 0:
+				err = m.partitionError(p.Partition, mq.ErrLeaderNotAvailable.Code(), nil)
+			default:
+				m.leaders[p.Leader] = append(m.leaders[p.Leader], p.Partition)
+			}
+		}
+	}
+	return err
+}
+
+func (m *shareMember) partitionError(partition int32, code int16, message *string) error {
+	return responseError(dashed(mq.TopicPartition{Topic: m.c.text("topic"), Partition: partition}), code, message)
+}
+
+// nextEpoch returns the epoch of the next request to a broker. Other partitions than before open a new session.
+func (m *shareMember) nextEpoch(broker int32) int32 {
+	s := m.sessions[broker]
+	if !slices.Equal(s.partitions, m.leaders[broker]) {
+		s = shareSession{partitions: m.leaders[broker]}
+	}
+	m.sessions[broker] = shareSession{s.epoch%math.MaxInt32 + 1, s.partitions}
+	return s.epoch
+}
+
+// fetch locks records on one broker, handles them and acknowledges those that it has handled.
+func (m *shareMember) fetch(broker int32, wait time.Duration) error {
+	records := int32(shareFetchRecordsMax)
+	if m.limit > 0 {
+		records = int32(min(m.limit-m.done.Load(), shareFetchRecordsMax))
+	}
+	topic := kmsg.ShareFetchRequestTopic{TopicID: m.topicID}
+	for _, p := range m.leaders[broker] {
+		topic.Partitions = append(topic.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: p})
+	}
+	resp, err := m.send(toBroker(broker), &kmsg.ShareFetchRequest{
+		Version: 2, GroupID: &m.group, MemberID: &m.id, ShareSessionEpoch: m.nextEpoch(broker), Topics: []kmsg.ShareFetchRequestTopic{topic},
+		MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, MaxBytes: m.bytesMax,
+		MaxRecords: records, BatchSize: records, ShareAcquireMode: shareRecordLimitMode,
+	})
+	if err != nil {
+		return err
+	}
+	fetched := resp.(*kmsg.ShareFetchResponse)
+	err = responseError(m.group, fetched.ErrorCode, fetched.ErrorMessage)
+	var acks []kmsg.ShareAcknowledgeRequestTopicPartition
+	for _, t := range fetched.Topics {
+		for _, p := range t.Partitions {
+			err = cmp.Or(err, m.partitionError(p.Partition, p.ErrorCode, p.ErrorMessage))
+			if ranges := m.judgeAcquired(p.Partition, p.Records, p.AcquiredRecords); len(ranges) > 0 {
+				acks = append(acks, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: p.Partition, AcknowledgementBatches: ranges})
+			}
+		}
+	}
+	if len(acks) == 0 {
+		return err
+	}
+	failed := m.acknowledge(broker, m.nextEpoch(broker), acks)
+	if failed != nil {
+		m.c.warnf("WARN handled records were not acknowledged, and may be delivered again: %v\n", failed)
+	}
+	return cmp.Or(failed, err)
+}
+
+// judgeAcquired handles those records of the batches that the member has acquired, and returns their acknowledgements.
+// It leaves out the records behind the limit or an error, which the end of the session releases.
+func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []acquiredRange) (acks []ackRange) {
+	// settle acknowledges the acquired offsets up to last.
+	settle := func(last int64, kind int8) {
+		for len(acquired) > 0 && acquired[0].FirstOffset <= last {
+			a := &acquired[0]
+			end := min(last, a.LastOffset)
+			if n := len(acks) - 1; n >= 0 && acks[n].LastOffset+1 == a.FirstOffset && acks[n].AcknowledgeTypes[0] == kind {
+				acks[n].LastOffset = end
+			} else {
+				acks = append(acks, ackRange{FirstOffset: a.FirstOffset, LastOffset: end, AcknowledgeTypes: []int8{kind}})
+			}
+			if a.FirstOffset = end + 1; end == a.LastOffset {
+				acquired = acquired[1:]
+			}
+		}
+	}
+	if m.stopped != nil || len(acquired) == 0 {
+		return nil
+	}
+	err := eachRecord(batches, func(r *mq.Record) error {
+		if settle(r.Offset-1, ackGap); len(acquired) == 0 || r.Offset < acquired[0].FirstOffset {
+			return nil
+		}
+		if m.done.Load() == m.limit || m.c.ctx.Err() != nil {
+			return errEnough
+		}
+		r.Topic, r.Partition = m.c.text("topic"), partition
+		m.done.Add(1)
+		verdict, err := m.judge(r, int(acquired[0].DeliveryCount))
+		if err == nil {
+			settle(r.Offset, verdict)
+		}
+		return err
+	})
+	if err == nil {
+		settle(math.MaxInt64, ackGap)
+	} else if !errors.Is(err, errEnough) {
+		m.stopped = err
+	}
+	return acks
+}
+
+// eachRecord calls f with the records of the whole batches in b, apart from the markers of transactions.
+func eachRecord(b []byte, f func(*mq.Record) error) error {
+	return eachBatch(bytes.NewReader(b), int64(len(b)), func(b []byte) error {
+		h, _, err := readBatchHeader(b, 0)
+		if err != nil || h.Attributes&controlBit != 0 {
+			return err
+		}
+		if uint32(h.CRC) != crc32.Checksum(b[checksumFrom:], castagnoli) {
+			return fmt.Errorf("the batch at offset %d: %w", h.FirstOffset, mq.ErrCorruptMessage)
+		}
+		records, err := mq.DecodeBatch(b, batchBytesMax)
+		for i := 0; err == nil && i < len(records); i++ {
+			err = f(&records[i])
+		}
+		return err
+	})
+}
+
+// acknowledge sends acknowledgements to a broker. The epoch -1 closes the session.
+func (m *shareMember) acknowledge(broker, epoch int32, acks []kmsg.ShareAcknowledgeRequestTopicPartition) error {
+	req := &kmsg.ShareAcknowledgeRequest{Version: 2, GroupID: &m.group, MemberID: &m.id, ShareSessionEpoch: epoch}
+	if len(acks) > 0 {
+		req.Topics = []kmsg.ShareAcknowledgeRequestTopic{{TopicID: m.topicID, Partitions: acks}}
+	}
+	resp, err := m.send(toBroker(broker), req)
+	if err != nil {
+		return err
+	}
+	acked := resp.(*kmsg.ShareAcknowledgeResponse)
+	err = responseError(m.group, acked.ErrorCode, acked.ErrorMessage)
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			err = cmp.Or(err, m.partitionError(p.Partition, p.ErrorCode, p.ErrorMessage))
+		}
+	}
+	return err
+}
+
+// leave closes the sessions and leaves the group. It ignores errors: a broker ends a session with its connection, and
+// the coordinator drops a silent member.
+func (m *shareMember) leave() {
+	m.ended = time.Now()
+	for broker, s := range m.sessions {
+		if s.epoch > 0 {
+			_ = m.acknowledge(broker, -1, nil)
+		}
+	}
+	if m.epoch > 0 {
+		_, _ = m.send(groupCoordinator(m.c, m.group).route, m.heartbeatRequest(-1))
+	}
+}
