@@ -61,6 +61,11 @@ type verdict struct {
 	ctx    *leaseContext
 }
 
+// joins reports whether v can stand for next too: both accept adjacent offsets, and nobody waits for next.
+func (v *verdict) joins(next *verdict) bool {
+	return v.kind == share.Accept && next.kind == share.Accept && next.result == nil && v.last+1 == next.offset && v.Part == next.Part
+}
+
 func (v *verdict) finish(err error) {
 	if v.result != nil {
 		v.result <- err
@@ -146,9 +151,12 @@ func (l *lease) settle(failure error, result chan<- error) {
 	default:
 		l.judgeLocked(v)
 	}
+	if result != nil || failure != nil {
+		l.s.endGatheringLocked()
+	}
 	if result != nil {
 		l.s.sendLocked()
-	} else { // the handler moves on to the next message, whose verdict may share the request
+	} else if l.s.gathering == nil { // the handler moves on to the next message, whose verdict may share the request
 		wake.Up(l.s.wake)
 	}
 }
@@ -231,7 +239,11 @@ func (l *lease) String() string {
 
 func (l *lease) judgeLocked(v verdict) {
 	v.leaseKey, v.last = l.leaseKey, l.offset
-	l.s.verdicts = append(l.s.verdicts, v)
+	if n := len(l.s.verdicts); n > 0 && l.s.verdicts[n-1].joins(&v) {
+		l.s.verdicts[n-1].last = v.last
+	} else {
+		l.s.verdicts = append(l.s.verdicts, v)
+	}
 	if l.endLocked(leaseJudged); v.result == nil {
 		l.ctx.end(nil)
 	}
@@ -248,7 +260,9 @@ func (l *lease) loseLocked() {
 
 func (l *lease) endLocked(state leaseState) {
 	l.setLocked(state)
-	delete(l.s.held, l.leaseKey)
+	if delete(l.s.held, l.leaseKey); len(l.s.held) == 0 {
+		l.s.endGatheringLocked()
+	}
 }
 
 // setLocked changes the lease's state, and the counts of leases by state.

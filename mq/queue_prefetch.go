@@ -111,6 +111,36 @@ func (s *shareSession) planLocked() int {
 	return budget
 }
 
+// gatherLocked runs after a full fetch. If the handlers are quicker than that fetch was, the session sends nothing
+// until they have finished its messages, and then one fetch with all verdicts. The broker saves each request's verdicts
+// before it responds to the next, so an earlier request for a few of them would cost the fetch a second sync.
+//
+// The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
+func (s *shareSession) gatherLocked(took time.Duration) {
+	wait := s.r.pace.Gather(took.Microseconds())
+	if wait == 0 || s.r.q.cfg.InFlightMax > 0 || !s.r.vivarium || s.r.alone.on || awaited(s.verdicts) {
+		return
+	}
+	var timer *time.Timer
+	timer = time.AfterFunc(time.Duration(wait)*time.Microsecond, func() {
+		s.r.mu.Lock()
+		defer s.r.mu.Unlock()
+		if s.gathering == timer {
+			s.gathering = nil
+			wake.Up(s.wake)
+		}
+	})
+	s.gathering = timer
+}
+
+// endGatheringLocked lets the session send again.
+func (s *shareSession) endGatheringLocked() {
+	if s.gathering != nil {
+		s.gathering.Stop()
+		s.gathering = nil
+	}
+}
+
 // passTurnLocked wakes the sessions that may have waited for this one's response.
 func (s *shareSession) passTurnLocked() {
 	for _, other := range s.m.sessions {

@@ -50,7 +50,8 @@ type shareSession struct {
 	trouble, partTrouble retry.Lasting // failures of the session, and of its partitions
 	verdicts             []verdict
 	lock                 time.Duration
-	expecting            time.Time // since when the broker is expected to have messages; zero if it is not
+	expecting            time.Time   // since when the broker is expected to have messages; zero if it is not
+	gathering            *time.Timer // runs while no request is sent; see gatherLocked
 	epoch                int32
 	fetch, ack           *shareCall
 	// Reused for every request, which is encoded at once.
@@ -219,6 +220,9 @@ func (s *shareSession) tick() {
 func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	if s.stopping {
 		return s.closeLocked()
+	}
+	if s.gathering != nil {
+		return nil, false
 	}
 	budget, moved := s.planLocked(), !slices.Equal(s.wanted, s.known)
 	fetch := budget > 0

@@ -161,6 +161,7 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	if resp.UnknownTags.Len() > 0 {
 		h.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
 	}
+	h.leases = make([]lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			p, part := &t.Partitions[i], share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
@@ -174,8 +175,24 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	return nil
 }
 
+// leasesPresizedMax bounds what is allocated on the word of a response, before its records are read.
+const leasesPresizedMax = 4096
+
+// countAcquired returns how many offsets a response has locked, up to leasesPresizedMax.
+func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
+	for _, t := range resp.Topics {
+		for i := range t.Partitions {
+			for _, a := range t.Partitions[i].AcquiredRecords {
+				n += min(uint64(a.LastOffset-a.FirstOffset), leasesPresizedMax) + 1
+			}
+		}
+	}
+	return min(n, leasesPresizedMax)
+}
+
 // fetchedLocked applies the result of a fetch.
 func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
+	backlog := !s.expecting.IsZero() // the fetch has not waited for messages to be sent
 	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
@@ -215,6 +232,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	}
 	if s.r.updatePaceLocked(); s.r.aheadLocked() == 0 {
 		s.passTurnLocked()
+	} else if backlog && len(h.leases) >= call.records {
+		s.gatherLocked(time.Since(call.sent))
 	}
 	return nil
 }
@@ -246,7 +265,6 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 				continue
 			}
 			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
-			h.leases = slices.Grow(h.leases, int(min(uint64(locked[0].LastOffset-rec.Offset), verdictsMax))+1)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.m.topic, Partition: part.Index, Priority: s.m.level, Deliveries: int(locked[0].DeliveryCount)}
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {

@@ -131,11 +131,14 @@ func EachRecord(buf []byte, from int64, fn func(offset int64, key, value []byte)
 }
 
 // EachBatch calls fn for every whole batch in buf, and returns the offset after them, which is from if there is none.
-// An error of fn ends it, with the offset after that batch. A batch cut short at the end is no error.
+// An error of fn ends it, with the offset after that batch. A batch cut short at the end is no error. fn must
+// not keep h.
 func EachBatch(buf []byte, from int64, fn func(h *batch.Header, b []byte) error) (next int64, err error) {
 	next = from
+	var h batch.Header // it escapes, so all batches share one
 	for len(buf) > 0 {
-		h, b, rest, err := batch.Cut(buf)
+		var b, rest []byte
+		h, b, rest, err = batch.Cut(buf)
 		if errors.Is(err, batch.ErrPartial) || errors.Is(err, io.EOF) {
 			return next, nil
 		}

@@ -60,6 +60,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 		return nil, kerr.None
 	}
 	g := &page{Page: share.Page{From: from, To: from}, committed: committed, bytes: cap(buf), readAt: millis()}
+	g.presize(buf)
 	for most := g.bytes + bytes; len(buf) > 0 && !g.cut && g.bytes < most; {
 		h, b, rest, err := batch.Cut(buf)
 		if err == nil {
@@ -74,6 +75,19 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	}
 	g.bytes += cap(g.Records) * recordBytes
 	return g, kerr.None
+}
+
+// presize allocates for the uncompressed batches at the start of buf, which are many if each message was sent alone.
+func (g *page) presize(buf []byte) {
+	batches, records := 0, 0
+	for len(buf) > 0 && records < pageRecordsMax {
+		h, _, rest, err := batch.Cut(buf)
+		if err != nil || h.Codec() != batch.None {
+			break
+		}
+		batches, records, buf = batches+1, records+max(int(h.Count), 0), rest
+	}
+	g.batches, g.Records = make([]pageBatch, 0, batches), make([]share.Record, 0, min(records, pageRecordsMax))
 }
 
 // add appends the next batch. aborted lists the aborted transactions whose markers are still to come.
@@ -154,6 +168,9 @@ type packer struct {
 }
 
 func (k *packer) add(g *page, got []share.Delivery) {
+	if len(got) > 0 && got[0].Batch != got[len(got)-1].Batch {
+		k.records = slices.Grow(k.records, packedBytes(got))
+	}
 	for len(got) > 0 {
 		n := 0
 		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
@@ -164,7 +181,7 @@ func (k *packer) add(g *page, got []share.Delivery) {
 		} else if n == int(b.Count) {
 			k.records = append(k.records, b.whole...)
 		} else {
-			k.section = k.section[:0]
+			k.section = slices.Grow(k.section[:0], packedBytes(got[:n]))
 			for _, d := range got[:n] {
 				k.section = append(k.section, d.Raw...)
 			}
@@ -172,6 +189,16 @@ func (k *packer) add(g *page, got []share.Delivery) {
 		}
 		got = got[n:]
 	}
+}
+
+// packedBytes returns the size of records in uncompressed batches.
+func packedBytes(got []share.Delivery) (n int) {
+	for i, d := range got {
+		if n += len(d.Raw); i == 0 || d.Batch != got[i-1].Batch {
+			n += batch.HeaderLen
+		}
+	}
+	return n
 }
 
 func (k *packer) list(d share.Delivery, firstOfBatch bool) {

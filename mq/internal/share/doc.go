@@ -28,7 +28,7 @@
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
-//	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead
+//	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
 //	redriven.go     which dead letters were sent back
 //	settings.go     the settings of a group
 //	wish.go         what one receiver asks for; roster.go combines wishes, selection.go applies their filters

@@ -42,5 +42,14 @@ func (p *Pace) Update(now int64) {
 	p.ahead = int(min(int64(min(p.ahead, max(aheadMax, p.Handlers))), int64(p.Handlers)*paceWindow/max(p.each, 1)))
 }
 
+// Gather returns how long a receiver's verdicts may wait for its next fetch, after a full one that took so long. It is
+// 0 unless the handlers finish all that they fetch ahead in less time, so that round trips bound the rate.
+func (p *Pace) Gather(took int64) int64 {
+	if p.ahead == 0 || took <= int64(p.ahead)*p.each/int64(p.Handlers) {
+		return 0
+	}
+	return min(took, paceWindow)
+}
+
 // Ahead returns how many messages may wait for a handler.
 func (p *Pace) Ahead() int { return p.ahead }

@@ -61,6 +61,15 @@ func TestPace(t *testing.T) {
 	}
 }
 
+func TestPaceGathersOnlyWhileRoundTripsBoundTheRate(t *testing.T) {
+	p := Pace{Handlers: 4, each: 20, ahead: 1000}
+	for took, want := range map[int64]int64{0: 0, 5000: 0, 5001: 5001, 9_000_000: paceWindow} {
+		require.Equal(t, want, p.Gather(took), took)
+	}
+	p.ahead = 0
+	require.Zero(t, p.Gather(5001), "slow handlers")
+}
+
 func TestUnlimitedDeliveryCountStops(t *testing.T) {
 	set := &Settings{DeliveriesMax: Unlimited, LockDuration: 1000, LocksMax: 1, DurableLocks: true}
 	p := NewPartition(0, "g", set, State{Next: 1, Recall: 1, Runs: []Run{{Count: countMax - 2}}})
