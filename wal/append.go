@@ -169,7 +169,7 @@ func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 		if payload < aheadLong {
 			aheadTo = l.segmentBytes
 		}
-	case payload <= preallocUpTo:
+	case int64(payload) <= min(max(l.w.pos, preallocMin/2), preallocUpTo): // else the next step would not hold two more
 		prealloc = l.prealloc
 	}
 	return prealloc, aheadTo

@@ -361,12 +361,8 @@ func (t *tail) scan(w *window) error {
 		if !ok || h.key <= t.last || h.key > KeyMax || h.mark > t.off || t.off+h.size() > w.end {
 			return nil
 		}
-		n := int(h.size()) - recHeaderBytes
-		if b, err = w.at(t.off+recHeaderBytes, n); err != nil {
+		if sum, err := w.checksum(initOf(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size()); err != nil || sum != h.pcrc {
 			return err
-		}
-		if !h.payloadOK(b, t.seed, t.off) {
-			return nil
 		}
 		if t.off-t.index.lastOff() >= indexStride {
 			t.index.entries = append(t.index.entries, indexEntry{h.key, t.off})

@@ -2,9 +2,11 @@ package wal
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -137,5 +139,56 @@ func TestZerosOnlyWhereTheyPay(t *testing.T) {
 			}
 		}
 		require.InDelta(t, c.factor, float64(written.Load())/float64(rounds*c.appends*c.bytes), 0.3, "%+v", c)
+	}
+}
+
+// A log of a few large appends gets no zeros, which a start after a kill would have to read.
+func TestNoZerosBehindTheFirstLargeAppend(t *testing.T) {
+	fsys := vfs.NewMem()
+	l := openT(t, fsys, Config{PreallocateBytes: preallocDefault})
+	defer l.Close()
+	require.NoError(t, l.Sync()) // from now on zeros are written ahead
+	zerosAfter := func(bytes int) int64 {
+		require.NoError(t, l.Append(Record{l.Next(), make([]byte, bytes)}))
+		require.NoError(t, l.Sync())
+		return l.segs[0].alloc - l.segs[0].end
+	}
+	require.EqualValues(t, preallocMin, zerosAfter(100))
+	require.Zero(t, zerosAfter(preallocMin+100))
+	require.Positive(t, zerosAfter(preallocMin))
+}
+
+// Recovery verifies a record that is longer than its buffer, at every place, and reads each byte once.
+func TestRecoveryOfLongRecords(t *testing.T) {
+	const long = 3*scanBufBytes + 5
+	mem := vfs.NewMem()
+	l := openT(t, mem, Config{})
+	defer l.Close()
+	require.NoError(t, l.Append(Record{0, []byte("first")}))
+	require.NoError(t, l.Sync())
+	from, name := l.segs[0].end, l.segs[0].file.name
+	require.NoError(t, l.Append(Record{1, bytes.Repeat([]byte{1}, long)}))
+	require.NoError(t, l.Sync())
+	for _, flipped := range []int64{-1, recHeaderBytes, scanBufBytes - 1, scanBufBytes, 2 * scanBufBytes, recordBytes(long) - 1} {
+		disk, want := mem.Clone(), uint64(2)
+		if flipped >= 0 {
+			f, err := disk.OpenFile(name, os.O_RDWR, 0)
+			require.NoError(t, err)
+			_, err = f.WriteAt([]byte{2}, from+flipped)
+			require.NoError(t, errors.Join(err, f.Close()))
+			want = 1
+		}
+		read := 0
+		r := openT(t, vfs.Inject(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead && op.Name == name {
+				read += op.Len
+			}
+			return nil
+		}), Config{})
+		require.Equal(t, want, r.Next(), "byte %d", flipped)
+		if flipped < 0 {
+			require.EqualValues(t, segHeaderBytes+recordBytes(long), read)
+		}
+		require.NoError(t, r.Close())
 	}
 }

@@ -3,6 +3,7 @@ package wal
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"sort"
 	"sync"
@@ -58,6 +59,22 @@ func (w *window) at(off int64, n int) ([]byte, error) {
 		err = errShort
 	}
 	return nil, err
+}
+
+// checksum updates sum with the bytes from off to end. It uses what the buffer has of them, and does not enlarge it.
+func (w *window) checksum(sum uint32, off, end int64) (uint32, error) {
+	for off < end {
+		n := w.off + int64(w.n) - off
+		if n <= 0 {
+			n = int64(len(w.buf))
+		}
+		b, err := w.at(off, int(min(n, end-off, int64(len(w.buf)))))
+		if err != nil {
+			return 0, err
+		}
+		sum, off = crc32.Update(sum, castagnoli, b), off+int64(len(b))
+	}
+	return sum, nil
 }
 
 // search finds the first record with a key of at least key in a segment whose
