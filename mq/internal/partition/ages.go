@@ -86,7 +86,10 @@ func (p *Partition) loadAges() (*ages, error) {
 	if a := p.ages.Load(); a != nil {
 		return a, nil
 	}
-	a, err := readAges(p.cfg.FS, p.path(agesFile))
+	a, err := noAges(), error(nil)
+	if !p.lacks(agesFile) {
+		a, err = readAges(p.cfg.FS, p.path(agesFile))
+	}
 	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
 		p.cfg.Logger.Warn("a partition's ages file is ignored", "dir", p.cfg.Dir, "err", err)
 		a, err = noAges(), nil

@@ -270,6 +270,9 @@ func (f *fields) producer() *producer {
 
 // readState reads a checkpoint; nil, nil where there is no file.
 func (p *Partition) readState(name string) (*state, error) {
+	if p.lacks(name) {
+		return nil, nil
+	}
 	b, err := vfs.ReadFile(p.cfg.FS, p.path(name), stateFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil

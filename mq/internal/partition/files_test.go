@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"math"
 	"math/rand/v2"
+	"path/filepath"
 	"sync"
 	"testing"
 
@@ -240,4 +241,22 @@ func errorWalk(t *testing.T, names vfs.NameSync) {
 			b.Abort()
 		}
 	}
+}
+
+// A start after a kill opens only the files that are there, each once.
+func TestRecoveryOpensOnlyWhatIsThere(t *testing.T) {
+	mem := vfs.NewMem()
+	b := newBench(t, mem, nil).lead(0)
+	_, err := b.produce(0, plain(1, 10, 1000), 1000)
+	require.NoError(t, err)
+	require.NoError(t, b.Flush())
+	var opened []string
+	b.crash(vfs.Inject(mem.Clone(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpOpen {
+			opened = append(opened, filepath.Base(op.Name))
+		}
+		return nil
+	}))
+	require.EqualValues(t, 1, b.LEO())
+	require.Equal(t, []string{metaFile, "MANIFEST", "00000001.seg"}, opened)
 }

@@ -65,7 +65,8 @@ type Partition struct {
 
 	erasure erasure // guarded by compacting
 
-	unclean bool // set by Open only
+	unclean bool     // set by Open only
+	listing []string // the names in the directory, while Open recovers the log
 
 	mu struct {
 		sync.Mutex

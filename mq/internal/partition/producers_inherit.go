@@ -174,6 +174,9 @@ func readInherited(fsys vfs.FS, name string) (inherited, error) {
 
 // loadInherited is readInherited that ignores a damaged file, as it would a checkpoint.
 func (p *Partition) loadInherited() inherited {
+	if p.lacks(inheritedFile) {
+		return inherited{}
+	}
 	in, err := readInherited(p.cfg.FS, p.path(inheritedFile))
 	if err != nil {
 		p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", inheritedFile, "err", err)

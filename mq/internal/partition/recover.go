@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal"
@@ -12,7 +14,11 @@ import (
 
 // recover opens the log, brings its ends and the log start offset together, and
 // rebuilds the state from it. Only Open calls it.
-func (p *Partition) recover() error {
+func (p *Partition) recover() (err error) {
+	if p.listing, err = p.cfg.FS.ReadDir(p.cfg.Dir); err != nil {
+		return err
+	}
+	defer func() { p.listing = nil }()
 	l, err := p.wal()
 	if err != nil {
 		return err
@@ -54,6 +60,12 @@ func (p *Partition) recover() error {
 	}
 	p.adopt(st, logStart)
 	return nil
+}
+
+// lacks reports whether recover is at work and has not found a file in the directory. Most logs lack most of the small
+// files, and one listing is cheaper than a failed open for each use of them.
+func (p *Partition) lacks(name string) bool {
+	return p.listing != nil && !slices.Contains(p.listing, name)
 }
 
 // recoverEmpty is recover for a log without a record.
@@ -147,27 +159,33 @@ func recordHeader(rec wal.Record) (batch.Header, error) {
 	return h, nil
 }
 
+// replayBufs holds buffers for one batch. A start may replay thousands of logs.
+var replayBufs = sync.Pool{New: func() any { return new([]byte) }}
+
 // replay applies to st the batches of the log from st.end on whose base offsets
 // are below end.
 func replay(l *wal.Log, st *state, end int64) error {
 	r := l.NewReader(uint64(st.end))
 	defer r.Close()
+	buf := replayBufs.Get().(*[]byte)
+	defer replayBufs.Put(buf)
 	for {
-		rec, err := r.Next()
+		payload, key, err := r.AppendNext((*buf)[:0], wal.RecordBytesMax)
+		*buf = payload
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if rec.Key >= uint64(end) {
+		if key >= uint64(end) {
 			return nil
 		}
-		h, err := recordHeader(rec)
+		h, err := recordHeader(wal.Record{Key: key, Payload: payload})
 		if err != nil {
 			return err
 		}
-		if err := st.apply(&h, rec.Payload); err != nil {
+		if err := st.apply(&h, payload); err != nil {
 			return err
 		}
 	}
