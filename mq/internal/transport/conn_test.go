@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -75,4 +76,15 @@ func FuzzResponses(f *testing.F) {
 
 func TestUnsupportedIsNotTemporary(t *testing.T) {
 	require.False(t, Temporary(fmt.Errorf("pausing: %w", errors.ErrUnsupported)))
+}
+
+// The buffer that a frame of many batches begins with holds them all, and little more.
+func TestLargeProduceFitsItsBuffer(t *testing.T) {
+	c, req := &Conn{pool: openPool(t, nil)}, kmsg.NewPtrProduceRequest()
+	req.SetVersion(12)
+	batch := kmsg.ProduceRequestTopicPartition{Records: make([]byte, 4<<10)}
+	req.Topics = []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: slices.Repeat([]kmsg.ProduceRequestTopicPartition{batch}, 100)}}
+	size := len(c.Encode(req).b)
+	require.LessOrEqual(t, size, batchBytes(req))
+	require.InEpsilon(t, size, batchBytes(req), 0.01)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -70,7 +71,7 @@ var framePool = sync.Pool{New: func() any { return new(Frame) }}
 // filled in when it is sent.
 func (c *Conn) Encode(req kmsg.Request) *Frame {
 	f := framePool.Get().(*Frame)
-	b := append(f.b[:0], 0, 0, 0, 0)
+	b := append(slices.Grow(f.b[:0], batchBytes(req)), 0, 0, 0, 0)
 	b = binary.BigEndian.AppendUint16(b, uint16(req.Key()))
 	b = binary.BigEndian.AppendUint16(b, uint16(req.GetVersion()))
 	b = append(b, 0, 0, 0, 0)
@@ -81,6 +82,22 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 	}
 	f.b, f.timeout = req.AppendTo(b), 0
 	return f
+}
+
+// batchBytes returns about how much the batches of a Produce request take in a frame. Without it a frame of many
+// batches would be copied again each time that it grows.
+func batchBytes(req kmsg.Request) (n int) {
+	const fieldBytes = 16 // around a batch
+	if produce, ok := req.(*kmsg.ProduceRequest); ok {
+		for i := range produce.Topics {
+			t := &produce.Topics[i]
+			n += len(t.Topic) + 2*fieldBytes
+			for j := range t.Partitions {
+				n += len(t.Partitions[j].Records) + fieldBytes
+			}
+		}
+	}
+	return n
 }
 
 func (f *Frame) key() kmsg.Key { return kmsg.Key(binary.BigEndian.Uint16(f.b[frameHeaderBytes:])) }
