@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"os"
 	"path"
 	"strconv"
 	"strings"
@@ -74,6 +75,28 @@ func TestPackedOnDisk(t *testing.T) {
 			require.Equal(t, first, r.readAll(1, "t", index)[0])
 		}
 		require.True(t, isPacked(c.Broker(1), "t", 198))
+	}
+}
+
+// A broker whose disk was wiped opens all its replicas before it copies the first, and so packs every one.
+func TestWipedBrokerPacks(t *testing.T) {
+	const partitions = 6
+	ctx, cfg := t.Context(), ClusterConfig{Brokers: 2, Servers: 1, DataDir: t.TempDir()}
+	cfg.Broker.Properties = map[string]string{"log.pack.min.replicas": strconv.Itoa(partitions)}
+	c := startTestCluster(ctx, t, cfg)
+	r := newRawClient(ctx, t, c)
+	defer r.close()
+	r.create("t", partitions, 2, nil)
+	for i := range int32(partitions) {
+		r.mustProduce("t", i, -1, records(nil, "a"))
+	}
+	dir := dataFile(c.Broker(2))
+	require.NoError(t, c.Stop(ctx, 2))
+	require.NoError(t, os.RemoveAll(dir))
+	require.NoError(t, c.Restart(ctx, 2))
+	for i := range int32(partitions) {
+		sameLogs(t, ctx, c, "t", i)
+		require.True(t, isPacked(c.Broker(2), "t", i))
 	}
 }
 
