@@ -71,6 +71,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
 		op.left += len(rt.Partitions)
 	}
+	op.cold.Expect(op.left - 1)
 	var joined []*backend.Joined
 	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
 		joined = op.join(s, req)

@@ -2,6 +2,7 @@ package burst
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -45,6 +46,7 @@ func (d *disk) chains(t *testing.T, callers int, covered bool) {
 			for range chainLength {
 				<-time.After(time.Duration(i) * 20 * time.Microsecond)
 				write, own := d.written.Add(1), false
+				r.changed()
 				assert.NoError(t, r.sync(func() error {
 					d.single.Add(1)
 					<-time.After(5 * time.Millisecond)
@@ -95,6 +97,80 @@ func TestGroupIsBounded(t *testing.T) {
 		require.Positive(t, full.Load())
 		require.EqualValues(t, 1000, done.Load())
 	})
+}
+
+// Expect keeps the first functions from running one after the other, unless there are only a few.
+func TestGroupExpects(t *testing.T) {
+	for calls, want := range map[int]time.Duration{inline: inline * time.Second, inline + 1: time.Second} {
+		if descriptors.Burst() < calls {
+			continue
+		}
+		synctest.Test(t, func(t *testing.T) {
+			var g Group
+			begin := time.Now()
+			g.Expect(calls)
+			for range calls {
+				g.Go(func() { <-time.After(time.Second) })
+			}
+			g.Wait()
+			require.Equal(t, want, time.Since(begin))
+		})
+	}
+}
+
+// After a round nothing is synced until something changes, be that during the round. A failed round ends that for good.
+func TestSettled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var during func() error
+		r := newRounds(func() error { return during() })
+		syncsOwn := func(covered bool) (own bool) {
+			require.NoError(t, r.sync(func() error { own = true; return nil }, func() bool { return covered }))
+			return own
+		}
+		require.True(t, syncsOwn(true), "what the last process has left")
+		require.False(t, r.join(roundMin-1))
+		require.True(t, syncsOwn(true))
+
+		during = func() error { r.changed(); return nil }
+		require.True(t, r.join(roundMin))
+		require.True(t, syncsOwn(true))
+
+		during = func() error { return nil }
+		require.True(t, r.join(roundMin))
+		require.False(t, syncsOwn(true))
+		require.True(t, syncsOwn(false), "a file on another file system")
+
+		during = func() error { return errors.New("I/O error") }
+		require.False(t, r.join(roundMin))
+		require.True(t, syncsOwn(true))
+	})
+}
+
+// Every kind of change needs a sync again, and reading does not.
+func TestChangesAreCounted(t *testing.T) {
+	root := t.TempDir()
+	fsys, name := Open(root), filepath.Join(root, "file")
+	defer fsys.Close()
+	counted := func(do func() error) bool {
+		before := fsys.rounds.changes.Load()
+		require.NoError(t, do())
+		return fsys.rounds.changes.Load() > before
+	}
+	var f vfs.File
+	open := func(flag int) func() error {
+		return func() (err error) { f, err = fsys.OpenFile(name, os.O_RDWR|flag, 0o600); return err }
+	}
+	for _, flag := range []int{os.O_CREATE, os.O_TRUNC, 0} {
+		require.Equal(t, flag != 0, counted(open(flag)))
+		require.True(t, counted(func() error { _, err := f.WriteAt([]byte("ab"), 0); return err }))
+		require.Equal(t, flag == 0, f.(*file).steady.Load(), "an append to an existing file waits for no round")
+		require.True(t, counted(func() error { return f.Truncate(1) }))
+		require.NoError(t, f.Close())
+	}
+	require.False(t, counted(func() error { _, err := vfs.ReadFile(fsys, name, 1); return err }))
+	require.True(t, counted(func() error { return fsys.Rename(name, name+"2") }))
+	require.True(t, counted(func() error { return fsys.Remove(name + "2") }))
+	require.True(t, counted(func() error { return fsys.MkdirAll(name, 0o700) }))
 }
 
 func TestOnDisk(t *testing.T) {

@@ -22,6 +22,14 @@ type workers struct {
 	wg   sync.WaitGroup
 }
 
+// Expect says that Go is about to be called up to n times. If those are many, the first functions run concurrently too:
+// alone, each of their syncs would wait for a round of its own.
+func (g *Group) Expect(n int) {
+	if n > inline {
+		g.calls += inline
+	}
+}
+
 // Go runs fn, and blocks while too many are running.
 func (g *Group) Go(fn func()) {
 	if g.calls++; g.calls <= inline {

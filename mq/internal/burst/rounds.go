@@ -2,6 +2,7 @@ package burst
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -23,6 +24,9 @@ type rounds struct {
 	all   func() error  // syncs the file system; nil: nothing does
 	alone chan struct{} // has an element for each caller that syncs its own file
 	turn  chan struct{} // has an element while a round is under way
+	// changes counts the changes that have ended, and durable those that a round has covered. The first stands for
+	// whatever the last process left.
+	changes, durable atomic.Uint64
 
 	mu struct {
 		sync.Mutex
@@ -34,7 +38,7 @@ type rounds struct {
 
 // round is one sync of the file system. It covers the callers that joined before it began.
 type round struct {
-	callers int
+	callers int // one for each sync that it replaces
 	done    chan struct{}
 	synced  bool // set before done is closed
 }
@@ -42,13 +46,19 @@ type round struct {
 func newRounds(all func() error) *rounds {
 	r := &rounds{all: all, alone: make(chan struct{}, aloneMax), turn: make(chan struct{}, 1)}
 	r.mu.failed = all == nil
+	r.changed()
 	return r
 }
 
+// changed must be called at the end of every change to a file or a directory, also of one that has failed.
+func (r *rounds) changed() { r.changes.Add(1) }
+
 // sync makes a file durable: by own, or with others if many wait and covered says that the file is on this file system.
+// Then it has nothing to wait for if nothing has changed since a round began, as when a start recovers its logs.
 func (r *rounds) sync(own func() error, covered func() bool) error {
+	settled := r.changes.Load() <= r.durable.Load()
 	crowded := len(r.turn) > 0 || len(r.alone) == aloneMax
-	if crowded && covered() && r.join() {
+	if (settled || crowded) && covered() && (settled || r.join(1)) {
 		return nil
 	}
 	r.alone <- struct{}{}
@@ -56,8 +66,8 @@ func (r *rounds) sync(own func() error, covered func() bool) error {
 	return own()
 }
 
-// join waits for the next round, and reports whether that has synced the file system.
-func (r *rounds) join() bool {
+// join waits for the next round in place of so many syncs, and reports whether that has synced the file system.
+func (r *rounds) join(syncs int) bool {
 	r.mu.Lock()
 	if r.mu.failed || time.Now().Before(r.mu.rest) {
 		r.mu.Unlock()
@@ -68,7 +78,7 @@ func (r *rounds) join() bool {
 		r.mu.next = &round{done: make(chan struct{})}
 	}
 	next := r.mu.next
-	next.callers++
+	next.callers += syncs
 	r.mu.Unlock()
 	if first {
 		r.lead(next)
@@ -86,8 +96,12 @@ func (r *rounds) lead(next *round) {
 	if !r.gather(next) {
 		return
 	}
-	begin := time.Now()
-	next.synced = r.all() == nil
+	begin, changes := time.Now(), r.changes.Load()
+	if next.synced = r.all() == nil; next.synced {
+		r.durable.Store(changes)
+	} else {
+		r.changed() // the failure may be that of an earlier write
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.failed = !next.synced

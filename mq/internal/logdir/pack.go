@@ -21,7 +21,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 		return
 	}
 	d.pack = pack.Open(pack.Config{
-		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size,
+		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size, SyncAll: d.syncAll,
 		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
 	})
 	d.fs = d.pack
@@ -31,6 +31,12 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	} else if err != nil {
 		cfg.Logger.Error("small partitions are offline here: mend the cause, and restart the broker", "err", err)
 	}
+}
+
+// syncAll is pack.Config.SyncAll. It counts as a call of the disk, like the syncs that it replaces.
+func (d *Dir) syncAll(dir string, syncs int) bool {
+	defer end(d.condition.other.begin())
+	return d.shared != nil && d.shared.SyncAll(dir, syncs)
 }
 
 // Journal returns the journal of packed partitions, or nil if the directory cannot have one.

@@ -59,6 +59,7 @@ type story struct {
 	f        *FS
 	mu       sync.Mutex
 	promised map[string]int
+	syncAll  func(dir string, syncs int) bool
 }
 
 func (s *story) promise(do func()) {
@@ -105,13 +106,14 @@ func (s *story) remove(dir string) bool {
 
 func (s *story) run(disk vfs.FS, names vfs.NameSync) {
 	s.f = open(disk)
+	s.f.cfg.SyncAll = s.syncAll
 	defer s.f.Close()
 	s.write("root/quiet/0", 1, -1)
 	for range 4 {
 		s.write("root/t/0", 1, -1)
 	}
 	s.write("root/t/1", 1, 0)
-	s.write("root/t/2", 4, 1)
+	s.write("root/t/2", 5, 3) // more files than a copy keeps open
 	if names != vfs.NamesByDir {
 		return // removals are not durable there
 	}
@@ -148,11 +150,60 @@ func holds(t *testing.T, disk *vfs.Mem, promised map[string]int, rng *rand.Rand,
 	}
 }
 
+// syncTree syncs everything in a directory.
+func syncTree(t *testing.T, disk vfs.FS, name string) {
+	if f, err := disk.OpenFile(name, os.O_RDWR, 0); err == nil {
+		require.NoError(t, errors.Join(f.Sync(), f.Close()))
+		return
+	}
+	names, err := disk.ReadDir(name)
+	require.NoError(t, err)
+	for _, base := range names {
+		syncTree(t, disk, name+"/"+base)
+	}
+	require.NoError(t, disk.SyncDir(name))
+}
+
+// A copy that shares a sync of the file system needs only one more, for the name of its marker file.
+func TestUnpackSharesItsSyncs(t *testing.T) {
+	if descriptors.Burst() < 64 {
+		t.Skip("with so few descriptors a copy syncs its files as it goes")
+	}
+	disk, syncs := vfs.NewMem(), 0
+	s := &story{promised: map[string]int{}, f: open(vfs.Inject(disk, func(op vfs.Op) error {
+		if (op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir) && strings.HasPrefix(op.Name, "root/t") {
+			syncs++
+		}
+		return nil
+	}))}
+	defer s.f.Close()
+	s.f.cfg.SyncAll = func(dir string, replaced int) bool {
+		require.Equal(t, 6, replaced)
+		syncTree(t, disk, "root/t")
+		return true
+	}
+	s.write("root/t/0", 1, -1)
+	syncs = 0
+	require.NoError(t, s.f.Find("root/t/0").Unpack())
+	require.Equal(t, 1, syncs)
+	rng := rand.New(rand.NewPCG(1, 1))
+	require.NoError(t, s.f.journal.settle())
+	holds(t, disk.CrashClone(rng), map[string]int{"root/t/0": 1}, rng, 1)
+}
+
 // Before each change to the disk the process is killed, or the power fails; and it fails again later.
 func TestCrashEverywhere(t *testing.T) {
 	for _, names := range []vfs.NameSync{vfs.NamesByDir, vfs.NamesByRename, vfs.NamesByFile} {
 		disk, rng, s := vfs.NewMemNames(names), rand.New(rand.NewPCG(1, 1)), &story{promised: map[string]int{}}
 		var checks []func()
+		calls := 0
+		s.syncAll = func(string, int) bool { // one copy shares its sync, and one does not
+			if calls++; calls == 1 && names == vfs.NamesByDir {
+				syncTree(t, disk, "root/t")
+				return true
+			}
+			return false
+		}
 		s.run(vfs.Inject(disk, func(op vfs.Op) error {
 			s.promise(func() {
 				if !op.Changes() || testing.Short() && rng.IntN(8) > 0 {

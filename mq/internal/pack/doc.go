@@ -13,6 +13,7 @@
 //
 // Unpack writes the commit marker file after all others are durable. A directory on the disk that has it overrides the
 // journal; one without it is left from a failed attempt. So damage to the journal cannot lose an unpacked directory.
+// Directories that are unpacked at the same time share the sync before their marker files (Config.SyncAll).
 //
 // # The journal
 //

@@ -27,6 +27,9 @@ type Config struct {
 	Logger     *slog.Logger
 	// Wanted is asked before a directory is added.
 	Wanted func() bool
+	// SyncAll may replace so many syncs in and above a directory of Disk by one of its whole file system. It reports
+	// whether it has. nil: it never does.
+	SyncAll func(dir string, syncs int) bool
 	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
 	DirBytes, TotalBytes int64
 	// SegmentBytes is the journal's segment size; 0: 2 MiB.

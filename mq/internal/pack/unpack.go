@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -45,46 +46,90 @@ func (d *Dir) copy() error {
 	if marker == nil {
 		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
 	}
-	dirs := []string{filepath.Dir(d.path(".")), d.path(".")}
+	pending := unsynced{disk: f.disk, dirs: []string{filepath.Dir(d.path(".")), d.path(".")}}
 	err := f.disk.MkdirAll(d.path("."), 0o700)
 	for _, n := range d.tree {
 		switch {
 		case err != nil:
 		case n.isDir:
-			dirs = append(dirs, d.path(n.name))
+			pending.dirs = append(pending.dirs, d.path(n.name))
 			err = f.disk.MkdirAll(d.path(n.name), 0o700)
 		case n == marker:
-			err = n.save(f.disk, d.path(markerTempName))
+			err = pending.write(n, d.path(markerTempName))
 		default:
-			err = n.save(f.disk, d.path(n.name))
+			err = pending.write(n, d.path(n.name))
 		}
 	}
 	if err == nil {
 		err = vfs.SyncDir(f, f.root)
 	}
-	for _, dir := range dirs {
-		if err == nil {
-			err = vfs.SyncDir(f.disk, dir)
-		}
+	if err == nil && (f.cfg.SyncAll == nil || !f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs))) {
+		err = pending.sync()
 	}
-	if err != nil {
+	if err := errors.Join(err, pending.close()); err != nil {
 		return err
 	}
 	return vfs.Rename(f.disk, d.path(markerTempName), d.path(marker.name))
 }
 
-func (n *node) save(disk vfs.FS, name string) error {
-	f, err := disk.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+// unsynced is what copy has written and not yet synced. The files stay open, because the kernel may report a failed
+// write-back only to descriptors that were open at the time.
+type unsynced struct {
+	disk  vfs.FS
+	files []vfs.File
+	dirs  []string
+}
+
+// write creates a file. Hundreds of copies may be under way, so each keeps at most three files open, and fewer in a
+// process that has few descriptors.
+func (u *unsynced) write(n *node, name string) error {
+	if len(u.files) == min(1+descriptors.Burst()/32, 3) {
+		oldest := u.files[0]
+		u.files = u.files[1:]
+		if err := errors.Join(oldest.Sync(), oldest.Close()); err != nil {
+			return err
+		}
+	}
+	f, err := u.disk.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
+	u.files = append(u.files, f)
 	if _, err = f.WriteAt(n.data, 0); err == nil && n.size > int64(len(n.data)) {
 		err = f.Truncate(n.size)
 	}
-	if err == nil {
-		err = f.Sync()
+	return err
+}
+
+func (u *unsynced) sync() (err error) {
+	for _, f := range u.files {
+		if err == nil {
+			err = f.Sync()
+		}
 	}
-	return errors.Join(err, f.Close())
+	for _, dir := range u.dirs {
+		if err == nil {
+			err = vfs.SyncDir(u.disk, dir)
+		}
+	}
+	return err
+}
+
+func (u *unsynced) close() (err error) {
+	for _, f := range u.files {
+		err = errors.Join(err, f.Close())
+	}
+	return err
+}
+
+// save writes one file and syncs it.
+func (n *node) save(disk vfs.FS, name string) error {
+	u := unsynced{disk: disk}
+	err := u.write(n, name)
+	if err == nil {
+		err = u.sync()
+	}
+	return errors.Join(err, u.close())
 }
 
 // redirect switches the open files to their copies: all of them, or none.

@@ -408,6 +408,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 	var cold burst.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
+		cold.Expect(max(len(resp.Topics), len(t.Partitions)))
 		for j := range t.Partitions {
 			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
 			fed += min(size, 1)
