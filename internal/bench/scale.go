@@ -27,6 +27,9 @@ var ScaleRows = []ScaleRow{
 	{Name: "killed, until all led and in sync", Unit: "s", Of: "partitions"},
 	{Name: "64 KiB more to each, which gives it files of its own", Unit: "s", Of: "partitions"},
 	{Name: "killed again, until all led and in sync", Unit: "s", Of: "partitions"},
+	{Name: "create the directories and files of 3 replicas each, empty, and sync", Unit: "s", Of: "files"},
+	{Name: "write their bytes, and sync", Unit: "s", Of: "files"},
+	{Name: "read them, the segments from the disk", Unit: "s", Of: "files"},
 	{Name: "create topics", Unit: "s", Of: "topics"},
 	{Name: "delete topics", Unit: "s", Of: "topics"},
 	{Name: "DeleteAll", Unit: "s", Of: "znodes"},
@@ -42,6 +45,9 @@ const (
 	RowRestart
 	rowGrow
 	RowRestartGrown
+	rowFilesCreate
+	rowFilesWrite
+	rowFilesRead
 	rowCreate
 	rowDelete
 	rowDeleteAll
@@ -66,6 +72,8 @@ const (
 	scaleTopic   = "many"
 	probeTopic   = "probe"
 	probeRecords = 200
+	// grownBytes is more than a packed partition holds.
+	grownBytes = 64 << 10
 	// chunkTopics is how many topics one request creates or deletes.
 	chunkTopics = 500
 )
@@ -147,7 +155,7 @@ func (s *Scaling) Grow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.measure(ctx, rowGrow, timed(func(ctx context.Context) error { return s.writeAll(ctx, p, 64<<10) }))
+	s.measure(ctx, rowGrow, timed(func(ctx context.Context) error { return s.writeAll(ctx, p, grownBytes) }))
 	return p.Close()
 }
 

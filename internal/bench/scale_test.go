@@ -24,6 +24,7 @@ func TestScaling(t *testing.T) {
 	require.NoError(t, s.Grow(t.Context()))
 	require.NoError(t, s.AwaitServing(t.Context(), 2))
 	require.NoError(t, s.Close())
+	s.Files(t.Context())
 	require.Len(t, told, len(ScaleRows)-2, "all but the restarts, which the command times")
 }
 

@@ -5,6 +5,8 @@
 //	go run ./cmd/scale -partitions 10,100 -topics 10,100 -idle 1s
 //	go run ./cmd/scale -partitions 1000,10000 -topics 500,5000 -megabytes 500,5000 -profile .
 //
+// The table of -files has the floors for that of -partitions: the files of so many partitions, without a broker.
+//
 // The cluster runs in a process of its own, which is killed for the rows that say so and started again on the same data. A size
 // that fails is marked in the table, its error is printed, and the command ends with status 1.
 package main
@@ -58,6 +60,7 @@ func run() error {
 		sizes []int
 	}{
 		{list: "10,100,1000", steps: []string{"partitions", "restart", "restart-grown"}},
+		{list: "1000", steps: []string{"files"}},
 		{list: "100,1000", steps: []string{"topics"}},
 		{list: "1000,10000", steps: []string{"znodes"}},
 		{list: "50,500", steps: []string{"megabytes"}},
@@ -217,8 +220,12 @@ func measure(ctx context.Context, step, dir string, size int, opt options) error
 
 // take takes the figures of one step, in a process that started at begin.
 func take(ctx context.Context, s *bench.Scaling, step string, begin time.Time) error {
-	if step == "megabytes" {
+	switch step {
+	case "megabytes":
 		s.Megabytes(ctx)
+		return nil
+	case "files":
+		s.Files(ctx)
 		return nil
 	}
 	start, cancel := context.WithTimeout(ctx, s.Each)
