@@ -17,7 +17,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 const (
@@ -346,8 +345,8 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		if !ok {
 			i = len(req.Topics)
 			topics[key.Topic] = i
-			t := wire.Extend(&req.Topics)
-			t.TopicID, t.Partitions = key.Topic, t.Partitions[:0]
+			req.Topics = slices.Grow(req.Topics, 1)[:i+1]
+			req.Topics[i].TopicID, req.Topics[i].Partitions = key.Topic, req.Topics[i].Partitions[:0]
 		}
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
@@ -382,7 +381,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
-	// After the last partition with records the fetcher can only wait for the syncs, so it does that partition's itself.
+	// After the last partition with records the fetcher can only wait for the syncs, so it syncs that one itself.
 	// Not with several data directories: a disk that hangs would hold up the partitions of the others.
 	unfed := f.warm(resp)
 	for i := range resp.Topics {
