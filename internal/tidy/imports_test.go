@@ -150,6 +150,9 @@ func TestLayers(t *testing.T) {
 }
 
 func mayImport(dir, target string) bool {
+	if target == "internal/base/lazy" { // it stands for an initialized variable, which any package may have
+		return true
+	}
 	best, allowed := "", []string(nil)
 	for prefix, list := range layers {
 		if (dir == prefix || strings.HasPrefix(dir, prefix+"/")) && len(prefix) > len(best) {

@@ -6,12 +6,13 @@ package testwatch
 import (
 	"fmt"
 	"io"
-	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // Test is the subset of testing.TB that this package needs.
@@ -41,11 +42,11 @@ var watches = struct {
 	m map[string]*watch
 }{m: map[string]*watch{}}
 
-var goroutinePattern = regexp.MustCompile(`(?m)^(?:created by .* in )?goroutine (\d+)`)
+var goroutinePattern = lazy.Regexp{Expr: `(?m)^(?:created by .* in )?goroutine (\d+)`}
 
 // goroutines returns the number of the calling goroutine, and then that of its creator.
 func goroutines() (numbers []string) {
-	for _, m := range goroutinePattern.FindAllSubmatch(debug.Stack(), 2) {
+	for _, m := range goroutinePattern.Get().FindAllSubmatch(debug.Stack(), 2) {
 		numbers = append(numbers, string(m[1]))
 	}
 	return numbers

@@ -63,7 +63,7 @@ func newRule[Req kmsg.Request, Resp kmsg.Response](upTo int16, check func(a *acc
 
 // authorize applies the API's rule, and reports whether the handler is to run. Without a rule the connection ends.
 func (a *access) authorize() (bool, error) {
-	r, ok := rules[a.cl.key]
+	r, ok := rules.Get()[a.cl.key]
 	if !ok || a.cl.version > r.upTo {
 		return false, fmt.Errorf("request of api key %d version %d is for super users only", a.cl.key, a.cl.version)
 	}

@@ -543,7 +543,7 @@ func TestCheckTopicName(t *testing.T) {
 
 // No input makes the decoder of any API panic.
 func FuzzRequest(f *testing.F) {
-	for key, a := range apis {
+	for key, a := range apis.Get() {
 		for v := a.min; v <= a.max; v++ {
 			req := requestFor(key)
 			req.SetVersion(v)
@@ -554,7 +554,7 @@ func FuzzRequest(f *testing.F) {
 		if len(b) < 8 {
 			return
 		}
-		a := apis[kmsg.Key(binary.BigEndian.Uint16(b))]
+		a := apis.Get()[kmsg.Key(binary.BigEndian.Uint16(b))]
 		if a == nil {
 			return
 		}

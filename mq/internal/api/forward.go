@@ -29,7 +29,7 @@ func (r *reader) openEnvelope(cl *call) error {
 	if len(data) < 8 || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
 	}
-	cl.api = apis[kmsg.Key(binary.BigEndian.Uint16(data))]
+	cl.api = apis.Get()[kmsg.Key(binary.BigEndian.Uint16(data))]
 	body, err := cl.parseHeader(data, &r.steady)
 	if err != nil {
 		return err

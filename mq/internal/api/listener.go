@@ -239,7 +239,7 @@ func refuse(r io.Reader, w io.Writer) {
 	if _, err := io.ReadFull(r, frame); err != nil || kmsg.Key(binary.BigEndian.Uint16(frame)) != kmsg.ApiVersions {
 		return
 	}
-	cl := call{api: apis[kmsg.ApiVersions]}
+	cl := call{api: apis.Get()[kmsg.ApiVersions]}
 	body, err := cl.parseHeader(frame, new(wire.Steady))
 	if err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
 		return

@@ -106,7 +106,7 @@ func (r *reader) readOne() error {
 		return r.readEnd(err)
 	}
 	key := kmsg.Key(binary.BigEndian.Uint16(head[4:]))
-	a := apis[key]
+	a := apis.Get()[key]
 	if a == nil {
 		return fmt.Errorf("request of unknown api key %d", key)
 	}

@@ -143,7 +143,7 @@ func amongBrokers(req kmsg.Request) bool {
 		return r.Version >= brokersJoinVersion
 	}
 	key := kmsg.Key(req.Key())
-	return key == kmsg.WriteTxnMarkers || apis[key].hidden
+	return key == kmsg.WriteTxnMarkers || apis.Get()[key].hidden
 }
 
 func (m *metered) use(kind quota.Kind, amount float64) time.Duration {

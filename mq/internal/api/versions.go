@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -24,76 +25,78 @@ const apiRequestBytesMax = 4 << 20
 
 // apis lists the supported APIs, up to the versions of Kafka 4.4. Like Apache Kafka 4 it lists Produce from version 0,
 // since librdkafka does not compress for brokers that do not; see produceVersionMin.
-var apis = map[kmsg.Key]*api{
-	kmsg.Produce:                    {max: 13, requestBytesMax: -1, handle: handler((*Server).produce)},
-	kmsg.Fetch:                      {min: 4, max: 18, handle: handler((*Server).fetch)},
-	kmsg.ListOffsets:                {max: 11, handle: handler((*Server).listOffsets)},
-	kmsg.Metadata:                   {max: 13, handle: handler((*Server).metadata)},
-	kmsg.OffsetCommit:               {max: 10, handle: handler((*Server).offsetCommit)},
-	kmsg.OffsetFetch:                {max: 10, handle: handler((*Server).offsetFetch)},
-	kmsg.FindCoordinator:            {max: 6, handle: handler((*Server).findCoordinator)},
-	kmsg.JoinGroup:                  {max: 9, handle: handler((*Server).joinGroup)},
-	kmsg.Heartbeat:                  {max: 4, handle: handler((*Server).heartbeat)},
-	kmsg.LeaveGroup:                 {max: 5, handle: handler((*Server).leaveGroup)},
-	kmsg.SyncGroup:                  {max: 5, handle: handler((*Server).syncGroup)},
-	kmsg.DescribeGroups:             {max: 6, handle: handler((*Server).describeGroups)},
-	kmsg.ListGroups:                 {max: 5, handle: handler((*Server).listGroups)},
-	kmsg.ApiVersions:                {max: 5}, // the reader handles it
-	kmsg.CreateTopics:               {max: 7, handle: handler((*Server).createTopics)},
-	kmsg.DeleteTopics:               {max: 6, handle: handler((*Server).deleteTopics)},
-	kmsg.DeleteRecords:              {max: 2, handle: handler((*Server).deleteRecords)},
-	kmsg.InitProducerID:             {max: 5, handle: handler((*Server).initProducerID)},
-	kmsg.OffsetForLeaderEpoch:       {max: 4, handle: handler((*Server).offsetForLeaderEpoch)},
-	kmsg.AddPartitionsToTxn:         {max: 5, handle: handler((*Server).addPartitionsToTxn)},
-	kmsg.AddOffsetsToTxn:            {max: 4, handle: handler((*Server).addOffsetsToTxn)},
-	kmsg.EndTxn:                     {max: 5, handle: handler((*Server).endTxn)},
-	kmsg.WriteTxnMarkers:            {max: 2, handle: handler((*Server).writeTxnMarkers)},
-	kmsg.TxnOffsetCommit:            {max: 6, handle: handler((*Server).txnOffsetCommit)},
-	kmsg.DescribeConfigs:            {max: 4, handle: handler((*Server).describeConfigs)},
-	kmsg.AlterConfigs:               {max: 2, handle: handler((*Server).alterConfigs)},
-	kmsg.AlterReplicaLogDirs:        {max: 2, handle: handler((*Server).alterReplicaLogDirs)},
-	kmsg.DescribeLogDirs:            {max: 5, handle: handler((*Server).describeLogDirs)},
-	kmsg.CreatePartitions:           {max: 3, handle: handler((*Server).createPartitions)},
-	kmsg.DeleteGroups:               {max: 3, handle: handler((*Server).deleteGroups)},
-	kmsg.ElectLeaders:               {max: 2, handle: handler((*Server).electLeaders)},
-	kmsg.IncrementalAlterConfigs:    {max: 1, handle: handler((*Server).incrementalAlterConfigs)},
-	kmsg.AlterPartitionAssignments:  {max: 1, needs: (*meta.Image).Reassignments, handle: handler((*Server).alterReassignments)},
-	kmsg.ListPartitionReassignments: {needs: (*meta.Image).Reassignments, handle: handler((*Server).listReassignments)},
-	kmsg.OffsetDelete:               {handle: handler((*Server).offsetDelete)},
-	kmsg.DescribeCluster:            {max: 2, handle: handler((*Server).describeCluster)},
-	kmsg.DescribeProducers:          {handle: handler((*Server).describeProducers)},
-	kmsg.DescribeTransactions:       {handle: handler((*Server).describeTransactions)},
-	kmsg.ListTransactions:           {max: 2, handle: handler((*Server).listTransactions)},
-	kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
-	kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
-	kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
-	kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)}, // see offerRemoval
-	kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
+var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
+	return map[kmsg.Key]*api{
+		kmsg.Produce:                    {max: 13, requestBytesMax: -1, handle: handler((*Server).produce)},
+		kmsg.Fetch:                      {min: 4, max: 18, handle: handler((*Server).fetch)},
+		kmsg.ListOffsets:                {max: 11, handle: handler((*Server).listOffsets)},
+		kmsg.Metadata:                   {max: 13, handle: handler((*Server).metadata)},
+		kmsg.OffsetCommit:               {max: 10, handle: handler((*Server).offsetCommit)},
+		kmsg.OffsetFetch:                {max: 10, handle: handler((*Server).offsetFetch)},
+		kmsg.FindCoordinator:            {max: 6, handle: handler((*Server).findCoordinator)},
+		kmsg.JoinGroup:                  {max: 9, handle: handler((*Server).joinGroup)},
+		kmsg.Heartbeat:                  {max: 4, handle: handler((*Server).heartbeat)},
+		kmsg.LeaveGroup:                 {max: 5, handle: handler((*Server).leaveGroup)},
+		kmsg.SyncGroup:                  {max: 5, handle: handler((*Server).syncGroup)},
+		kmsg.DescribeGroups:             {max: 6, handle: handler((*Server).describeGroups)},
+		kmsg.ListGroups:                 {max: 5, handle: handler((*Server).listGroups)},
+		kmsg.ApiVersions:                {max: 5}, // the reader handles it
+		kmsg.CreateTopics:               {max: 7, handle: handler((*Server).createTopics)},
+		kmsg.DeleteTopics:               {max: 6, handle: handler((*Server).deleteTopics)},
+		kmsg.DeleteRecords:              {max: 2, handle: handler((*Server).deleteRecords)},
+		kmsg.InitProducerID:             {max: 5, handle: handler((*Server).initProducerID)},
+		kmsg.OffsetForLeaderEpoch:       {max: 4, handle: handler((*Server).offsetForLeaderEpoch)},
+		kmsg.AddPartitionsToTxn:         {max: 5, handle: handler((*Server).addPartitionsToTxn)},
+		kmsg.AddOffsetsToTxn:            {max: 4, handle: handler((*Server).addOffsetsToTxn)},
+		kmsg.EndTxn:                     {max: 5, handle: handler((*Server).endTxn)},
+		kmsg.WriteTxnMarkers:            {max: 2, handle: handler((*Server).writeTxnMarkers)},
+		kmsg.TxnOffsetCommit:            {max: 6, handle: handler((*Server).txnOffsetCommit)},
+		kmsg.DescribeConfigs:            {max: 4, handle: handler((*Server).describeConfigs)},
+		kmsg.AlterConfigs:               {max: 2, handle: handler((*Server).alterConfigs)},
+		kmsg.AlterReplicaLogDirs:        {max: 2, handle: handler((*Server).alterReplicaLogDirs)},
+		kmsg.DescribeLogDirs:            {max: 5, handle: handler((*Server).describeLogDirs)},
+		kmsg.CreatePartitions:           {max: 3, handle: handler((*Server).createPartitions)},
+		kmsg.DeleteGroups:               {max: 3, handle: handler((*Server).deleteGroups)},
+		kmsg.ElectLeaders:               {max: 2, handle: handler((*Server).electLeaders)},
+		kmsg.IncrementalAlterConfigs:    {max: 1, handle: handler((*Server).incrementalAlterConfigs)},
+		kmsg.AlterPartitionAssignments:  {max: 1, needs: (*meta.Image).Reassignments, handle: handler((*Server).alterReassignments)},
+		kmsg.ListPartitionReassignments: {needs: (*meta.Image).Reassignments, handle: handler((*Server).listReassignments)},
+		kmsg.OffsetDelete:               {handle: handler((*Server).offsetDelete)},
+		kmsg.DescribeCluster:            {max: 2, handle: handler((*Server).describeCluster)},
+		kmsg.DescribeProducers:          {handle: handler((*Server).describeProducers)},
+		kmsg.DescribeTransactions:       {handle: handler((*Server).describeTransactions)},
+		kmsg.ListTransactions:           {max: 2, handle: handler((*Server).listTransactions)},
+		kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
+		kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
+		kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
+		kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)}, // see offerRemoval
+		kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
 
-	kmsg.SASLHandshake:                {max: 1}, // the reader handles these three
-	kmsg.SASLAuthenticate:             {max: 2},
-	kmsg.Envelope:                     {hidden: true},
-	kmsg.DescribeACLs:                 {max: 3, handle: handler((*Server).describeACLs)},
-	kmsg.CreateACLs:                   {max: 3, handle: handler((*Server).createACLs)},
-	kmsg.DeleteACLs:                   {max: 3, handle: handler((*Server).deleteACLs)},
-	kmsg.ListConfigResources:          {max: 1, handle: handler((*Server).listConfigResources)},
-	kmsg.DescribeClientQuotas:         {max: 1, handle: handler((*Server).describeClientQuotas)},
-	kmsg.AlterClientQuotas:            {max: 1, handle: handler((*Server).alterClientQuotas)},
-	kmsg.DescribeUserSCRAMCredentials: {handle: handler((*Server).describeUserSCRAMCredentials)},
-	kmsg.AlterUserSCRAMCredentials:    {handle: handler((*Server).alterUserSCRAMCredentials)},
+		kmsg.SASLHandshake:                {max: 1}, // the reader handles these three
+		kmsg.SASLAuthenticate:             {max: 2},
+		kmsg.Envelope:                     {hidden: true},
+		kmsg.DescribeACLs:                 {max: 3, handle: handler((*Server).describeACLs)},
+		kmsg.CreateACLs:                   {max: 3, handle: handler((*Server).createACLs)},
+		kmsg.DeleteACLs:                   {max: 3, handle: handler((*Server).deleteACLs)},
+		kmsg.ListConfigResources:          {max: 1, handle: handler((*Server).listConfigResources)},
+		kmsg.DescribeClientQuotas:         {max: 1, handle: handler((*Server).describeClientQuotas)},
+		kmsg.AlterClientQuotas:            {max: 1, handle: handler((*Server).alterClientQuotas)},
+		kmsg.DescribeUserSCRAMCredentials: {handle: handler((*Server).describeUserSCRAMCredentials)},
+		kmsg.AlterUserSCRAMCredentials:    {handle: handler((*Server).alterUserSCRAMCredentials)},
 
-	kmsg.ShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupHeartbeat)},
-	kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
-	kmsg.ShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareFetch)},
-	kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareAcknowledge)},
-	kmsg.WriteShareGroupState:      {hidden: true, handle: handler((*Server).writeShareGroupState)},
-	kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
-	kmsg.AlterShareGroupOffsets:    {needs: (*meta.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
-	kmsg.DeleteShareGroupOffsets:   {needs: (*meta.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
+		kmsg.ShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupHeartbeat)},
+		kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
+		kmsg.ShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareFetch)},
+		kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareAcknowledge)},
+		kmsg.WriteShareGroupState:      {hidden: true, handle: handler((*Server).writeShareGroupState)},
+		kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
+		kmsg.AlterShareGroupOffsets:    {needs: (*meta.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
+		kmsg.DeleteShareGroupOffsets:   {needs: (*meta.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
-	keyRelay:  {handle: handler((*Server).relay)},
-	keyBackup: {handle: handler((*Server).backup)},
-}
+		keyRelay:  {handle: handler((*Server).relay)},
+		keyBackup: {handle: handler((*Server).backup)},
+	}
+}}
 
 // handler adapts a function that takes its own type of request to api.handle.
 func handler[Req kmsg.Request](handle func(*Server, *call, Req)) func(*Server, *call) {
@@ -109,7 +112,7 @@ func (a *api) serves(version int16) bool {
 func apiVersionsKeys(img *meta.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
-		a := apis[key]
+		a := apis.Get()[key]
 		if a == nil || a.hidden || a.needs != nil && !a.needs(img) {
 			continue
 		}

@@ -33,7 +33,7 @@ func section(t *testing.T, path, heading string) string {
 func TestVersionsAreDocumented(t *testing.T) {
 	var want []string
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
-		a := apis[key]
+		a := apis.Get()[key]
 		if a == nil || a.hidden {
 			continue
 		}
@@ -52,7 +52,7 @@ func TestMissingRequestsAreDocumented(t *testing.T) {
 	missing := section(t, "../../docs/versions.md", "Requests that are not served")
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		if kmsg.RequestForKey(key.Int16()) != nil {
-			a := apis[key]
+			a := apis.Get()[key]
 			require.Equal(t, a == nil || a.hidden, strings.Contains(missing, "`"+apacheName(key)+"`"), apacheName(key))
 		}
 	}

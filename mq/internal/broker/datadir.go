@@ -10,10 +10,10 @@ import (
 	"log/slog"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
@@ -43,7 +43,7 @@ func dataRoots(disk vfs.FS, dir string) (servers, brokers string) {
 }
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
-var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json)$`)
+var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
 
 // fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
 // node would start empty beside it.
@@ -64,7 +64,7 @@ func (c *NodeConfig) fresh() (bool, error) {
 			case kafkacfg.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
 			case c.ID == 1 && used && dir == servers && strings.HasPrefix(name, "zk-"): // see uniteServers
-			case dataPattern.MatchString(name) && !slices.Contains(own, path):
+			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
 				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
 			}
 		}
@@ -82,7 +82,7 @@ func (c *NodeConfig) uniteServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
 	names, _ := c.FS.ReadDir(root) // fresh has read it
 	names = slices.DeleteFunc(names, func(name string) bool {
-		return name != unitedName && !(strings.HasPrefix(name, "zk-") && dataPattern.MatchString(name))
+		return name != unitedName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
 	})
 	if !slices.Contains(names, unitedName) {
 		if len(names) < 2 {

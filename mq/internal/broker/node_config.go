@@ -8,12 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
@@ -58,7 +58,7 @@ type nodeHost struct {
 // removedHost keeps the place of a removed node in Hosts, so that the nodes behind it keep their ids.
 const removedHost = "-"
 
-var hostPattern = regexp.MustCompile(`^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`)
+var hostPattern = lazy.Regexp{Expr: `^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`}
 
 // parseHost reads HOST, HOST:KAFKA or HOST:KAFKA:ZOOKEEPER:QUORUM.
 func parseHost(text string) (nodeHost, error) {
@@ -66,7 +66,7 @@ func parseHost(text string) (nodeHost, error) {
 	if ip, err := netip.ParseAddr(text); err == nil && ip.Is6() {
 		text = "[" + text + "]"
 	}
-	m := hostPattern.FindStringSubmatch(text)
+	m := hostPattern.Get().FindStringSubmatch(text)
 	if m == nil {
 		return nodeHost{}, errors.New("want HOST, HOST:PORT or HOST:PORT:PORT:PORT")
 	}

@@ -9,6 +9,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -170,7 +171,7 @@ type TCPNetwork struct {
 const DefaultReplicas = 3
 
 // defaults is the configuration of a broker that sets nothing.
-var defaults = Config{}.WithDefaults()
+var defaults = lazy.Value[*Config]{New: func() *Config { return new(Config{}.WithDefaults()) }}
 
 // WithDefaults returns a copy in which zero fields have their defaults and Settings is filled in from Properties.
 func (c Config) WithDefaults() Config {

@@ -57,7 +57,7 @@ func TestTopicConfigValues(t *testing.T) {
 	}
 	for _, c := range kafkacfg.TopicKeys { // every described default is a valid value
 		if !c.Internal {
-			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.static(c, 3)}))
+			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.Get().static(c, 3)}))
 		}
 	}
 	var cfg Config
@@ -72,7 +72,7 @@ func TestTopicConfigValues(t *testing.T) {
 // Keys of tiered storage do not shorten the retention, and internal.segment.bytes overrides segment.bytes.
 func TestSettingsOfKafka4(t *testing.T) {
 	with := func(config map[string]string) TopicSettings {
-		return defaults.TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: config})
+		return defaults.Get().TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: config})
 	}
 	require.Equal(t, with(nil), with(map[string]string{"local.retention.ms": "1", "local.retention.bytes": "1"}))
 	require.EqualValues(t, 500, with(map[string]string{"segment.bytes": "2000000", "internal.segment.bytes": "500"}).Log.SegmentBytes)
@@ -109,7 +109,7 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 				topic.Config = map[string]string{"flush.messages": "7"} // flush.ms has no effect otherwise
 				maps.Copy(topic.Config, own)
 			}
-			return defaults.TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
+			return defaults.Get().TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
 		}
 		told := mean(nil, map[string]string{c.Name: value})
 		require.Equal(t, mean(map[string]string{c.Topic: value}, nil), told, c.Topic)
@@ -121,7 +121,7 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 
 func TestDescribedDefaultsAreAccepted(t *testing.T) {
 	for _, k := range kafkacfg.DynamicKeys { // every described default is a valid value
-		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.static(k, 3)}))
+		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.Get().static(k, 3)}))
 	}
 }
 

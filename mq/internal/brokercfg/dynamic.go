@@ -138,7 +138,7 @@ func (c *Dynamic) sources(k *kafkacfg.Key, static, def string) (value string, ou
 // describe describes a dynamic or topic config under the given name.
 func (c *Dynamic) describe(k *kafkacfg.Key, name string, replicas int) backend.ConfigValue {
 	v := backend.ConfigValue{
-		Name: name, Value: c.static(k, replicas), Default: defaults.static(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
+		Name: name, Value: c.static(k, replicas), Default: defaults.Get().static(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
 	}
 	if k.Dynamic {
 		v.Value, v.Given = c.sources(k, v.Value, v.Default)

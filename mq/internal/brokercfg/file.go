@@ -40,7 +40,7 @@ func (c *Config) NoteDerived(given Config, names ...string) {
 	maps.Copy(loaded, c.File.loaded)
 	for _, name := range names {
 		k := kafkacfg.Find(name)
-		if given.startValue(k) == cmp.Or(loaded[name], defaults.startValue(k)) {
+		if given.startValue(k) == cmp.Or(loaded[name], defaults.Get().startValue(k)) {
 			loaded[name] = now.startValue(k)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
@@ -48,74 +49,76 @@ type groupKey struct {
 }
 
 // groupKeys lists the group configs of Kafka 4.4 and those of queues, sorted by name.
-var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
-	{
-		name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
-		doc:    "how often members of the consumer protocol send heartbeats",
-		def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerHeartbeatInterval.Milliseconds(), 10) },
-		bounds: (*Config).consumerHeartbeatBounds,
-	},
-	{
-		name: consumerSessionTimeout, broker: "group." + consumerSessionTimeout, kind: kmsg.ConfigTypeInt,
-		doc:    "how long a member of the consumer protocol may be silent before it is removed",
-		def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerSessionTimeout.Milliseconds(), 10) },
-		bounds: (*Config).consumerSessionBounds,
-	},
-	boundedKey("consumer.assignment.interval.ms", "", kafkacfg.NoEffect),
-	boolKey("consumer.assignor.offload.enable", "true", kafkacfg.NoEffect),
-	internalKey(boolKey("share.assignor.offload.enable", "true", kafkacfg.NoEffect)),
-	streamsNumber("streams.acceptable.recovery.lag", kmsg.ConfigTypeLong, "10000", 0),
-	streamsNumber("streams.assignment.interval.ms", kmsg.ConfigTypeInt, "1000", 0),
-	streamsNumber("streams.heartbeat.interval.ms", kmsg.ConfigTypeInt, "5000", 1),
-	streamsNumber("streams.initial.rebalance.delay.ms", kmsg.ConfigTypeInt, "3000", 0),
-	streamsNumber("streams.num.standby.replicas", kmsg.ConfigTypeInt, "0", 0),
-	streamsNumber("streams.num.warmup.replicas", kmsg.ConfigTypeInt, "2", 0),
-	streamsNumber("streams.session.timeout.ms", kmsg.ConfigTypeInt, "45000", 1),
-	streamsNumber("streams.task.offset.interval.ms", kmsg.ConfigTypeInt, "60000", 1),
-	boolKey("streams.assignor.offload.enable", "true", streamsDoc),
-	plainKey("streams.assignor.name", kmsg.ConfigTypeString, "sticky", streamsDoc, streamsTextWanted, isStreamsText),
-	plainKey("streams.rack.aware.assignment.tags", kmsg.ConfigTypeList, "", streamsDoc, streamsTextWanted, isStreamsText),
-	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
-	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
-	wideKey(share.KeyQueueDeliveries, share.KeyDeliveriesMax, 1, share.Unlimited),
-	wideKey(share.KeyQueueLock, share.KeyLockDuration, share.LockMin, share.LockMax),
-	boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
-	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
-	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
-	boundedKey("share.assignment.interval.ms", "", kafkacfg.NoEffect),
-	boolKey(share.KeyRenew, "true", "whether members may renew locks"),
-	boolKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
-	boolKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
-	boolKey(share.KeyPaused, "false", "whether members get no records"),
-	boolKey(share.KeyFixedWindow, "false", "whether the duplicate window counts from the copy that was taken, and not from the last one"),
-	plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
-		"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 43); return err == nil }),
-	plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
-		"JSON as brokers write it", func(v string) bool { _, err := share.ParseRoster(v); return err == nil }),
-	plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
-		"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
-	boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
-	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", deadLetterTopicWanted, isDeadLetterTopic),
-	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
-		deadLetterTopicWanted, isDeadLetterTopic),
-	plainKey(share.KeyLettersFrom, kmsg.ConfigTypeString, "", "the topics that members may consume without Write on the topic for dead letters",
-		"names of topics or *, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
-	plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
-		"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
-	plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
-		"earliest, latest, or a duration such as by_duration:P1DT12H", func(v string) bool { _, ok := share.ParseStart(v); return ok }),
-	plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if the last one with its "+share.HeaderID+" is less than this much older",
-		"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 60); return err == nil }),
-	{
-		name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },
-		want: func(v string) string {
-			if _, err := share.ParseFilter(v); err != nil {
-				return `JSON such as {"subjects":["orders.*.eu"],"headers":{"size":"large"}}: ` + err.Error()
-			}
-			return ""
+var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
+	return slices.SortedFunc(slices.Values([]groupKey{
+		{
+			name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
+			doc:    "how often members of the consumer protocol send heartbeats",
+			def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerHeartbeatInterval.Milliseconds(), 10) },
+			bounds: (*Config).consumerHeartbeatBounds,
 		},
-	},
-}), func(a, b groupKey) int { return strings.Compare(a.name, b.name) })
+		{
+			name: consumerSessionTimeout, broker: "group." + consumerSessionTimeout, kind: kmsg.ConfigTypeInt,
+			doc:    "how long a member of the consumer protocol may be silent before it is removed",
+			def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerSessionTimeout.Milliseconds(), 10) },
+			bounds: (*Config).consumerSessionBounds,
+		},
+		boundedKey("consumer.assignment.interval.ms", "", kafkacfg.NoEffect),
+		boolKey("consumer.assignor.offload.enable", "true", kafkacfg.NoEffect),
+		internalKey(boolKey("share.assignor.offload.enable", "true", kafkacfg.NoEffect)),
+		streamsNumber("streams.acceptable.recovery.lag", kmsg.ConfigTypeLong, "10000", 0),
+		streamsNumber("streams.assignment.interval.ms", kmsg.ConfigTypeInt, "1000", 0),
+		streamsNumber("streams.heartbeat.interval.ms", kmsg.ConfigTypeInt, "5000", 1),
+		streamsNumber("streams.initial.rebalance.delay.ms", kmsg.ConfigTypeInt, "3000", 0),
+		streamsNumber("streams.num.standby.replicas", kmsg.ConfigTypeInt, "0", 0),
+		streamsNumber("streams.num.warmup.replicas", kmsg.ConfigTypeInt, "2", 0),
+		streamsNumber("streams.session.timeout.ms", kmsg.ConfigTypeInt, "45000", 1),
+		streamsNumber("streams.task.offset.interval.ms", kmsg.ConfigTypeInt, "60000", 1),
+		boolKey("streams.assignor.offload.enable", "true", streamsDoc),
+		plainKey("streams.assignor.name", kmsg.ConfigTypeString, "sticky", streamsDoc, streamsTextWanted, isStreamsText),
+		plainKey("streams.rack.aware.assignment.tags", kmsg.ConfigTypeList, "", streamsDoc, streamsTextWanted, isStreamsText),
+		boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
+		boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
+		wideKey(share.KeyQueueDeliveries, share.KeyDeliveriesMax, 1, share.Unlimited),
+		wideKey(share.KeyQueueLock, share.KeyLockDuration, share.LockMin, share.LockMax),
+		boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
+		boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
+		boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
+		boundedKey("share.assignment.interval.ms", "", kafkacfg.NoEffect),
+		boolKey(share.KeyRenew, "true", "whether members may renew locks"),
+		boolKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
+		boolKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
+		boolKey(share.KeyPaused, "false", "whether members get no records"),
+		boolKey(share.KeyFixedWindow, "false", "whether the duplicate window counts from the copy that was taken, and not from the last one"),
+		plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 43); return err == nil }),
+		plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
+			"JSON as brokers write it", func(v string) bool { _, err := share.ParseRoster(v); return err == nil }),
+		plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
+			"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
+		boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
+		plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", deadLetterTopicWanted, isDeadLetterTopic),
+		plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
+			deadLetterTopicWanted, isDeadLetterTopic),
+		plainKey(share.KeyLettersFrom, kmsg.ConfigTypeString, "", "the topics that members may consume without Write on the topic for dead letters",
+			"names of topics or *, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
+		plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
+			"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
+		plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
+			"earliest, latest, or a duration such as by_duration:P1DT12H", func(v string) bool { _, ok := share.ParseStart(v); return ok }),
+		plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if the last one with its "+share.HeaderID+" is less than this much older",
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 60); return err == nil }),
+		{
+			name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },
+			want: func(v string) string {
+				if _, err := share.ParseFilter(v); err != nil {
+					return `JSON such as {"subjects":["orders.*.eu"],"headers":{"size":"large"}}: ` + err.Error()
+				}
+				return ""
+			},
+		},
+	}), func(a, b groupKey) int { return strings.Compare(a.name, b.name) })
+}}
 
 // boundedKey describes a key TYPE.X whose default and bounds are the broker configs group.TYPE.X, group.TYPE.min.X and
 // group.TYPE.max.X.
@@ -219,8 +222,8 @@ func (k *groupKey) wanted(c *Config, value string) string {
 
 // findGroupKey returns the group config with that name, or nil.
 func findGroupKey(name string) *groupKey {
-	if i := slices.IndexFunc(groupKeys, func(k groupKey) bool { return k.name == name }); i >= 0 {
-		return &groupKeys[i]
+	if i := slices.IndexFunc(groupKeys.Get(), func(k groupKey) bool { return k.name == name }); i >= 0 {
+		return &groupKeys.Get()[i]
 	}
 	return nil
 }
@@ -309,8 +312,8 @@ func (g Group) number(key string) int64 { return number(g.value(key)) }
 
 // Check returns an error if two values conflict, such as a heartbeat interval that is not below the session timeout.
 func (g Group) Check() error {
-	for i := range groupKeys {
-		if k := &groupKeys[i]; k.below != "" && g.number(k.name) >= g.number(k.below) {
+	for i := range groupKeys.Get() {
+		if k := &groupKeys.Get()[i]; k.below != "" && g.number(k.name) >= g.number(k.below) {
 			return fmt.Errorf("configuration %s is %s, want less than %s, which is %s", k.name, g.value(k.name), k.below, g.value(k.below))
 		}
 	}
@@ -319,11 +322,11 @@ func (g Group) Check() error {
 
 // Describe returns the group configs, each with its value and the sources of that value.
 func (g Group) Describe() []backend.ConfigValue {
-	out := make([]backend.ConfigValue, 0, len(groupKeys))
+	out := make([]backend.ConfigValue, 0, len(groupKeys.Get()))
 	static := Dynamic{Config: g.broker}
-	for i := range groupKeys {
-		k := &groupKeys[i]
-		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&defaults), Type: k.kind, Doc: k.doc}
+	for i := range groupKeys.Get() {
+		k := &groupKeys.Get()[i]
+		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(defaults.Get()), Type: k.kind, Doc: k.doc}
 		if _, ok := g.given(k.name); ok {
 			v.Given = []backend.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
 		} else if k.internal {

@@ -22,19 +22,19 @@ func TestGroupConfigValues(t *testing.T) {
 		broker             *Config
 		name, value, wrong string
 	}{
-		{&defaults, consumerSessionTimeout, "1000", ""},
-		{&defaults, consumerHeartbeatInterval, "10", ""},
+		{defaults.Get(), consumerSessionTimeout, "1000", ""},
+		{defaults.Get(), consumerHeartbeatInterval, "10", ""},
 		{&bounded, consumerSessionTimeout, "60000", ""},
 		{&bounded, consumerSessionTimeout, "44999", "from 45000 to 60000"},
 		{&bounded, consumerSessionTimeout, "60001", "from 45000 to 60000"},
 		{&bounded, consumerHeartbeatInterval, "4999", "from 5000 to 15000"},
 		{&bounded, consumerHeartbeatInterval, "15001", "from 5000 to 15000"},
-		{&defaults, "consumer.assignment.interval.ms", "15001", "from 0 to 15000"},
-		{&defaults, "consumer.assignor.offload.enable", "no", "true or false"},
-		{&defaults, "streams.acceptable.recovery.lag", "3000000000", ""},
-		{&defaults, "streams.num.standby.replicas", "3000000000", "0 or more"},
-		{&defaults, "streams.session.timeout.ms", "0", "1 or more"},
-		{&defaults, "streams.assignor.name", strings.Repeat("x", 1001), "bytes at most"},
+		{defaults.Get(), "consumer.assignment.interval.ms", "15001", "from 0 to 15000"},
+		{defaults.Get(), "consumer.assignor.offload.enable", "no", "true or false"},
+		{defaults.Get(), "streams.acceptable.recovery.lag", "3000000000", ""},
+		{defaults.Get(), "streams.num.standby.replicas", "3000000000", "0 or more"},
+		{defaults.Get(), "streams.session.timeout.ms", "0", "1 or more"},
+		{defaults.Get(), "streams.assignor.name", strings.Repeat("x", 1001), "bytes at most"},
 	} {
 		err := c.broker.CheckGroup(map[string]string{c.name: c.value})
 		if c.wrong == "" {
@@ -44,8 +44,8 @@ func TestGroupConfigValues(t *testing.T) {
 			require.ErrorContains(t, err, c.name)
 		}
 	}
-	for _, v := range defaults.GroupWith(nil).Describe() {
-		require.NoError(t, defaults.CheckGroup(map[string]string{v.Name: v.Value}), "every described default is a valid value")
+	for _, v := range defaults.Get().GroupWith(nil).Describe() {
+		require.NoError(t, defaults.Get().CheckGroup(map[string]string{v.Name: v.Value}), "every described default is a valid value")
 	}
 
 	older := map[string]string{consumerSessionTimeout: "90000", consumerHeartbeatInterval: "500"}
@@ -82,7 +82,7 @@ func TestStoredGroupConfigsAreListed(t *testing.T) {
 	require.NoError(t, err)
 	_, list, _ := strings.Cut(string(page), "## Settings of groups")
 	list, _, _ = strings.Cut(list, "## ")
-	for _, k := range groupKeys {
+	for _, k := range groupKeys.Get() {
 		name := k.name
 		if strings.HasPrefix(name, "streams.") {
 			name = "streams.*"

@@ -106,7 +106,7 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 			continue
 		}
 		if value, listed := c.described(k); listed {
-			def, _ := defaults.described(k)
+			def, _ := defaults.Get().described(k)
 			if k.Name == "node.id" {
 				def = k.Default
 			}

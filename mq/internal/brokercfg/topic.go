@@ -137,7 +137,7 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	s.Log.TooOld = refusedFrom(integer("message.timestamp.before.max.ms"), difference)
 	s.Log.TooNew = refusedFrom(integer("message.timestamp.after.max.ms"), difference)
 	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
-		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.MessageBytesMax)), 0, 0
+		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax)), 0, 0
 	}
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
 	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.

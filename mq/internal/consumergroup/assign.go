@@ -16,8 +16,16 @@ const uniform = "uniform"
 // rangeAssignor is the other one, and the name of its like among classic members.
 const rangeAssignor = "range"
 
-// assignors return what each member is to have, in the order of the members.
-var assignors = map[string]func(p *problem) [][]Partition{uniform: assignUniform, rangeAssignor: assignRange}
+// assignorNamed returns an assignor, or nil. That returns what each member is to have, in the order of the members.
+func assignorNamed(name string) func(p *problem) [][]Partition {
+	switch name {
+	case uniform:
+		return assignUniform
+	case rangeAssignor:
+		return assignRange
+	}
+	return nil
+}
 
 // assignor is the name of the one that most members ask for.
 func (g *Group) assignor() string {
@@ -31,7 +39,7 @@ func (g *Group) assignor() string {
 	}
 	best := uniform
 	for _, name := range slices.Sorted(maps.Keys(votes)) {
-		if votes[name] > votes[best] && assignors[name] != nil {
+		if votes[name] > votes[best] && assignorNamed(name) != nil {
 			best = name
 		}
 	}
@@ -48,7 +56,7 @@ func (g *Group) assign() {
 		g.due(g.assignAt)
 		return
 	}
-	for i, next := range assignors[g.assignor()](g.problem()) {
+	for i, next := range assignorNamed(g.assignor())(g.problem()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
 		if !slices.Equal(next, m.target) {
@@ -68,7 +76,7 @@ func (g *Group) tornTarget() bool {
 	if g.target < g.epoch {
 		return false
 	}
-	for i, next := range assignors[g.assignor()](g.problem()) {
+	for i, next := range assignorNamed(g.assignor())(g.problem()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
 		if !slices.Equal(next, m.target) || m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned)) {

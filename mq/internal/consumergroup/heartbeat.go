@@ -31,7 +31,7 @@ func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
 		return kerr.InvalidRequest, fmt.Sprintf("The subscription has %d bytes, want %d at most.", hb.Bytes(), profileBytesMax)
 	case hb.SessionTimeout != 0 && !cfg.allowsSession(hb.SessionTimeout):
 		return kerr.InvalidSessionTimeout, fmt.Sprintf("The session timeout is %d ms, want %d to %d.", hb.SessionTimeout, cfg.classic.SessionTimeoutMin, cfg.classic.SessionTimeoutMax)
-	case hb.Assignor != nil && *hb.Assignor != "" && !hb.classicRange() && assignors[*hb.Assignor] == nil:
+	case hb.Assignor != nil && *hb.Assignor != "" && !hb.classicRange() && assignorNamed(*hb.Assignor) == nil:
 		return kerr.UnsupportedAssignor, fmt.Sprintf("ServerAssignor %.100q is not supported. Supported assignors: uniform, range.", *hb.Assignor)
 	}
 	if hb.Regex != nil && *hb.Regex != "" {

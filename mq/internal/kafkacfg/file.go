@@ -8,11 +8,11 @@ import (
 	"log/slog"
 	"maps"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
@@ -194,13 +194,13 @@ func (f *File) failAt(e Error, err error) {
 	}
 }
 
-var fieldName = regexp.MustCompile(`\b[A-Z]\w+`)
+var fieldName = lazy.Regexp{Expr: `\b[A-Z]\w+`}
 
 // Blame records a violation from Config.Validate in the file's terms. It replaces field names with keys, and reports
 // the error at the first of those keys that the file sets.
 func (f *File) Blame(violation error) {
 	key := ""
-	message := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
+	message := fieldName.Get().ReplaceAllStringFunc(violation.Error(), func(field string) string {
 		i := slices.IndexFunc(Keys, func(k *Key) bool { return k.Use == InField && k.Field == field })
 		if i < 0 {
 			return field
@@ -263,7 +263,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 }
 
 // keyShape matches the names that can be keys. Other names may be the broken lines of a secret.
-var keyShape = regexp.MustCompile(`^[a-z][a-z0-9_-]*(\.[a-zA-Z0-9_-]+)+$`)
+var keyShape = lazy.Regexp{Expr: `^[a-z][a-z0-9_-]*(\.[a-zA-Z0-9_-]+)+$`}
 
 // Written returns the keys of the file with their values. Secrets and unknown keys, which may be secrets too, have
 // empty values.
@@ -273,7 +273,7 @@ func (f *File) Written() map[string]string {
 		switch k := FindInFile(name); {
 		case k != nil && !k.Secret():
 			all[name] = f.values[name]
-		case k != nil, keyShape.MatchString(name):
+		case k != nil, keyShape.Get().MatchString(name):
 			all[name] = ""
 		}
 	}

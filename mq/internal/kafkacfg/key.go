@@ -5,13 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // The types of values.
@@ -230,7 +231,7 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 			if v = strings.TrimSpace(v); k.choices != nil && value != "" && !slices.Contains(k.choices, v) {
 				return wrong("a list of " + strings.Join(k.choices, " and "))
 			}
-			if k.choices == nil && value != "*" && !throttledReplica.MatchString(v) {
+			if k.choices == nil && value != "*" && !throttledReplica.Get().MatchString(v) {
 				return wrong("*, or a list of PARTITION:BROKER")
 			}
 		}
@@ -238,7 +239,7 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 		if k.choices != nil && !slices.Contains(k.choices, value) {
 			return wrong(strings.Join(k.choices, " or "))
 		}
-		if k.release && !kafkaVersion.MatchString(value) {
+		if k.release && !kafkaVersion.Get().MatchString(value) {
 			return wrong("a release such as " + k.Default)
 		}
 	}
@@ -246,8 +247,8 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 }
 
 var (
-	throttledReplica = regexp.MustCompile(`^([0-9]+:[0-9]+)?$`)
-	kafkaVersion     = regexp.MustCompile(`^[0-9]+(\.[0-9]+){1,3}(-IV[0-9]+)?$`)
+	throttledReplica = lazy.Regexp{Expr: `^([0-9]+:[0-9]+)?$`}
+	kafkaVersion     = lazy.Regexp{Expr: `^[0-9]+(\.[0-9]+){1,3}(-IV[0-9]+)?$`}
 )
 
 // bounds returns the inclusive range of an integer key.

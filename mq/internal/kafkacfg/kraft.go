@@ -8,11 +8,12 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // This file translates the configuration of a KRaft server that is both broker and controller into that of a node.
@@ -41,10 +42,10 @@ const serverIDMax = 254
 // to 254 stay as they are, and others wrap around. The result depends on no other node, because the ensemble stores it.
 func ServerID(nodeID int32) int64 { return (int64(nodeID)+serverIDMax-1)%serverIDMax + 1 }
 
-var voterSyntax = regexp.MustCompile(`^([0-9]+)@(?:\[([0-9A-Fa-f:.]+)\]|(\w[\w.-]*)):([0-9]+)$`)
+var voterSyntax = lazy.Regexp{Expr: `^([0-9]+)@(?:\[([0-9A-Fa-f:.]+)\]|(\w[\w.-]*)):([0-9]+)$`}
 
 func parseVoter(text string) (Voter, error) {
-	m := voterSyntax.FindStringSubmatch(strings.TrimSpace(text))
+	m := voterSyntax.Get().FindStringSubmatch(strings.TrimSpace(text))
 	if m == nil {
 		return Voter{}, fmt.Errorf("%.100q is not ID@HOST:PORT, such as 1@localhost:9093", text)
 	}
@@ -277,12 +278,12 @@ func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata str
 	return logs, cmp.Or(metadata, first)
 }
 
-var serverDirName = regexp.MustCompile(`^zk-[0-9]+$`)
+var serverDirName = lazy.Regexp{Expr: `^zk-[0-9]+$`}
 
 // hasServerDir reports whether a node keeps its ensemble's data in dir.
 func hasServerDir(dir string) bool {
 	entries, _ := os.ReadDir(dir)
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return serverDirName.MatchString(e.Name()) })
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return serverDirName.Get().MatchString(e.Name()) })
 }
 
 // kraftFiles are the entries that only KRaft puts into a data directory.

@@ -6,11 +6,12 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // listenerPrefix begins a key that applies to one listener only.
@@ -28,12 +29,12 @@ type Listener struct {
 // endpoint is a parsed NAME://host:port.
 type endpoint struct{ name, host, port string }
 
-var endpointSyntax = regexp.MustCompile(`^([\w.-]+)://\[?([\w.:%-]*)\]?:([0-9]+)$`)
+var endpointSyntax = lazy.Regexp{Expr: `^([\w.-]+)://\[?([\w.:%-]*)\]?:([0-9]+)$`}
 
 // endpoints parses a list of endpoints and reports errors under key.
 func (f *File) endpoints(key, value string) (all []endpoint) {
 	for _, v := range split(value, ",") {
-		m := endpointSyntax.FindStringSubmatch(v)
+		m := endpointSyntax.Get().FindStringSubmatch(v)
 		if m == nil {
 			f.Fail(key, "%.100q is not NAME://host:port, such as PLAINTEXT://:9092", v)
 			continue

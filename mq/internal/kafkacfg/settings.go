@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
@@ -85,7 +85,7 @@ var secretVariables = []struct{ name, key string }{
 
 var (
 	keySpelling  = strings.NewReplacer("___", "-", "__", "_", "_", ".")
-	endpointHost = regexp.MustCompile(`://(\[[^\]]*\]|[^:,]*):`)
+	endpointHost = lazy.Regexp{Expr: `://(\[[^\]]*\]|[^:,]*):`}
 )
 
 // FromEnvironment converts the KAFKA_* variables among the NAME=VALUE entries of environ, by the rules of the Docker
@@ -104,7 +104,7 @@ func FromEnvironment(environ []string, secretsDir string) (all []Setting) {
 	const advertisedName = "KAFKA_ADVERTISED_LISTENERS"
 	advertised := variables[advertisedName]
 	if advertised != "" && variables["KAFKA_LISTENERS"] == "" {
-		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.ReplaceAllString(advertised, "://0.0.0.0:")))
+		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.Get().ReplaceAllString(advertised, "://0.0.0.0:")))
 	}
 	for _, v := range secretVariables {
 		if file := strings.TrimSpace(variables[v.name]); file != "" && strings.Contains(advertised, "SSL://") {

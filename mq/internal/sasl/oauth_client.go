@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,11 +17,11 @@ import (
 // separator ends each field of OAUTHBEARER's message, and the message.
 const separator = "\x01"
 
-var extensionName = regexp.MustCompile(`^[A-Za-z]+$`)
+func notLetter(c rune) bool { return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') }
 
 func (l *Login) validateBearer() error {
 	for _, name := range slices.Sorted(maps.Keys(l.Extensions)) {
-		if !extensionName.MatchString(name) || name == "auth" || strings.Contains(l.Extensions[name], separator) {
+		if name == "" || strings.ContainsFunc(name, notLetter) || name == "auth" || strings.Contains(l.Extensions[name], separator) {
 			return fmt.Errorf("extension %.60q: a name is of letters and not auth, and a value is text", name)
 		}
 	}

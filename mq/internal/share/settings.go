@@ -2,9 +2,10 @@ package share
 
 import (
 	"math"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // Group configuration keys that clients use too. Those with the prefix "queue." are not Kafka's.
@@ -110,7 +111,7 @@ const (
 	Earliest Start = -2
 )
 
-var isoDuration = regexp.MustCompile(`^by_duration:(?i)\+?P(?:(\d{1,9})D)?(?:T(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d{0,9})?)S)?)?$`)
+var isoDuration = lazy.Regexp{Expr: `^by_duration:(?i)\+?P(?:(\d{1,9})D)?(?:T(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d{0,9})?)S)?)?$`}
 
 // ParseStart reads a value of KeyReset: earliest, latest, or by_duration: and a duration of ISO 8601 such as P1DT12H.
 func ParseStart(text string) (Start, bool) {
@@ -120,7 +121,7 @@ func ParseStart(text string) (Start, bool) {
 	case "earliest":
 		return Earliest, true
 	}
-	m := isoDuration.FindStringSubmatch(text)
+	m := isoDuration.Get().FindStringSubmatch(text)
 	if m == nil || strings.ContainsAny(text[len(text)-1:], "PpTt") {
 		return 0, false
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
@@ -24,13 +25,13 @@ type rule struct {
 }
 
 // ruleSyntax matches the first rule of a list and the comma after it.
-var ruleSyntax = regexp.MustCompile(`^\s*(?:DEFAULT|(RULE):((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)`)
+var ruleSyntax = lazy.Regexp{Expr: `^\s*(?:DEFAULT|(RULE):((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)`}
 
 // ParseRules parses a comma-separated list of DEFAULT and RULE:pattern/replacement/[LU].
 func ParseRules(text string) (Rules, error) {
 	var rules Rules
 	for strings.TrimSpace(text) != "" {
-		m := ruleSyntax.FindStringSubmatch(text)
+		m := ruleSyntax.Get().FindStringSubmatch(text)
 		if m == nil {
 			return nil, fmt.Errorf("rule %d, %.60q, is neither DEFAULT nor RULE:pattern/replacement/[LU]", len(rules)+1, text)
 		}

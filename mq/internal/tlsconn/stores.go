@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/security/keystore"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -78,12 +78,12 @@ func safeProtocols(list string) string {
 }
 
 // pemMark matches the line that begins or ends a PEM block.
-var pemMark = regexp.MustCompile(`\s*(-----(BEGIN|END) [A-Z0-9 ]+-----)\s*`)
+var pemMark = lazy.Regexp{Expr: `\s*(-----(BEGIN|END) [A-Z0-9 ]+-----)\s*`}
 
 // readStore returns the contents of a store that is given as a file or as text, or "" if both are empty.
 func readStore(path, text string) (string, error) {
 	if path == "" {
-		return pemMark.ReplaceAllString(text, "\n$1\n"), nil
+		return pemMark.Get().ReplaceAllString(text, "\n$1\n"), nil
 	}
 	data, err := tlskeys.ReadFile(path)
 	if err == nil && len(data) == 0 {

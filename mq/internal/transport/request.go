@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -161,7 +162,10 @@ func (p *Poller) RoundTrip(ctx context.Context, c *Conn, req kmsg.Request, wait 
 		}
 		return nil, err
 	}
-	return c.decodeInto(&p.memory, req.Key(), req.GetVersion(), body)
+	if resp := c.decodeInto(&p.memory, req.Key(), req.GetVersion(), body); resp != nil {
+		return resp, nil
+	}
+	return c.decode(req, body, true)
 }
 
 // mailbox passes responses, one at a time, from a connection's reader to a waiting caller. It must not be reused once a
@@ -200,20 +204,34 @@ func (box mailbox) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow
 }
 
 // Decode decodes the body that a callback of Send or SendNow was given, and must be called from that callback. The
-// response aliases body, and is valid until the callback returns.
+// response aliases body, and is valid until the callback returns. It knows Produce and the two share requests.
 func (c *Conn) Decode(key, version int16, body []byte) (kmsg.Response, error) {
-	return c.decodeInto(&c.memory, key, version, body)
-}
-
-// decodeInto is decode for a response that aliases body and is valid until memory is used again.
-func (c *Conn) decodeInto(memory *wire.Steady, key, version int16, body []byte) (kmsg.Response, error) {
-	if resp := memory.Response(key, version, body); resp != nil {
-		c.noteThrottle(resp)
+	if resp := c.decodeInto(&c.memory, key, version, body); resp != nil {
 		return resp, nil
 	}
-	req := kmsg.RequestForKey(key)
+	var req kmsg.Request // kmsg.RequestForKey would link the code of every API into each client
+	switch kmsg.Key(key) {
+	case kmsg.Produce:
+		req = new(kmsg.ProduceRequest)
+	case kmsg.ShareFetch:
+		req = new(kmsg.ShareFetchRequest)
+	case kmsg.ShareAcknowledge:
+		req = new(kmsg.ShareAcknowledgeRequest)
+	default:
+		return nil, fmt.Errorf("%w: no decoder for %s", errors.ErrUnsupported, kmsg.NameForKey(key))
+	}
 	req.SetVersion(version)
 	return c.decode(req, body, true)
+}
+
+// decodeInto returns a response that aliases body and is valid until memory is used again, or nil if memory cannot
+// decode it.
+func (c *Conn) decodeInto(memory *wire.Steady, key, version int16, body []byte) kmsg.Response {
+	resp := memory.Response(key, version, body)
+	if resp != nil {
+		c.noteThrottle(resp)
+	}
+	return resp
 }
 
 // decode decodes the response to req and notes its throttle time. With alias, its strings and bytes point into body.

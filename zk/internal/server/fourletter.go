@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
@@ -28,25 +29,27 @@ type fourLetterCommand struct {
 }
 
 // fourLetterCommands are ZooKeeper's commands, except stmk, which has an argument.
-var fourLetterCommands = map[string]fourLetterCommand{
-	"ruok": {func(_ *Server, b *strings.Builder) { b.WriteString("imok") }, true, false},
-	"srvr": {(*Server).commandSrvr, false, false},
-	"stat": {(*Server).commandStat, false, true},
-	"mntr": {(*Server).commandMntr, false, false},
-	"conf": {(*Server).commandConf, false, false},
-	"cons": {(*Server).commandCons, false, true},
-	"envi": {(*Server).commandEnvi, true, false},
-	"isro": {(*Server).commandIsro, true, false},
-	"dirs": {(*Server).commandDirs, false, false},
-	"wchs": {(*Server).commandWchs, false, false},
-	"wchc": {(*Server).commandWchc, false, true},
-	"wchp": {(*Server).commandWchp, false, true},
-	"dump": {(*Server).commandDump, false, true},
-	"crst": {(*Server).commandCrst, false, false},
-	"srst": {(*Server).commandSrst, false, false},
-	"hash": {(*Server).commandHash, false, false},
-	"gtmk": {(*Server).commandGtmk, true, false},
-}
+var fourLetterCommands = lazy.Value[map[string]fourLetterCommand]{New: func() map[string]fourLetterCommand {
+	return map[string]fourLetterCommand{
+		"ruok": {func(_ *Server, b *strings.Builder) { b.WriteString("imok") }, true, false},
+		"srvr": {(*Server).commandSrvr, false, false},
+		"stat": {(*Server).commandStat, false, true},
+		"mntr": {(*Server).commandMntr, false, false},
+		"conf": {(*Server).commandConf, false, false},
+		"cons": {(*Server).commandCons, false, true},
+		"envi": {(*Server).commandEnvi, true, false},
+		"isro": {(*Server).commandIsro, true, false},
+		"dirs": {(*Server).commandDirs, false, false},
+		"wchs": {(*Server).commandWchs, false, false},
+		"wchc": {(*Server).commandWchc, false, true},
+		"wchp": {(*Server).commandWchp, false, true},
+		"dump": {(*Server).commandDump, false, true},
+		"crst": {(*Server).commandCrst, false, false},
+		"srst": {(*Server).commandSrst, false, false},
+		"hash": {(*Server).commandHash, false, false},
+		"gtmk": {(*Server).commandGtmk, true, false},
+	}
+}}
 
 const commandSetTraceMask = "stmk"
 
@@ -81,7 +84,7 @@ func (q *requestReader) serveFourLetters(name string, rest []byte) error {
 	q.c.stats.received.Add(1)
 	q.c.stats.bytesReceived.Add(4)
 	var b strings.Builder
-	switch w := fourLetterCommands[name]; {
+	switch w := fourLetterCommands.Get()[name]; {
 	case !s.commandAllowed(name):
 		fmt.Fprintf(&b, "%s is not executed because it is not in the whitelist.\n", name)
 	case name == commandSetTraceMask:

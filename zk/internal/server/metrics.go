@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
@@ -25,108 +26,115 @@ const Version = "3.9.3-vivarium"
 const version = Version + ", built on 01/01/2026 00:00 GMT"
 
 // metricValues computes ZooKeeper's gauges and counters from Stats.
-var metricValues = map[string]func(*Stats) float64{
-	"ephemerals_count":              func(s *Stats) float64 { return float64(s.Ephemerals) },
-	"num_alive_connections":         func(s *Stats) float64 { return float64(s.Connections) },
-	"avg_latency":                   func(s *Stats) float64 { return round4(s.latency().Avg() / 1000) },
-	"min_latency":                   func(s *Stats) float64 { return float64(s.latency().Min / 1000) },
-	"max_latency":                   func(s *Stats) float64 { return float64(s.latency().Max / 1000) },
-	"min_proposal_size":             func(s *Stats) float64 { return float64(s.MinProposalBytes) },
-	"max_proposal_size":             func(s *Stats) float64 { return float64(s.MaxProposalBytes) },
-	"last_proposal_size":            func(s *Stats) float64 { return float64(s.LastProposalBytes) },
-	"outstanding_requests":          func(s *Stats) float64 { return float64(s.Outstanding) },
-	"znode_count":                   func(s *Stats) float64 { return float64(s.Znodes) },
-	"global_sessions":               func(s *Stats) float64 { return float64(s.Sessions) },
-	"local_sessions":                func(s *Stats) float64 { return float64(s.LocalSessions) },
-	"last_client_response_size":     func(s *Stats) float64 { return float64(s.LastResponseBytes) },
-	"min_client_response_size":      func(s *Stats) float64 { return float64(s.MinResponseBytes) },
-	"max_client_response_size":      func(s *Stats) float64 { return float64(s.MaxResponseBytes) },
-	"packets_sent":                  func(s *Stats) float64 { return float64(s.PacketsSent) },
-	"packets_received":              func(s *Stats) float64 { return float64(s.PacketsReceived) },
-	"synced_followers":              func(s *Stats) float64 { return float64(s.SyncedFollowers) },
-	"synced_observers":              func(s *Stats) float64 { return float64(s.SyncedObservers) },
-	"synced_non_voting_followers":   func(s *Stats) float64 { return float64(s.Learners - s.SyncedFollowers - s.SyncedObservers) },
-	"learners":                      func(s *Stats) float64 { return float64(s.Learners) },
-	"quorum_size":                   func(s *Stats) float64 { return float64(s.QuorumSize) },
-	"watch_count":                   func(s *Stats) float64 { return float64(s.Watches) },
-	"watch_bytes":                   func(s *Stats) float64 { return float64(s.EventBytes) },
-	"auth_failed_count":             func(s *Stats) float64 { return float64(s.AuthFailures) },
-	"max_file_descriptor_count":     func(s *Stats) float64 { return float64(s.FilesMax) },
-	"open_file_descriptor_count":    func(s *Stats) float64 { return float64(s.FilesOpen) },
-	"approximate_data_size":         func(s *Stats) float64 { return float64(s.DataBytes) },
-	"leader_uptime":                 func(s *Stats) float64 { return float64(s.LeaderUptime.Milliseconds()) },
-	"uptime":                        func(s *Stats) float64 { return float64(s.Uptime.Milliseconds()) },
-	"connection_rejected":           func(s *Stats) float64 { return float64(s.ConnectionsRejected) },
-	"connection_drop_count":         func(s *Stats) float64 { return float64(s.ConnectionsDropped) },
-	"connection_request_count":      func(s *Stats) float64 { return float64(s.ConnectionRequests) },
-	"connection_revalidate_count":   func(s *Stats) float64 { return float64(s.SessionsRevalidated) },
-	"revalidate_count":              func(s *Stats) float64 { return float64(s.SessionsRevalidated) },
-	"bytes_received_count":          func(s *Stats) float64 { return float64(s.BytesReceived) },
-	"response_bytes":                func(s *Stats) float64 { return float64(s.BytesSent) },
-	"commit_count":                  func(s *Stats) float64 { return float64(s.Commits) },
-	"proposal_count":                func(s *Stats) float64 { return float64(s.Proposals) },
-	"large_requests_rejected":       func(s *Stats) float64 { return float64(s.LargeRequestsRejected) },
-	"looking_count":                 func(s *Stats) float64 { return float64(s.Lookings) },
-	"digest_mismatches_count":       func(s *Stats) float64 { return float64(s.DigestMismatches) },
-	setAsideMetric:                  func(s *Stats) float64 { return float64(s.HistoriesSetAside) },
-	"snap_count":                    func(s *Stats) float64 { return float64(s.SnapshotsSent) },
-	"diff_count":                    func(s *Stats) float64 { return float64(s.DiffsSent) },
-	"learner_commit_received_count": func(s *Stats) float64 { return float64(s.LearnerCommits) },
-	// Entries that were made durable here and proposed by another server.
-	"learner_proposal_received_count": func(s *Stats) float64 { return float64(max(0, s.BatchSize.Sum-s.Proposals)) },
-	"snapshot_error_count":            func(s *Stats) float64 { return float64(s.SnapshotErrors) },
-	"stale_sessions_expired":          func(s *Stats) float64 { return float64(s.SessionsExpired) },
-	"sync_processor_request_queued":   func(s *Stats) float64 { return float64(s.BatchSize.Sum) },
-	"prep_processor_request_queued":   func(s *Stats) float64 { return float64(s.Proposals) },
-	"pending_syncs":                   func(s *Stats) float64 { return float64(s.PendingSyncs) },
-	"unsuccessful_handshake":          func(s *Stats) float64 { return float64(s.TLSFailures) },
+var metricValues = lazy.Value[map[string]func(*Stats) float64]{New: func() map[string]func(*Stats) float64 {
+	return map[string]func(*Stats) float64{
+		"ephemerals_count":              func(s *Stats) float64 { return float64(s.Ephemerals) },
+		"num_alive_connections":         func(s *Stats) float64 { return float64(s.Connections) },
+		"avg_latency":                   func(s *Stats) float64 { return round4(s.latency().Avg() / 1000) },
+		"min_latency":                   func(s *Stats) float64 { return float64(s.latency().Min / 1000) },
+		"max_latency":                   func(s *Stats) float64 { return float64(s.latency().Max / 1000) },
+		"min_proposal_size":             func(s *Stats) float64 { return float64(s.MinProposalBytes) },
+		"max_proposal_size":             func(s *Stats) float64 { return float64(s.MaxProposalBytes) },
+		"last_proposal_size":            func(s *Stats) float64 { return float64(s.LastProposalBytes) },
+		"outstanding_requests":          func(s *Stats) float64 { return float64(s.Outstanding) },
+		"znode_count":                   func(s *Stats) float64 { return float64(s.Znodes) },
+		"global_sessions":               func(s *Stats) float64 { return float64(s.Sessions) },
+		"local_sessions":                func(s *Stats) float64 { return float64(s.LocalSessions) },
+		"last_client_response_size":     func(s *Stats) float64 { return float64(s.LastResponseBytes) },
+		"min_client_response_size":      func(s *Stats) float64 { return float64(s.MinResponseBytes) },
+		"max_client_response_size":      func(s *Stats) float64 { return float64(s.MaxResponseBytes) },
+		"packets_sent":                  func(s *Stats) float64 { return float64(s.PacketsSent) },
+		"packets_received":              func(s *Stats) float64 { return float64(s.PacketsReceived) },
+		"synced_followers":              func(s *Stats) float64 { return float64(s.SyncedFollowers) },
+		"synced_observers":              func(s *Stats) float64 { return float64(s.SyncedObservers) },
+		"synced_non_voting_followers":   func(s *Stats) float64 { return float64(s.Learners - s.SyncedFollowers - s.SyncedObservers) },
+		"learners":                      func(s *Stats) float64 { return float64(s.Learners) },
+		"quorum_size":                   func(s *Stats) float64 { return float64(s.QuorumSize) },
+		"watch_count":                   func(s *Stats) float64 { return float64(s.Watches) },
+		"watch_bytes":                   func(s *Stats) float64 { return float64(s.EventBytes) },
+		"auth_failed_count":             func(s *Stats) float64 { return float64(s.AuthFailures) },
+		"max_file_descriptor_count":     func(s *Stats) float64 { return float64(s.FilesMax) },
+		"open_file_descriptor_count":    func(s *Stats) float64 { return float64(s.FilesOpen) },
+		"approximate_data_size":         func(s *Stats) float64 { return float64(s.DataBytes) },
+		"leader_uptime":                 func(s *Stats) float64 { return float64(s.LeaderUptime.Milliseconds()) },
+		"uptime":                        func(s *Stats) float64 { return float64(s.Uptime.Milliseconds()) },
+		"connection_rejected":           func(s *Stats) float64 { return float64(s.ConnectionsRejected) },
+		"connection_drop_count":         func(s *Stats) float64 { return float64(s.ConnectionsDropped) },
+		"connection_request_count":      func(s *Stats) float64 { return float64(s.ConnectionRequests) },
+		"connection_revalidate_count":   func(s *Stats) float64 { return float64(s.SessionsRevalidated) },
+		"revalidate_count":              func(s *Stats) float64 { return float64(s.SessionsRevalidated) },
+		"bytes_received_count":          func(s *Stats) float64 { return float64(s.BytesReceived) },
+		"response_bytes":                func(s *Stats) float64 { return float64(s.BytesSent) },
+		"commit_count":                  func(s *Stats) float64 { return float64(s.Commits) },
+		"proposal_count":                func(s *Stats) float64 { return float64(s.Proposals) },
+		"large_requests_rejected":       func(s *Stats) float64 { return float64(s.LargeRequestsRejected) },
+		"looking_count":                 func(s *Stats) float64 { return float64(s.Lookings) },
+		"digest_mismatches_count":       func(s *Stats) float64 { return float64(s.DigestMismatches) },
+		setAsideMetric:                  func(s *Stats) float64 { return float64(s.HistoriesSetAside) },
+		"snap_count":                    func(s *Stats) float64 { return float64(s.SnapshotsSent) },
+		"diff_count":                    func(s *Stats) float64 { return float64(s.DiffsSent) },
+		"learner_commit_received_count": func(s *Stats) float64 { return float64(s.LearnerCommits) },
+		// Entries that were made durable here and proposed by another server.
+		"learner_proposal_received_count": func(s *Stats) float64 { return float64(max(0, s.BatchSize.Sum-s.Proposals)) },
+		"snapshot_error_count":            func(s *Stats) float64 { return float64(s.SnapshotErrors) },
+		"stale_sessions_expired":          func(s *Stats) float64 { return float64(s.SessionsExpired) },
+		"sync_processor_request_queued":   func(s *Stats) float64 { return float64(s.BatchSize.Sum) },
+		"prep_processor_request_queued":   func(s *Stats) float64 { return float64(s.Proposals) },
+		"pending_syncs":                   func(s *Stats) float64 { return float64(s.PendingSyncs) },
+		"unsuccessful_handshake":          func(s *Stats) float64 { return float64(s.TLSFailures) },
 
-	// No request is throttled or stale here, no connection dropped at random, no watch
-	// cleaned up later, no tree restored by a command; a server with an unrecoverable error ends.
-	"add_dead_watcher_stall_time":        never,
-	"connection_drop_probability":        never,
-	"dead_watchers_cleared":              never,
-	"dead_watchers_queued":               never,
-	"quit_leading_due_to_disloyal_voter": never,
-	"request_throttle_wait_count":        never,
-	"restore_error_count":                never,
-	"restore_rate_limited_count":         never,
-	"snapshot_rate_limited_count":        never,
-	"stale_replies":                      never,
-	"stale_requests":                     never,
-	"stale_requests_dropped":             never,
-	"throttled_ops":                      never,
-	"tls_handshake_exceeded":             never,
-	"unrecoverable_error_count":          never,
-}
+		// No request is throttled or stale here, no connection dropped at random, no watch
+		// cleaned up later, no tree restored by a command; a server with an unrecoverable error ends.
+		"add_dead_watcher_stall_time":        never,
+		"connection_drop_probability":        never,
+		"dead_watchers_cleared":              never,
+		"dead_watchers_queued":               never,
+		"quit_leading_due_to_disloyal_voter": never,
+		"request_throttle_wait_count":        never,
+		"restore_error_count":                never,
+		"restore_rate_limited_count":         never,
+		"snapshot_rate_limited_count":        never,
+		"stale_replies":                      never,
+		"stale_requests":                     never,
+		"stale_requests_dropped":             never,
+		"throttled_ops":                      never,
+		"tls_handshake_exceeded":             never,
+		"unrecoverable_error_count":          never,
+	}
+}}
 
 // never is the value of a metric that counts what does not happen here.
 func never(*Stats) float64 { return 0 }
 
-// metricSummaries are ZooKeeper's distributions. Times are in ms there and in µs in Stats, so their scale is 1000.
-var metricSummaries = map[string]struct {
+// metricSummary is where Stats has a distribution, and by what its values are divided.
+type metricSummary struct {
 	of    func(*Stats) Distribution
 	scale float64
-}{
-	"readlatency":                   {func(s *Stats) Distribution { return s.ReadLatency }, 1000},
-	"updatelatency":                 {func(s *Stats) Distribution { return s.WriteLatency }, 1000},
-	"fsynctime":                     {func(s *Stats) Distribution { return s.FsyncTime }, 1000},
-	"snapshottime":                  {func(s *Stats) Distribution { return s.SnapshotTime }, 1000},
-	"election_time":                 {func(s *Stats) Distribution { return s.ElectionTime }, 1000},
-	"unavailable_time":              {func(s *Stats) Distribution { return s.ElectionTime }, 1000},
-	"leader_unavailable_time":       {func(s *Stats) Distribution { return s.LeaderElectionTime }, 1000},
-	"dbinittime":                    {func(s *Stats) Distribution { return s.LoadTime }, 1000},
-	"proposal_latency":              {func(s *Stats) Distribution { return s.ProposalLatency }, 1000},
-	"proposal_ack_creation_latency": {func(s *Stats) Distribution { return s.ProposalAckLatency }, 1000},
-	"quorum_ack_latency":            {func(s *Stats) Distribution { return s.QuorumAckLatency }, 1000},
-	"commit_propagation_latency":    {func(s *Stats) Distribution { return s.CommitPropagationLatency }, 1000},
-	"propagation_latency":           {func(s *Stats) Distribution { return s.PropagationLatency }, 1000},
-	"sync_processor_batch_size":     {func(s *Stats) Distribution { return s.BatchSize }, 1},
-	"node_created_watch_count":      {func(s *Stats) Distribution { return s.NodeCreatedWatches }, 1},
-	"node_deleted_watch_count":      {func(s *Stats) Distribution { return s.NodeDeletedWatches }, 1},
-	"node_changed_watch_count":      {func(s *Stats) Distribution { return s.NodeChangedWatches }, 1},
-	"node_children_watch_count":     {func(s *Stats) Distribution { return s.NodeChildrenWatches }, 1},
 }
+
+// metricSummaries are ZooKeeper's distributions. Times are in ms there and in µs in Stats, so their scale is 1000.
+var metricSummaries = lazy.Value[map[string]metricSummary]{New: func() map[string]metricSummary {
+	return map[string]metricSummary{
+		"readlatency":                   {func(s *Stats) Distribution { return s.ReadLatency }, 1000},
+		"updatelatency":                 {func(s *Stats) Distribution { return s.WriteLatency }, 1000},
+		"fsynctime":                     {func(s *Stats) Distribution { return s.FsyncTime }, 1000},
+		"snapshottime":                  {func(s *Stats) Distribution { return s.SnapshotTime }, 1000},
+		"election_time":                 {func(s *Stats) Distribution { return s.ElectionTime }, 1000},
+		"unavailable_time":              {func(s *Stats) Distribution { return s.ElectionTime }, 1000},
+		"leader_unavailable_time":       {func(s *Stats) Distribution { return s.LeaderElectionTime }, 1000},
+		"dbinittime":                    {func(s *Stats) Distribution { return s.LoadTime }, 1000},
+		"proposal_latency":              {func(s *Stats) Distribution { return s.ProposalLatency }, 1000},
+		"proposal_ack_creation_latency": {func(s *Stats) Distribution { return s.ProposalAckLatency }, 1000},
+		"quorum_ack_latency":            {func(s *Stats) Distribution { return s.QuorumAckLatency }, 1000},
+		"commit_propagation_latency":    {func(s *Stats) Distribution { return s.CommitPropagationLatency }, 1000},
+		"propagation_latency":           {func(s *Stats) Distribution { return s.PropagationLatency }, 1000},
+		"sync_processor_batch_size":     {func(s *Stats) Distribution { return s.BatchSize }, 1},
+		"node_created_watch_count":      {func(s *Stats) Distribution { return s.NodeCreatedWatches }, 1},
+		"node_deleted_watch_count":      {func(s *Stats) Distribution { return s.NodeDeletedWatches }, 1},
+		"node_changed_watch_count":      {func(s *Stats) Distribution { return s.NodeChangedWatches }, 1},
+		"node_children_watch_count":     {func(s *Stats) Distribution { return s.NodeChildrenWatches }, 1},
+	}
+}}
 
 // latency returns the latency of reads and writes together, without percentiles.
 func (s *Stats) latency() Distribution {
@@ -169,7 +177,7 @@ func (s *Stats) metrics() []metric {
 		all = append(all, metric{"peer_state", state, true})
 	}
 	number := func(name string) {
-		v := metricValues[name](s)
+		v := metricValues.Get()[name](s)
 		text := strconv.FormatFloat(v, 'f', -1, 64)
 		if isDouble(name) {
 			text = javaDouble(v)
@@ -195,7 +203,7 @@ func (s *Stats) metrics() []metric {
 
 // summary returns a distribution in ZooKeeper's unit, and the factor to it.
 func (s *Stats) summary(name string) (Distribution, float64) {
-	m := metricSummaries[name]
+	m := metricSummaries.Get()[name]
 	return m.of(s), m.scale
 }
 
@@ -272,10 +280,10 @@ func javaLabel(name, value string) promtext.Labels { return promtext.NoLabels.Wi
 
 func appendPrometheus(b []byte, s *Stats) []byte {
 	for _, name := range s.gauges() {
-		b = appendSingle(b, name, "gauge", metricValues[name](s))
+		b = appendSingle(b, name, "gauge", metricValues.Get()[name](s))
 	}
 	for _, name := range slices.Concat(counterNames, ownCounterNames) {
-		b = appendSingle(b, name, "counter", metricValues[name](s))
+		b = appendSingle(b, name, "counter", metricValues.Get()[name](s))
 	}
 	b = s.appendPrometheusQuotas(s.appendPrometheusDisk(b))
 	for i, names := range [][]string{summaryNames, percentileNames} {

@@ -18,9 +18,9 @@ import (
 // Whatever is told has been measured: no name stands for a zero that nobody counted.
 func TestMetricsAreMeasured(t *testing.T) {
 	values := slices.Sorted(slices.Values(slices.Concat(gaugeNames, counterNames, ownCounterNames)))
-	require.Equal(t, values, slices.Sorted(maps.Keys(metricValues)))
+	require.Equal(t, values, slices.Sorted(maps.Keys(metricValues.Get())))
 	summaries := slices.Sorted(slices.Values(slices.Concat(summaryNames, percentileNames)))
-	require.Equal(t, summaries, slices.Sorted(maps.Keys(metricSummaries)))
+	require.Equal(t, summaries, slices.Sorted(maps.Keys(metricSummaries.Get())))
 }
 
 func TestSystemStats(t *testing.T) {

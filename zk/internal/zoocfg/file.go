@@ -228,7 +228,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 		}
 		return f.takeTLS(strings.TrimPrefix(name, "ssl."), value)
 	}
-	set, property := configKeys[name], isProperty(name)
+	set, property := configKeys.Get()[name], isProperty(name)
 	if set == nil || property {
 		f.Properties[propertyName(name)] = value
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -19,104 +20,106 @@ type configKey func(f *FileConfig, value string) error
 
 // configKeys are the keys of zoo.cfg and the system properties that mean
 // something here, without their "zookeeper." prefix.
-var configKeys = map[string]configKey{
-	"tickTime":          millisKey(func(f *FileConfig) *time.Duration { return &f.Server.TickTime }, 1),
-	"initLimit":         intKey(func(f *FileConfig) *int { return &f.Server.InitLimit }, 1, math.MaxInt32),
-	"syncLimit":         intKey(func(f *FileConfig) *int { return &f.Server.SyncLimit }, 1, math.MaxInt32),
-	"minSessionTimeout": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.MinSessionTimeout }, -1),
-	"maxSessionTimeout": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.MaxSessionTimeout }, -1),
+var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configKey {
+	return map[string]configKey{
+		"tickTime":          millisKey(func(f *FileConfig) *time.Duration { return &f.Server.TickTime }, 1),
+		"initLimit":         intKey(func(f *FileConfig) *int { return &f.Server.InitLimit }, 1, math.MaxInt32),
+		"syncLimit":         intKey(func(f *FileConfig) *int { return &f.Server.SyncLimit }, 1, math.MaxInt32),
+		"minSessionTimeout": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.MinSessionTimeout }, -1),
+		"maxSessionTimeout": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.MaxSessionTimeout }, -1),
 
-	"dataDir":           textKey(func(f *FileConfig) *string { return &f.DataDir }),
-	"dataLogDir":        textKey(func(f *FileConfig) *string { return &f.DataLogDir }),
-	"dynamicConfigFile": textKey(func(f *FileConfig) *string { return &f.DynamicConfigFile }),
+		"dataDir":           textKey(func(f *FileConfig) *string { return &f.DataDir }),
+		"dataLogDir":        textKey(func(f *FileConfig) *string { return &f.DataLogDir }),
+		"dynamicConfigFile": textKey(func(f *FileConfig) *string { return &f.DynamicConfigFile }),
 
-	"clientPort":              intKey(func(f *FileConfig) *int { return &f.ClientPort }, 0, math.MaxUint16),
-	"clientPortAddress":       hostKey(func(f *FileConfig) *string { return &f.ClientAddress }),
-	"secureClientPort":        intKey(func(f *FileConfig) *int { return &f.SecureClientPort }, 0, math.MaxUint16),
-	"secureClientPortAddress": hostKey(func(f *FileConfig) *string { return &f.SecureAddress }),
-	"quorumListenOnAllIPs":    boolKey(func(f *FileConfig) *bool { return &f.ListenOnAll }),
-	"peerType":                peerTypeKey,
-	"electionAlg":             electionKey,
-	"standaloneEnabled":       boolKey(func(f *FileConfig) *bool { return &f.Server.Standalone }),
-	"reconfigEnabled":         boolKey(func(f *FileConfig) *bool { return &f.Server.ReconfigEnabled }),
+		"clientPort":              intKey(func(f *FileConfig) *int { return &f.ClientPort }, 0, math.MaxUint16),
+		"clientPortAddress":       hostKey(func(f *FileConfig) *string { return &f.ClientAddress }),
+		"secureClientPort":        intKey(func(f *FileConfig) *int { return &f.SecureClientPort }, 0, math.MaxUint16),
+		"secureClientPortAddress": hostKey(func(f *FileConfig) *string { return &f.SecureAddress }),
+		"quorumListenOnAllIPs":    boolKey(func(f *FileConfig) *bool { return &f.ListenOnAll }),
+		"peerType":                peerTypeKey,
+		"electionAlg":             electionKey,
+		"standaloneEnabled":       boolKey(func(f *FileConfig) *bool { return &f.Server.Standalone }),
+		"reconfigEnabled":         boolKey(func(f *FileConfig) *bool { return &f.Server.ReconfigEnabled }),
 
-	"maxClientCnxns":         cnxnsKey,
-	"maxCnxns":               intKey(func(f *FileConfig) *int { return &f.Server.ConnectionsMax }, 0, math.MaxInt32),
-	"globalOutstandingLimit": intKey(func(f *FileConfig) *int { return &f.Server.OutstandingMax }, 1, math.MaxInt32),
-	"jute.maxbuffer":         juteKey,
-	"treeBytesMax":           intKey(func(f *FileConfig) *int64 { return &f.Server.TreeBytesMax }, -1, math.MaxInt64), // ours
-	"snapCount":              snapCountKey,
-	"snapSizeLimitInKb":      kilobytesKey(func(f *FileConfig) *int { return &f.Server.SnapBytes }),
+		"maxClientCnxns":         cnxnsKey,
+		"maxCnxns":               intKey(func(f *FileConfig) *int { return &f.Server.ConnectionsMax }, 0, math.MaxInt32),
+		"globalOutstandingLimit": intKey(func(f *FileConfig) *int { return &f.Server.OutstandingMax }, 1, math.MaxInt32),
+		"jute.maxbuffer":         juteKey,
+		"treeBytesMax":           intKey(func(f *FileConfig) *int64 { return &f.Server.TreeBytesMax }, -1, math.MaxInt64), // ours
+		"snapCount":              snapCountKey,
+		"snapSizeLimitInKb":      kilobytesKey(func(f *FileConfig) *int { return &f.Server.SnapBytes }),
 
-	"autopurge.snapRetainCount": retainKey,
-	"autopurge.purgeInterval":   purgeKey,
-	"scrubBytesPerSecond":       intKey(func(f *FileConfig) *int { return &f.Server.ScrubBytesPerSecond }, -1, math.MaxInt32), // ours
+		"autopurge.snapRetainCount": retainKey,
+		"autopurge.purgeInterval":   purgeKey,
+		"scrubBytesPerSecond":       intKey(func(f *FileConfig) *int { return &f.Server.ScrubBytesPerSecond }, -1, math.MaxInt32), // ours
 
-	"extendedTypesEnabled": boolKey(func(f *FileConfig) *bool { return &f.Server.ExtendedTypes }),
-	"skipACL": func(f *FileConfig, v string) error {
-		f.Server.SkipACL = v == "yes"
-		return oneOfKey("yes", "no")(f, v)
-	},
-	"enforceQuota": boolKey(func(f *FileConfig) *bool { return &f.Server.EnforceQuota }),
-	"DigestAuthenticationProvider.superDigest": textKey(func(f *FileConfig) *string { return &f.Server.SuperDigest }),
-	"DigestAuthenticationProvider.digestAlg":   textKey(func(f *FileConfig) *string { return &f.Server.DigestAlgorithm }),
-	"DigestAuthenticationProvider.enabled": func(f *FileConfig, v string) error {
-		f.Server.DisableDigest = !strings.EqualFold(v, "true") // as Java reads it
-		return checkedBool(f, v)
-	},
-	"ensembleAuthName":                       textKey(func(f *FileConfig) *string { return &f.ensemble.names }),
-	"X509AuthenticationProvider.superUser":   textKey(func(f *FileConfig) *string { return &f.Server.X509SuperUser }),
-	jaasKey:                                  textKey(func(f *FileConfig) *string { return &f.JAASFile }),
-	jaasSectionKey:                           textKey(func(f *FileConfig) *string { return &f.sasl.section }),
-	"sessionRequireClientSASLAuth":           boolKey(func(f *FileConfig) *bool { return &f.sasl.required }),
-	"enforce.auth.enabled":                   boolKey(func(f *FileConfig) *bool { return &f.sasl.enforce }),
-	"enforce.auth.schemes":                   schemesKey,
-	"allowSaslFailedClients":                 boolKey(func(f *FileConfig) *bool { return &f.Server.SASLFailedClients }),
-	"letAnySaslUserDoX":                      anySASLUserKey,
-	"requireClientAuthScheme":                requireClientSchemeKey,
-	"znode.container.checkIntervalMs":        checkIntervalKey,
-	"znode.container.maxNeverUsedIntervalMs": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.ContainerNeverUsedMax }, 0),
-	"znode.container.maxPerMinute":           intKey(func(f *FileConfig) *int { return &f.Server.ContainersPerMinute }, 1, math.MaxInt32),
+		"extendedTypesEnabled": boolKey(func(f *FileConfig) *bool { return &f.Server.ExtendedTypes }),
+		"skipACL": func(f *FileConfig, v string) error {
+			f.Server.SkipACL = v == "yes"
+			return oneOfKey("yes", "no")(f, v)
+		},
+		"enforceQuota": boolKey(func(f *FileConfig) *bool { return &f.Server.EnforceQuota }),
+		"DigestAuthenticationProvider.superDigest": textKey(func(f *FileConfig) *string { return &f.Server.SuperDigest }),
+		"DigestAuthenticationProvider.digestAlg":   textKey(func(f *FileConfig) *string { return &f.Server.DigestAlgorithm }),
+		"DigestAuthenticationProvider.enabled": func(f *FileConfig, v string) error {
+			f.Server.DisableDigest = !strings.EqualFold(v, "true") // as Java reads it
+			return checkedBool(f, v)
+		},
+		"ensembleAuthName":                       textKey(func(f *FileConfig) *string { return &f.ensemble.names }),
+		"X509AuthenticationProvider.superUser":   textKey(func(f *FileConfig) *string { return &f.Server.X509SuperUser }),
+		jaasKey:                                  textKey(func(f *FileConfig) *string { return &f.JAASFile }),
+		jaasSectionKey:                           textKey(func(f *FileConfig) *string { return &f.sasl.section }),
+		"sessionRequireClientSASLAuth":           boolKey(func(f *FileConfig) *bool { return &f.sasl.required }),
+		"enforce.auth.enabled":                   boolKey(func(f *FileConfig) *bool { return &f.sasl.enforce }),
+		"enforce.auth.schemes":                   schemesKey,
+		"allowSaslFailedClients":                 boolKey(func(f *FileConfig) *bool { return &f.Server.SASLFailedClients }),
+		"letAnySaslUserDoX":                      anySASLUserKey,
+		"requireClientAuthScheme":                requireClientSchemeKey,
+		"znode.container.checkIntervalMs":        checkIntervalKey,
+		"znode.container.maxNeverUsedIntervalMs": millisKey(func(f *FileConfig) *time.Duration { return &f.Server.ContainerNeverUsedMax }, 0),
+		"znode.container.maxPerMinute":           intKey(func(f *FileConfig) *int { return &f.Server.ContainersPerMinute }, 1, math.MaxInt32),
 
-	"4lw.commands.whitelist":        wordsKey,
-	"localSessionsEnabled":          boolKey(func(f *FileConfig) *bool { return &f.Server.LocalSessions }),
-	"localSessionsUpgradingEnabled": boolKey(func(f *FileConfig) *bool { return &f.Server.LocalSessionsUpgrading }),
+		"4lw.commands.whitelist":        wordsKey,
+		"localSessionsEnabled":          boolKey(func(f *FileConfig) *bool { return &f.Server.LocalSessions }),
+		"localSessionsUpgradingEnabled": boolKey(func(f *FileConfig) *bool { return &f.Server.LocalSessionsUpgrading }),
 
-	"readonlymode.enabled": boolKey(func(f *FileConfig) *bool { return &f.Server.ReadOnlyMode }),
+		"readonlymode.enabled": boolKey(func(f *FileConfig) *bool { return &f.Server.ReadOnlyMode }),
 
-	"admin.enableServer":        adminEnabledKey,
-	"admin.serverPort":          adminPortKey,
-	"admin.serverAddress":       hostKey(func(f *FileConfig) *string { return &f.Admin.Address }),
-	"admin.commandURL":          commandURLKey,
-	"admin.forceHttps":          forbidden("true", "the AdminServer speaks HTTP only"),
-	"admin.needClientAuth":      forbidden("true", "the AdminServer speaks HTTP only"),
-	"metricsProvider.className": metricsKey,
-	"metricsProvider.httpPort":  intKey(func(f *FileConfig) *int { return &f.Metrics.Port }, 1, math.MaxUint16),
-	"metricsProvider.httpHost":  hostKey(func(f *FileConfig) *string { return &f.Metrics.Host }),
+		"admin.enableServer":        adminEnabledKey,
+		"admin.serverPort":          adminPortKey,
+		"admin.serverAddress":       hostKey(func(f *FileConfig) *string { return &f.Admin.Address }),
+		"admin.commandURL":          commandURLKey,
+		"admin.forceHttps":          forbidden("true", "the AdminServer speaks HTTP only"),
+		"admin.needClientAuth":      forbidden("true", "the AdminServer speaks HTTP only"),
+		"metricsProvider.className": metricsKey,
+		"metricsProvider.httpPort":  intKey(func(f *FileConfig) *int { return &f.Metrics.Port }, 1, math.MaxUint16),
+		"metricsProvider.httpHost":  hostKey(func(f *FileConfig) *string { return &f.Metrics.Host }),
 
-	"sslQuorum":              boolKey(func(f *FileConfig) *bool { return &f.sslQuorum }),
-	"portUnification":        forbidden("true", "one port is either with TLS or without"),
-	"client.portUnification": forbidden("true", "one port is either with TLS or without"),
+		"sslQuorum":              boolKey(func(f *FileConfig) *bool { return &f.sslQuorum }),
+		"portUnification":        forbidden("true", "one port is either with TLS or without"),
+		"client.portUnification": forbidden("true", "one port is either with TLS or without"),
 
-	"sslQuorumReloadCertFiles": boolKey(func(f *FileConfig) *bool { return &f.reloadPeerTLS }),
-	"client.certReload":        boolKey(func(f *FileConfig) *bool { return &f.reloadClientTLS }),
+		"sslQuorumReloadCertFiles": boolKey(func(f *FileConfig) *bool { return &f.reloadPeerTLS }),
+		"client.certReload":        boolKey(func(f *FileConfig) *bool { return &f.reloadClientTLS }),
 
-	// What would make a server less strict than its operator believes is an error.
-	"quorum.auth.enableSasl":         forbidden("true", noPeerSASL),
-	"quorum.auth.serverRequireSasl":  forbidden("true", noPeerSASL),
-	"quorum.auth.learnerRequireSasl": forbidden("true", noPeerSASL),
+		// What would make a server less strict than its operator believes is an error.
+		"quorum.auth.enableSasl":         forbidden("true", noPeerSASL),
+		"quorum.auth.serverRequireSasl":  forbidden("true", noPeerSASL),
+		"quorum.auth.learnerRequireSasl": forbidden("true", noPeerSASL),
 
-	// What would make it less strict and does not is a warning.
-	"forceSync": forceSyncKey,
+		// What would make it less strict and does not is a warning.
+		"forceSync": forceSyncKey,
 
-	// Known to ZooKeeper, checked, and of no effect here.
-	"connectToLearnerMasterLimit": checkedInt, "clientPortListenBacklog": checkedInt, "observerMasterPort": checkedInt,
-	"syncEnabled": checkedBool, "cnxTimeout": checkedInt, "electionPortBindRetry": checkedInt, "commitLogCount": checkedInt,
-	"preAllocSize": checkedInt, "fsync.warningthresholdms": checkedInt, "maxResponseCacheSize": checkedInt,
-	"multiAddress.enabled": checkedBool, "digest.enabled": checkedBool,
-	"flushDelay": checkedInt, "maxBatchSize": checkedInt, "jvm.pause.monitor": checkedBool, "admin.idleTimeout": checkedInt,
-	"metricsProvider.exportJvmInfo": checkedBool, "leaderServes": oneOfKey("yes", "no"),
-}
+		// Known to ZooKeeper, checked, and of no effect here.
+		"connectToLearnerMasterLimit": checkedInt, "clientPortListenBacklog": checkedInt, "observerMasterPort": checkedInt,
+		"syncEnabled": checkedBool, "cnxTimeout": checkedInt, "electionPortBindRetry": checkedInt, "commitLogCount": checkedInt,
+		"preAllocSize": checkedInt, "fsync.warningthresholdms": checkedInt, "maxResponseCacheSize": checkedInt,
+		"multiAddress.enabled": checkedBool, "digest.enabled": checkedBool,
+		"flushDelay": checkedInt, "maxBatchSize": checkedInt, "jvm.pause.monitor": checkedBool, "admin.idleTimeout": checkedInt,
+		"metricsProvider.exportJvmInfo": checkedBool, "leaderServes": oneOfKey("yes", "no"),
+	}
+}}
 
 const noPeerSASL = "the sections QuorumServer and QuorumLearner of a JAAS file mean nothing here; peers authenticate by TLS (sslQuorum)"
 

@@ -82,7 +82,7 @@ func isConfigKey(key string) bool {
 		_, err := strconv.Atoi(number)
 		return err == nil
 	}
-	return configKeys[name] != nil || slices.ContainsFunc(javaKeys, func(k string) bool {
+	return configKeys.Get()[name] != nil || slices.ContainsFunc(javaKeys, func(k string) bool {
 		return k == name || strings.HasSuffix(k, ".") && strings.HasPrefix(name, k) || strings.HasSuffix(k, "_") && strings.HasPrefix(name, k)
 	})
 }
@@ -115,7 +115,7 @@ func (f *FileConfig) unknown(key, value string) error {
 // nearestKey returns the known key that differs from key only in case or by a typo or two, or "".
 func nearestKey(key string) string {
 	name := strings.TrimPrefix(key, "zookeeper.")
-	all := slices.Sorted(maps.Keys(configKeys))
+	all := slices.Sorted(maps.Keys(configKeys.Get()))
 	for _, k := range tlsNames {
 		all = append(all, "ssl."+k, "ssl.quorum."+k)
 	}
