@@ -47,6 +47,11 @@ type ClientConfig struct {
 	// Apache ZooKeeper ignores it.
 	Reserved bool
 
+	// ShowKinds asks our servers to tell containers and znodes with a time to live from persistent ones, which a copy
+	// of the tree needs. Get and MultiRead then give the Stat.EphemeralOwner that ZooKeeper stores: math.MinInt64 for a
+	// container, and 0xff<<56 plus the milliseconds for a time to live. Apache ZooKeeper ignores it, and gives 0.
+	ShowKinds bool
+
 	// Auth lists credentials to send on every connection; see Client.AddAuth.
 	Auth []Auth
 

@@ -111,6 +111,7 @@ func (cn *clientConn) handshake() error {
 		ReadOnly:     c.cfg.ReadOnly,
 		HasReadOnly:  true,
 		Reserved:     c.cfg.Reserved,
+		ShowKinds:    c.cfg.ShowKinds,
 	}
 	if c.mu.seenWritable {
 		q.SessionID = c.sessionID.Load()

@@ -120,3 +120,10 @@ func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error
 	found, err := server.RepairDataDir(vfs.OS, dataDir, dataLogDir, apply)
 	return DataDirRepair(found), err
 }
+
+// ReadDataDir calls visit with each znode of a stopped server, parents first. The data is valid during the call. It
+// changes nothing. The directories are on the operating system's disk; dataLogDir is empty unless the server has one.
+// A server that was stopped before the others lacks their last writes.
+func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
+	return server.ReadDataDir(dataDir, dataLogDir, visit)
+}

@@ -38,7 +38,7 @@ func TestGolden(t *testing.T) {
 	}{
 		{"connect request of an old client", &ConnectRequest{Timeout: 10000, Password: make([]byte, 16)}, "00000000 0000000000000000 00002710" +
 			"0000000000000000 00000010 00000000000000000000000000000000"},
-		{"connect request", &ConnectRequest{0, 5, 10000, 6, []byte{1}, true, true, false}, "00000000 0000000000000005 00002710 0000000000000006" +
+		{"connect request", &ConnectRequest{0, 5, 10000, 6, []byte{1}, true, true, false, false}, "00000000 0000000000000005 00002710 0000000000000006" +
 			"00000001 01 01"},
 		{"connect response", &ConnectResponse{0, 4000, 7, []byte{1, 2}, false, true}, "00000000 00000fa0 0000000000000007 00000002 0102 00"},
 		{"request header", &RequestHeader{-2, OpPing}, "fffffffe 0000000b"},

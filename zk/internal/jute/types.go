@@ -133,10 +133,12 @@ type ConnectRequest struct {
 	HasReadOnly     bool // the ReadOnly byte is there; old clients omit it
 	// Reserved is zk.ClientConfig.Reserved: one more byte after ReadOnly, which other servers ignore.
 	Reserved bool
+	// ShowKinds is zk.ClientConfig.ShowKinds: likewise, after that one.
+	ShowKinds bool
 }
 
-// reservedMark is the byte of ConnectRequest.Reserved.
-const reservedMark = 'R'
+// The bytes of ConnectRequest.Reserved and ShowKinds.
+const reservedMark, showKindsMark = 'R', 'K'
 
 // Append implements Record.
 func (c *ConnectRequest) Append(dst []byte) []byte {
@@ -151,6 +153,9 @@ func (c *ConnectRequest) Append(dst []byte) []byte {
 	if c.HasReadOnly && c.Reserved {
 		dst = append(dst, reservedMark)
 	}
+	if c.HasReadOnly && c.ShowKinds {
+		dst = append(dst, showKindsMark)
+	}
 	return dst
 }
 
@@ -162,7 +167,8 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	if c.HasReadOnly = r.Len() > 0; c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
-	c.Reserved = r.Len() == 1 && r.Rest()[0] == reservedMark && r.Bool()
+	c.Reserved = r.Len() > 0 && r.Len() <= 2 && r.Rest()[0] == reservedMark && r.Bool()
+	c.ShowKinds = r.Len() == 1 && r.Rest()[0] == showKindsMark && r.Bool()
 }
 
 // ConnectResponse answers a ConnectRequest. A refused session has Timeout and SessionID 0 and a password of 16 zero

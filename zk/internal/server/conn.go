@@ -90,6 +90,7 @@ type conn struct {
 	session  int64 // this and the next two are set before registration
 	timeout  time.Duration
 	readOnly bool        // see openReadOnly
+	kinds    bool        // see jute.ConnectRequest.ShowKinds; set before the first request
 	local    atomic.Bool // see locals; written by the reader
 	heard    atomic.Bool // since the last touch at the leader
 	ids      atomic.Pointer[[]jute.ID]

@@ -199,12 +199,21 @@ func (r *reader) getData(body *jute.Reader) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
-	stat := n.Stat()
+	stat := r.dataStat(n)
 	r.out = stat.Append(jute.AppendBuffer(r.out, n.Data()))
 	if watching && r.hasRoom() && !r.watch(path, watch.Data) {
 		return jute.CodeQuotaExceeded
 	}
 	return jute.CodeOK
+}
+
+// dataStat returns the Stat that goes with a znode's data.
+func (r *reader) dataStat(n tree.Node) jute.Stat {
+	stat := n.Stat()
+	if r.c.kinds {
+		stat.EphemeralOwner = n.StoredOwner()
+	}
+	return stat
 }
 
 func (r *reader) getACL(body *jute.Reader) jute.Code {
@@ -314,7 +323,7 @@ func (r *reader) readOne(op *jute.Op) {
 		r.out = (&jute.OpResult{Type: op.Type}).Append(r.out)
 		r.out = n.AppendChildrenRecord(r.out[:len(r.out)-4]) // in the place of an empty list
 	default:
-		r.out = (&jute.OpResult{Type: op.Type, Data: n.Data(), Stat: n.Stat()}).Append(r.out)
+		r.out = (&jute.OpResult{Type: op.Type, Data: n.Data(), Stat: r.dataStat(n)}).Append(r.out)
 	}
 }
 

@@ -36,6 +36,7 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 		return err
 	}
 	s.stats.hellos.Add(1)
+	c.kinds = hello.ShowKinds
 	if readOnly {
 		return s.openReadOnly(c, hello)
 	}

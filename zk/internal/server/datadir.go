@@ -362,6 +362,20 @@ func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string,
 	}}, checked)
 }
 
+// ReadDataDir is zk.ReadDataDir.
+func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
+	t, _, err := readState(&Config{FS: vfs.OS, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return fmt.Errorf("zk: reading %s: %w", dataDir, err)
+	}
+	snap := t.Snapshot()
+	defer snap.Close()
+	for z := range snap.Znodes() {
+		visit(z.Path, z.Data)
+	}
+	return nil
+}
+
 // DataDirRepair is zk.DataDirRepair.
 type DataDirRepair struct {
 	Damage []string

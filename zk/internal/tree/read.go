@@ -28,6 +28,17 @@ func (n Node) ACL() *ACL { return n.v.acl }
 // Stat returns what a client sees of the znode.
 func (n Node) Stat() jute.Stat { return n.v.stat() }
 
+// StoredOwner returns the ephemeral owner as Apache ZooKeeper stores it, which also tells the znode's kind.
+func (n Node) StoredOwner() int64 {
+	switch n.v.kind {
+	case kindContainer:
+		return -1 << 63
+	case kindTTL:
+		return -1<<56 | n.v.owner
+	}
+	return n.v.owner
+}
+
 // NumChildren returns the number of children.
 func (n Node) NumChildren() int { return n.v.kids.len() }
 

@@ -14,7 +14,7 @@ import (
 
 // Read restores what Open does and hands the entries behind it to apply, in order. It
 // changes nothing: the directory may be a copy, or on a disk that cannot be written to. Its
-// server must not run. An entry's data is valid until apply returns.
+// server must not run. An entry's data is valid until apply returns. The ID 0 stands for any server.
 func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err error) {
 	s := &Store{cfg: cfg}
 	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
@@ -26,7 +26,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have it
 		return rec, err
 	}
-	if id, ok, err := s.readNumber(s.path(myidFile)); err != nil || ok && id != int64(cfg.ID) {
+	if id, ok, err := s.readNumber(s.path(myidFile)); err != nil || ok && cfg.ID != 0 && id != int64(cfg.ID) {
 		return rec, cmp.Or(err, fmt.Errorf("%s: directory belongs to server %d, not %d", s.path(myidFile), id, cfg.ID))
 	}
 	if rec, err = s.recoverEpochs(); err != nil {
