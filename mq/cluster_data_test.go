@@ -2,8 +2,10 @@ package mq
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -77,8 +79,17 @@ type testConnector interface {
 // anyPort is a network in memory that the cluster takes for TCP, so that its brokers get new ports at each start.
 type anyPort struct{ Network }
 
+// withEnsemble is a cluster that ends together with its caller's ensemble.
+type withEnsemble struct {
+	*Cluster
+	ensemble *zk.Ensemble
+}
+
+func (c withEnsemble) Close() error { return errors.Join(c.Cluster.Close(), c.ensemble.Close()) }
+
 // A program is killed with its cluster and its consumer. Its next run does not wait for the dead member.
 func TestGroupWorksAtOnceAfterAKill(t *testing.T) {
+	var hosts atomic.Int32
 	starts := map[string]func(m *machines) testConnector{
 		"cluster": func(m *machines) testConnector {
 			return surely(StartCluster(m.ctx, ClusterConfig{DataDir: "data", FS: m.disks[1]}))
@@ -87,6 +98,14 @@ func TestGroupWorksAtOnceAfterAKill(t *testing.T) {
 			return surely(StartCluster(m.ctx, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: m.disks[1], Network: anyPort{m.network.Host("127.0.0.1")}}))
 		},
 		"node": func(m *machines) testConnector { return surely(m.try(time.Minute, 1, m.disks[1], "a")) },
+		"node at a new address": func(m *machines) testConnector {
+			return surely(m.try(time.Minute, 1, m.disks[1], fmt.Sprint("a", hosts.Add(1))))
+		},
+		"as vivarium up": func(m *machines) testConnector {
+			e := surely(zk.StartEnsemble(m.ctx, zk.EnsembleConfig{DataDir: "data", FS: m.disks[1]}))
+			cfg := ClusterConfig{Ensemble: e, DataDir: "data", FS: m.disks[1], Network: anyPort{m.network.Host("127.0.0.1")}}
+			return withEnsemble{surely(StartCluster(m.ctx, cfg)), e}
+		},
 	}
 	for name, start := range starts {
 		for _, protocol := range []GroupProtocol{GroupProtocolClassic, GroupProtocolConsumer} {

@@ -81,6 +81,7 @@ var layers = map[string][]string{
 	"mq/internal/admin":     {"mq/internal/acl", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/controller", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/peer", "mq/internal/quota", "mq/internal/share", "mq/internal/zksession", "zk", "internal/base"},
 
 	"mq/backup":           {"mq", "mq/internal/backend", "mq/internal/cut", "mq/internal/kerr", "mq/internal/peer", "mq/internal/restore", "mq/internal/sasl", "mq/internal/tlsconn", "zk", "wal/vfs", "internal/base", "internal/storage"},
+	"mq/internal/mirror":  {"mq/internal/layout", "zk", "internal/storage"},
 	"mq/internal/cut":     {"mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/restore": {"mq/internal/backend", "mq/internal/batch", "mq/internal/brokercfg", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/group", "mq/internal/layout", "mq/internal/logdir", "mq/internal/meta", "mq/internal/partition", "mq/internal/share", "mq/internal/txn", "wal", "internal/storage"},
 

@@ -44,10 +44,15 @@ func (a *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	source := a.brokers[a.number%len(a.brokers)]
+	for ready := !source.begun.Copies; !ready; {
+		if ready, err = askJSON[bool](source, cut.Args{Op: cut.Copy}); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(cut.Args{Op: cut.Hold}); return err })...); err != nil {
 		return err
 	}
-	source := a.brokers[a.number%len(a.brokers)]
 	header, err := askJSON[backupfile.Header](source, cut.Args{Op: cut.Snapshot})
 	if err != nil {
 		return err

@@ -26,8 +26,12 @@ var ErrDamaged = backupfile.ErrDamaged
 type Info struct {
 	Cluster string    // the id of the original
 	Time    time.Time // of the cut
-	// Chroot is where the brokers' znodes are, and what the restored brokers need in Config.Zookeeper. Mostly empty.
+	// Chroot is where the brokers' znodes are. Mostly empty. Restored nodes and clusters find it by themselves; a
+	// broker of mq.StartBroker needs it in Config.Zookeeper.
 	Chroot string
+	// Warning tells people what a backup of brokers without a ZooKeeper server in their process lacks, such as the
+	// znodes outside the chroot that their login may not read. Mostly empty.
+	Warning string
 	// The counts include the brokers' own znodes and the internal topics.
 	Znodes, Topics, Partitions int
 	// Offsets is the sum of the distances from each log's start to its end, in which compacted records count too.
@@ -36,10 +40,11 @@ type Info struct {
 	BatchBytes, StreamBytes int64
 }
 
-// Verify reads a backup to the end of r without restoring it. It checks all checksums, those of the record batches
-// too, and that every partition is complete. Its memory grows with the number of partitions only.
+// Verify reads a backup to the end of r without restoring it, and refuses what Restore would: it checks all checksums,
+// those of the record batches too, that every partition is complete, and that the znodes are a tree. It also takes the
+// backup of an ensemble, as zk.Restore does. Its memory grows with the number of partitions and znodes.
 func Verify(ctx context.Context, r io.Reader) (Info, error) {
-	info, err := restore.Verify(ctx, r)
+	info, err := restore.Verify(ctx, r, func(znodes []byte) error { return restoreServer(1, vfs.NewMem(), "zk-1", znodes) })
 	if err != nil {
 		return Info{}, fmt.Errorf("verify: %w", err)
 	}
@@ -111,9 +116,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 	}
 	plan.Ensemble = func(znodes []byte) error {
 		for id := range plan.Dirs {
-			server := zk.Config{ID: int64(id), FS: cfg.FS, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id))}
-			server.Servers = []zk.ServerSpec{{ID: server.ID, Peer: "localhost:2888"}} // for validation; no address is stored
-			if _, err := zk.Restore(server, bytes.NewReader(znodes)); err != nil {
+			if err := restoreServer(id, cfg.FS, filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id)), znodes); err != nil {
 				return err
 			}
 		}
@@ -125,4 +128,12 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 		return Info{}, fmt.Errorf("restore: %w", err)
 	}
 	return Info(info), nil
+}
+
+// restoreServer writes the directory of a ZooKeeper server.
+func restoreServer(id int32, disk vfs.FS, dir string, znodes []byte) error {
+	server := zk.Config{ID: int64(id), FS: disk, DataDir: dir}
+	server.Servers = []zk.ServerSpec{{ID: server.ID, Peer: "localhost:2888"}} // for validation; no address is stored
+	_, err := zk.Restore(server, bytes.NewReader(znodes))
+	return err
 }

@@ -364,11 +364,47 @@ func TestEveryFrameIsNeeded(t *testing.T) {
 	}
 }
 
+// changeZnodes returns frames with the znodes that keep has changed and accepted.
+func changeZnodes(t *testing.T, all []frame, keep func(*backupfile.Znode) bool) []frame {
+	var stream bytes.Buffer
+	w := backupfile.NewWriter(&stream)
+	for _, f := range all {
+		if f.kind != backupfile.KindZnodes {
+			require.NoError(t, w.Frame(f.kind, f.payload))
+			continue
+		}
+		require.NoError(t, backupfile.EachZnode(f.payload, func(z *backupfile.Znode) error {
+			if !keep(z) {
+				return nil
+			}
+			return w.Znode(z)
+		}))
+	}
+	must(w.Close())(t)
+	return frames(t, stream.Bytes())
+}
+
 // Streams with the right checksums, whose znodes do not fit together.
 func TestImpossibleZnodesAreRefused(t *testing.T) {
 	var first layout.ID
+	at := func(path string, change func(*backupfile.Znode)) func(*backupfile.Znode) {
+		return func(z *backupfile.Znode) {
+			if z.Path == path {
+				change(z)
+			}
+		}
+	}
 	for name, change := range map[string]func(z *backupfile.Znode){
-		"a path that leaves the tree": func(z *backupfile.Znode) { z.Path = strings.Replace(z.Path, "/secret", "/../secret", 1) },
+		"a path that leaves the tree": at("/secret", func(z *backupfile.Znode) { z.Path = "/../secret" }),
+		"an orphan":                   at("/locks", func(z *backupfile.Znode) { z.Path = "/other" }),
+		"a znode twice":               at("/secret", func(z *backupfile.Znode) { z.Path = "/app" }),
+		"an endless time to live":     at("/secret", func(z *backupfile.Znode) { z.TTL = 1 << 50 }),
+		"an endless ACL":              at("/secret", func(z *backupfile.Znode) { z.ACL = make([]backupfile.ACL, 1025) }),
+		"no cluster id":               at(layout.ClusterIDPath, func(z *backupfile.Znode) { z.Path += "x" }),
+		"unreadable producer ids":     at(layout.ProducerIDPath, func(z *backupfile.Znode) { z.Data = nil }),
+		"batches of a later epoch": at(layout.StatePath("orders", 0), func(z *backupfile.Znode) {
+			z.Data = layout.EncodeState(layout.PartitionState{LeaderEpoch: -1})
+		}),
 		"topics that share a directory": func(z *backupfile.Znode) {
 			if layout.ParsePath(z.Path).Kind == layout.KindTopic {
 				topic := must(layout.DecodeTopic(z.Data))(t)
@@ -377,24 +413,61 @@ func TestImpossibleZnodesAreRefused(t *testing.T) {
 			}
 		},
 	} {
-		var stream bytes.Buffer
-		w := backupfile.NewWriter(&stream)
-		for _, f := range frames(t, must(os.ReadFile(golden))(t)) {
-			if f.kind != backupfile.KindZnodes {
-				require.NoError(t, w.Frame(f.kind, f.payload))
-				continue
-			}
-			require.NoError(t, backupfile.EachZnode(f.payload, func(z *backupfile.Znode) error {
-				change(z)
-				return w.Znode(z)
-			}))
-		}
-		must(w.Close())(t)
+		all := changeZnodes(t, frames(t, must(os.ReadFile(golden))(t)), func(z *backupfile.Znode) bool { change(z); return true })
+		_, err := backup.Verify(t.Context(), seal(t, all))
+		require.ErrorIs(t, err, backup.ErrDamaged, name)
 		disk := vfs.NewMem()
-		_, err := backup.Restore(t.Context(), &stream, backup.RestoreConfig{DataDir: "data", FS: disk})
+		_, err = backup.Restore(t.Context(), seal(t, all), backup.RestoreConfig{DataDir: "data", FS: disk})
 		require.ErrorIs(t, err, backup.ErrDamaged, name)
 		require.Empty(t, must(disk.ReadDir("data"))(t), name)
 	}
+}
+
+// A cut may have a topic's deletion, or a new topic of its name, before the coordinators have removed its offsets. The
+// test makes such a cut of a later one's znodes and topics, and an earlier one's offsets.
+func TestOffsetsOfDeletedTopics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, client := t.Context(), mqtest.Start(t, oneBroker).Connect()
+		for _, topic := range []string{"a", "deleted", "replaced"} {
+			fill(t, client, topic, 3)
+		}
+		beyond := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "a"}: {Offset: 42}}
+		require.NoError(t, client.CommitOffsets(ctx, "plain", beyond))
+		require.NoError(t, client.CommitOffsets(ctx, "plain", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "deleted"}: {Offset: 3}, {Topic: "replaced"}: {Offset: 3}}))
+		member := must(client.NewConsumer(mq.ConsumerConfig{Group: "in-a-transaction", Topics: []string{"deleted"}, AutoOffsetReset: mq.ResetEarliest}))(t)
+		require.NoError(t, must(client.NewProducer(mq.ProducerConfig{TransactionalID: "teller"}))(t).Transact(ctx, func(tx *mq.Transaction) error {
+			for _, err := range tx.Records(member) {
+				return err
+			}
+			return nil
+		}))
+		require.Len(t, must(client.CommittedOffsets(ctx, "in-a-transaction"))(t), 1)
+		require.NoError(t, member.Close())
+		before := frames(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
+		time.Sleep(time.Second)
+		require.NoError(t, client.DeleteTopics(ctx, "deleted", "replaced"))
+		fill(t, client, "replaced", 1)
+		after := frames(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
+
+		pick := func(all []frame, offsets bool) (picked []frame) {
+			inOffsets := false
+			for _, f := range all {
+				if f.kind == backupfile.KindPartition {
+					inOffsets = bytes.Contains(f.payload, []byte("__consumer_offsets"))
+				}
+				if inOffsets == offsets {
+					picked = append(picked, f)
+				}
+			}
+			return picked
+		}
+		client = restored(t, must(io.ReadAll(seal(t, append(pick(after, false), pick(before, true)...))))(t)).Connect()
+		fill(t, client, "deleted", 0)
+		left := must(client.CommittedOffsets(ctx, "plain"))(t)
+		require.Len(t, left, 1)
+		require.EqualValues(t, 42, left[mq.TopicPartition{Topic: "a"}].Offset, "what a client has committed stays")
+		require.Empty(t, must(client.CommittedOffsets(ctx, "in-a-transaction"))(t))
+	})
 }
 
 // FuzzRestore overwrites a part of one frame of the golden backup, behind the checksums.
@@ -410,7 +483,9 @@ func FuzzRestore(f *testing.F) {
 		copy(target.payload[int(at)%len(target.payload):], patch)
 		_, errVerify := backup.Verify(t.Context(), seal(t, changed))
 		_, err := backup.Restore(t.Context(), seal(t, changed), backup.RestoreConfig{DataDir: "data", FS: vfs.NewMem()})
-		require.False(t, errVerify != nil && err == nil, "restored in spite of: %v", errVerify)
+		if err == nil || !strings.Contains(err.Error(), "the backup of an ensemble") {
+			require.Equal(t, errVerify == nil, err == nil, "verify: %v; restore: %v", errVerify, err)
+		}
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 type Config struct {
 	// KeepMax is how long brokers keep segments from retention, deletion and compaction for the backup, and
 	// KeepBytesMax how many bytes each broker keeps. Beyond either, or if a disk with kept segments is full, the backup
-	// fails. 0: one hour, and 8 GiB.
+	// fails. KeepBytesMax also bounds a broker's copy of an ensemble in other processes. 0: one hour, and 8 GiB.
 	KeepMax      time.Duration
 	KeepBytesMax int64
 	// Timeout is how long Write tries to get a cut, which needs a leader for every partition. 0: one minute.
@@ -27,7 +27,7 @@ type Config struct {
 	// Progress is called by the goroutine of Write, with how many offsets have been read and how many the cut has. It
 	// starts over if the backup does. Nil: no calls.
 	Progress func(done, total int64)
-	// Logger is told why a backup begins again. Nil: the client's.
+	// Logger is told why a backup begins again, and Info.Warning. Nil: the client's.
 	Logger *slog.Logger
 }
 
@@ -75,6 +75,9 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 		a := &attempt{client: client, out: out, cfg: cfg, number: number}
 		err := a.run(ctx)
 		if err == nil {
+			if warning := a.catalog.Info.Warning; warning != "" {
+				cmp.Or(cfg.Logger, client.Config().Logger).Warn(warning)
+			}
 			return Info(a.catalog.Info), nil
 		}
 		if failures++; a.accepted {

@@ -15,10 +15,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
@@ -173,20 +175,23 @@ func TestHungBackupsMakeWay(t *testing.T) {
 	})
 }
 
-// The buffers go round between the connection and the stream's writer.
+// The buffers go round between the connection and the stream's writer, and between a restore's goroutines.
 func TestLogOfManyFrames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, source := mqtest.Start(t, oneBroker).Connect(), rand.NewChaCha8([32]byte{})
-		p := producer(t, client)
-		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "a", Partitions: 1}))
-		for range 7 {
+		p := must(client.NewProducer(mq.ProducerConfig{BatchBytesMax: 8_000_000}))(t)
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "a", Partitions: 1, Configs: map[string]string{"max.message.bytes": "8000000"}}))
+		for i := range 7 {
 			value := make([]byte, 600_000)
+			if i == 3 {
+				value = make([]byte, backupfile.LargeBytes+1)
+			}
 			_, _ = source.Read(value)
 			require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "a", Value: value}))
 		}
 		var stream slowWriter
 		must(backup.Write(t.Context(), client, &stream, backup.Config{}))(t)
-		require.EqualValues(t, 7, must(backup.Verify(t.Context(), &stream))(t).Offsets)
+		require.EqualValues(t, 7, must(backup.Restore(t.Context(), &stream, backup.RestoreConfig{DataDir: "data", FS: vfs.NewMem()}))(t).Offsets)
 	})
 }
 
@@ -299,27 +304,70 @@ func TestBackupWaitsForUpgrades(t *testing.T) {
 	})
 }
 
-// Brokers whose ensemble runs elsewhere read the znodes below their chroot as a client.
+// outsideBackup returns the backup of a broker whose ensemble runs elsewhere, under the chroot /shop.
+func outsideBackup(t *testing.T) []byte {
+	ctx, e := t.Context(), zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{ExtendedTypes: true}})
+	cfg := e.ClientConfig()
+	cfg.Servers = []string{cfg.Servers[0] + "/shop"}
+	client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Zookeeper: cfg, Network: e.Memory}).Connect()
+	fill(t, client, "a", 3)
+	znodes := e.Connect()
+	must(znodes.Create(ctx, "/app", []byte("x"), zk.Container))(t)
+	for _, mode := range []zk.CreateMode{zk.PersistentSequential, zk.EphemeralSequential, zk.PersistentSequential} {
+		must(znodes.Create(ctx, "/app/n-", nil, mode))(t)
+	}
+	require.NoError(t, znodes.Delete(ctx, "/app/n-0000000002", zk.AnyVersion))
+	must(znodes.Create(ctx, "/shop/lease", nil, zk.PersistentTTL(time.Hour)))(t)
+	must(znodes.Create(ctx, "/secret", nil, zk.Persistent, annsACL))(t)
+	return must(writeWhile(t, client, backup.Config{}, func() {}))(t)
+}
+
 func TestEnsembleInAnotherProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
-		cfg := e.ClientConfig()
-		cfg.Chroot = "/shop"
-		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Zookeeper: cfg, Network: e.Memory}).Connect()
-		fill(t, client, "a", 3)
-		znodes := e.Connect()
-		must(znodes.Create(t.Context(), "/shop/app", []byte("x"), zk.Persistent))(t)
-		for _, mode := range []zk.CreateMode{zk.PersistentSequential, zk.EphemeralSequential, zk.PersistentSequential} {
-			must(znodes.Create(t.Context(), "/shop/app/n-", nil, mode))(t)
-		}
-		require.NoError(t, znodes.Delete(t.Context(), "/shop/app/n-0000000002", zk.AnyVersion))
+		stream := outsideBackup(t)
+		info := must(backup.Verify(t.Context(), bytes.NewReader(stream)))(t)
+		require.Equal(t, "/shop", info.Chroot)
+		require.Regexp(t, `lacks .*: "/secret"$`, info.Warning)
+		var kinds []string
+		changeZnodes(t, frames(t, stream), func(z *backupfile.Znode) bool {
+			if z.Container || z.TTL != 0 {
+				kinds = append(kinds, fmt.Sprint(z.Path, " ", z.Container, z.TTL))
+			}
+			return true
+		})
+		require.Equal(t, []string{"/app true 0", "/shop/lease false 3600000"}, kinds)
 
-		c := restored(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
+		c := restored(t, stream)
 		require.Len(t, read(t, c.Connect(), "a"), 3)
-		znodes = connectZK(t, c.Ensemble())
+		znodes := connectZK(t, c.Ensemble())
 		must(znodes.Create(t.Context(), "/app/n-", nil, zk.PersistentSequential))(t)
 		names, _, err := znodes.Children(t.Context(), "/app")
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{"n-0000000000", "n-0000000003"}, names)
+	})
+}
+
+// Clusters and nodes that are given no chroot find the restored one, also a node that joins with an empty directory.
+func TestRestoredChrootIsFound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, disk, network := t.Context(), vfs.NewMem(), zk.NewMemoryNetwork()
+		must(backup.Restore(ctx, bytes.NewReader(outsideBackup(t)), backup.RestoreConfig{DataDir: "data", FS: disk}))(t)
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: disk})
+		require.Len(t, read(t, c.Connect(), "a"), 3)
+		require.NoError(t, c.Close())
+
+		closed := mq.Config{ZookeeperSetACL: true, Zookeeper: zk.ClientConfig{SASL: &zk.SASLLogin{User: "kafka", Password: "k"}}}
+		first := must(mq.StartNode(ctx, mq.NodeConfig{ID: 1, Hosts: []string{"a"}, Network: network, DataDir: "data", FS: disk, Broker: closed}))(t)
+		defer first.Close()
+		second := must(mq.StartNode(ctx, mq.NodeConfig{ID: 2, Hosts: []string{"a", "b"}, Network: network, Broker: closed}))(t)
+		defer second.Close()
+		require.Equal(t, first.Broker().ClusterID(), second.Broker().ClusterID())
+		client := must(second.Connect(ctx))(t)
+		require.Len(t, read(t, client, "a"), 3)
+		znodes := must(zk.Connect(ctx, first.ZookeeperConfig()))(t)
+		defer znodes.Close()
+		_, err := znodes.Create(ctx, "/shop/controller/x", nil, zk.Persistent)
+		require.ErrorIs(t, err, zk.ErrNoAuth)
+		must(backup.Verify(ctx, bytes.NewReader(must(writeWhile(t, client, backup.Config{}, func() {}))(t))))(t)
 	})
 }

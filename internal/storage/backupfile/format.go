@@ -14,6 +14,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"math"
+	"strings"
 	"time"
 )
 
@@ -25,6 +26,11 @@ const (
 	frameHeader = 18
 	// FrameBytesMax bounds a frame's payload. It is above the largest request of a producer.
 	FrameBytesMax = 256 << 20
+	// LargeBytes is above the usual frames. Of larger ones, readers and writers hold one at a time.
+	LargeBytes = 4 << 20
+
+	// A ZooKeeper server takes no more than these, and so a reader allocates for no more.
+	pathBytesMax, aclEntriesMax = 65535, 1024
 
 	codecNone, codecSnappy = 0, 1
 	// expansionMax is more than Snappy can reach: 3 bytes stand for 64 at most.
@@ -44,6 +50,21 @@ const (
 	kindEnd       Kind = 'E'
 )
 
+// bytesMax bounds the payload of a frame of this kind.
+func (k Kind) bytesMax() int64 {
+	switch k {
+	case KindHeader:
+		return 1 << 20
+	case KindZnodes:
+		return 40 << 20 // a znode has 32 MiB at most
+	case KindPartition:
+		return 4 << 20 // its producers have 2 MiB at most
+	case KindBatches:
+		return FrameBytesMax
+	}
+	return 0
+}
+
 // ErrDamaged is wrapped by every error about the bytes of a stream.
 var ErrDamaged = errors.New("the backup is damaged or incomplete")
 
@@ -58,6 +79,8 @@ type Header struct {
 	// neither.
 	Brokers int    `json:"brokers,omitempty"`
 	Chroot  string `json:"chroot,omitempty"`
+	// Warning tells people what the znodes lack.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Znode is a znode that is not ephemeral.
@@ -109,16 +132,16 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 	f := fields{rest: payload}
 	var z Znode
 	for len(f.rest) > 0 {
-		z = Znode{Path: string(f.bytes()), Data: f.bytes(), ACL: z.ACL[:0]}
-		for range f.within(0, int64(len(f.rest)/3)) {
-			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes()), string(f.bytes())})
+		z = Znode{Path: string(f.bytes(pathBytesMax)), Data: f.bytes(math.MaxInt32), ACL: z.ACL[:0]}
+		for range f.within(0, int64(min(len(f.rest)/3, aclEntriesMax))) {
+			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes(math.MaxInt32)), string(f.bytes(math.MaxInt32))})
 		}
 		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {
 			*n = f.within(math.MinInt64, math.MaxInt64)
 		}
 		z.Version, z.Aversion, z.Creates = f.int32(), f.int32(), f.int32()
 		z.Container, z.TTL = f.within(0, 1) == 1, f.within(0, math.MaxInt64)
-		if f.bad {
+		if f.bad || !strings.HasPrefix(z.Path, "/") {
 			return Damaged("the znode %.200q cannot be decoded", z.Path)
 		}
 		if err := fn(&z); err != nil {
@@ -146,8 +169,8 @@ func (f *fields) within(least, most int64) int64 {
 
 func (f *fields) int32() int32 { return int32(f.within(math.MinInt32, math.MaxInt32)) }
 
-func (f *fields) bytes() (b []byte) {
-	switch n := f.within(-1, math.MaxInt32); {
+func (f *fields) bytes(most int64) (b []byte) {
+	switch n := f.within(-1, most); {
 	case n > int64(len(f.rest)):
 		f.rest, f.bad = nil, true
 	case n >= 0:

@@ -2,6 +2,8 @@ package backupfile
 
 import (
 	"bytes"
+	"encoding/binary"
+	"hash/crc32"
 	"io"
 	"math/rand/v2"
 	"slices"
@@ -75,6 +77,28 @@ func TestEveryCutAndEveryFlippedBit(t *testing.T) {
 			require.ErrorIs(t, err, ErrDamaged, "bit %d of byte %d", bit, at)
 			stream[at] ^= 1 << bit
 		}
+	}
+}
+
+// A frame beyond the bound of its kind is refused by its header.
+func TestLimitsComeBeforeAllocation(t *testing.T) {
+	for _, kind := range []Kind{KindHeader, KindZnodes, KindPartition, KindBatches, kindEnd} {
+		stream := append([]byte(Magic), version)
+		chain := crc32.Checksum(stream, castagnoli)
+		add := func(kind Kind, length int64, stored string) {
+			head := []byte{byte(kind), codecNone}
+			for _, n := range []uint32{uint32(length), uint32(length), crc32.Checksum([]byte(stored), castagnoli)} {
+				head = binary.BigEndian.AppendUint32(head, n)
+			}
+			chain = crc32.Update(chain, castagnoli, head)
+			stream = append(binary.BigEndian.AppendUint32(append(stream, head...), chain), stored...)
+		}
+		if add(KindHeader, 2, "{}"); kind == KindBatches {
+			add(KindPartition, 2, "{}")
+		}
+		add(kind, kind.bytesMax()+1, "")
+		_, _, err := readAll(stream)
+		require.ErrorContains(t, err, "at most", "%c", kind)
 	}
 }
 

@@ -13,8 +13,9 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// growBytes is how much of a frame is allocated before any of it has arrived.
-const growBytes = 2 << 20
+// growBytes is how much of a frame is allocated before any of it has arrived, and growFactor how much more for each
+// byte that has.
+const growBytes, growFactor = 2 << 20, 15
 
 // Damaged returns an error that wraps ErrDamaged.
 func Damaged(format string, args ...any) error {
@@ -50,9 +51,6 @@ func (r *Reader) Next(buf []byte) (kind Kind, payload []byte, err error) {
 	at := r.offset
 	if kind, payload, err = r.readFrame(buf[:0]); err != nil {
 		return 0, nil, err
-	}
-	if !kind.follows(r.last) {
-		return 0, nil, Damaged("the frame at byte %d is of kind %q, after one of kind %q", at, byte(kind), byte(r.last))
 	}
 	switch r.last = kind; kind {
 	case KindHeader:
@@ -107,11 +105,15 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	if r.chain = crc32.Update(r.chain, castagnoli, head[:14]); r.chain != field(14) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
 	}
-	codec, stored, length := head[1], int64(field(2)), int64(field(6))
+	kind, codec, stored, length := Kind(head[0]), head[1], int64(field(2)), int64(field(6))
 	into := &buf
 	switch {
-	case codec == codecNone && stored == length && length <= FrameBytesMax:
-	case codec == codecSnappy && stored < length && length <= min(FrameBytesMax, stored*expansionMax):
+	case !kind.follows(r.last):
+		return 0, nil, Damaged("the frame at byte %d is of kind %q, after one of kind %q", at, byte(kind), byte(r.last))
+	case length > kind.bytesMax():
+		return 0, nil, Damaged("the frame at byte %d has %d bytes, and one of kind %q has %d at most", at, length, byte(kind), kind.bytesMax())
+	case codec == codecNone && stored == length:
+	case codec == codecSnappy && stored < length && length <= stored*expansionMax:
 		into = &r.stored
 	default:
 		return 0, nil, Damaged("the frame at byte %d has codec %d, and %d bytes for %d", at, codec, stored, length)
@@ -125,20 +127,20 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	if codec == codecSnappy {
 		n, err := s2.DecodedLen(r.stored)
 		if err == nil && int64(n) == length {
-			buf, err = s2.Decode(slices.Grow(buf, n)[:n], r.stored)
+			buf, err = s2.Decode(grow(buf, n)[:n], r.stored)
 		}
 		if err != nil || int64(n) != length {
 			return 0, nil, Damaged("the frame at byte %d cannot be decompressed", at)
 		}
 	}
-	return Kind(head[0]), buf, nil
+	return kind, buf, nil
 }
 
 // append appends n bytes of the stream. Memory grows with what has arrived.
 func (r *Reader) append(b []byte, n int) ([]byte, error) {
 	for n > 0 {
-		step := min(n, max(growBytes, len(b)))
-		b = slices.Grow(b, step)
+		step := min(n, max(growBytes, growFactor*len(b)))
+		b = grow(b, step)
 		got, err := io.ReadFull(r.r, b[len(b):len(b)+step])
 		b, n, r.offset = b[:len(b)+got], n-got, r.offset+int64(got)
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
@@ -148,4 +150,12 @@ func (r *Reader) append(b []byte, n int) ([]byte, error) {
 		}
 	}
 	return b, nil
+}
+
+// grow is slices.Grow that adds no spare capacity to a large buffer.
+func grow(b []byte, n int) []byte {
+	if len(b)+n <= max(cap(b), LargeBytes/2) {
+		return slices.Grow(b, n)
+	}
+	return append(make([]byte, 0, len(b)+n), b...)
 }

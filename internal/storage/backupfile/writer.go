@@ -68,7 +68,9 @@ func (w *Writer) run(to io.Writer) {
 		if w.err != nil {
 			return
 		}
-		next = next[:0]
+		if next = next[:0]; cap(f.plain) > LargeBytes {
+			f.plain, f.packed = nil, nil
+		}
 		w.free <- f
 	}
 }
@@ -122,18 +124,29 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 	if err := w.flushZnodes(); err != nil {
 		return err
 	}
-	if length > FrameBytesMax {
-		return fmt.Errorf("a frame of %d bytes, and a backup takes %d", length, FrameBytesMax)
+	if int64(length) > kind.bytesMax() {
+		return fmt.Errorf("a frame of %d bytes, and a backup takes %d in one of kind %q", length, kind.bytesMax(), byte(kind))
 	}
-	select {
-	case f := <-w.free:
-		fill(f)
-		go f.seal(kind)
-		w.queue <- f
-		return nil
-	case <-w.done:
-		return w.err
+	frames := 1
+	if length > LargeBytes { // it waits for all earlier frames
+		frames = framesAtOnce
 	}
+	taken := make([]*frame, 0, framesAtOnce)
+	for range frames {
+		select {
+		case f := <-w.free:
+			taken = append(taken, f)
+		case <-w.done:
+			return w.err
+		}
+	}
+	for _, f := range taken[1:] {
+		w.free <- f
+	}
+	fill(taken[0])
+	go taken[0].seal(kind)
+	w.queue <- taken[0]
+	return nil
 }
 
 // seal compresses the payload if that pays, and fills in the header except for the chain.

@@ -36,7 +36,7 @@ type backup struct {
 	ctx        context.Context // ends with the connection, or at a bound
 	cancel     context.CancelFunc
 	privileged bool
-	wg         sync.WaitGroup // the writer of the znodes
+	wg         sync.WaitGroup // the copier and the writer of the znodes
 
 	// turn is held while a request is served or the bounds are checked, and guards the rest.
 	turn    chan struct{}
@@ -45,6 +45,7 @@ type backup struct {
 	began   time.Time
 	logs    map[cut.Part]*pinnedLog
 	release func() bool // of the appends; nil unless Hold has come
+	copy    *znodeCopy  // nil unless Copy has come
 	znodes  *backupfile.Reader
 	ended   error // why nothing is pinned any more
 }
@@ -95,6 +96,7 @@ func (b *backup) end(why error) {
 		l.unpin()
 	}
 	clear(b.logs)
+	b.copy = nil
 }
 
 func (l *pinnedLog) unpin() {
@@ -146,6 +148,8 @@ func (b *backup) serve(dst []byte, req *cut.Args) ([]byte, error) {
 		return nil, b.ended
 	case req.Op <= cut.Cut && req.Op < b.next, req.Op != cut.Begin && b.next == cut.Begin:
 		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
+	case req.Op == cut.Copy:
+		return b.awaitCopy(dst)
 	}
 	b.next = max(b.next, min(req.Op, cut.Cut)+1)
 	switch req.Op {
@@ -186,7 +190,9 @@ func (b *backup) begin(dst []byte, req *cut.Args) ([]byte, error) {
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
-	return appendJSON(dst, b.pinLeaders())
+	begun := b.pinLeaders()
+	begun.Copies = b.cfg.BackUpZnodes == nil
+	return appendJSON(dst, begun)
 }
 
 // pinLeaders pins the logs that the broker has begun to lead since the last call. It lists those that it ought to lead

@@ -1,12 +1,12 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -15,13 +15,132 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cut"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/mirror"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// snapshot pins the znodes of the server in this process, as of after a sync. Without such a server it begins to walk
-// the znodes as a client.
-func (b *backup) snapshot(dst []byte) ([]byte, error) {
+// copyPause is how long a request waits for the copy of the znodes.
+const copyPause = 100 * time.Millisecond
+
+// znodeCopy is the znodes of an ensemble in other processes. The other fields are valid once walked is closed.
+type znodeCopy struct {
+	*mirror.Mirror
+	client *zk.Client
+	walked chan struct{}
+	err    error
+}
+
+// awaitCopy begins to copy the znodes at its first call, and appends whether that has ended.
+func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
+	if b.next != cut.Hold {
+		return nil, errors.New("the copy of the znodes comes before the hold")
+	}
+	if b.copy == nil {
+		c := &znodeCopy{walked: make(chan struct{})}
+		b.copy = c
+		b.wg.Go(func() {
+			c.err = c.walk(b, b.cfg.Chroot())
+			close(c.walked)
+		})
+	}
+	select {
+	case <-b.copy.walked:
+		if b.copy.err != nil {
+			return nil, explainCopy(b.copy.err)
+		}
+		return appendJSON(dst, true)
+	case <-time.After(copyPause):
+		return appendJSON(dst, false)
+	}
+}
+
+// walk copies the whole tree, in which the brokers have this chroot. With the chroot "" it copies the tree as the
+// brokers see it. The session is a new one, since a long list of children may break its connection.
+func (c *znodeCopy) walk(b *backup, chroot string) (err error) {
+	cfg := b.cfg
+	cfg.Znodes, cfg.Zookeeper.ShowKinds = nil, true
+	if chroot != "" {
+		if cfg.Zookeeper.Servers, _, err = zk.ParseConnectString(strings.Join(cfg.Zookeeper.Servers, ",")); err != nil {
+			return err
+		}
+		cfg.Zookeeper.Chroot = ""
+	}
+	connecting, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
+	defer cancel()
+	if c.client, err = zksession.Connect(connecting, &cfg); err != nil {
+		return err
+	}
+	b.wg.Go(func() {
+		select {
+		case <-b.ctx.Done():
+		case <-c.client.WhileConnected().Done(): // or calls would wait for an ensemble that is away
+		}
+		c.client.Abandon() // it has no ephemerals
+	})
+	c.Mirror = mirror.New(c.client, mirror.Config{Chroot: chroot, Public: !b.privileged, BytesMax: b.bounds.KeepBytes})
+	return c.Walk(b.ctx)
+}
+
+// write writes a backup of the frozen copy.
+func (c *znodeCopy) write(out *backupfile.Writer) error {
+	c.client.Abandon()
+	err := c.Each(out.Znode)
+	if err == nil {
+		_, err = out.Close()
+	}
+	return err
+}
+
+// explainCopy marks the errors that another attempt would have too.
+func explainCopy(err error) error {
+	switch {
+	case errors.Is(err, zk.ErrNoAuth):
+		return backupRefusal{kerr.ClusterAuthorizationFailed, fmt.Errorf("the broker's login to the ensemble may not read all znodes: %w", err)}
+	case errors.Is(err, mirror.ErrTooLarge):
+		return backupRefusal{kerr.PolicyViolation, fmt.Errorf("%w (KeepBytesMax, --keep-bytes)", err)}
+	}
+	return err
+}
+
+// freezeCopy brings the copy up to date, and returns the function that writes it.
+func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Writer) error, error) {
+	c, h := b.copy, backupfile.Header{ID: rand.Text(), Time: time.Now()}
+	select {
+	case <-c.walked:
+	default:
+		return nil, errors.New("it has not copied the znodes yet")
+	}
+	err := c.err
+	if err == nil {
+		h.Zxid, h.Warning, err = c.Freeze(ctx)
+	}
+	return func(_ context.Context, w io.Writer) error {
+		out := backupfile.NewWriter(w)
+		defer out.Abort()
+		return cmp.Or(backupfile.JSON(out, backupfile.KindHeader, &h), c.write(out))
+	}, explainCopy(err)
+}
+
+// copyLate serves the backup of an earlier release, which sends no Copy and shows no warning. As that expects, it
+// copies the chroot alone, after the cut.
+func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
+	out, c := backupfile.NewWriter(w), new(znodeCopy)
+	defer out.Abort()
+	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
+		return err
+	}
+	if err := c.walk(b, ""); err != nil {
+		return err
+	}
+	if _, _, err := c.Freeze(ctx); err != nil {
+		return err
+	}
+	return c.write(out)
+}
+
+// snapshot pins the znodes as of after a sync: those of the server in this process, or else the copy.
+func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	session := b.view.Session()
 	if session == nil {
 		return nil, errors.New("it has no session with the ensemble")
@@ -31,9 +150,14 @@ func (b *backup) snapshot(dst []byte) ([]byte, error) {
 	if err := session.ZK.Sync(ctx, "/"); err != nil {
 		return nil, err
 	}
-	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, strings.TrimSuffix(b.cfg.Zookeeper.Chroot, "/")
-	if write == nil {
-		write, chroot = func(ctx context.Context, w io.Writer) error { return b.walkZnodes(ctx, w, synced) }, ""
+	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, b.cfg.Chroot()
+	if b.copy != nil {
+		if write, err = b.freezeCopy(ctx); err != nil {
+			return nil, err
+		}
+		b.copy = nil // the writer has it for as long as it is needed
+	} else if write == nil {
+		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyLate(ctx, w, synced) }, ""
 	}
 	r, w := io.Pipe()
 	context.AfterFunc(b.ctx, func() { _ = r.Close() })
@@ -76,11 +200,11 @@ func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 	case errors.Is(err, io.EOF):
 		b.znodes = nil
 		return dst, nil
-	case errors.Is(err, zk.ErrNoAuth):
-		err = backupRefusal{kerr.ClusterAuthorizationFailed, fmt.Errorf("the broker's login to the ensemble may not read all znodes: %w", err)}
-	case err == nil && !b.privileged:
+	case err != nil:
+		err = explainCopy(err)
+	case !b.privileged:
 		err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error {
-			if slices.ContainsFunc(z.ACL, readableByAll) {
+			if mirror.ReadableByAll(z.ACL) {
 				return nil
 			}
 			return backupRefusal{kerr.ClusterAuthorizationFailed, errors.New(
@@ -91,75 +215,6 @@ func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 		b.znodes = nil
 	}
 	return append(dst, payload...), err
-}
-
-func readableByAll(a backupfile.ACL) bool {
-	return a.Scheme == "world" && zk.Perm(a.Perms)&zk.PermRead != 0
-}
-
-// walkZnodes writes a backup of the znodes that a client sees, one after the other, from a zxid on. To a client,
-// containers and znodes with a time to live look persistent. It has a session of its own, since a long list of children
-// may break the connection.
-func (b *backup) walkZnodes(ctx context.Context, w io.Writer, zxid int64) error {
-	out := backupfile.NewWriter(w)
-	defer out.Abort()
-	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
-		return err
-	}
-	c, err := zksession.Connect(ctx, &b.cfg)
-	if err != nil {
-		return err
-	}
-	defer c.Abandon() // it has no ephemerals, and Close would wait for an ensemble that is away
-	err = c.Sync(ctx, "/")
-	for todo := []string{"/"}; len(todo) > 0 && err == nil; {
-		at := todo[len(todo)-1]
-		z, children, failed := readZnode(ctx, c, at)
-		if todo = todo[:len(todo)-1]; errors.Is(failed, zk.ErrNoNode) || failed == nil && z == nil {
-			continue
-		}
-		if err = failed; err == nil {
-			err = out.Znode(z)
-		}
-		slices.Sort(children)
-		for _, name := range slices.Backward(children) {
-			todo = append(todo, path.Join(at, name))
-		}
-	}
-	if err == nil {
-		_, err = out.Close()
-	}
-	return err
-}
-
-// readZnode returns a znode and the names of its children, or nil for an ephemeral one.
-func readZnode(ctx context.Context, c *zk.Client, at string) (*backupfile.Znode, []string, error) {
-	if st, err := c.Exists(ctx, at); err != nil || st.EphemeralOwner != 0 {
-		return nil, nil, err
-	}
-	data, st, err := c.Get(ctx, at)
-	if err != nil {
-		return nil, nil, err
-	}
-	z := &backupfile.Znode{
-		Path: at, Data: data, Czxid: st.Czxid, Mzxid: st.Mzxid, Pzxid: st.Pzxid, Ctime: st.Ctime, Mtime: st.Mtime,
-		Version: st.Version, Aversion: st.Aversion,
-	}
-	var children []string
-	if st.NumChildren > 0 {
-		if children, st, err = c.Children(ctx, at); err != nil {
-			return nil, nil, err
-		}
-	}
-	z.Creates = int32((int64(uint32(st.Cversion)) + int64(st.NumChildren)) / 2) // Cversion counts deletions too
-	list, _, err := c.ACL(ctx, at)
-	for _, a := range list {
-		if a.ID.Scheme == "digest" && strings.HasSuffix(a.ID.ID, ":x") { // the server hides the hash from who may not change the ACL
-			return nil, nil, fmt.Errorf("the ACL of %s: %w", at, zk.ErrNoAuth)
-		}
-		z.ACL = append(z.ACL, backupfile.ACL{Perms: int32(a.Perms), Scheme: a.ID.Scheme, ID: a.ID.ID})
-	}
-	return z, children, err
 }
 
 // backUpEnsemble is brokercfg.Config.BackUpZnodes for an ensemble in this process.

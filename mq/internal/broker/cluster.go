@@ -102,7 +102,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	if err := c.prepare(ctx); err != nil {
 		return err
 	}
-	c.dropFormerBrokers(ctx)
+	c.resumeEnsemble(ctx)
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
 	// partition, and take the others out of sync.
@@ -168,6 +168,15 @@ func (c *Cluster) listeners(id int32) []brokercfg.Listener {
 // hostName is a broker's host on a network in memory.
 func hostName(id int32) string { return fmt.Sprintf("mq-%d", id) }
 
+// ensembleClient returns how the brokers reach the ensemble in this process, without their chroot.
+func (c *Cluster) ensembleClient() zk.ClientConfig {
+	cfg := c.ensemble.ClientConfig()
+	if cfg.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the cluster's own ensemble has no SASL users
+		cfg.SASL = c.cfg.Zookeeper.SASL
+	}
+	return cfg
+}
+
 // config is one broker's configuration.
 func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg := c.cfg.Broker
@@ -177,11 +186,8 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Network, cfg.Owner = c.network, c.owner()
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
-		cfg.Zookeeper, cfg.BackUpZnodes = c.ensemble.ClientConfig(), c.backUpEnsemble
+		cfg.Zookeeper, cfg.BackUpZnodes = c.ensembleClient(), c.backUpEnsemble
 		cfg.Zookeeper.Chroot = c.chroot
-		if cfg.Zookeeper.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the cluster's own ensemble has no SASL users
-			cfg.Zookeeper.SASL = c.cfg.Zookeeper.SASL
-		}
 	}
 	if c.memory != nil {
 		cfg.Network = c.memory.Host(hostName(m.id))

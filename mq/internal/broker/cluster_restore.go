@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/restore"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // prepare gives the cluster its ensemble, and its brokers, which do not run yet.
@@ -51,4 +53,28 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 	}
 	c.chroot = info.Chroot
 	return disks, nil
+}
+
+// restoredChroot returns the chroot that a restore has noted in an ensemble, or "". It counts only while there is no
+// cluster at the root, so that nobody can lead brokers away from theirs. z has no chroot.
+func restoredChroot(ctx context.Context, z *zk.Client) (string, error) {
+	found, err := z.MultiRead(ctx, zk.GetOp(layout.ChrootPath), zk.GetOp(layout.IncarnationsPath))
+	if err != nil || found[0].Err != nil || !errors.Is(found[1].Err, zk.ErrNoNode) {
+		return "", err
+	}
+	return string(found[0].Data), nil
+}
+
+// findChroot gives a node that has no chroot the one of its restored cluster, and reports whether there is one. z then
+// is of no more use. Only the node's start calls it.
+func (n *Node) findChroot(ctx context.Context, z *zk.Client) (found bool, _ error) {
+	b := &n.cfg.Broker
+	if b.Zookeeper.Chroot != "" {
+		return false, nil
+	}
+	chroot, err := restoredChroot(ctx, z)
+	if b.Zookeeper.Chroot = chroot; chroot != "" {
+		b.Znodes.SetChroot(chroot)
+	}
+	return chroot != "", err
 }

@@ -61,7 +61,8 @@
 //
 // # Backups
 //
-// backup.go is a broker's part in the steps of package cut, for one connection. backup_znodes.go reads the znodes.
+// backup.go is a broker's part in the steps of package cut, for one connection. backup_znodes.go reads the znodes,
+// from the server in this process or through package mirror.
 //
 // # Metrics
 //

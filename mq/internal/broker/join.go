@@ -115,8 +115,9 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 }
 
 func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
+	endpoints, lock := b.endpoints(), b.dirs.Lock()
 	if first {
-		if err := s.CheckCluster(ctx, b.dirs.Among); err != nil {
+		if err := s.CheckCluster(ctx, &zksession.Registration{Endpoints: endpoints, Lock: lock}, b.dirs.Among); err != nil {
 			return err
 		}
 	}
@@ -131,7 +132,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	// deleted.
 	b.host.Register(layout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
-		Endpoints: b.endpoints(), Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
+		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: layout.Incarnation{Directories: b.dirs.Registration(), Features: layout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true, Repairs: true,

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"strconv"
@@ -8,39 +9,63 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // This file recognizes what has died with a broker's former process, so that a restart need not wait for its sessions:
 // the members of groups that lived there and, in a Cluster, the other brokers.
 
-// dropFormerBrokers deletes the registrations that the cluster's brokers have left in its own ensemble, before any of
-// them starts. In a copy of the directories those name the original's brokers, which the copy must not dial. After
-// an error a broker waits for its former session, or reports the error itself.
-func (c *Cluster) dropFormerBrokers(ctx context.Context) {
-	if !c.owned || c.cfg.DataDir == "" {
+// resumeEnsemble prepares an ensemble in this process for brokers that have run before, while none of them runs. It
+// finds the chroot of a restored cluster, and deletes the registrations that the brokers have left. In a copy of the
+// directories those name the original's brokers, which the copy must not dial. After an error a broker waits for its
+// former session, or reports the error itself.
+func (c *Cluster) resumeEnsemble(ctx context.Context) {
+	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), BrokerDir(c.brokerRoot, 1)); c.ensemble == nil || c.cfg.DataDir == "" || !used {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, nodePatience)
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	cfg := c.ensemble.ClientConfig()
-	cfg.Chroot, cfg.Auth = c.chroot, c.cfg.Zookeeper.Auth
-	z, err := zk.Connect(ctx, cfg)
+	z, err := zk.Connect(ctx, c.ensembleClient())
 	if err != nil {
 		return
 	}
 	defer z.Close()
-	_, controller, _ := z.Get(ctx, layout.ControllerPath) // without it no session is the controller's
-	for _, id := range c.IDs() {
-		_, st, err := z.Get(ctx, layout.BrokerPath(id))
-		if err == nil && st.EphemeralOwner == controller.EphemeralOwner {
-			err = z.Delete(ctx, layout.ControllerPath, zk.AnyVersion)
-		}
-		if err == nil {
-			_ = z.Delete(ctx, layout.BrokerPath(id), zk.AnyVersion)
-		}
+	if c.chroot == "" {
+		c.chroot, _ = restoredChroot(ctx, z)
 	}
+	for _, id := range c.IDs() {
+		dropRegistration(ctx, z, c.chroot, id, func(st zk.Stat) bool { return c.owned || c.leftBehind(ctx, z, id, st) })
+	}
+}
+
+// leftBehind reports whether a registration in the caller's ensemble, which other clusters may use, is of a former
+// process: it is from before the ensemble's last start or election, and names a directory of this cluster that is idle.
+func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
+	data, _, err := z.Get(ctx, c.chroot+layout.IncarnationPath(id))
+	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 {
+		return false
+	}
+	former, err := layout.DecodeIncarnation(data)
+	return err == nil && logdir.IdleAmong(cmp.Or(c.cfg.FS, vfs.OS), BrokerDir(c.brokerRoot, id), former.Directories)
+}
+
+// dropRegistration deletes a broker's registration if it is dead, and with it that session's claim to be the
+// controller. z sees them below chroot. After an error the broker waits for that session.
+func dropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
+	own, controller := chroot+layout.BrokerPath(id), chroot+layout.ControllerPath
+	found, err := z.MultiRead(ctx, zk.GetOp(own), zk.GetOp(controller))
+	if err != nil || found[0].Err != nil || !dead(found[0].Stat) {
+		return
+	}
+	ops := []zk.Op{zk.DeleteOp(own, zk.AnyVersion)}
+	if c, err := layout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+		ops = append(ops, zk.CheckOp(chroot+layout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
+	}
+	_, _ = z.Multi(ctx, ops...)
 }
 
 // lifePrefix begins the names that this broker, and its predecessors on the same data, give to their processes.

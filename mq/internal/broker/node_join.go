@@ -125,6 +125,9 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
 	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*nodePatience)
 	defer cancel()
+	if found, _ := n.findChroot(asking, c); found { // after an error the next call fails too
+		return n.claimPlace(ctx, fresh)
+	}
 	// The quorum port of closed nodes would refuse this one without saying why.
 	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
 		return zksession.ExplainNoAuth(err)
@@ -281,6 +284,10 @@ func passing(err error) bool {
 func (n *Node) enter(ctx context.Context, fresh bool) error {
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
+			if found, err := n.findChroot(ctx, n.super); err != nil || found {
+				n.super.Abandon()
+				return cmp.Or[error](err, zk.ErrSessionMoved) // the next session has the chroot
+			}
 			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
 				return err
 			}
@@ -291,6 +298,9 @@ func (n *Node) enter(ctx context.Context, fresh bool) error {
 			was, member := memberOf(members, own.ID)
 			if err := n.checkReturn(ctx, member, fresh); err != nil {
 				return err
+			}
+			if member && !fresh && len(members.Servers) == 1 { // the ensemble has ended with the former broker
+				dropRegistration(ctx, n.super, "", n.cfg.ID, func(zk.Stat) bool { return true })
 			}
 			if member && samePlace(was, own) {
 				return nil

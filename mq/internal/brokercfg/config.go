@@ -192,7 +192,7 @@ func (c Config) WithDefaults() Config {
 	}
 	c.InterBrokerListenerName = cmp.Or(c.InterBrokerListenerName, c.Listeners[0].Name)
 	if c.ZookeeperSetACL && c.Znodes == nil {
-		c.Znodes = znodeacl.New(c.chroot())
+		c.Znodes = znodeacl.New(c.Chroot())
 	}
 	c.QuotaWindow = cmp.Or(c.QuotaWindow, defaultQuotaWindow)
 	for _, k := range kafkacfg.Keys {

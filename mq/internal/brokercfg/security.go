@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -42,15 +43,15 @@ func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.L
 	return secure, login
 }
 
-// chroot returns the path below which the broker's znodes are. An entry of Servers that is a connect string may name
-// it.
-func (c *Config) chroot() string {
+// Chroot returns the path below which the broker's znodes are, or "". An entry of Servers that is a connect string may
+// name it.
+func (c *Config) Chroot() string {
 	for _, server := range c.Zookeeper.Servers {
 		if _, chroot, err := zk.ParseConnectString(server); err == nil && chroot != "" {
 			return chroot
 		}
 	}
-	return c.Zookeeper.Chroot
+	return strings.TrimSuffix(c.Zookeeper.Chroot, "/")
 }
 
 // validateSecurity checks TLS, SASL and the authorizer. c must have its defaults.

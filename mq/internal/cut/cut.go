@@ -1,7 +1,8 @@
 // Package cut is the request by which a backup takes one consistent cut of a cluster and reads it. Package backup sends
 // it, and package broker serves it. The broker keeps a backup's state with its connection, and drops it when that ends.
 //
-//  1. Begin, to every broker: pin the logs that you lead.
+//  1. Begin, to every broker: pin the logs that you lead. If the broker of step 3 has no ZooKeeper server in its
+//     process, then Copy, to that one: walk the znodes, and watch them (package mirror).
 //  2. Hold, to every leader: make new appends wait. A lease ends that by itself.
 //  3. Snapshot, to one broker: sync with the ensemble, and pin its znodes.
 //  4. Cut, to every leader: note the ends of the logs, let appends go on, and respond when those ends are committed.
@@ -59,6 +60,7 @@ const (
 	Znodes              // the payload of the next frame of znodes; nothing after the last
 	Producers           // those below the start of a partition
 	Batches             // whole batches of a partition from an offset on
+	Copy                // whether the copy is complete, as JSON; until then the request is repeated
 )
 
 // Part names a partition.
@@ -70,8 +72,9 @@ type Part struct {
 // Begun is what a broker knows of the cluster when a backup begins. It spares clients a pause that is bound to be in
 // vain.
 type Begun struct {
-	Leaders []int32 `json:"leaders"` // the brokers that lead any partition
-	Missing string  `json:"missing"` // a partition that has no leader that serves, if there is one
+	Leaders []int32 `json:"leaders"`          // the brokers that lead any partition
+	Missing string  `json:"missing"`          // a partition that has no leader that serves, if there is one
+	Copies  bool    `json:"copies,omitempty"` // the broker wants Copy before Snapshot
 }
 
 // Log is a partition in a cut.

@@ -26,11 +26,12 @@ type brokerJSON struct {
 	Timestamp   string            `json:"timestamp"`
 	Features    struct{}          `json:"features"`
 	Incarnation *int64            `json:"incarnation,omitempty"`
+	Lock        string            `json:"lock,omitempty"`
 }
 
 // EncodeBroker returns the value of /brokers/ids/N, version 5.
 func EncodeBroker(b Broker) []byte {
-	v := brokerJSON{Version: 5, Port: -1, JMXPort: -1, Timestamp: strconv.FormatInt(b.Timestamp, 10), Rack: b.Rack}
+	v := brokerJSON{Version: 5, Port: -1, JMXPort: -1, Timestamp: strconv.FormatInt(b.Timestamp, 10), Rack: b.Rack, Lock: b.Lock}
 	v.Protocols = make(map[string]string, len(b.Endpoints))
 	for _, e := range b.Endpoints {
 		if v.Host == nil && e.Protocol == "PLAINTEXT" {
@@ -58,7 +59,7 @@ func DecodeBroker(data []byte) (Broker, error) {
 	if v.Version < 1 {
 		return Broker{}, decodeError("broker", data, errUnversioned)
 	}
-	b := Broker{Rack: v.Rack, Incarnation: NoIncarnation, Timestamp: looseInt(v.Timestamp)}
+	b := Broker{Rack: v.Rack, Lock: v.Lock, Incarnation: NoIncarnation, Timestamp: looseInt(v.Timestamp)}
 	if v.Incarnation != nil && *v.Incarnation >= 0 && *v.Incarnation <= math.MaxInt32 {
 		b.Incarnation = *v.Incarnation
 	}

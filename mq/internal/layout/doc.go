@@ -5,7 +5,7 @@
 // Fields that Kafka does not know are added where a ruling needs them; Kafka's decoders ignore them:
 //
 //	/controller                            controller_epoch, controller_epoch_zk_version   the fencing tokens of this controller
-//	/brokers/ids/N                         incarnation                                     see Incarnation
+//	/brokers/ids/N                         incarnation, lock                               see Broker
 //	/brokers/topics/T/partitions/P/state   leader_incarnation, suspect and others          see PartitionState
 //
 // and six kinds of znodes are added:

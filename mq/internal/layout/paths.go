@@ -27,6 +27,9 @@ const (
 	DefaultEntity = "<default>"
 )
 
+// ChrootPath is outside any chroot. A restore writes the brokers' chroot there, for nodes that are given none.
+const ChrootPath = "/zookeeper/kafka-chroot"
+
 // RootPaths returns every persistent znode that a cluster needs before its first broker registers, parents first, with
 // those that Apache tools expect to find even when they are empty. The caller creates what is missing, without data.
 func RootPaths() []string {

@@ -64,6 +64,7 @@ type Dir struct {
 	// clean says that the broker ended gracefully last time.
 	clean    bool
 	survived bool
+	lockID   string // see mount.File; empty unless the disk is the operating system's
 	mount    string // see mount.ID
 	noted    bool   // the files boot and mount are up to date
 	aside    *aside.Store
@@ -241,7 +242,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh layout.ID) (err error) {
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
 	if plain == vfs.OS {
-		d.mount = mount.ID(d.dir)
+		d.mount, d.lockID = mount.ID(d.dir), mount.File(d.name(lockFile))
 	}
 	d.aside = aside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))

@@ -2,9 +2,12 @@ package logdir
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -251,4 +254,27 @@ func (set *Set) All() []*Dir { return *set.all.Load() }
 // SurvivedAmong is Among for the directories that have survived.
 func (set *Set) SurvivedAmong(registered []layout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
+}
+
+// Lock returns a name for a lock that the broker holds. While it does, no process with the same name lives, whereas
+// one on a copy of the directories has another. It is empty where the system does not tell.
+func (set *Set) Lock() string {
+	for _, d := range set.Online() {
+		if boot := vfs.Boot(d.fs); d.lockID != "" && boot != "" {
+			sum := sha256.Sum256([]byte(boot + " " + d.lockID))
+			return hex.EncodeToString(sum[:16])
+		}
+	}
+	return ""
+}
+
+// IdleAmong reports whether a directory is one of the registered ones, and no broker runs on it.
+func IdleAmong(disk vfs.FS, dir string, registered []layout.Directory) bool {
+	name, data, _ := findIdentity(disk, dir) // without data there is no identity
+	id, err := decodeIdentity(data)
+	if err != nil || !slices.ContainsFunc(registered, func(d layout.Directory) bool { return d.ID == id.Directory }) {
+		return false
+	}
+	lock, err := vfs.Lock(disk, path.Join(path.Dir(name), lockFile))
+	return err == nil && lock.Close() == nil
 }

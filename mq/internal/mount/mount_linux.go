@@ -35,3 +35,13 @@ func ID(dir string) string {
 	}
 	return id.String()
 }
+
+// File returns a text that no other open file has within one boot, not even a copy. It is empty where the system does
+// not tell.
+func File(name string) string {
+	var st syscall.Stat_t
+	if syscall.Stat(name, &st) != nil {
+		return ""
+	}
+	return fmt.Sprint(st.Dev, st.Ino)
+}

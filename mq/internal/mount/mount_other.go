@@ -4,3 +4,6 @@ package mount
 
 // ID is empty: the system does not tell.
 func ID(string) string { return "" }
+
+// File is empty: the system does not tell.
+func File(string) string { return "" }

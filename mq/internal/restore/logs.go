@@ -18,71 +18,120 @@ import (
 )
 
 // writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
-func (w *restorer) writePartition(s *Section, blocks <-chan []byte) (err error) {
+func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
+	loose, offsets := newLooseEnds(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
+	err := w.withLogs(s, func(logs *logSet) error {
+		if err := logs.startAt(s); err != nil {
+			return err
+		}
+		for b := range blocks {
+			if err := errors.Join(loose.see(b, s.Start), offsets.see(b, s.Start), logs.append(b)); err != nil {
+				return err
+			}
+			w.recycle(b)
+		}
+		return logs.appendRecords(loose.now, loose.ends)
+	})
+	if found := offsets.suspects(); len(found) > 0 {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.suspects[s] = found
+	}
+	return err
+}
+
+// logSet has the open replicas of a partition, by broker.
+type logSet struct {
+	logs  map[int32]*partition.Partition
+	epoch int32
+}
+
+// withLogs opens the replicas that a partition has in the plan's directories, calls write if there are any, and notes
+// their ends.
+func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 	t := w.catalog.Topics[s.Topic]
-	epoch, logs := t.States[s.Partition].LeaderEpoch, map[int32]*partition.Partition{}
+	set := &logSet{logs: map[int32]*partition.Partition{}, epoch: t.States[s.Partition].LeaderEpoch}
 	defer func() {
-		for _, log := range logs {
+		for _, log := range set.logs {
 			err = errors.Join(err, log.Close())
 		}
 		if err != nil {
 			err = fmt.Errorf("%s-%d: %w", s.Topic, s.Partition, err)
 		}
 	}()
+	settings := w.defaults.PartitionSettings(new(meta.Image), &meta.Topic{Name: s.Topic, Config: t.Config}, 1)
+	settings.Harden() // so that the disk works while the stream is read
+	key := logdir.Key{Topic: t.ID, Index: s.Partition}
 	for _, id := range w.replicas[s.Topic][s.Partition] {
-		if w.dirs[id] != nil {
-			log, err := w.openLog(w.dirs[id], s, t)
-			if err != nil {
-				return err
-			}
-			logs[id] = log
+		if w.dirs[id] == nil {
+			continue
 		}
-	}
-	appendAll := func(batches []byte) (err error) {
-		for _, log := range logs {
-			_, failed := log.AppendAsFollower(epoch, batches)
-			err = errors.Join(err, failed)
-		}
-		return err
-	}
-	loose := newLooseEnds(s.Topic, w.header.Time.UnixMilli())
-	for b := range blocks {
-		if err := errors.Join(loose.see(b, s.Start), appendAll(b)); err != nil {
+		cfg := w.dirs[id].LogConfig(key)
+		cfg.Settings = settings.Log
+		log, err := partition.Open(cfg)
+		if err != nil {
 			return err
 		}
-		w.recycle(b)
+		set.logs[id] = log
+		if err := log.Follow(set.epoch); err != nil {
+			return err
+		}
 	}
-	if err := loose.tie(s.End, epoch, appendAll); err != nil {
+	if len(set.logs) == 0 {
+		return nil
+	}
+	if err := write(set); err != nil {
 		return err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id, log := range logs {
-		w.ends[id] = append(w.ends[id], partition.Offset{TopicID: t.ID, Partition: s.Partition, Offset: log.LEO()})
+	for id, log := range set.logs {
+		w.ends[replicaID{id, key}] = log.LEO()
 	}
 	return nil
 }
 
-// openLog returns an empty log that begins at the start of a section.
-func (w *restorer) openLog(d *logdir.Restoring, s *Section, t *Topic) (*partition.Partition, error) {
-	settings := w.defaults.PartitionSettings(new(meta.Image), &meta.Topic{Name: s.Topic, Config: t.Config}, 1)
-	settings.Harden() // so that the disk works while the stream is read
-	cfg, epoch := d.LogConfig(logdir.Key{Topic: t.ID, Index: s.Partition}), t.States[s.Partition].LeaderEpoch
-	cfg.Settings = settings.Log
-	log, err := partition.Open(cfg)
-	if err != nil {
-		return nil, err
+// startAt lets empty logs begin at the start of a section.
+func (set *logSet) startAt(s *Section) error {
+	if s.Start == 0 {
+		return nil
 	}
-	if err = log.Follow(epoch); err == nil && s.Start > 0 {
-		if err = log.Create(); err == nil { // an empty log has no files otherwise, and would forget its start
-			err = log.TruncateFullyAndStartAt(epoch, s.Start, 0, s.Producers)
+	for _, log := range set.logs {
+		if err := log.Create(); err != nil { // an empty log has no files otherwise, and would forget its start
+			return err
+		}
+		if err := log.TruncateFullyAndStartAt(set.epoch, s.Start, 0, s.Producers); err != nil {
+			return err
 		}
 	}
-	if err != nil {
-		log.Abort()
-		return nil, err
+	return nil
+}
+
+func (set *logSet) append(batches []byte) (err error) {
+	for _, log := range set.logs {
+		_, failed := log.AppendAsFollower(set.epoch, batches)
+		err = errors.Join(err, failed)
 	}
-	return log, nil
+	return err
+}
+
+// appendRecords appends values by their keys. A nil value is a tombstone.
+func (set *logSet) appendRecords(now int64, values map[string][]byte) error {
+	spec := batch.NewSpec()
+	spec.LeaderEpoch = set.epoch
+	for _, log := range set.logs {
+		spec.BaseOffset = log.LEO() // the same in all
+	}
+	var batches []byte
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		var b batch.Builder
+		if err := b.Append(now, []byte(key), values[key], nil); err != nil {
+			return err
+		}
+		batches = append(batches, b.Build(spec)...)
+		spec.BaseOffset++
+	}
+	return set.append(batches)
 }
 
 // looseEnds finds the records of an internal topic that stand for clients of the original: open transactions, and the
@@ -142,20 +191,4 @@ func (l *looseEnds) see(batches []byte, start int64) error {
 		return nil
 	})
 	return err
-}
-
-// tie appends the ending records from an offset on.
-func (l *looseEnds) tie(offset int64, epoch int32, appendAll func([]byte) error) error {
-	spec := batch.NewSpec()
-	spec.LeaderEpoch = epoch
-	var batches []byte
-	for i, key := range slices.Sorted(maps.Keys(l.ends)) {
-		var b batch.Builder
-		if err := b.Append(l.now, []byte(key), l.ends[key], nil); err != nil {
-			return err
-		}
-		spec.BaseOffset = offset + int64(i)
-		batches = append(batches, b.Build(spec)...)
-	}
-	return appendAll(batches)
 }

@@ -3,8 +3,11 @@
 //	scan.go     the meaning of the frames, and the checks that need the topics
 //	znodes.go   the new cluster's identity and placement, as changes of the znodes
 //	logs.go     the partitions, with the records that abort open transactions and empty the groups
+//	offsets.go  the positions that deleted topics have left behind
 //
 // What it writes follows from the backup and the Plan alone, so that each machine can restore its own node.
+//
+// Verify is a restore without directories, so the two refuse the same streams.
 //
 // The caller's goroutine reads the stream. Each partition has a goroutine that writes its replicas, and several of
 // these run at once, since creating and closing a log is mostly waiting for syncs.
@@ -54,9 +57,10 @@ type Dir struct {
 	Path string
 }
 
-// restorer is the sink that writes directories.
+// restorer writes the contents of a backup to directories.
 type restorer struct {
 	plan     Plan
+	verifies bool // it writes no logs, and leaves out the data of the znodes
 	fail     context.CancelCauseFunc
 	defaults brokercfg.Config
 	dirs     map[int32]*logdir.Restoring
@@ -69,8 +73,15 @@ type restorer struct {
 	writers errgroup.Group
 	blocks  chan []byte // to the writer of the last partition; nil if that has all
 
-	mu   sync.Mutex
-	ends map[int32][]partition.Offset // by broker
+	mu       sync.Mutex
+	ends     map[replicaID]int64
+	suspects map[*Section]suspects // of the partitions of the groups' offsets that have any
+}
+
+// replicaID names a partition's log at a broker.
+type replicaID struct {
+	broker int32
+	logdir.Key
 }
 
 // Run restores a backup. After an error the brokers' directories are gone, or still marked.
@@ -81,6 +92,9 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	w.free = make(chan []byte, partitionsAtOnce)
 	w.writers.SetLimit(partitionsAtOnce)
 	info, err := w.write(ctx, r)
+	if err == nil && info.Cluster == "" {
+		err = errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it")
+	}
 	if err == nil {
 		if err = plan.Ensemble(w.znodes.Bytes()); err != nil && !errors.Is(err, backupfile.ErrDamaged) {
 			return Info{}, err // the marks stay, since some servers may have their directories
@@ -94,6 +108,16 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	}
 	for _, d := range w.dirs {
 		err = errors.Join(err, d.Commit())
+	}
+	return info, err
+}
+
+// Verify is backup.Verify. ensemble is that of a Plan, and gets the znodes without their data.
+func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error) (Info, error) {
+	w := &restorer{plan: Plan{Brokers: 1}, verifies: true}
+	info, err := w.write(ctx, r)
+	if err == nil {
+		err = ensemble(w.znodes.Bytes())
 	}
 	return info, err
 }
@@ -116,19 +140,25 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	if err := cmp.Or(err, w.awaitWriters(), context.Cause(ctx)); err != nil {
 		return Info{}, err
 	}
-	if info.Cluster == "" {
-		return Info{}, errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it")
+	for s, found := range w.suspects {
+		if err := w.forget(s, found); err != nil {
+			return Info{}, err
+		}
 	}
 	names := map[layout.ID]string{}
 	for name, t := range w.catalog.Topics {
 		names[t.ID] = name
 	}
+	ends := map[int32][]partition.Offset{}
+	for id, end := range w.ends {
+		ends[id.broker] = append(ends[id.broker], partition.Offset{TopicID: id.Topic, Partition: id.Index, Offset: end})
+	}
 	for id, d := range w.dirs {
-		if err := d.Finish(id, w.directories[id-1], w.cluster, w.ends[id], names); err != nil {
+		if err := d.Finish(id, w.directories[id-1], w.cluster, ends[id], names); err != nil {
 			return Info{}, err
 		}
 	}
-	if err = w.finish(w.out.Znode); err == nil {
+	if err = w.finish(w.emit); err == nil {
 		_, err = w.out.Close()
 	}
 	return info, err
@@ -146,6 +176,7 @@ func (w *restorer) awaitWriters() error {
 	return w.writers.Wait()
 }
 
+// begin makes all that came before void.
 func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	if w.out != nil {
 		w.out.Abort()
@@ -158,14 +189,25 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 		}
 	}
 	w.znodes.Reset()
-	w.rewriter, w.out, w.ends = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[int32][]partition.Offset{}
+	w.suspects = map[*Section]suspects{}
+	w.rewriter, w.out, w.ends = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
 	return backupfile.JSON(w.out, backupfile.KindHeader, h)
 }
 
-func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.out.Znode) }
+// znode takes a znode that the catalog has.
+func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
 
-func (w *restorer) partition(s *Section) error {
-	w.endPartition()
+func (w *restorer) emit(z *backupfile.Znode) error {
+	if w.verifies {
+		z.Data = nil
+	}
+	return w.out.Znode(z)
+}
+
+func (w *restorer) partition(s *Section) {
+	if w.endPartition(); w.verifies {
+		return
+	}
 	blocks := make(chan []byte, 1)
 	w.blocks = blocks
 	w.writers.Go(func() error {
@@ -177,20 +219,32 @@ func (w *restorer) partition(s *Section) error {
 		}
 		return err
 	})
-	return nil
 }
 
-func (w *restorer) batches(buf []byte) ([]byte, error) {
-	w.blocks <- buf
-	select {
-	case free := <-w.free:
-		return free, nil
-	default:
-		return nil, nil
+// batches takes a buffer with batches of the last partition, and gives one back for the next frame. It waits for the
+// writer of a large buffer, so that there is only one.
+func (w *restorer) batches(buf []byte) (free []byte) {
+	if w.verifies {
+		return buf
 	}
+	if w.blocks <- buf; cap(buf) > backupfile.LargeBytes {
+		w.blocks <- nil
+		w.blocks <- nil // fits once the writer has finished with buf, and has taken the first
+		if len(buf) > backupfile.LargeBytes {
+			return buf
+		}
+	}
+	select {
+	case free = <-w.free:
+	default:
+	}
+	return free
 }
 
 func (w *restorer) recycle(buf []byte) {
+	if buf == nil || cap(buf) > backupfile.LargeBytes {
+		return
+	}
 	select {
 	case w.free <- buf:
 	default:

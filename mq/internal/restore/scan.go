@@ -4,13 +4,22 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
+
+const (
+	// metadataBytesMax bounds a znode of the brokers before it is decoded, which takes many times its size.
+	metadataBytesMax = 8 << 20
+	// offsetMax leaves room for the records that follow.
+	offsetMax = 1 << 62
 )
 
 // Info is backup.Info, where every field is documented.
@@ -18,6 +27,7 @@ type Info struct {
 	Cluster                    string
 	Time                       time.Time
 	Chroot                     string
+	Warning                    string
 	Znodes, Topics, Partitions int
 	Offsets                    int64
 	BatchBytes, StreamBytes    int64
@@ -38,20 +48,26 @@ type Catalog struct {
 	Info   Info
 	Topics map[string]*Topic
 
-	ofCluster bool // false for the backup of an ensemble, whose znodes mean nothing here
+	deleting  map[string]bool // topics whose deletion is certain
+	ofCluster bool            // false for the backup of an ensemble, whose znodes mean nothing here
 }
 
 // Topic is a topic of a Catalog.
 type Topic struct {
 	layout.Topic
-	Config map[string]string
+	Config  map[string]string
+	created int64           // in milliseconds, by the ensemble's clock
+	ends    map[int32]int64 // of the sections so far
 	// States has the partitions that have ever had a leader. Each of these has a Section.
 	States map[int32]layout.PartitionState
 }
 
 // NewCatalog returns a catalog without znodes.
 func NewCatalog(h *backupfile.Header) *Catalog {
-	return &Catalog{Info: Info{Time: h.Time, Chroot: h.Chroot}, Topics: map[string]*Topic{}, ofCluster: h.Brokers > 0}
+	return &Catalog{
+		Info: Info{Time: h.Time, Chroot: h.Chroot, Warning: h.Warning}, Topics: map[string]*Topic{},
+		deleting: map[string]bool{}, ofCluster: h.Brokers > 0,
+	}
 }
 
 // relative returns a znode's path as the brokers see it, or "" if it is outside their chroot.
@@ -67,11 +83,15 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 	c.Info.Znodes++
 	ref := layout.ParsePath(c.relative(z.Path))
 	switch t := c.Topics[ref.Topic]; {
+	case ref.Kind != layout.KindOther && len(z.Data) > metadataBytesMax:
+		err = fmt.Errorf("it has %d bytes, and one of the brokers has %d at most", len(z.Data), metadataBytesMax)
+	case ref.Kind == layout.KindDeleteTopic:
+		c.deleting[ref.Topic] = true
 	case ref.Kind == layout.KindClusterID:
 		c.Info.Cluster, err = layout.DecodeClusterID(z.Data)
 	case ref.Kind == layout.KindTopic && t == nil:
 		if topic, err := layout.DecodeTopic(z.Data); err == nil {
-			c.Topics[ref.Topic] = &Topic{Topic: topic, States: map[int32]layout.PartitionState{}}
+			c.Topics[ref.Topic] = &Topic{Topic: topic, States: map[int32]layout.PartitionState{}, created: z.Ctime, ends: map[int32]int64{}}
 			c.Info.Topics++
 		}
 	case ref.Kind == layout.KindTopicConfig && t != nil:
@@ -85,8 +105,9 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 	return nil
 }
 
-// AddSection counts a partition.
+// AddSection counts a partition of one of the Topics.
 func (c *Catalog) AddSection(s *Section) {
+	c.Topics[s.Topic].ends[s.Partition] = s.End
 	c.Info.Partitions++
 	c.Info.Offsets += s.End - s.Start
 }
@@ -99,7 +120,7 @@ func (s *Section) Follow(next int64, batches []byte) (int64, error) {
 		switch {
 		case err != nil:
 			return 0, backupfile.Damaged("%s-%d at offset %d: %v", s.Topic, s.Partition, next, err)
-		case h.NextOffset() <= next, h.NextOffset() > s.End, h.BaseOffset < next && next != s.Start:
+		case h.BaseOffset < 0, h.NextOffset() <= next, h.NextOffset() > s.End, h.BaseOffset < next && next != s.Start:
 			return 0, backupfile.Damaged("%s-%d at offset %d: a batch from %d to %d, and the end is %d",
 				s.Topic, s.Partition, next, h.BaseOffset, h.NextOffset(), s.End)
 		}
@@ -108,24 +129,14 @@ func (s *Section) Follow(next int64, batches []byte) (int64, error) {
 	return next, nil
 }
 
-// sink takes the contents of a backup, in order.
-type sink interface {
-	// begin makes all that came before void.
-	begin(h *backupfile.Header, c *Catalog) error
-	// znode takes a znode that the catalog has.
-	znode(z *backupfile.Znode) error
-	partition(s *Section) error
-	// batches takes a buffer with batches of the last partition, and gives one back for the next frame.
-	batches(buf []byte) (free []byte, err error)
-}
-
-// scanner checks that the frames of a backup fit together.
+// scanner checks that the frames of a backup fit together, and gives their contents to a restorer.
 type scanner struct {
-	sink    sink
+	to      *restorer
 	catalog *Catalog
 	seen    map[logID]string // with the name of the topic
 	section *Section         // nil before the first
 	next    int64            // its next offset
+	epoch   int32            // the leader epoch of its last batch
 }
 
 // logID decides a partition's directory, which no two may share.
@@ -135,8 +146,8 @@ type logID struct {
 }
 
 // scan reads a backup to its end.
-func scan(ctx context.Context, r io.Reader, to sink) (Info, error) {
-	in, s := backupfile.NewReader(r), scanner{sink: to}
+func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
+	in, s := backupfile.NewReader(r), scanner{to: to}
 	var buf []byte
 	for ctx.Err() == nil {
 		kind, payload, err := in.Next(buf)
@@ -146,16 +157,15 @@ func scan(ctx context.Context, r io.Reader, to sink) (Info, error) {
 			return s.catalog.Info, s.checkComplete()
 		case err != nil:
 		case kind == backupfile.KindHeader:
-			s = scanner{sink: to, catalog: NewCatalog(&in.Header), seen: map[logID]string{}}
+			s = scanner{to: to, catalog: NewCatalog(&in.Header), seen: map[logID]string{}}
 			err = to.begin(&in.Header, s.catalog)
 		case kind == backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, s.znode)
 		case kind == backupfile.KindPartition:
 			err = s.partition(payload)
 		case kind == backupfile.KindBatches:
-			s.catalog.Info.BatchBytes += int64(len(payload))
-			if s.next, err = s.section.Follow(s.next, payload); err == nil {
-				buf, err = to.batches(payload)
+			if err = s.batches(payload); err == nil {
+				buf = to.batches(payload)
 			}
 		}
 		if err != nil {
@@ -169,7 +179,7 @@ func (s *scanner) znode(z *backupfile.Znode) error {
 	if err := s.catalog.AddZnode(z); err != nil {
 		return err
 	}
-	return s.sink.znode(z)
+	return s.to.znode(z)
 }
 
 func (s *scanner) partition(payload []byte) error {
@@ -185,12 +195,38 @@ func (s *scanner) partition(payload []byte) error {
 		id.topic = t.ID
 		_, known = t.States[next.Partition]
 	}
-	if !known || s.seen[id] != "" || next.Start < 0 || next.End < next.Start {
+	if !known || s.seen[id] != "" || next.Start < 0 || next.End < next.Start || next.End > offsetMax {
 		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
 	}
-	s.seen[id], s.section, s.next = next.Topic, next, next.Start
+	s.seen[id], s.section, s.next, s.epoch = next.Topic, next, next.Start, -1
 	s.catalog.AddSection(next)
-	return s.sink.partition(next)
+	s.to.partition(next)
+	return nil
+}
+
+// batches checks all that a log checks before it takes batches.
+func (s *scanner) batches(payload []byte) (err error) {
+	p := s.section
+	s.catalog.Info.BatchBytes += int64(len(payload))
+	if s.next, err = p.Follow(s.next, payload); err != nil {
+		return err
+	}
+	latest := s.catalog.Topics[p.Topic].States[p.Partition].LeaderEpoch
+	_, err = codec.EachBatch(payload, 0, func(h *batch.Header, b []byte) error {
+		if h.LeaderEpoch < s.epoch || h.LeaderEpoch > latest {
+			return fmt.Errorf("its leader epoch is %d, want %d to %d", h.LeaderEpoch, s.epoch, latest)
+		}
+		s.epoch = h.LeaderEpoch
+		err := h.VerifyCRC(b)
+		if err == nil && h.IsControl() {
+			_, err = batch.ParseMarker(*h, b)
+		}
+		return err
+	})
+	if err != nil {
+		return backupfile.Damaged("%s-%d: %v", p.Topic, p.Partition, err)
+	}
+	return nil
 }
 
 // checkSection checks that the last partition has all its batches.
@@ -202,6 +238,9 @@ func (s *scanner) checkSection() error {
 }
 
 func (s *scanner) checkComplete() error {
+	if s.catalog.ofCluster && s.catalog.Info.Cluster == "" {
+		return backupfile.Damaged("it lacks the cluster's id")
+	}
 	for name, t := range s.catalog.Topics {
 		for i := range t.States {
 			if s.seen[logID{t.ID, i}] != name {
@@ -210,32 +249,4 @@ func (s *scanner) checkComplete() error {
 		}
 	}
 	return s.checkSection()
-}
-
-// Verify is backup.Verify.
-func Verify(ctx context.Context, r io.Reader) (Info, error) { return scan(ctx, r, new(verifier)) }
-
-// verifier is a sink that verifies the checksums of the batches.
-type verifier struct{ section *Section }
-
-func (*verifier) begin(*backupfile.Header, *Catalog) error { return nil }
-func (*verifier) znode(*backupfile.Znode) error            { return nil }
-
-func (v *verifier) partition(s *Section) error {
-	v.section = s
-	return nil
-}
-
-func (v *verifier) batches(buf []byte) ([]byte, error) {
-	for rest := buf; len(rest) > 0; {
-		h, b, after, err := batch.Cut(rest)
-		if err == nil {
-			err = h.VerifyCRC(b)
-		}
-		if err != nil {
-			return nil, backupfile.Damaged("%s-%d at offset %d: %v", v.section.Topic, v.section.Partition, h.BaseOffset, err)
-		}
-		rest = after
-	}
-	return buf, nil
 }

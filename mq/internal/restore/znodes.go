@@ -22,6 +22,9 @@ const (
 	producerIDsSkipped  = 1_000_000_000
 )
 
+// systemPath is ZooKeeper's own znode, and the parent of layout.ChrootPath.
+const systemPath = "/zookeeper"
+
 // rewriter turns the znodes of a backup into those of the new cluster.
 type rewriter struct {
 	header      backupfile.Header
@@ -31,6 +34,7 @@ type rewriter struct {
 	replicas    map[string][][]int32 // by topic and partition
 	placed      int                  // partitions so far
 	hasIDs      bool                 // the block of producer ids has come
+	hasSystem   bool                 // so has systemPath
 	clusterID   backupfile.Znode     // without its data
 }
 
@@ -56,10 +60,12 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	path := w.catalog.relative(z.Path)
 	ref := layout.ParsePath(path)
 	switch t := w.catalog.Topics[ref.Topic]; {
-	case ofOldBrokers(path):
+	case ofOldBrokers(path), z.Path == layout.ChrootPath && w.catalog.ofCluster:
 		return nil
 	case path == layout.IncarnationsPath:
 		return w.register(z, emit)
+	case z.Path == systemPath:
+		w.hasSystem = true
 	case ref.Kind == layout.KindClusterID:
 		w.clusterID = *z
 		w.clusterID.Data, w.clusterID.ACL = nil, slices.Clone(z.ACL)
@@ -97,12 +103,23 @@ func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znod
 	return err
 }
 
-// finish emits a block of producer ids if the original had given out none at the time of the backup.
+// finish emits the note of the chroot, and a block of producer ids if the original had given out none at the time of
+// the backup.
 func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
+	if !w.catalog.ofCluster {
+		return nil
+	}
+	if w.header.Chroot != "" && w.hasSystem {
+		z := w.clusterID // which is as closed as the new znodes should be
+		z.Path, z.Data = layout.ChrootPath, []byte(w.header.Chroot)
+		if err := emit(&z); err != nil {
+			return err
+		}
+	}
 	if w.hasIDs {
 		return nil
 	}
-	z := w.clusterID // which is as closed as the block would be
+	z := w.clusterID
 	z.Path, z.Data = w.header.Chroot+layout.ProducerIDPath, layout.EncodeProducerIDBlock(layout.ProducerIDBlock{End: producerIDsSkipped - 1})
 	return emit(&z)
 }

@@ -50,12 +50,19 @@ type Registration struct {
 	// FormerDead says that the process of the former registration is known to be dead: that process ran since this
 	// machine started, and this one holds the lock of its data directory.
 	FormerDead bool
+	// Lock is layout.Broker.Lock.
+	Lock string
+}
+
+// holdsLockOf reports whether this process has the very lock that a registered one had, which is therefore dead.
+func (r *Registration) holdsLockOf(former *layout.Broker) bool {
+	return r.Lock != "" && r.Lock == former.Lock
 }
 
 // Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
 func (s *Session) Register(ctx context.Context, r Registration) error {
 	version := r.Version
-	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
+	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
 	ops := replica.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
 	path := layout.BrokerPath(s.cfg.BrokerID)
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
@@ -125,7 +132,7 @@ func (s *Session) overtaken(ctx context.Context, version int32) bool {
 // CheckCluster refuses a start that would harm others, before the broker has changed any ISR: a start in a cluster of
 // Apache Kafka, or under the id of a live broker. Both happen when a server.properties is copied unchanged. owns
 // reports whether one of the given directories is this broker's.
-func (s *Session) CheckCluster(ctx context.Context, owns func([]layout.Directory) bool) error {
+func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([]layout.Directory) bool) error {
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
 	for _, t := range img.Topics {
@@ -139,12 +146,12 @@ func (s *Session) CheckCluster(ctx context.Context, owns func([]layout.Directory
 		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
 			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
 	}
-	return s.awaitDuplicateID(ctx, owns)
+	return s.awaitDuplicateID(ctx, r, owns)
 }
 
-// awaitDuplicateID waits while the broker's id is registered with another data directory. That registration ends if the
-// disk was replaced.
-func (s *Session) awaitDuplicateID(ctx context.Context, owns func([]layout.Directory) bool) error {
+// awaitDuplicateID waits while the broker's id is registered with another data directory, or at other addresses with
+// what may be the original of this one. That registration ends if the disk was replaced, or the broker has moved.
+func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns func([]layout.Directory) bool) error {
 	id := s.cfg.BrokerID
 	data, _, err := s.ZK.Get(ctx, layout.IncarnationPath(id))
 	if errors.Is(err, zk.ErrNoNode) {
@@ -153,17 +160,21 @@ func (s *Session) awaitDuplicateID(ctx context.Context, owns func([]layout.Direc
 	if err != nil {
 		return err
 	}
-	if former, err := layout.DecodeIncarnation(data); err != nil || owns(former.Directories) {
+	former, err := layout.DecodeIncarnation(data)
+	if err != nil {
 		return err
 	}
+	own := owns(former.Directories)
 	for expiry, told := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; told = true {
 		overdue := expiry.Overdue(ctx)
 		other := s.view.Image().Brokers[id]
 		switch {
-		case other == nil:
+		case other == nil, own && (r.holdsLockOf(&other.Broker) || slices.Equal(other.Endpoints, r.Endpoints)):
 			return nil
 		case overdue:
 			return registeredError(id, other.Endpoints)
+		case !told && own:
+			s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 		case !told:
 			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
 		}
@@ -179,11 +190,11 @@ func registeredError(id int32, at []layout.Endpoint) error {
 }
 
 // formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
-// cluster need not wait for that session to expire. There are none unless the process is known to be dead and this one
-// listens on the same addresses. They go into the multi that registers, where the incarnation's version proves that no
-// third process has registered since.
+// cluster need not wait for that session to expire. There are none unless this process holds that one's lock, or
+// listens on the same addresses in the same boot. They go into the multi that registers, where the incarnation's
+// version proves that no third process has registered since.
 func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.Op {
-	if !r.FormerDead {
+	if !r.FormerDead && r.Lock == "" {
 		return nil
 	}
 	path := layout.BrokerPath(s.cfg.BrokerID)
@@ -191,7 +202,7 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.
 	if err != nil || found[0].Err != nil {
 		return nil
 	}
-	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !slices.Equal(reg.Endpoints, r.Endpoints) {
+	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !r.holdsLockOf(&reg) && !(r.FormerDead && slices.Equal(reg.Endpoints, r.Endpoints)) {
 		return nil
 	}
 	ops := []layout.Op{layout.Delete(path, layout.AnyVersion)}

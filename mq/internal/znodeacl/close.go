@@ -106,7 +106,7 @@ type walk struct {
 // misses.
 func (w *walk) run(ctx context.Context) error {
 	single := append([]string{layout.BrokerIDsPath}, sharedParents...)
-	if w.policy.chroot != "" {
+	if *w.policy.chroot.Load() != "" {
 		single = append(single, "/")
 	}
 	for _, path := range single {

@@ -14,7 +14,7 @@ import (
 
 // Policy decides which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
 type Policy struct {
-	chroot string
+	chroot atomic.Pointer[string]
 	// owners are the identities of a node's broker, which alone may read and write. It is empty for a standalone
 	// broker, which follows Kafka: the session's identities may write, and everybody may read the znodes without
 	// passwords.
@@ -27,7 +27,16 @@ type Policy struct {
 // New returns the policy of a broker whose ZooKeeper client has this chroot. A node passes the identities of its
 // broker's login as owners.
 func New(chroot string, owners ...zk.ID) *Policy {
-	return &Policy{chroot: strings.TrimSuffix(chroot, "/"), owners: owners}
+	p := &Policy{owners: owners}
+	p.SetChroot(chroot)
+	return p
+}
+
+// SetChroot is for a node that learns its chroot from its ensemble.
+func (p *Policy) SetChroot(chroot string) {
+	if p != nil {
+		p.chroot.Store(new(strings.TrimSuffix(chroot, "/")))
+	}
 }
 
 func (p *Policy) private() bool { return len(p.owners) > 0 }
@@ -133,10 +142,11 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 			return true
 		}
 	}
-	if within(p.chroot, path) {
+	chroot := *p.chroot.Load()
+	if within(chroot, path) {
 		return false
 	}
-	path, ok := strings.CutPrefix(path, p.chroot)
+	path, ok := strings.CutPrefix(path, chroot)
 	return !ok || !slices.Contains(sharedParents, path) && !slices.ContainsFunc(roots, func(root string) bool { return within(path, root) })
 }
 

@@ -8,7 +8,9 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
+	"unicode"
 
 	"golang.org/x/sync/errgroup"
 
@@ -162,7 +164,7 @@ func restore(c *call) error {
 	}
 	c.printf("restored the backup of %s\n", describeBackup(info))
 	if info.Chroot != "" {
-		c.warnf("vivarium restore: the brokers need the chroot %s, as the original's had\n", info.Chroot)
+		c.warnf("vivarium restore: the brokers' znodes are below %q: node and up find that chroot, and broker needs it in zookeeper.connect\n", info.Chroot)
 	}
 	if age := time.Since(info.Time); age > oldBackup {
 		c.warnf("vivarium restore: the backup is %v old, and retention will remove what has expired since; "+
@@ -186,7 +188,18 @@ func (c *call) readBackup(name string, read func(io.Reader) (backup.Info, error)
 		r.Reader = f
 	}
 	info, err := read(r)
+	if info.Warning != "" {
+		c.warnf("warning: %s\n", strings.Map(printable, info.Warning))
+	}
 	return info, cmp.Or(errors.Unwrap(err), err) // without the name of the operation
+}
+
+// printable keeps the text of a stream from controlling the terminal.
+func printable(r rune) rune {
+	if unicode.IsPrint(r) {
+		return r
+	}
+	return unicode.ReplacementChar
 }
 
 type progressReader struct {
