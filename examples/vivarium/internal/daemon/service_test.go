@@ -8,8 +8,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -50,6 +52,33 @@ func checkUnit(t *testing.T, name, verb string) {
 	}
 	require.NotContains(t, verify(string(text)), name)
 	require.Contains(t, verify(strings.Replace(string(text), "WatchdogSec=", "WatchdogSeconds=", 1)), name)
+}
+
+// The node's ExecStart line runs, and the process does what the unit's other lines expect of it.
+func TestNodeUnitRuns(t *testing.T) {
+	text, err := os.ReadFile("../../service/vivarium-node.service")
+	require.NoError(t, err)
+	value := func(key string) string {
+		return string(regexp.MustCompile(`(?m)^` + key + `=(.*)$`).FindSubmatch(text)[1])
+	}
+	state := t.TempDir()
+	start := func(flags string) *process {
+		line := strings.NewReplacer("/var/lib/"+value("StateDirectory"), state, "$NODE_FLAGS", flags).Replace(value("ExecStart"))
+		return startProcess(t, strings.Fields(line)[1:]...)
+	}
+	manager, ports := serviceManager(t, filepath.Join(t.TempDir(), "notify")), freePorts(t, 3)
+	t.Setenv("WATCHDOG_USEC", "200000")
+	p := start(fmt.Sprintf("-id 1 -hosts 127.0.0.1:%d:%d:%d", ports[0], ports[1], ports[2]))
+	hearUntil(t, manager, "READY=1")
+	hearUntil(t, manager, "WATCHDOG=1")
+	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+	hearUntil(t, manager, "STOPPING=1")
+	require.NoError(t, p.cmd.Wait())
+	require.DirExists(t, filepath.Join(state, "mq-1"))
+
+	p = start("")
+	require.Error(t, p.cmd.Wait())
+	require.Equal(t, value("RestartPreventExitStatus"), strconv.Itoa(p.cmd.ProcessState.ExitCode()))
 }
 
 // initScript runs the init script with one configuration file.

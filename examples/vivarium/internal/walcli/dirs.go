@@ -6,12 +6,16 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // dirRow is a topic's directory or, with -partitions, a partition's.
@@ -33,24 +37,31 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	r := &dataRepair{dataCheck: newDataCheck(ctx, nil, stdout)}
+	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
 	for _, path := range paths {
 		before := len(r.dirs)
 		if err := r.find(filepath.Clean(path)); err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(r.dirs[before:], isBrokerDir) {
+		if len(r.dirs) == before && !r.isLogDir(filepath.Clean(path)) {
 			return fmt.Errorf("there is no data directory of a broker at or below %s", path)
 		}
 	}
-	rows := []dirRow{}
-	for _, dir := range slices.DeleteFunc(r.dirs, func(dir string) bool { return !isBrokerDir(dir) }) {
-		replicas, err := mq.ListDataDir(dir)
-		if err != nil {
-			return err
-		}
-		rows = appendDirRows(rows, replicas, *each)
+	if !slices.ContainsFunc(r.dirs, isBrokerDir) {
+		return fmt.Errorf("there is no data directory of a broker at or below %s", strings.Join(paths, " "))
 	}
+	var replicas []mq.StoredReplica
+	for _, dir := range r.dirs {
+		if isBrokerDir(dir) {
+			found, err := mq.ListDataDir(dir)
+			if err != nil {
+				return err
+			}
+			replicas = append(replicas, found...)
+		}
+	}
+	r.nameTopics(replicas, stderr)
+	rows := dirRows(replicas, *each)
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(rows)
 	}
@@ -66,7 +77,64 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return table.Flush()
 }
 
-func appendDirRows(rows []dirRow, replicas []mq.StoredReplica, each bool) []dirRow {
+// topicZnode matches the path of a topic's znode, below any chroot.
+var topicZnode = regexp.MustCompile(`/brokers/topics/([\w.-]+)$`)
+
+// nameTopics looks the topics that a broker has not named up in the znodes of stopped ZooKeeper servers.
+func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
+	unnamed := func(p mq.StoredReplica) bool { return p.Topic == "" }
+	var failed []error
+	for _, dir := range r.serverDirs() {
+		if !slices.ContainsFunc(replicas, unnamed) {
+			break
+		}
+		names := map[string]string{}
+		err := zk.ReadDataDir(dir, r.logDirOf(dir), func(path string, data []byte) {
+			var topic struct {
+				ID string `json:"topic_id"`
+			}
+			if m := topicZnode.FindStringSubmatch(path); m != nil && json.Unmarshal(data, &topic) == nil {
+				names[topic.ID] = m[1]
+			}
+		})
+		if err != nil {
+			failed = append(failed, err)
+		}
+		for i, p := range replicas {
+			replicas[i].Topic = cmp.Or(p.Topic, names[filepath.Base(filepath.Dir(p.Path))])
+		}
+	}
+	if slices.ContainsFunc(replicas, unnamed) {
+		for _, err := range failed {
+			fmt.Fprintln(stderr, "vivarium dirs:", err)
+		}
+		fmt.Fprintln(stderr, "vivarium dirs: some topics are deleted, or only ZooKeeper has their names: add the directory of a stopped server, or find their ids with vivarium topics --describe")
+	}
+}
+
+// serverDirs returns the servers' directories that were found, and those that a cluster or a node keeps beside the
+// brokers'.
+func (r *dataRepair) serverDirs() (dirs []string) {
+	for _, dir := range r.dirs {
+		if !isBrokerDir(dir) {
+			dirs = append(dirs, dir)
+			continue
+		}
+		for _, root := range []string{filepath.Join(dir, ".."), filepath.Join(dir, "..", "..", "zk")} {
+			entries, _ := os.ReadDir(root) // it need not exist
+			for _, e := range entries {
+				if beside := filepath.Join(root, e.Name()); strings.HasPrefix(e.Name(), "zk-") && isDamagedServerDir(beside) {
+					dirs = append(dirs, beside)
+				}
+			}
+		}
+	}
+	slices.Sort(dirs)
+	return slices.Compact(dirs)
+}
+
+func dirRows(replicas []mq.StoredReplica, each bool) []dirRow {
+	rows := []dirRow{}
 	for _, r := range replicas {
 		row := dirRow{Topic: r.Topic, Directory: filepath.Dir(r.Path)}
 		if each {

@@ -2,6 +2,7 @@ package walcli_test
 
 import (
 	"encoding/json"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -34,4 +35,18 @@ func TestDirs(t *testing.T) {
 	}
 	require.Contains(t, dirs(1, filepath.Join(dir, "zk-1")), "no data directory of a broker")
 	dirs(2)
+
+	// The first release left the names to ZooKeeper.
+	for _, state := range []string{"closed", "killed"} {
+		old := t.TempDir()
+		require.NoError(t, os.CopyFS(old, os.DirFS("../../../../mq/testdata/format1/"+state)))
+		broker, elsewhere := filepath.Join(old, "mq-1"), filepath.Join(t.TempDir(), "zookeeper")
+		named := dirs(0, old)
+		require.Contains(t, named, "\n__consumer_offsets ")
+		require.NotContains(t, named, "unknown")
+		require.Equal(t, named, dirs(0, broker))
+		require.NoError(t, os.Rename(filepath.Join(old, "zk-1"), elsewhere))
+		require.Regexp(t, `(?s)add the directory of a stopped server.*\(unknown\)`, dirs(0, broker))
+		require.Equal(t, named, dirs(0, broker, elsewhere))
+	}
 }
