@@ -273,6 +273,7 @@ func damageMetadata(r *run, victim *node) {
 	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return len(matches(r, victim, pattern)) == 0 })
 	paths := matches(r, victim, patterns[r.rand.IntN(len(patterns))])
 	path := paths[r.rand.IntN(len(paths))]
+	victim.unpacked = victim.unpacked || filepath.Base(filepath.Dir(path)) == "packed"
 	flipBit(r, path, usedBytes(r, path))
 }
 
