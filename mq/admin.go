@@ -84,6 +84,10 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 		return errs
 	})
 	c.awaitDeletion(ctx, deleted)
+	view := c.cluster.View()
+	if used := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics[name] == nil }); len(used) > 0 {
+		c.cluster.RefreshSoon(used...) // so that idle producers let go of them
+	}
 	return err
 }
 

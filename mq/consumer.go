@@ -208,13 +208,13 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		k.cancel()
 		return nil, err
 	}
-	c.cluster.Subscribe(k.ctx, k.metadataChanged)
-	added := c.cluster.Track(false, cfg.Topics...)
+	topics := slices.Clone(cfg.Topics)
 	for tp := range cfg.Partitions {
-		added = c.cluster.Track(false, tp.Topic) || added
+		topics = append(topics, tp.Topic)
 	}
-	if added {
-		c.cluster.RefreshSoon()
+	c.cluster.Track(k.ctx, false, k.metadataChanged, topics...)
+	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics[name] == nil }) {
+		c.cluster.RefreshSoon(topics...)
 	}
 	k.wg.Go(k.run)
 	if k.group != nil {

@@ -139,12 +139,10 @@ func (c *Consumer) metadataChanged() {
 	v := c.c.cluster.View()
 	c.noteTopicsLocked(v, false)
 	c.reportHiddenLocked(v)
-	leaderless := false
 	for _, pp := range c.mu.partitions {
-		leaderless = !c.followLocked(v, pp) || leaderless
-	}
-	if leaderless {
-		c.c.cluster.RefreshSoon()
+		if !c.followLocked(v, pp) {
+			c.c.cluster.RefreshSoon(pp.tp.Topic)
+		}
 	}
 	wake.Up(c.topicsNew)
 }

@@ -22,7 +22,8 @@ import (
 // join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join
 // again. With ConsumerConfig.Partitions the consumer never joins and only commits.
 type consumerGroup struct {
-	trouble retry.Lasting // guarded by Consumer.mu
+	untrack context.CancelFunc // see track; may be nil
+	trouble retry.Lasting      // guarded by Consumer.mu
 
 	c           *Consumer
 	coordinator groupClient
@@ -208,10 +209,10 @@ func (g *consumerGroup) rejoinOn(err error) error {
 // assignAll computes the assignment of the whole group, as its leader.
 func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
-	g.c.c.cluster.Track(false, topics...)
+	g.track(topics)
 	attempt, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
 	defer cancel()
-	if err := g.c.c.cluster.Refresh(attempt); err != nil {
+	if err := g.c.c.cluster.Refresh(attempt, topics...); err != nil {
 		return nil, err
 	}
 	name := deref(joined.Protocol)
@@ -270,8 +271,19 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 			g.counts[tp.Topic]++
 		}
 	}
-	g.c.c.cluster.Track(false, slices.Collect(maps.Keys(g.counts))...)
-	_ = g.c.c.cluster.Refresh(ctx) // keepSession then compares the counts
+	topics := slices.Collect(maps.Keys(g.counts))
+	g.track(topics)
+	_ = g.c.c.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
+}
+
+// track has the client follow the topics of all members, in place of those of the last call.
+func (g *consumerGroup) track(topics []string) {
+	if g.untrack != nil {
+		defer g.untrack()
+	}
+	var ctx context.Context
+	ctx, g.untrack = context.WithCancel(g.c.ctx)
+	g.c.c.cluster.Track(ctx, false, g.c.metadataChanged, topics...)
 }
 
 // partitionCounts returns how many partitions each topic has, 0 for those that are not there.

@@ -241,7 +241,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	c := m.c
 	want, all := m.wanted()
 	if !all {
-		c.c.cluster.RefreshSoon()
+		c.c.cluster.RefreshSoon(c.cfg.Topics...)
 	}
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
 	case len(revoked) > 0:

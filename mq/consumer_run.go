@@ -72,7 +72,7 @@ func (c *Consumer) runTopics() {
 		select {
 		case <-c.topicsNew:
 		case <-again:
-			c.c.cluster.RefreshSoon()
+			c.c.cluster.RefreshSoon(c.cfg.Topics...)
 		case <-c.ctx.Done():
 			return
 		}
@@ -108,7 +108,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 				c.reportLocked(&OpError{Op: "start", Subject: tp.String(), Err: ErrNoOffset})
 			}
 			if pp.leader < 0 {
-				c.c.cluster.RefreshSoon()
+				c.c.cluster.RefreshSoon(tp.Topic)
 			}
 			c.refetchLocked(pp)
 		}

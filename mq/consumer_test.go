@@ -590,7 +590,7 @@ func TestConsumerSeekWhileItConnects(t *testing.T) {
 		f.fill("t", 0, 10)
 		dials := &gatedNetwork{Network: f.net.Host("client"), open: make(chan struct{})}
 		client := f.connect(func(cfg *ClientConfig) { cfg.Network = dials })
-		client.cluster.Track(false, "t")
+		client.cluster.Track(client.ctx, false, nil, "t")
 		require.NoError(t, client.cluster.Refresh(t.Context()))
 		dials.shut.Store(true)
 		c, err := client.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{"t", 0}: 10}})

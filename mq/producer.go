@@ -125,6 +125,11 @@ type Producer struct {
 		sinks  map[int32]*producerSink
 	}
 	requests atomic.Int64 // numbers the produce requests
+	// expiry runs while records wait, and once more.
+	expiry struct {
+		timer *time.Timer
+		set   atomic.Bool
+	}
 	flushing atomic.Int32 // calls of Flush in progress: nothing lingers meanwhile
 }
 
@@ -141,6 +146,8 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	p.finisher.init(p)
 	p.waits.New = newSyncWait
 	p.identity.init()
+	p.expiry.timer = time.AfterFunc(time.Hour, p.expire)
+	p.expiry.timer.Stop()
 	p.mu.sinks = make(map[int32]*producerSink)
 	if cfg.TransactionalID != "" {
 		p.txns = newTransactor(p)
@@ -149,8 +156,6 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 		p.cancel()
 		return nil, err
 	}
-	c.cluster.Subscribe(p.ctx, p.metadataChanged)
-	p.wg.Go(p.expire)
 	return p, nil
 }
 
@@ -333,6 +338,7 @@ func (p *Producer) Close() error {
 			pp.close(ErrClosed)
 		}
 	}
+	p.expiry.timer.Stop()
 	p.end.end([]*callback{&p.finisher.callback}, func() {
 		p.wg.Wait()
 		if p.txns != nil {

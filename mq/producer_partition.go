@@ -92,6 +92,9 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	}
 	if fresh {
 		pp.queue = append(pp.queue, b)
+		if pp.p.expireLater(); pp.sink == nil {
+			pp.p.c.cluster.RefreshSoon(pp.topic.name)
+		}
 		if pp.p.txns != nil {
 			pp.p.txns.touch(pp)
 		}
@@ -510,6 +513,13 @@ func (pp *producerPartition) expire(now time.Time) {
 		pp.bumpEpochLocked()
 	}
 	pp.scheduleLocked()
+}
+
+// unfinished reports whether the partition has batches that are neither written nor failed.
+func (pp *producerPartition) unfinished() bool {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	return len(pp.queue)+len(pp.sent) > 0
 }
 
 // flush ends a linger and adds w to all unfinished batches.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -26,6 +25,7 @@ type producerTopic struct {
 	partitions atomic.Pointer[[]*producerPartition] // replaced when the topic grows, or is created anew with fewer
 	sticky     atomic.Int32
 	missing    time.Time // since when the cluster does not know the topic; guarded by the producer's mutex
+	untrack    context.CancelFunc
 }
 
 // moveSticky moves the sticky partition away from the given one, if another partition has a leader.
@@ -56,10 +56,10 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	if err := checkTopicNames(name); err != nil {
 		return nil, err
 	}
-	p.c.cluster.Track(p.cfg.AutoCreateTopics, name)
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
+	p.c.cluster.Track(ctx, p.cfg.AutoCreateTopics, nil, name)
 	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
 		if tv := v.Topics[name]; tv != nil {
@@ -70,7 +70,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 				return nil, code
 			}
 		}
-		if err := p.c.cluster.Refresh(ctx); err != nil {
+		if err := p.c.cluster.Refresh(ctx, name); err != nil {
 			if p.ctx.Err() != nil {
 				return nil, ErrClosed
 			}
@@ -94,7 +94,7 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 		if partitions := *t.partitions.Load(); int(number) < len(partitions) {
 			return partitions, nil
 		}
-		if err := p.c.cluster.Refresh(ctx); err != nil {
+		if err := p.c.cluster.Refresh(ctx, t.name); err != nil {
 			switch {
 			case p.ctx.Err() != nil:
 				return nil, ErrClosed
@@ -122,9 +122,12 @@ func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, err
 		topics := maps.Clone(*p.topics.Load())
 		topics[name] = t
 		p.topics.Store(&topics)
+		var tracked context.Context
+		tracked, t.untrack = context.WithCancel(p.ctx)
+		p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, t.metadataChanged, name)
 	}
 	p.mu.Unlock()
-	p.metadataChanged()
+	t.metadataChanged()
 	return t, nil
 }
 
@@ -166,6 +169,8 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 	}
 	if t.missing.IsZero() {
 		t.missing = time.Now()
+		cluster, name := t.p.c.cluster, t.name
+		time.AfterFunc(t.p.cfg.UnknownTopicTimeout+time.Millisecond, func() { cluster.RefreshSoon(name) }) // an idle topic is not polled
 	}
 	return time.Since(t.missing) > t.p.cfg.UnknownTopicTimeout
 }
@@ -174,80 +179,77 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 func (p *Producer) dropLocked(t *producerTopic) {
 	topics := maps.Clone(*p.topics.Load())
 	delete(topics, t.name)
+	t.untrack()
 	p.topics.Store(&topics)
 	for _, pp := range *t.partitions.Load() {
 		pp.close(ErrUnknownTopicOrPartition)
 	}
 }
 
-// metadataChanged gives each partition its leader's sink.
-func (p *Producer) metadataChanged() {
+// metadataChanged gives each partition its leader's sink. It holds the producer's mutex, so that an older view cannot
+// follow a newer one.
+func (t *producerTopic) metadataChanged() {
+	p := t.p
 	p.mu.Lock()
-	if p.mu.closed {
-		p.mu.Unlock()
+	defer p.mu.Unlock()
+	if p.mu.closed || (*p.topics.Load())[t.name] != t {
 		return
 	}
-	v := p.c.cluster.View() // read under the mutex, so that it is the newest
-	type move struct {
-		pp    *producerPartition
-		sink  *producerSink
-		epoch int32
-	}
-	var moves []move
-	leaderless := false
-	for name, t := range *p.topics.Load() {
-		if tv := v.Topics[name]; tv != nil {
-			if t.missingForLongLocked(tv) {
-				p.dropLocked(t)
-				continue
-			}
-			if len(tv.Partitions) > 0 && tv.ID != t.id {
-				t.recreatedLocked(tv.ID, len(tv.Partitions))
-			}
-			t.growLocked(len(tv.Partitions))
+	v := p.c.cluster.View()
+	if tv := v.Topics[t.name]; tv != nil {
+		if t.missingForLongLocked(tv) {
+			p.dropLocked(t)
+			return
 		}
-		for _, pp := range *t.partitions.Load() {
-			id, epoch, ok := v.Leader(name, pp.number)
-			if !ok {
-				t.moveSticky(pp.number) // records without a key should not wait for this leader
-				leaderless = true
-				moves = append(moves, move{pp, nil, epoch})
-				continue
-			}
-			s := p.mu.sinks[id]
-			if s == nil {
-				s = &producerSink{p: p, broker: id}
-				p.mu.sinks[id] = s
-			}
-			moves = append(moves, move{pp, s, epoch})
+		if len(tv.Partitions) > 0 && tv.ID != t.id {
+			t.recreatedLocked(tv.ID, len(tv.Partitions))
 		}
+		t.growLocked(len(tv.Partitions))
 	}
-	for _, m := range moves { // under the mutex, so that an older view cannot follow a newer one
-		m.pp.moved(m.sink, m.epoch)
+	again := false
+	for _, pp := range *t.partitions.Load() {
+		id, epoch, ok := v.Leader(t.name, pp.number)
+		if !ok {
+			t.moveSticky(pp.number) // records without a key should not wait for this leader
+			pp.moved(nil, epoch)
+			again = again || t.missing.IsZero() || pp.unfinished()
+			continue
+		}
+		if p.mu.sinks[id] == nil {
+			p.mu.sinks[id] = &producerSink{p: p, broker: id}
+		}
+		pp.moved(p.mu.sinks[id], epoch)
 	}
-	p.mu.Unlock()
-	if leaderless {
-		p.c.cluster.RefreshSoon()
+	if again {
+		p.c.cluster.RefreshSoon(t.name)
 	}
 }
 
-// expire fails the records that pass DeliveryTimeout, until the producer is closed.
+// expireLater starts the timer of expire, unless it runs.
+func (p *Producer) expireLater() {
+	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
+		p.expiry.timer.Reset(max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond))
+	}
+}
+
+// expire fails the records that have passed DeliveryTimeout. If no record waits, it ends the goroutines of the sinks.
 func (p *Producer) expire() {
-	period, pace := max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond), memnet.Pace(p.c.cfg.Network)
-	tick := time.NewTimer(period)
-	defer tick.Stop()
-	for {
-		select {
-		case <-p.ctx.Done():
-			return
-		case now := <-tick.C:
-			pace.Reset(tick, period)
-			for _, t := range *p.topics.Load() {
-				for _, pp := range *t.partitions.Load() {
-					pp.expire(now)
-				}
-			}
+	p.expiry.set.Store(false)
+	now, waiting := time.Now(), false
+	for _, t := range *p.topics.Load() {
+		for _, pp := range *t.partitions.Load() {
+			pp.expire(now)
+			waiting = waiting || pp.unfinished()
 		}
+	}
+	if waiting {
+		p.expireLater()
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.mu.sinks {
+		s.rest()
 	}
 }
 
@@ -255,7 +257,7 @@ func (p *Producer) warn(msg, partition string, err error) {
 	p.c.cfg.Logger.LogAttrs(p.ctx, slog.LevelWarn, msg, slog.String("partition", partition), slog.Any("err", err))
 }
 
-// producerSink sends to one broker. Its goroutine starts with the first batch and ends with the producer.
+// producerSink sends to one broker. Its goroutine starts with the first batch and ends when the producer is idle.
 type producerSink struct {
 	p      *Producer
 	broker int32
@@ -264,7 +266,7 @@ type producerSink struct {
 	mu struct {
 		sync.Mutex
 		ready    []*producerPartition // with something to send; twice if its leader left and returned
-		more     chan struct{}        // capacity 1: draining has become true; nil: there is no goroutine yet
+		more     chan struct{}        // capacity 1: draining has become true; nil: there is no goroutine
 		draining bool
 		closed   bool
 		inFlight int // requests
@@ -315,8 +317,23 @@ func (s *producerSink) finished() {
 func (s *producerSink) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.closed = true; s.mu.more != nil {
+	s.mu.closed = true
+	s.endGoroutineLocked()
+}
+
+// rest ends the goroutine, unless it has work.
+func (s *producerSink) rest() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.mu.draining {
+		s.endGoroutineLocked()
+	}
+}
+
+func (s *producerSink) endGoroutineLocked() {
+	if s.mu.more != nil {
 		close(s.mu.more)
+		s.mu.more = nil
 	}
 }
 

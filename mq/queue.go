@@ -185,8 +185,9 @@ type Queue struct {
 	wg       sync.WaitGroup // receivers
 	handlers callback
 	end      ending
-	created  onceOK // the topics exist
-	delays   onceOK // the cluster supports delays
+	created  onceOK    // the topics exist
+	tracked  sync.Once // the client follows the topics, from the first Send on
+	delays   onceOK    // the cluster supports delays
 	// stagedDelays: it also supports them in transactions.
 	stagedDelays onceOK
 
@@ -218,7 +219,6 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		q.cancel()
 		return nil, err
 	}
-	c.cluster.Subscribe(q.ctx, q.metadataChanged)
 	return q, nil
 }
 
@@ -398,28 +398,38 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 		return nil, err
 	}
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
-	err = q.c.retry(ctx, func() error {
-		var missing []ConfigChange
-		listKnown := true // a broker of an earlier release would refuse the key
-		for id := range q.c.cluster.View().Brokers {
-			if configs, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
-				return err
-			}
-			changes, err := configs.changes(q.settings(configs))
-			if err != nil { // this broker runs an earlier release
-				return final(err)
-			} else if len(changes) > 0 {
-				missing = changes
-			}
-			listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
+	var missing []ConfigChange
+	err = q.c.retry(ctx, func() (err error) {
+		if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
+			return err
 		}
-		missing = slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown })
-		if len(missing) == 0 {
-			return nil
+		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
+			return err
 		}
-		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...), fmt.Errorf("a broker does not have %s yet", missing[0].Name))
+		if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
+			return err
+		}
+		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
 	})
 	return configs, err
+}
+
+// missingSettings returns the group's configuration, and the changes that one of the brokers lacks.
+func (q *Queue) missingSettings(ctx context.Context) (configs configsByName, missing []ConfigChange, err error) {
+	listKnown := true // a broker of an earlier release would refuse the key
+	for id := range q.c.cluster.View().Brokers {
+		if configs, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
+			return nil, nil, err
+		}
+		changes, err := configs.changes(q.settings(configs))
+		if err != nil { // this broker runs an earlier release
+			return nil, nil, final(err)
+		} else if len(changes) > 0 {
+			missing = changes
+		}
+		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
+	}
+	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil
 }
 
 // configsAt describes a resource's configuration at one broker, without retries.

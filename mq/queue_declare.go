@@ -232,8 +232,8 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
 		r.members = append(r.members, m)
-		q.c.cluster.Track(false, m.topic)
-		q.c.cluster.RefreshSoon()
+		q.c.cluster.Track(r.ctx, false, r.metadataChanged, m.topic)
+		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}
 }
@@ -364,7 +364,7 @@ func (q *Queue) createTopics(ctx context.Context) error {
 			}
 		}
 		if deleted {
-			return q.c.cluster.Refresh(ctx)
+			return q.c.cluster.Refresh(ctx, q.topics...)
 		}
 		return nil
 	})

@@ -186,9 +186,10 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
-	q.c.cluster.Track(false, q.topics...)
-	q.c.cluster.Subscribe(r.ctx, r.metadataChanged)
-	q.c.cluster.RefreshSoon()
+	q.c.cluster.Track(r.ctx, false, r.metadataChanged, q.topics...)
+	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics[name] == nil }) {
+		q.c.cluster.RefreshSoon(q.topics...)
+	}
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
@@ -525,7 +526,7 @@ func (m *shareMember) routeLocked() {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
 		if !ok || view.Topics[m.topic].ID != p.Topic {
 			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
-			m.r.q.c.cluster.RefreshSoon()
+			m.r.q.c.cluster.RefreshSoon(m.topic)
 			continue
 		}
 		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {

@@ -176,8 +176,10 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, w 
 	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
 }
 
-// request sends a record with the inbox's reply address, and yields the replies.
+// request sends a record with the inbox's reply address, and yields the replies. It ends the use that Client.inbox
+// has begun.
 func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
+	defer in.release()
 	id := in.expect(w)
 	defer in.forget(w)
 	if in.closed.Load() {
@@ -210,14 +212,22 @@ type inbox struct {
 	again    redeclarer
 	lookups  singleflight.Group // of the topic's responders
 	requesters
+	// requesters.mu guards these: the calls that use the inbox, and whether it has ended for lack of a topic.
+	uses    int
+	retired bool
 }
 
-// inbox returns the inbox for a topic. Its producer and consumer end with the client.
+// inbox returns the inbox for a topic, for one call of request. Its producer and consumer end with the client, or when
+// one of its topics is deleted and no request waits.
 func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
-	if known, ok := c.inboxes.Load(topic); ok {
+	if known, ok := c.inboxes.Load(topic); ok && known.(*inbox).use() {
 		in := known.(*inbox)
-		if usable, err := in.check(ctx); usable || err != nil {
-			return in, err
+		usable, err := in.check(ctx)
+		if usable && err == nil {
+			return in, nil
+		}
+		if in.release(); err != nil {
+			return nil, err
 		}
 		if c.inboxes.CompareAndDelete(topic, in) {
 			_, _ = in.consumer.Close(), in.producer.Close()
@@ -230,12 +240,13 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	in := &inbox{topic: topic, producer: producer, name: rand.Text()}
+	in := &inbox{topic: topic, producer: producer, name: rand.Text(), uses: 1}
 	if err := in.open(ctx, c, topic); err != nil {
 		return nil, errors.Join(err, producer.Close())
 	}
-	if other, lost := c.inboxes.LoadOrStore(topic, in); lost {
-		return other.(*inbox), errors.Join(producer.Close(), in.consumer.Close())
+	if _, lost := c.inboxes.LoadOrStore(topic, in); lost {
+		_, _ = producer.Close(), in.consumer.Close()
+		return c.inbox(ctx, topic)
 	}
 	if !c.pool.Go(in.run) {
 		in.close()
@@ -309,7 +320,7 @@ func (in *inbox) check(ctx context.Context) (usable bool, err error) {
 	c := in.producer.c
 	if c.missing(in.replies.Topic) {
 		if err = in.declare(ctx); err == nil {
-			err = c.cluster.Refresh(ctx)
+			err = c.cluster.Refresh(ctx, in.replies.Topic)
 		}
 	}
 	t := c.cluster.View().Topics[in.replies.Topic]
@@ -323,11 +334,36 @@ func (in *inbox) metadataChanged() {
 	if c := in.producer.c; len(in.waiting) > 0 && c.missing(in.replies.Topic) {
 		in.again.start(in.producer.ctx, c, in.declare)
 	}
+	in.retireLocked()
+}
+
+// use begins a use, unless the inbox has ended.
+func (in *inbox) use() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.uses++
+	return !in.retired
+}
+
+func (in *inbox) release() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.uses--
+	in.retireLocked()
+}
+
+// retireLocked ends an inbox that is not in use if one of its topics is deleted.
+func (in *inbox) retireLocked() {
+	if c := in.producer.c; in.uses == 0 && !in.retired && c.missing(in.topic, in.replies.Topic) {
+		in.retired = true
+		c.inboxes.CompareAndDelete(in.topic, in)
+		c.pool.Go(func() { _, _ = in.consumer.Close(), in.producer.Close() })
+	}
 }
 
 func (in *inbox) run() {
 	defer in.close()
-	in.producer.c.cluster.Subscribe(in.producer.ctx, in.metadataChanged)
+	in.producer.c.cluster.Track(in.producer.ctx, false, in.metadataChanged, in.topic, in.replies.Topic)
 	for r, err := range in.consumer.Records(context.Background()) {
 		if bad, ok := errors.AsType[*UnreadableError](err); ok {
 			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // cannot fail: the partition is assigned

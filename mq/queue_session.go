@@ -385,7 +385,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 	s.paused = true
 	s.r.reportLasting(&s.partTrouble, fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))
-	s.r.q.c.cluster.RefreshSoon()
+	s.r.q.c.cluster.RefreshSoon(s.m.topic)
 	switch code, _ := errors.AsType[Error](cause); code {
 	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
 		s.m.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))

@@ -30,8 +30,7 @@ const (
 // run keeps the relay connected to its topic's leader until the relay ends.
 func (r *Relay) run() {
 	c := r.c
-	c.cluster.Track(false, r.topic)
-	c.cluster.Subscribe(r.ctx, r.metadataChanged)
+	c.cluster.Track(r.ctx, false, r.metadataChanged, r.topic)
 	defer c.pool.CloseClass(r.class)
 	var trouble retry.Lasting
 	var again redeclarer
@@ -47,7 +46,7 @@ func (r *Relay) run() {
 		}
 		r.changedLocked()
 		r.mu.Unlock()
-		if c.cluster.RefreshSoon(); time.Since(began) > relayPoll {
+		if c.cluster.RefreshSoon(r.topic); time.Since(began) > relayPoll {
 			failures, trouble = 1, retry.Lasting{}
 		}
 		if c.missing(r.topic) {

@@ -34,8 +34,8 @@ type Builder struct {
 	// other parts that the next image must not share with the last
 	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
-	groupsDirty, suspicionsDirty bool
-	security                     securityChanges
+	suspicionsDirty bool
+	security        securityChanges
 }
 
 // topicNodes is what the znodes of one topic said.
@@ -66,10 +66,10 @@ func NewBuilder() *Builder {
 		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]layout.Report{},
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
-			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{}, byID: map[layout.ID]*Topic{},
-			Security:     Security{ACLs: &acl.Set{}},
-			suspicions:   map[int32]int64{},
-			groupConfigs: map[string]map[string]string{},
+			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{},
+			Security:   Security{ACLs: &acl.Set{}},
+			suspicions: map[int32]int64{},
+			mark:       new(byte), brokersMark: new(byte),
 		},
 	}
 }
@@ -237,7 +237,7 @@ func (b *Builder) putOther(ref layout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		b.groupConfigs()[ref.Entity] = c
+		b.setGroupConfig(ref.Entity, &groupConfig{c, n.Mzxid})
 	}
 	return nil
 }
@@ -281,7 +281,7 @@ func (b *Builder) drop(ref layout.Ref) {
 	case layout.KindBrokerConfig:
 		delete(b.brokerConfigs(), ref.Entity)
 	case layout.KindGroupConfig:
-		delete(b.groupConfigs(), ref.Entity)
+		b.setGroupConfig(ref.Entity, nil)
 	case layout.KindACL, layout.KindClientConfig:
 		_ = b.putSecurity(ref, Node{})
 	}
@@ -291,6 +291,7 @@ func (b *Builder) drop(ref layout.Ref) {
 func (b *Builder) other() *Image {
 	if !b.otherDirty {
 		next := *b.image
+		next.mark = new(byte)
 		b.image, b.otherDirty = &next, true
 	}
 	return b.image
@@ -325,9 +326,16 @@ func (b *Builder) brokerConfigs() map[string]map[string]string {
 	return own(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
 }
 
-func (b *Builder) groupConfigs() map[string]map[string]string {
-	b.other().groupsMark = new(byte)
-	return own(b, &b.groupsDirty, func(i *Image) *map[string]map[string]string { return &i.groupConfigs })
+// setGroupConfig sets a group's configuration, or removes it if c is nil.
+func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
+	next := b.other()
+	before := next.groupConfigs.Len()
+	if c == nil {
+		next.groupConfigs = next.groupConfigs.Without(entity)
+	} else {
+		next.groupConfigs = next.groupConfigs.With(entity, c)
+	}
+	next.groupNameBytes += (next.groupConfigs.Len() - before) * len(entity)
 }
 
 // tombstone returns a copy of a tombstone that the next image owns.
@@ -345,7 +353,7 @@ func (b *Builder) tombstone(id layout.ID) *Tombstone {
 func (b *Builder) Image() (img *Image, changed []string) {
 	if len(b.dirty) > 0 {
 		next := b.other()
-		next.Topics, next.byID = maps.Clone(next.Topics), maps.Clone(next.byID)
+		next.Topics = maps.Clone(next.Topics)
 		for name, c := range b.dirty {
 			changed = append(changed, name)
 			if old := next.Topics[name]; old != nil && !c.whole {
@@ -357,9 +365,12 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		slices.Sort(changed)
 		clear(b.dirty)
 	}
+	if b.brokersDirty || b.featuresDirty || b.configsDirty {
+		b.image.brokersMark = new(byte)
+	}
 	b.diagnose()
 	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
-	b.groupsDirty, b.suspicionsDirty = false, false
+	b.suspicionsDirty = false
 	b.finishSecurity()
 	return b.image, changed
 }
@@ -368,8 +379,8 @@ func (b *Builder) Image() (img *Image, changed []string) {
 func (b *Builder) rebuild(next *Image, name string) {
 	if old := next.Topics[name]; old != nil {
 		delete(next.Topics, name)
-		if next.byID[old.ID] == old {
-			delete(next.byID, old.ID)
+		if next.TopicByID(old.ID) == old {
+			next.byID = next.byID.Without(old.ID)
 		}
 	}
 	n := b.topics[name]
@@ -416,6 +427,6 @@ func (n *topicNodes) partition(i int32, replicas []int32) Partition {
 func (img *Image) put(t *Topic) {
 	img.Topics[t.Name] = t
 	if !t.ID.IsZero() {
-		img.byID[t.ID] = t
+		img.byID = img.byID.With(t.ID, t)
 	}
 }

@@ -35,7 +35,7 @@ func (img *Image) Resignations() bool {
 // WithoutBroker returns an image in which a broker is not registered, and so leads nothing.
 func (img *Image) WithoutBroker(id int32) *Image {
 	next := *img
-	next.Brokers = maps.Clone(img.Brokers)
+	next.Brokers, next.mark, next.brokersMark = maps.Clone(img.Brokers), new(byte), new(byte)
 	if delete(next.Brokers, id); next.Controller == id {
 		next.Controller = layout.NoLeader
 	}
@@ -45,9 +45,9 @@ func (img *Image) WithoutBroker(id int32) *Image {
 // WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
 func (img *Image) WithoutLeaders(partitions map[layout.ID][]int32) *Image {
 	next := *img
-	next.Topics, next.byID = maps.Clone(img.Topics), maps.Clone(img.byID)
+	next.Topics, next.mark = maps.Clone(img.Topics), new(byte)
 	for id, indexes := range partitions {
-		old := img.byID[id]
+		old := img.TopicByID(id)
 		if old == nil {
 			continue
 		}

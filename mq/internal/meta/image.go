@@ -1,9 +1,11 @@
 package meta
 
 import (
+	"cmp"
 	"net/url"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
@@ -29,13 +31,19 @@ type Image struct {
 	Diagnosis layout.Diagnosis
 	Security
 
-	byID map[layout.ID]*Topic
+	byID hashtrie.Map[layout.ID, *Topic]
 	// suspicions are the incarnations that /brokers/suspicions names, by broker.
 	suspicions map[int32]int64
 	// groupConfigs are the configurations under /config/groups by entity.
-	groupConfigs map[string]map[string]string
-	// groupsMark is replaced whenever groupConfigs changes.
-	groupsMark *byte
+	groupConfigs      hashtrie.Map[string, *groupConfig]
+	groupNameBytes    int // the length of its keys
+	mark, brokersMark Mark
+}
+
+// groupConfig is a group's own configuration, as the transaction mzxid has left it.
+type groupConfig struct {
+	values map[string]string
+	mzxid  int64
 }
 
 // Broker is a live broker.
@@ -102,14 +110,51 @@ type Tombstone struct {
 
 // GroupConfig returns a group's own configuration, or nil.
 func (img *Image) GroupConfig(group string) map[string]string {
-	return img.groupConfigs[layout.GroupEntity(group)]
+	if c := img.groupConfigs.Get(layout.GroupEntity(group)); c != nil {
+		return c.values
+	}
+	return nil
 }
 
-// SameGroupConfigs reports whether two images are known to have the same configurations of groups.
-func (img *Image) SameGroupConfigs(other *Image) bool { return img.groupsMark == other.groupsMark }
+// GroupVersion returns a number that changes whenever a group's own configuration does. It is 0 without one.
+func (img *Image) GroupVersion(group string) int64 {
+	if c := img.groupConfigs.Get(layout.GroupEntity(group)); c != nil {
+		return c.mzxid
+	}
+	return 0
+}
+
+// Mark stands for a part of an image. Images with the same mark have the same part.
+type Mark *byte
+
+// BrokersMark returns the mark of Brokers, Features and BrokerConfigs.
+func (img *Image) BrokersMark() Mark { return img.brokersMark }
+
+// Mark returns the mark of the whole image. Unlike a pointer to the image, it keeps no memory alive.
+func (img *Image) Mark() Mark { return img.mark }
+
+// ChangedGroups returns the sorted groups whose configurations may differ from those in another image.
+func (img *Image) ChangedGroups(other *Image) (groups []string) {
+	for entity := range img.groupConfigs.Changed(other.groupConfigs) {
+		if group, err := url.PathUnescape(entity); err == nil {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// ChangedTopics returns the sorted names of the topics with ids that may differ from those in another image.
+func (img *Image) ChangedTopics(other *Image) (names []string) {
+	for id := range img.byID.Changed(other.byID) {
+		names = append(names, cmp.Or(img.TopicByID(id), other.TopicByID(id)).Name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
 
 // TopicByID returns the topic with this id, or nil.
-func (img *Image) TopicByID(id layout.ID) *Topic { return img.byID[id] }
+func (img *Image) TopicByID(id layout.ID) *Topic { return img.byID.Get(id) }
 
 // Topic returns a topic's id and how many partitions it has; false if there is none of this name.
 func (img *Image) Topic(name string) (id layout.ID, partitions int, ok bool) {
@@ -225,7 +270,7 @@ func (img *Image) all(has func(a layout.Features) bool) bool {
 
 // ConfiguredGroups returns the groups that have a configuration of their own, in order.
 func (img *Image) ConfiguredGroups() (groups []string) {
-	for entity := range img.groupConfigs {
+	for entity := range img.groupConfigs.All() {
 		if group, err := url.PathUnescape(entity); err == nil && len(img.GroupConfig(group)) > 0 {
 			groups = append(groups, group)
 		}
@@ -236,10 +281,7 @@ func (img *Image) ConfiguredGroups() (groups []string) {
 
 // CountGroupConfigs returns how many groups have a configuration, and the bytes of their znodes' names.
 func (img *Image) CountGroupConfigs() (groups, nameBytes int) {
-	for entity := range img.groupConfigs {
-		nameBytes += len(entity)
-	}
-	return len(img.groupConfigs), nameBytes
+	return img.groupConfigs.Len(), img.groupNameBytes
 }
 
 // Suspected reports whether a registered broker is presumed dead because it refuses connections.

@@ -39,27 +39,34 @@ type session struct {
 	}
 }
 
-// settings caches a group's settings for the newest image.
+// settings caches a group's settings for the newest image. They stay the same *share.Settings while only other groups
+// and topics change.
 type settings struct {
 	topic layout.ID // zero in a session, which needs no wishes
 	last  atomic.Pointer[settingsAt]
 }
 
 type settingsAt struct {
-	img *meta.Image
+	img, brokers meta.Mark
+	version      int64 // meta.Image.GroupVersion
+	named        bool  // the image had the topic
 	*share.Settings
 }
 
 func (c *settings) of(cluster Cluster, group string) *share.Settings {
-	last := c.last.Load()
-	if img := cluster.Image(); last == nil || last.img != img {
-		last = &settingsAt{img, cluster.Settings(img, group)}
-		if t := img.TopicByID(c.topic); t != nil && !c.topic.IsZero() {
-			last.Settings = last.For(t.Name)
-		}
-		c.last.Store(last)
+	last, img := c.last.Load(), cluster.Image()
+	if last != nil && last.img == img.Mark() {
+		return last.Settings
 	}
-	return last.Settings
+	t := img.TopicByID(c.topic)
+	next := &settingsAt{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), named: t != nil}
+	if last != nil && last.brokers == next.brokers && last.version == next.version && last.named == next.named {
+		next.Settings = last.Settings
+	} else if next.Settings = cluster.Settings(img, group); t != nil {
+		next.Settings = next.For(t.Name)
+	}
+	c.last.Store(next)
+	return next.Settings
 }
 
 // session returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.

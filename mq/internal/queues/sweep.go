@@ -1,12 +1,14 @@
 package queues
 
 import (
+	"iter"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -24,34 +26,59 @@ const (
 	sweepsAtOnce = 8
 )
 
-// declarations lists the declared queues of each topic of priority 0, as of an image.
+// declarations lists the declared queues of each topic of priority 0, sorted, as of an image.
 type declarations struct {
 	img    *meta.Image
-	queues map[string][]string
+	queues hashtrie.Map[string, []string]
 }
 
-func (s *Service) declared(img *meta.Image) map[string][]string {
-	if d := s.declarations.Load(); d != nil && d.img.SameGroupConfigs(img) && d.img.ClusterID == img.ClusterID {
-		return d.queues
+// declared returns the declarations of an image. It derives them from the last ones.
+func (s *Service) declared(img *meta.Image) *declarations {
+	last := s.declarations.Load()
+	if last == nil || last.img.ClusterID != img.ClusterID {
+		last = &declarations{img: &meta.Image{}}
 	}
-	queues := map[string][]string{}
-	for _, group := range img.ConfiguredGroups() {
-		for topic := range share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID)) {
-			if !backend.InternalTopic(topic) {
-				queues[topic] = append(queues[topic], group)
-			}
+	if last.img == img {
+		return last
+	}
+	groups := img.ChangedGroups(last.img)
+	added := map[string][]string{}
+	for _, group := range groups {
+		for topic := range declaredTopics(last.img, group) {
+			added[topic] = slices.Clip(added[topic])
+		}
+		for topic := range declaredTopics(img, group) {
+			added[topic] = append(added[topic], group)
 		}
 	}
-	s.declarations.Store(&declarations{img, queues})
-	return queues
+	queues := last.queues
+	for topic, list := range added {
+		for _, group := range last.queues.Get(topic) {
+			if _, changed := slices.BinarySearch(groups, group); !changed {
+				list = append(list, group)
+			}
+		}
+		if slices.Sort(list); len(list) == 0 || backend.InternalTopic(topic) {
+			queues = queues.Without(topic)
+		} else if !slices.Equal(list, last.queues.Get(topic)) {
+			queues = queues.With(topic, list)
+		}
+	}
+	next := &declarations{img, queues}
+	s.declarations.Store(next)
+	return next
 }
 
-// queuesOf returns the declared queues that read a topic.
-func queuesOf(declared map[string][]string, topic string) []string {
+func declaredTopics(img *meta.Image, group string) iter.Seq[string] {
+	return share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID))
+}
+
+// of returns the declared queues that read a topic.
+func (d *declarations) of(topic string) []string {
 	if base := share.BaseTopic(topic); base != topic {
-		return slices.Concat(declared[base], declared[topic])
+		return slices.Concat(d.queues.Get(base), d.queues.Get(topic))
 	}
-	return declared[topic]
+	return d.queues.Get(topic)
 }
 
 func deletesFinished(t *meta.Topic) bool { return t != nil && share.DeletesFinished(t.Config) }
@@ -59,7 +86,7 @@ func deletesFinished(t *meta.Topic) bool { return t != nil && share.DeletesFinis
 // KeepsUnfinished reports whether the sweeper, and not their age, decides when a topic's records go.
 func (s *Service) KeepsUnfinished(topic string) bool {
 	img := s.cfg.Cluster.Image()
-	return deletesFinished(img.Topics[topic]) && len(queuesOf(s.declared(img), topic)) > 0
+	return deletesFinished(img.Topics[topic]) && len(s.declared(img).of(topic)) > 0
 }
 
 // ImageChanged tells the service of a new image. It does not block.
@@ -79,6 +106,8 @@ type sweeper struct {
 	// img is the image that logs goes by. findAt is when the sweeper looks for logs again even so.
 	img    *meta.Image
 	findAt int64
+	// unready lists the topics with a replica that does not lead although the image says so.
+	unready map[string]bool
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -107,8 +136,12 @@ func (l *sweptLog) Note() {}
 
 // sweep runs the sweeper until the service ends.
 func (s *Service) sweep() {
-	k := &sweeper{s: s}
-	defer k.keepLogs(nil)
+	k := &sweeper{s: s, img: &meta.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}}
+	defer func() {
+		for part := range k.logs {
+			k.keepLog(part, nil)
+		}
+	}()
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
@@ -137,15 +170,15 @@ func (s *Service) livePartitions() []*partition {
 // round does what is due, and returns when the next round is.
 func (k *sweeper) round(img *meta.Image) (wakeAt int64) {
 	now := millis()
-	if img != k.img || now >= k.findAt {
-		k.findLogs(img)
+	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
+		k.findLogs(img, now >= k.findAt)
 	}
 	live := k.rouseUsed()
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, sweepsAtOnce)
 	for _, l := range k.logs {
 		if l.changed.Swap(false) && !l.measure() {
-			k.findAt = now
+			k.unready[l.topic.Name] = false
 			continue
 		}
 		for _, w := range l.watches {
@@ -160,7 +193,7 @@ func (k *sweeper) round(img *meta.Image) (wakeAt int64) {
 	}
 	wg.Wait()
 	k.release(img)
-	if wakeAt = k.endRound(now); live {
+	if wakeAt = k.endRound(now); live || len(k.unready) > 0 {
 		return now
 	}
 	return wakeAt
@@ -198,44 +231,71 @@ func (k *sweeper) rouseUsed() (live bool) {
 	return live
 }
 
-// findLogs brings the list of logs and their watches up to date.
-func (k *sweeper) findLogs(img *meta.Image) {
-	logs, reconfigured := make(map[share.Part]*sweptLog, len(k.logs)), k.img == nil || !k.img.SameGroupConfigs(img)
-	defer k.keepLogs(logs)
-	if k.img, k.findAt = img, share.Never; !img.Wishes() {
-		return
+// findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
+// changed, or whose queues have.
+func (k *sweeper) findLogs(img *meta.Image, all bool) {
+	before, topics := k.img, k.unready
+	k.img, k.unready = img, map[string]bool{}
+	for _, name := range img.ChangedTopics(before) {
+		topics[name] = false
 	}
-	declared := k.s.declared(img)
-	for base := range declared {
+	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
+		k.findAt = millis() + restMillisMax
+		for name := range img.Topics {
+			topics[name] = false
+		}
+	}
+	bases := map[string]bool{}
+	for _, group := range img.ChangedGroups(before) {
+		for _, base := range slices.AppendSeq(slices.Collect(declaredTopics(before, group)), declaredTopics(img, group)) {
+			bases[base] = true
+		}
+	}
+	for base := range bases {
 		for level := range share.PrioritiesMax {
-			t := img.Topics[share.LevelTopic(base, level)]
-			if t == nil && level > 0 {
-				break
-			}
-			for i := 0; t != nil && i < len(t.Partitions); i++ {
-				part := share.Part{Topic: t.ID, Index: int32(i)}
-				if img.Leader(&t.Partitions[i]) != k.s.cfg.Self || logs[part] != nil {
-					continue
-				}
-				if l := k.logOf(part); l == nil { // the replica does not lead yet
-					k.findAt = 0
-				} else {
-					l.setQueues(k.s, t, queuesOf(declared, t.Name), reconfigured)
-					logs[part], k.findAt = l, min(k.findAt, millis()+restMillisMax)
-				}
+			if name := share.LevelTopic(base, level); img.Topics[name] != nil {
+				topics[name] = true
 			}
 		}
+	}
+	declared := k.s.declared(img)
+	for name, reconfigured := range topics {
+		k.findLogsOf(before.Topics[name], img.Topics[name], declared.of(name), reconfigured)
+	}
+	if k.findAt = min(k.findAt, millis()+restMillisMax); len(k.logs) == 0 {
+		k.findAt = share.Never
 	}
 }
 
-// keepLogs replaces the list of logs, and stops watching those that it lacks.
-func (k *sweeper) keepLogs(logs map[share.Part]*sweptLog) {
-	for part, l := range k.logs {
-		if logs[part] != l {
-			l.log.Unwatch(l)
+// findLogsOf is findLogs for one topic, as it was and as it is. Either may be nil.
+func (k *sweeper) findLogsOf(before, t *meta.Topic, groups []string, reconfigured bool) {
+	for i := 0; before != nil && i < len(before.Partitions); i++ {
+		if t == nil || t.ID != before.ID || i >= len(t.Partitions) {
+			k.keepLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
 		}
 	}
-	k.logs = logs
+	for i := 0; t != nil && i < len(t.Partitions); i++ {
+		var l *sweptLog
+		part := share.Part{Topic: t.ID, Index: int32(i)}
+		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.Wishes() {
+			if l = k.logOf(part); l == nil {
+				k.unready[t.Name] = false
+			} else {
+				l.setQueues(k.s, t, groups, reconfigured)
+			}
+		}
+		k.keepLog(part, l)
+	}
+}
+
+// keepLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
+func (k *sweeper) keepLog(part share.Part, l *sweptLog) {
+	if old := k.logs[part]; old != nil && old != l {
+		old.log.Unwatch(old)
+	}
+	if k.logs[part] = l; l == nil {
+		delete(k.logs, part)
+	}
 }
 
 // logOf returns the log of a partition in its present epoch, or nil.
@@ -336,7 +396,7 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 		return
 	}
 	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the survey
-	unknown := slices.ContainsFunc(queuesOf(k.s.declared(img), l.topic.Name), func(group string) bool { return l.watches[group] == nil })
+	unknown := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
 	if t := img.TopicByID(l.Topic); !unknown && deletesFinished(t) && k.s.cfg.Cluster.Rules(img, t).Deletes {
 		_, _ = l.log.DeleteRecords(floor) // the next sweep tries again
 	}

@@ -5,15 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -33,6 +30,7 @@ type Cluster struct {
 	view   atomic.Pointer[View]
 	wake   chan struct{} // capacity 1: a refresh is wanted
 	urgent chan struct{} // capacity 1: the refresh should not wait for a long pause
+	first  chan struct{} // capacity 1: the refresh should not wait at all; see scope.first
 	lost   atomic.Bool   // a connection has broken since the last pause began
 	rotate atomic.Bool   // the next refresh goes to the broker whose turn it is
 
@@ -42,26 +40,25 @@ type Cluster struct {
 
 	mu struct {
 		sync.Mutex
-		topics      map[string]bool      // the tracked topics; true: ask brokers to create it
-		suspected   map[string]time.Time // by address
-		listed      map[string]bool      // the addresses that any view has had
-		turns       map[string]uint64    // by address: the last attempt that asked it
-		subscribers map[*func()]struct{}
-		updated     chan struct{} // closed and replaced when finished or rejected changes
-		started     uint64        // the number of the newest attempt
-		finished    uint64        // the number of the last attempt that succeeded
-		rejected    uint64        // the number of the last attempt that failed permanently
-		last        error         // why the last attempt failed; nil if it succeeded
+		topics    map[string]*trackedTopic
+		wanted    scope                // of the next refresh
+		suspected map[string]time.Time // by address
+		listed    map[string]bool      // the addresses that any view has had
+		turns     map[string]uint64    // by address: the last attempt that asked it
+		updated   chan struct{}        // closed and replaced when finished or rejected changes
+		started   uint64               // the number of the newest attempt
+		finished  uint64               // the number of the last attempt that succeeded
+		rejected  uint64               // the number of the last attempt that failed permanently
+		last      error                // why the last attempt failed; nil if it succeeded
 	}
 }
 
 func newCluster(p *Pool) *Cluster {
-	c := &Cluster{pool: p, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1)}
+	c := &Cluster{pool: p, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), first: make(chan struct{}, 1)}
 	c.view.Store(&View{Controller: -1})
-	c.mu.topics = make(map[string]bool)
+	c.mu.topics = make(map[string]*trackedTopic)
 	c.mu.suspected = make(map[string]time.Time)
 	c.mu.listed, c.mu.turns = make(map[string]bool), make(map[string]uint64)
-	c.mu.subscribers = make(map[*func()]struct{})
 	c.mu.updated = make(chan struct{})
 	return c
 }
@@ -69,35 +66,20 @@ func newCluster(p *Pool) *Cluster {
 // View returns the newest metadata.
 func (c *Cluster) View() *View { return c.view.Load() }
 
-// Track includes topics in all later refreshes. With create, those ask brokers to create the topics that are missing.
-// Track reports whether it changed anything.
-func (c *Cluster) Track(create bool, topics ...string) bool {
+// RefreshSoon asks for a refresh of some tracked topics, or of all if none is named. It does not wait for it.
+func (c *Cluster) RefreshSoon(topics ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	added := false
-	for _, t := range topics {
-		was, known := c.mu.topics[t]
-		c.mu.topics[t] = was || create
-		added = added || !known || create && !was
-	}
-	return added
+	c.wantLocked(topics)
 }
 
-// Subscribe has changed called after each refresh, before Refresh returns to its callers, until shortly after ctx has
-// ended. changed must not block.
-func (c *Cluster) Subscribe(ctx context.Context, changed func()) {
+// refreshPeriodically asks for a refresh of all topics that concerns only the users of those that turn out changed.
+func (c *Cluster) refreshPeriodically() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.subscribers[&changed] = struct{}{}
-	context.AfterFunc(ctx, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.mu.subscribers, &changed)
-	})
+	c.mu.wanted.periodic = true
+	wake.Up(c.wake)
 }
-
-// RefreshSoon asks for a refresh and does not wait for it.
-func (c *Cluster) RefreshSoon() { wake.Up(c.wake) }
 
 // connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
 // long another problem has lasted.
@@ -106,9 +88,9 @@ func (c *Cluster) connectionLost() {
 	wake.Up(c.urgent)
 }
 
-// Refresh waits until a refresh that began after the call has succeeded. It returns early if an attempt fails
-// permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
-func (c *Cluster) Refresh(ctx context.Context) error {
+// Refresh is RefreshSoon that waits until a refresh which began after the call has succeeded. It returns early if an
+// attempt fails permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
+func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 	c.mu.Lock()
 	after := c.mu.started
 	for c.mu.finished <= after {
@@ -117,8 +99,10 @@ func (c *Cluster) Refresh(ctx context.Context) error {
 			return err
 		}
 		updated := c.mu.updated
+		if c.mu.started == after { // or else an attempt has taken the wish, and a failure asks for all topics
+			c.wantLocked(topics)
+		}
 		c.mu.Unlock()
-		wake.Up(c.wake)
 		wake.Up(c.urgent)
 		select {
 		case <-updated:
@@ -143,8 +127,8 @@ func (c *Cluster) Refresh(ctx context.Context) error {
 func (c *Cluster) run() {
 	ctx := c.pool.ctx
 	streak := 0 // refreshes in quick succession, failed ones included
-	for last, began := time.Now(), time.Now(); ; {
-		c.awaitDue(ctx)
+	for last, began, complete := time.Now(), time.Now(), time.Now(); ; {
+		c.awaitDue(ctx, complete)
 		if time.Since(last) > refreshQuietTime {
 			streak = 0
 		}
@@ -157,29 +141,31 @@ func (c *Cluster) run() {
 		if ctx.Err() != nil {
 			return
 		}
-		select { // this refresh also serves those who asked during the pause
-		case <-c.wake:
-		default:
-		}
 		// If refreshes have not helped for a while, their responder may have old metadata.
-		if err := c.attempt(ctx, c.rotate.Swap(false) || time.Since(began) > refreshQuietTime); err != nil {
+		w, err := c.attempt(ctx, c.rotate.Swap(false) || time.Since(began) > refreshQuietTime)
+		if err != nil {
 			if ctx.Err() != nil {
 				return
 			}
 			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
 			c.RefreshSoon()
 		}
-		last = time.Now()
-		streak++
+		if w.all || w.periodic {
+			complete = time.Now()
+		}
+		if err != nil || !w.first || w.all {
+			last = time.Now()
+			streak++
+		}
 	}
 }
 
-// awaitDue returns when a refresh is due or ctx has ended.
+// awaitDue returns when a refresh is due or ctx has ended. complete is the time of the last one for all topics.
 //
 // While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
 // that broker died there would be no other to ask.
-func (c *Cluster) awaitDue(ctx context.Context) {
-	age := time.After(c.pool.cfg.MetadataMaxAge)
+func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
+	age := time.After(max(c.pool.cfg.MetadataMaxAge-time.Since(complete), 1))
 	const period = wire.LookoutMillis * time.Millisecond
 	timer := time.NewTimer(period)
 	defer timer.Stop()
@@ -194,6 +180,7 @@ func (c *Cluster) awaitDue(ctx context.Context) {
 			continue
 		case <-c.wake:
 		case <-age:
+			c.refreshPeriodically()
 		case <-ctx.Done():
 		}
 		return
@@ -221,32 +208,28 @@ func (c *Cluster) pollBrokers() {
 // forever, so the pause grows with the streak's age. A caller of Refresh cuts it down to Config.RefreshBackoff.
 func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
 	least := c.pool.cfg.RefreshBackoff(streak)
-	if retry.Sleep(ctx, least) != nil {
+	select {
+	case <-time.After(max(least, 1)):
+	case <-c.first:
 		return
+	case <-ctx.Done():
 	}
 	select {
 	case <-time.After(min(age/20, refreshPauseMax) - least):
 	case <-c.urgent:
+	case <-c.first:
 	case <-ctx.Done():
 	}
 }
 
-// attempt makes one attempt to fetch the metadata of the tracked topics, and publishes the new view. With rotate it
+// attempt makes one attempt to fetch the metadata of the wanted topics, and publishes the new view. With rotate it
 // asks the broker whose turn it is.
-func (c *Cluster) attempt(ctx context.Context, rotate bool) error {
+func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	c.mu.Lock()
 	c.mu.started++
 	number := c.mu.started
-	var topics, create []string
-	for t, wanted := range c.mu.topics {
-		topics = append(topics, t)
-		if seen := c.View().Topics[t]; wanted && (seen == nil || seen.ErrorCode != 0) {
-			create = append(create, t)
-		}
-	}
+	w, topics, create := c.takeWantedLocked()
 	c.mu.Unlock()
-	slices.Sort(topics)
-	slices.Sort(create)
 
 	if len(create) > 0 {
 		if _, err := c.RequestAny(ctx, func() kmsg.Request {
@@ -254,7 +237,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) error {
 			req.AllowAutoTopicCreation = true
 			return req
 		}); err != nil {
-			return c.failed(err)
+			return w, c.failed(err)
 		}
 	}
 	candidates := c.candidates
@@ -263,29 +246,25 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) error {
 	}
 	resp, from, err := c.requestFirst(ctx, candidates(), func() kmsg.Request { return metadataRequest(topics) })
 	if err != nil {
-		return c.failed(err)
+		return w, c.failed(err)
 	}
-	v, stale := c.View().merge(resp.(*kmsg.MetadataResponse))
-
 	c.mu.Lock()
+	users, stale := c.publishLocked(w, topics, resp.(*kmsg.MetadataResponse))
 	if c.mu.turns[from] = number; stale {
 		c.mu.suspected[from] = time.Now()
 	}
-	for _, addr := range v.Brokers {
-		c.mu.listed[addr] = true
-	}
-	c.view.Store(v)
-	subscribers := slices.Collect(maps.Keys(c.mu.subscribers))
 	c.mu.Unlock()
-	for _, changed := range subscribers {
-		(*changed)()
+	for user := range users {
+		if user.changed != nil {
+			user.changed()
+		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.finished, c.mu.last = number, nil
 	close(c.mu.updated)
 	c.mu.updated = make(chan struct{})
-	return nil
+	return w, nil
 }
 
 // failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.

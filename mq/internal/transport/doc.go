@@ -14,7 +14,7 @@
 //   - Pool.watch fails connections whose broker does not respond in time.
 //   - Pool.probe runs while a connection is silent. It finds out whether the broker is slow, gone or unreachable.
 //   - Pool.connect makes one attempt to dial, negotiate and log in.
-//   - Cluster.run refreshes the metadata and calls the subscribers.
+//   - Cluster.run refreshes the metadata and tells the users of the topics.
 //   - Cluster.RequestAny, Cluster.RequestOther and Cluster.pollBrokers start one for each broker that they ask.
 //   - Conn.read lives as long as its connection, and calls the callbacks of responses.
 //   - Conn.flush runs while a connection has something to write, and Conn.reauthenticate while it logs in again.

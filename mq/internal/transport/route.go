@@ -137,7 +137,7 @@ func (c *Cluster) Suspect(addr string) {
 func (c *Cluster) crossCheck() {
 	if len(c.View().Brokers) > 1 {
 		c.rotate.Store(true)
-		c.RefreshSoon()
+		c.refreshPeriodically()
 	}
 }
 

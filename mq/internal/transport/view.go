@@ -3,6 +3,7 @@ package transport
 import (
 	"maps"
 	"net"
+	"slices"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -30,6 +31,14 @@ type Topic struct {
 	rewinds    []int // by partition: how many older leader epochs were ignored in a row
 }
 
+func (t *Topic) equal(other *Topic) bool {
+	return other != nil && t.ID == other.ID && t.ErrorCode == other.ErrorCode && slices.Equal(t.rewinds, other.rewinds) &&
+		slices.EqualFunc(t.Partitions, other.Partitions, func(p, q Partition) bool {
+			return p.Leader == q.Leader && p.LeaderEpoch == q.LeaderEpoch &&
+				slices.Equal(p.Replicas, q.Replicas) && slices.Equal(p.ISR, q.ISR) && slices.Equal(p.Offline, q.Offline)
+		})
+}
+
 // Partition is a partition's metadata. It converts to mq.PartitionInfo, which documents the fields.
 type Partition struct {
 	Partition, Leader, LeaderEpoch int32
@@ -50,13 +59,16 @@ func (v *View) Leader(topic string, partition int32) (id, epoch int32, ok bool) 
 // Addr returns the address host:port of a broker that a response names.
 func Addr(host string, port int32) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
-// merge returns the view that follows v after a response. Topics that the response does not mention keep their state.
+// merge returns the view that follows v after a response. Topics that the response does not change keep their *Topic.
 // stale reports that the response has an older leader epoch than v. Then its other news are old too, so v's controller
 // and the leaders that v names stay.
 func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	next = &View{
 		clusterID: v.clusterID, Controller: resp.ControllerID,
-		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: make(map[string]*Topic, len(resp.Topics)),
+		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: maps.Clone(v.Topics),
+	}
+	if next.Topics == nil {
+		next.Topics = map[string]*Topic{}
 	}
 	if resp.ClusterID != nil {
 		next.clusterID = *resp.ClusterID
@@ -64,11 +76,12 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	for _, b := range resp.Brokers {
 		next.Brokers[b.NodeID] = Addr(b.Host, b.Port)
 	}
-	maps.Copy(next.Topics, v.Topics)
 	for i := range resp.Topics {
 		if t := &resp.Topics[i]; t.Topic != nil {
 			merged := mergeTopic(v.Topics[*t.Topic], t)
-			next.Topics[*t.Topic] = merged
+			if !merged.equal(v.Topics[*t.Topic]) {
+				next.Topics[*t.Topic] = merged
+			}
 			for n, rewinds := range merged.rewinds {
 				if leader := merged.Partitions[n].Leader; rewinds > 0 && len(t.Partitions) > 0 {
 					stale = true

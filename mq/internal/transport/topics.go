@@ -1,0 +1,154 @@
+package transport
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+)
+
+// trackedTopic is a topic whose metadata somebody uses.
+type trackedTopic struct {
+	users     map[*topicUser]struct{}
+	requested bool // a refresh has included it
+}
+
+// topicUser is one call of Cluster.Track.
+type topicUser struct {
+	create  bool
+	changed func()
+}
+
+// scope says which topics a refresh is wanted for.
+type scope struct {
+	all    bool
+	topics map[string]struct{}
+	// first reports that one of topics has never been requested. Such a refresh is no retry, and needs no pause.
+	first bool
+	// periodic makes the refresh include all topics, although no user waits for them.
+	periodic bool
+}
+
+// Track keeps topics in the view until shortly after ctx has ended. The first refresh is the caller's to ask for. With
+// create, refreshes ask brokers to create the topics that are missing.
+//
+// changed, which may be nil, is called after each refresh that was asked for one of the topics, or has changed one of
+// them or the list of brokers. That is before Refresh returns to its callers. changed must not block.
+func (c *Cluster) Track(ctx context.Context, create bool, changed func(), topics ...string) {
+	user, topics := &topicUser{create, changed}, slices.Clone(topics)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range topics {
+		if c.mu.topics[name] == nil {
+			c.mu.topics[name] = &trackedTopic{users: map[*topicUser]struct{}{}}
+		}
+		c.mu.topics[name].users[user] = struct{}{}
+	}
+	context.AfterFunc(ctx, func() { c.untrack(user, topics) })
+}
+
+// untrack forgets the topics that have no other user.
+func (c *Cluster) untrack(user *topicUser, topics []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var next *View
+	for _, name := range topics {
+		t := c.mu.topics[name]
+		if t == nil { // named twice
+			continue
+		}
+		if delete(t.users, user); len(t.users) > 0 {
+			continue
+		}
+		if delete(c.mu.topics, name); next == nil {
+			next = new(*c.View())
+			next.Topics = maps.Clone(next.Topics)
+		}
+		delete(next.Topics, name)
+	}
+	if next != nil {
+		c.view.Store(next)
+	}
+}
+
+// wantLocked asks for a refresh of some tracked topics, or of all if none is named.
+func (c *Cluster) wantLocked(topics []string) {
+	w := &c.mu.wanted
+	w.all = w.all || len(topics) == 0
+	for _, name := range topics {
+		if t := c.mu.topics[name]; t != nil {
+			if w.topics == nil {
+				w.topics = map[string]struct{}{}
+			}
+			w.topics[name], w.first = struct{}{}, w.first || !t.requested
+		}
+	}
+	if wake.Up(c.wake); w.first {
+		wake.Up(c.first)
+	}
+}
+
+// takeWantedLocked returns the scope of the next refresh, its topics, and those of them that brokers are to create.
+func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
+	w, c.mu.wanted = c.mu.wanted, scope{}
+	for _, signal := range []chan struct{}{c.wake, c.first} { // this refresh serves all who have asked so far
+		select {
+		case <-signal:
+		default:
+		}
+	}
+	names, view := maps.Keys(w.topics), c.View()
+	if w.all || w.periodic {
+		names = maps.Keys(c.mu.topics)
+	}
+	for name := range names {
+		t := c.mu.topics[name]
+		if t == nil {
+			continue
+		}
+		t.requested, topics = true, append(topics, name)
+		if seen := view.Topics[name]; (seen == nil || seen.ErrorCode != 0) && t.creates() {
+			create = append(create, name)
+		}
+	}
+	slices.Sort(topics)
+	slices.Sort(create)
+	return w, topics, create
+}
+
+func (t *trackedTopic) creates() bool {
+	for user := range t.users {
+		if user.create {
+			return true
+		}
+	}
+	return false
+}
+
+// publishLocked merges a response into the view, and returns the users to tell. stale is that of View.merge.
+func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.MetadataResponse) (users map[*topicUser]struct{}, stale bool) {
+	resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return t.Topic == nil || c.mu.topics[*t.Topic] == nil })
+	before := c.View()
+	v, stale := before.merge(resp)
+	c.view.Store(v)
+	for _, addr := range v.Brokers {
+		c.mu.listed[addr] = true
+	}
+	if !maps.Equal(before.Brokers, v.Brokers) {
+		if len(requested) < len(c.mu.topics) && !w.all && !w.periodic { // the other topics may have new leaders too
+			c.wantLocked(nil)
+		}
+		w.all, requested = true, slices.Collect(maps.Keys(c.mu.topics))
+	}
+	users = map[*topicUser]struct{}{}
+	for _, name := range requested {
+		_, asked := w.topics[name]
+		if t := c.mu.topics[name]; t != nil && (asked || w.all || v.Topics[name] != before.Topics[name]) {
+			maps.Copy(users, t.users)
+		}
+	}
+	return users, stale
+}
