@@ -92,6 +92,7 @@ type Client struct {
 	// See isolation.
 	isolating atomic.Pointer[time.Time]
 	handed    atomic.Int64
+	renewals  renewals
 
 	mu struct {
 		sync.Mutex

@@ -116,6 +116,13 @@ func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request
 	return err
 }
 
+// addr returns the address of the last coordinator that was found.
+func (k *groupClient) addr() string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mu.addr
+}
+
 // forget drops the cached address.
 func (k *groupClient) forget() {
 	k.mu.Lock()

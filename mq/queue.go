@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -382,11 +384,13 @@ func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err e
 	return out, nil
 }
 
-// declare creates the queue's topics, configures its group, and returns the group's configuration.
-func (q *Queue) declare(ctx context.Context) (configsByName, error) {
-	configs, err := q.groupSettings(ctx)
-	if err != nil {
-		return nil, err
+// declare creates the queue's topics, configures its group, and returns the group's configuration. configs is that
+// configuration if the caller has just read it, or nil.
+func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsByName, err error) {
+	if configs == nil {
+		if configs, err = q.groupSettings(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if _, err := configs.changes(q.settings(configs)); err != nil {
 		return nil, err
@@ -416,11 +420,20 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks.
 func (q *Queue) missingSettings(ctx context.Context) (configs configsByName, missing []ConfigChange, err error) {
+	brokers := slices.Collect(maps.Keys(q.c.cluster.View().Brokers))
+	all := make([]configsByName, len(brokers))
+	var asking errgroup.Group
+	for i, id := range brokers {
+		asking.Go(func() (err error) {
+			all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
+			return err
+		})
+	}
+	if err := asking.Wait(); err != nil {
+		return nil, nil, err
+	}
 	listKnown := true // a broker of an earlier release would refuse the key
-	for id := range q.c.cluster.View().Brokers {
-		if configs, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
-			return nil, nil, err
-		}
+	for _, configs = range all {
 		changes, err := configs.changes(q.settings(configs))
 		if err != nil { // this broker runs an earlier release
 			return nil, nil, final(err)

@@ -51,7 +51,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
 	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
 	if err == nil {
-		_, err = q.declareAs(ctx, q.cfg.within(agreed.Limits, agreed.Levels))
+		_, err = q.declareAs(ctx, q.cfg.within(agreed.Limits, agreed.Levels), nil)
 	}
 	return q.failed("declare", q.nameField(err))
 }
@@ -124,8 +124,8 @@ func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
 }
 
 // declareAs is declare for a variant of the queue's configuration.
-func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig) (configsByName, error) {
-	configs, err := (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx)
+func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (configsByName, error) {
+	configs, err := (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx, current)
 	for level := 0; err == nil && cfg.DeleteFinished && level < cfg.Priorities; level++ {
 		err = q.c.deleteFinished(ctx, share.LevelTopic(cfg.Topic, level))
 	}
@@ -157,7 +157,7 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	if roster, err := share.ParseRoster(configs[share.KeyReceivers].Value); roster != nil && err == nil {
 		cfg = cfg.within(roster.Agreement(cfg.Topic, share.Wish{}, "").Limits, 0)
 	}
-	configs, err = q.declareAs(ctx, cfg)
+	configs, err = q.declareAs(ctx, cfg, configs)
 	return configs, cfg.wish().Limits, err
 }
 
@@ -194,13 +194,13 @@ func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok 
 const agreeTimeout = 3 * time.Second
 
 // agree acts on the response to a heartbeat of priority 0, before its assignment is used: it restores the limits that
-// the running receivers ask for, and starts reading the priorities that senders have added.
-func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
+// the running receivers ask for, and starts reading the priorities that senders have added. It returns false
+// if it has left something for the next heartbeat.
+func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
 	q, last, heard := r.q, r.agreed, time.Now()
-	a, told := agreementOf(resp)
-	if !told {
+	if complete = true; !told {
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
 		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
@@ -212,11 +212,11 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 	r.agreed = a
 	undone := a.Unset && !last.Unset || q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
 	if told && (a.Limits != last.Limits || a.Plain != last.Plain || undone) || a.Levels > max(last.Levels, len(q.topics)) {
-		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels)); {
+		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels), nil); {
 		case err == nil:
 			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
 		case ctx.Err() != nil:
-			r.agreed, r.agreed.Differences = last, a.Differences // the next heartbeat tries again
+			r.agreed, r.agreed.Differences, complete = last, a.Differences, false // the next heartbeat tries again
 		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
 			r.fail(q.nameField(err))
 		default:
@@ -236,6 +236,7 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}
+	return complete
 }
 
 // brokerClock is the receiver's estimate of the brokers' time, which is never ahead of it.

@@ -1,24 +1,16 @@
 package mq
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/base64"
 	"errors"
-	"fmt"
 	"iter"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
@@ -193,19 +185,25 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
-	r.wg.Go(r.watch)
+	r.wg.Add(1)
+	watch := sync.OnceFunc(func() {
+		defer r.wg.Done()
+		r.watch()
+	})
+	unhookWatch := context.AfterFunc(q.open, watch)
+	context.AfterFunc(r.ctx, func() {
+		unhookWatch()
+		watch()
+	})
 	return r, nil
 }
 
-// watch wakes the goroutines that wait for messages when the receiver stops. After Shutdown has begun, it ends the
-// receiver once the messages that were handed out are settled.
+// watch runs when the receiver stops, and wakes the goroutines that wait for messages. After Shutdown has begun, it
+// ends the receiver once the messages that were handed out are settled.
 func (r *receiver) watch() {
-	select {
-	case <-r.ctx.Done():
-	case <-r.q.open.Done():
-	}
 	for {
 		r.mu.Lock()
+		r.wakeIdleLocked()
 		if r.changed.Broadcast(); r.handed == 0 && !r.settlingLocked() {
 			r.failLocked(ErrClosed)
 		}
@@ -268,6 +266,9 @@ func (r *receiver) end() error {
 	r.cancel() // after this no session starts and no error is recorded
 	r.mu.Unlock()
 	close(r.stopping)
+	for _, m := range r.members {
+		r.q.c.renewals.resume(m)
+	}
 	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
 	r.wg.Wait()
 	if r.cancelNet(); r.alone.on {
@@ -382,171 +383,4 @@ func (r *receiver) turnLocked() *shareMember {
 		return r.members[level]
 	}
 	return nil
-}
-
-// shareMember is a member of a share group that subscribes to the topic of one priority.
-type shareMember struct {
-	r           *receiver
-	level       int
-	topic, id   string
-	class       transport.Class
-	coordinator groupClient
-	epoch       int32 // belongs to run
-
-	assigned []share.Part
-	sessions map[int32]*shareSession
-	ready    []*lease // fetched, oldest first
-	fetched  int      // leases in leaseFetched; ready also has some that have ended
-	started  time.Time
-	refused  bool  // see failLocked
-	unrouted error // why an assigned partition has no session
-}
-
-// expectMax is how long lower priorities wait for a broker's response about a higher priority.
-const expectMax = time.Second
-
-func newShareMember(r *receiver, level int) *shareMember {
-	var id [16]byte
-	_, _ = rand.Read(id[:])
-	c := r.q.c
-	return &shareMember{
-		r: r, level: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
-		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
-	}
-}
-
-// run sends heartbeats until the receiver stops, and then leaves the group.
-func (m *shareMember) run() {
-	r := m.r
-	var trouble retry.Lasting
-	for failures := 0; ; {
-		interval, err := m.heartbeat(r.netCtx)
-		switch {
-		case err == nil:
-			failures = 0
-		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
-			m.epoch = 0
-		case errors.Is(err, ErrGroupIDNotFound):
-			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
-			return
-		case !transport.Temporary(err):
-			r.mu.Lock()
-			m.failLocked(err)
-			r.mu.Unlock()
-			return
-		}
-		if why := cmp.Or(err, m.unserved()); why != nil {
-			r.reportLasting(&trouble, why)
-		} else {
-			trouble = retry.Lasting{}
-		}
-		if err != nil {
-			failures++
-			interval = r.q.c.backoff(failures)
-		}
-		select {
-		case <-time.After(interval):
-		case <-r.stopping:
-			m.epoch = -1
-			_, _ = m.heartbeat(r.netCtx) // on failure the group notices after the session timeout
-			return
-		}
-	}
-}
-
-// unserved returns why the member cannot fetch from all of its topic, or nil.
-func (m *shareMember) unserved() error {
-	m.r.mu.Lock()
-	defer m.r.mu.Unlock()
-	if len(m.assigned) == 0 && m.level < len(m.r.q.topics) {
-		return fmt.Errorf("the group assigns no partition of %s", m.topic)
-	}
-	return m.unrouted
-}
-
-// reportLasting logs a failure that is retried, if it has gone on for long.
-func (r *receiver) reportLasting(trouble *retry.Lasting, err error) {
-	if !r.stopped() {
-		r.q.c.reportLasting(trouble, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
-	}
-}
-
-// heartbeat sends one heartbeat and returns the time until the next.
-func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, err error) {
-	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: m.coordinator.group, MemberID: m.id, MemberEpoch: m.epoch, SubscribedTopicNames: []string{m.topic}}
-	m.r.addWish(&req.UnknownTags)
-	err = m.coordinator.once(ctx, 0, req, func(r kmsg.Response) error {
-		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
-		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
-			return err
-		}
-		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
-		if m.level == 0 && m.epoch > 0 {
-			m.r.agree(resp)
-		}
-		m.r.mu.Lock()
-		defer m.r.mu.Unlock()
-		if resp.Assignment != nil {
-			m.assigned = nil
-			for _, t := range resp.Assignment.TopicPartitions {
-				for _, index := range t.Partitions {
-					m.assigned = append(m.assigned, share.Part{Topic: t.TopicID, Index: index})
-				}
-			}
-			slices.SortFunc(m.assigned, share.Part.Compare)
-			m.routeLocked()
-		}
-		if len(m.assigned) == 0 { // Apache Kafka assigns a moment after the join
-			interval = min(interval, 2*sessionTick)
-		}
-		return nil
-	})
-	return interval, err
-}
-
-// codeErrorWithText is codeError with the broker's error message added.
-func codeErrorWithText(code int16, message *string) error {
-	if code == 0 || deref(message) == "" {
-		return codeError(code)
-	}
-	return fmt.Errorf("%w (%s)", Error(code), *message)
-}
-
-// routeLocked gives each assigned partition to the session with its leader.
-func (m *shareMember) routeLocked() {
-	if m.r.ctx.Err() != nil {
-		return
-	}
-	view, wanted := m.r.q.c.cluster.View(), map[int32][]share.Part{}
-	if m.refused {
-		m.assigned = nil
-	}
-	m.unrouted = nil
-	for _, p := range m.assigned {
-		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
-		if !ok || view.Topics[m.topic].ID != p.Topic {
-			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
-			m.r.q.c.cluster.RefreshSoon(m.topic)
-			continue
-		}
-		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {
-			m.sessions[leader] = newShareSession(m, leader)
-			m.r.sessions++
-			m.r.wg.Go(m.sessions[leader].run)
-		}
-	}
-	for broker, s := range m.sessions {
-		s.wanted = wanted[broker]
-		wake.Up(s.wake)
-	}
-}
-
-// expectsLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch was full.
-func (m *shareMember) expectsLocked() bool {
-	for _, s := range m.sessions {
-		if time.Since(s.expecting) < expectMax {
-			return true
-		}
-	}
-	return len(m.sessions) == 0 && time.Since(m.started) < expectMax
 }

@@ -47,7 +47,7 @@ var errNotRequest = errors.New("the message was not sent with Request")
 // survive failures of brokers and responders; Relay.Request stores neither, and is faster.
 //
 // Replies travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The
-// client reads it from the first request until it is closed. Errors:
+// client reads it from the first request until it is closed, or one of the two topics is deleted. Errors:
 //
 //   - ErrRejected, when a handler has returned Reject or failed the last delivery, and no other queue that has a
 //     receiver and wants the request can still reply;
@@ -56,6 +56,11 @@ var errNotRequest = errors.New("the message was not sent with Request")
 //   - ctx's, joined with either of those; ErrClosed; those of Producer.Send.
 func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
 	w := newRequester()
+	if _, known := c.inboxes.Load(topic); !known { // or the client would forget a missing topic before it is named below
+		tracked, untrack := context.WithCancel(context.Background())
+		defer untrack()
+		c.cluster.Track(tracked, false, nil, topic)
+	}
 	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
 		reply = m
 		return false

@@ -22,12 +22,14 @@ const (
 	// pollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
 	// Apache Kafka makes the acknowledgement wait, so its fetches use sessionTick while one may follow.
 	pollWait = time.Second
+	// idleWait replaces pollWait on a shared connection while the session holds no lock. See transport.Link.
+	idleWait = 2 * time.Minute
 	// shareBytesMax bounds the records of one response, and verdictsMax the acknowledgements of one request.
 	shareBytesMax = 8 << 20
 	verdictsMax   = 1000
 )
 
-// shareSession is a member's session with one broker, on its own connection. One ShareFetch and one ShareAcknowledge
+// shareSession is a member's session with one broker, over its own link. One ShareFetch and one ShareAcknowledge
 // may be in flight. Its goroutine connects and runs the timers, the connection's reader handles responses, and a caller
 // that is about to wait sends the request itself.
 type shareSession struct {
@@ -36,7 +38,9 @@ type shareSession struct {
 	broker int32
 	wake   chan struct{}
 
-	conn                 *transport.Conn // nil unless requests may be sent
+	ticker               *time.Ticker
+	ticking              bool            // ticker runs; see idleLocked
+	conn                 *transport.Link // nil unless requests may be sent
 	err                  error           // why conn became nil
 	wanted, known        []share.Part    // the partitions to fetch from, and those in the broker's session
 	held                 map[leaseKey]*lease
@@ -67,12 +71,13 @@ type shareSession struct {
 // shareCall is a request in flight.
 type shareCall struct {
 	s            *shareSession
-	conn         *transport.Conn
+	conn         *transport.Link
 	req          kmsg.Request // until it is encoded
 	key, version int16
 	verdicts     []verdict
 	records      int
-	cut          bool // a fetch that an acknowledgement has followed
+	wait         time.Duration // that a fetch asks for
+	cut          bool          // a fetch that an acknowledgement has followed
 	sent         time.Time
 }
 
@@ -133,23 +138,23 @@ func (s *shareSession) resetLocked(cause error) {
 	s.r.isolateLocked()
 }
 
-// serve runs the session on one connection, and returns nil after an orderly close. It closes the connection, which
-// makes the broker release the remaining locks.
-func (s *shareSession) serve(addr string) error {
+// serve runs the session on one link, and returns nil after an orderly close. It closes the link, which makes the broker
+// release the remaining locks.
+func (s *shareSession) serve(addr string) (result error) {
 	r, c := s.r, s.r.q.c
 	if _, known := c.cluster.View().Brokers[s.broker]; !known {
 		return ErrBrokerNotAvailable
 	}
-	conn, err := c.pool.Get(r.ctx, addr, s.m.class)
+	conn, err := c.pool.Link(r.ctx, addr, s.m.class)
 	if err != nil {
 		return err
 	}
-	defer conn.Fail(ErrClosed)
+	defer func() { conn.Close(r.q.cfg.Name, s.m.id, result != nil) }()
 	stopping, ticker := r.stopping, time.NewTicker(sessionTick)
 	defer ticker.Stop()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s.conn, s.err, s.notices = conn, nil, false
+	s.conn, s.err, s.notices, s.ticker, s.ticking = conn, nil, false, ticker, true
 	for s.sendLocked(); s.conn != nil; s.sendLocked() {
 		r.mu.Unlock()
 		select {
@@ -185,13 +190,14 @@ func (s *shareSession) sendLocked() {
 			s.disconnectLocked(nil)
 		}
 		if call == nil {
+			s.keepTimeLocked()
 			return
 		}
 		err := s.conn.SetVersion(call.req)
 		if err == nil {
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
 			call.s, call.conn, call.sent = s, s.conn, time.Now()
-			err = s.conn.SendNow(call.req, pollWait, call.handleResponse)
+			err = s.conn.SendNow(call.req, max(call.wait, pollWait), call.handleResponse)
 		}
 		if err != nil {
 			s.disconnectLocked(err)
@@ -199,9 +205,40 @@ func (s *shareSession) sendLocked() {
 	}
 }
 
+// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
+func (s *shareSession) idleLocked() bool {
+	return s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.cut && s.ack == nil && len(s.held)+len(s.m.ready)+s.r.handed == 0 &&
+		!s.paused && !s.lazy && !s.suspects && !s.r.stalled && !s.r.alone.on
+}
+
+// keepTimeLocked starts the ticker when the session has work again. The first tick without any stops it.
+func (s *shareSession) keepTimeLocked() {
+	if !s.ticking && !s.idleLocked() {
+		s.ticking = true
+		s.ticker.Reset(sessionTick)
+	}
+}
+
+// wakeIdleLocked wakes the sessions whose tickers have stopped.
+func (r *receiver) wakeIdleLocked() {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if !s.ticking {
+				wake.Up(s.wake)
+			}
+		}
+	}
+}
+
 func (s *shareSession) tick() {
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
+	if s.idleLocked() {
+		s.ticking = false
+		s.ticker.Stop()
+	} else if s.r.handed > 0 { // with busy handlers, the others may have to end their polls
+		s.r.wakeIdleLocked()
+	}
 	now := time.Now()
 	for _, l := range s.held {
 		l.tickLocked(now)
@@ -292,6 +329,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 		return
 	case err != nil:
 	case fetched != nil:
+		call.sent = call.sent.Add(min(h.waited, time.Since(call.sent)))
 		err = s.fetchedLocked(call, &h, fetched.AcquisitionLockTimeoutMillis)
 	default:
 		err = s.acknowledgedLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))

@@ -2,6 +2,7 @@ package mq
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"time"
@@ -99,6 +100,9 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		wait = turnWait
 	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
+	case s.conn.Shared() && len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1) &&
+		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // the response confirms it for the log
+		wait = idleWait
 	}
 	req := &s.fetchRequest
 	*req = kmsg.ShareFetchRequest{
@@ -115,7 +119,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	}
 	s.r.fetches++
 	s.turn = s.r.fetches
-	if s.fetch = (&shareCall{req: req, records: records}); piggyback {
+	if s.fetch = (&shareCall{req: req, records: records, wait: wait}); piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := namePartition(&req.Topics, part)
@@ -151,7 +155,8 @@ type fetchResult struct {
 	passed []verdict
 	// refused holds the errors of piggybacked verdicts, failed those of the fetch itself.
 	refused, failed partErrors
-	notice          []byte // the value of share.NoticeTag
+	notice          []byte        // the value of share.NoticeTag
+	waited          time.Duration // see wire.WaitedTag
 }
 
 func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) error {
@@ -160,6 +165,9 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	}
 	if resp.UnknownTags.Len() > 0 {
 		h.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
+		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
+			h.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
+		}
 	}
 	h.leases = make([]lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {

@@ -10,9 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 func (a *access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
+	if wire.Tagged(&req.UnknownTags, share.RenewalTag) != nil { // renewMembers checks each member
+		return true
+	}
 	code := a.needSubscription(req.GroupID, req.SubscribedTopicNames)
 	if wish, _ := wishOf(&req.UnknownTags); code == kerr.None && wish != nil {
 		code = a.needWish(req.GroupID, wish)

@@ -32,6 +32,7 @@ func (cl *call) apiVersions(body []byte) error {
 		offerRemoval(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.c.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.noteLife(cl.req.(*kmsg.ApiVersionsRequest))
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)

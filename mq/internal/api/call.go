@@ -42,6 +42,8 @@ type call struct {
 	followed bool
 	// waiting is set by the handler of a request that waits for data.
 	waiting longPoll
+	// session is set if the response may overtake those of other sessions.
+	session *sessionCalls
 	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request in an Envelope.
 	access    *access
 	metered   *metered

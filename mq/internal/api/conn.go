@@ -55,6 +55,10 @@ type conn struct {
 	fetch    *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
+	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. heard is then the
+	// latest call.arrived.
+	shared bool
+	heard  atomic.Int64
 	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
 	// backup is set by the first request of a backup. Only the reader sets it.
@@ -80,6 +84,9 @@ type conn struct {
 		// waiting is its wait once that has begun.
 		fetch   *call
 		waiting longPoll
+		// sessions has the calls of a shared connection that are not in queue yet, and sessionCalls counts them.
+		sessions     map[sessionName]*sessionCalls
+		sessionCalls int
 	}
 	ready  *sync.Cond // the head of the queue is done, or the connection is closed
 	shrunk *sync.Cond // the queue has become shorter
@@ -120,6 +127,7 @@ func (c *conn) closeLocked() {
 			cl.release()
 		}
 	}
+	c.dropSessionsLocked()
 	c.mu.queue = nil
 	c.ready.Broadcast()
 	c.shrunk.Broadcast()
@@ -146,7 +154,7 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.mu.queue) == 0 && now-c.lastFrame.Load() > idle && c.backup.Load() == nil { // a backup may be reading from another broker
+	if len(c.mu.queue)+c.mu.sessionCalls == 0 && now-c.lastFrame.Load() > idle && c.backup.Load() == nil { // a backup may be reading from another broker
 		return "idle", slog.LevelInfo
 	}
 	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && now-c.lastFrame.Load() > offsetsTicks {
@@ -191,13 +199,15 @@ func (c *conn) finish(cl *call, inline bool) {
 		c.mu.Unlock()
 		return
 	}
-	c.mu.unsent += len(*cl.buf)
+	if c.mu.unsent += len(*cl.buf); cl.session != nil {
+		c.advanceLocked(cl.session)
+	}
 	if c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done {
 		c.mu.Unlock()
 		return
 	}
 	if !inline {
-		if cl.prompt && c.now != nil && len(c.mu.queue) == 1 && len(*cl.buf) <= coalesceBytes {
+		if cl.prompt && c.now != nil && len(c.mu.queue) == 1 && c.mu.queue[0] == cl && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
 		more := len(c.mu.queue) > 0 && c.mu.queue[0].done || c.mu.draining
@@ -235,7 +245,7 @@ func (c *conn) write() {
 	defer c.mu.Unlock()
 	for {
 		for !c.mu.closed && (c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done) {
-			if c.mu.draining && len(c.mu.queue) == 0 && !c.mu.writing {
+			if c.mu.draining && len(c.mu.queue)+c.mu.sessionCalls == 0 && !c.mu.writing {
 				c.mu.closed = true
 				_ = c.nc.Close()
 				c.shrunk.Broadcast()

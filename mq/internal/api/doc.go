@@ -11,6 +11,9 @@
 // pipeline: an acks=all Produce waits for its followers while the next one is being appended. A fetch that waits for
 // data is cut short when another request arrives, so that no request waits behind a long poll.
 //
+// Our client may put many share sessions on one connection. Order and cutting short then hold within each session, and
+// the sessions do not wait for each other (shared.go).
+//
 // Each connection also has a writer, for the responses that other goroutines complete. The reader writes its own
 // responses if no earlier one is pending. So does a third goroutine, which resumes parked fetches.
 //

@@ -59,6 +59,7 @@ func (r *reader) read() {
 		err = r.readOne()
 	}
 	r.cutWaiting()
+	r.cutSessions()
 	r.endSession()
 	r.endFetches()
 	if r.polls != nil {
@@ -236,6 +237,9 @@ func (r *reader) handle(a *api) error {
 	}
 	r.clientID = cl.clientID
 	cl.kind, cl.arrived = kindOf(cl.key), time.Since(r.s.meter.began)
+	if r.shared {
+		r.heard.Store(int64(cl.arrived))
+	}
 	if r.s.cfg.Hook != nil {
 		return r.startHooked(cl, body)
 	}
@@ -244,6 +248,9 @@ func (r *reader) handle(a *api) error {
 
 // start gives a call its place among the responses, and serves it.
 func (r *reader) start(cl *call, body []byte) error {
+	if r.overtakes(cl) { // its place depends on its body
+		return r.serve(cl, body)
+	}
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}
@@ -280,6 +287,9 @@ func (r *reader) serve(cl *call, body []byte) error {
 		return r.saslHandshake(cl)
 	case kmsg.SASLAuthenticate:
 		return r.saslAuthenticate(cl)
+	}
+	if r.overtakes(cl) {
+		return r.dispatchShared(cl)
 	}
 	return r.dispatch(cl)
 }

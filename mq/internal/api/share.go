@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -32,6 +34,10 @@ func checkShareMember(group, member string) string {
 const sharesNotYet = "some brokers are of a release without share groups"
 
 func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequest) {
+	if renewals := wire.Tagged(&req.UnknownTags, share.RenewalTag); renewals != nil {
+		s.renewMembers(cl, renewals)
+		return
+	}
 	wish, malformed := wishOf(&req.UnknownTags)
 	var agreement *share.Agreement
 	reply := func(r consumergroup.HeartbeatReply) {
@@ -97,7 +103,27 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, wis
 	if wish == nil {
 		return r, nil
 	}
+	if s.cfg.Hook != nil { // a test may want to see every heartbeat
+		agreement.Stamp = 0
+	}
 	return r, &agreement
+}
+
+// renewMembers handles share.RenewalTag. A member that is refused learns the reason from its own next heartbeat.
+func (s *Server) renewMembers(cl *call, encoded []byte) {
+	resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
+	renewals, err := share.ParseRenewals(encoded)
+	if err != nil {
+		resp.ErrorCode, resp.ErrorMessage = int16(kerr.InvalidRequest), optional("the list of members is malformed")
+		cl.reply(resp)
+		return
+	}
+	granted := make([]bool, len(renewals))
+	for i, n := range renewals {
+		granted[i] = cl.access.can(acl.Read, acl.Group, n.Group) && cl.access.can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
+	}
+	resp.UnknownTags.Set(share.RenewalTag, share.EncodeRenewed(time.Now().UnixMilli(), granted))
+	cl.reply(resp)
 }
 
 // wishOf returns the wish in a request, or nil, and why it is malformed, or "".

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/binary"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,9 @@ import (
 // shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
 const shareSettleMax = 5 * time.Second
 
+// noticeWaitMax is how long a fetch waits for records while it has a notice on which the client has to act.
+const noticeWaitMax = time.Second
+
 // shareOp runs a ShareExchange. After its response it is reused for another request of its connection.
 type shareOp struct {
 	backend.ShareRequest
@@ -26,6 +30,7 @@ type shareOp struct {
 	fetching bool
 	notice   bool // the request has share.NoticeTag
 	cutShort atomic.Bool
+	waited   time.Duration // before the last pass over the partitions; only on a shared connection
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
@@ -41,7 +46,7 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 		op = &shareOp{ShareRequest: backend.ShareRequest{Waiter: backend.NewWaiter()}}
 	}
 	r.Conn, r.Waiter, r.Rights, r.Parts, r.Ended = cl.c, op.Waiter, cl, op.Parts[:0], op.ShareExchange
-	op.ShareRequest, op.cl, op.fetching = r, cl, false
+	op.ShareRequest, op.cl, op.fetching, op.waited = r, cl, false, 0
 	op.cutShort.Store(false)
 	return op
 }
@@ -165,11 +170,11 @@ func (op *shareOp) run(wait time.Duration) {
 	})
 }
 
-// shareWaits keeps two goroutines for a connection's waiting requests, a fetch and an acknowledgement, until work is
-// closed. Growing the stack of a new goroutine for each request took a tenth of a job's time.
+// shareWaits keeps up to two idle goroutines for a connection's waiting requests, a fetch and an acknowledgement, until
+// work is closed. Growing the stack of a new goroutine for each request took a tenth of a job's time.
 type shareWaits struct {
 	work chan func()
-	kept int
+	idle atomic.Int32
 	// spare is a finished op that can be reused. Any goroutine may set it.
 	spare atomic.Pointer[shareOp]
 }
@@ -177,19 +182,22 @@ type shareWaits struct {
 func (w *shareWaits) run(s *Server, fn func()) {
 	select {
 	case w.work <- fn:
-		return
 	default:
+		s.wg.Go(func() {
+			for ; fn != nil; fn = w.next() {
+				fn()
+			}
+		})
 	}
-	if w.kept == 2 {
-		s.wg.Go(fn)
-		return
+}
+
+// next waits for more work, or returns nil if the goroutine is to end.
+func (w *shareWaits) next() func() {
+	defer w.idle.Add(-1)
+	if w.idle.Add(1) > 2 {
+		return nil
 	}
-	w.kept++
-	s.wg.Go(func() {
-		for ; fn != nil; fn = <-w.work {
-			fn()
-		}
-	})
+	return <-w.work
 }
 
 // advance reports whether the response is complete. over means that the client's wait time has passed.
@@ -219,6 +227,10 @@ func (op *shareOp) wait(wait time.Duration) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for done := false; !done; done = op.advance(over) {
+		if op.Notice.NoLetterTopic && wait > noticeWaitMax && !over {
+			wait = noticeWaitMax
+			timer.Reset(wait)
+		}
 		select {
 		case <-op.Waiter.Woken():
 		case <-timer.C:
@@ -229,6 +241,9 @@ func (op *shareOp) wait(wait time.Duration) {
 			timer.Reset(shareSettleMax)
 		case <-op.cl.c.s.ctx.Done():
 			return
+		}
+		if cl := op.cl; cl.session != nil && op.fetching {
+			op.waited, op.fetching = time.Since(cl.c.s.meter.began)-cl.arrived, !cl.c.silent()
 		}
 	}
 }
@@ -253,6 +268,9 @@ func (op *shareOp) respond() {
 func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	if op.waited >= wire.WaitedMin && len(results) > 0 {
+		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
+	}
 	if op.notice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}

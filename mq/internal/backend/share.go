@@ -18,6 +18,8 @@ type ShareMembers interface {
 	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
 	// Agree updates the group's share.Roster after a heartbeat has succeeded. own is the member's wish, or nil.
 	Agree(ctx context.Context, group, member string, own *share.Wish) (share.Agreement, Outcome)
+	// Renew extends a member's session, and returns true, if its heartbeat would change nothing and bring no news.
+	Renew(share.Renewal) bool
 	// ShareSettings returns a group's settings.
 	ShareSettings(group string) *share.Settings
 	// DescribeShare describes a share group, or returns GroupIDNotFound.
@@ -56,6 +58,8 @@ type Queues interface {
 	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
 	// Disconnected ends the sessions whose last request came over a connection.
 	Disconnected(conn any)
+	// Drop is Disconnected for one member's session.
+	Drop(conn any, group, member string)
 	// CheckDelayed checks a client's batch for delay.Topic. It returns the zero value if the batch may be appended.
 	CheckDelayed(records []byte, rights Rights) AppendResult
 }

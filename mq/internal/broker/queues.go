@@ -52,7 +52,11 @@ func (q *queueHost) close() {
 
 // roleChanged is called with each role of a replica, in order. It never blocks.
 func (q *queueHost) roleChanged(p *replicas.Replica, role replica.Role) {
-	switch leads := role.Kind == replica.Leader; {
+	leads := role.Kind == replica.Leader
+	if !leads {
+		q.Demoted(p.Key().Topic)
+	}
+	switch {
 	case p.Topic() == delay.Topic && leads:
 		q.LeadDelays(p, p.EpochLog(), role.Epoch)
 	case p.Topic() == backend.ShareTopic && leads:

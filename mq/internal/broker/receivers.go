@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"hash/maphash"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -10,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -51,13 +53,53 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 	if a.Limits = own.Limits; set.Roster != nil {
 		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
 	}
-	for level := range share.PrioritiesMax {
-		if t := img.Topics[share.LevelTopic(own.Topic, level)]; t != nil {
-			a.Levels, a.KeepsFinished = level+1, a.KeepsFinished || !share.DeletesFinished(t.Config)
-		}
-	}
+	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
 	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == "" || a.Plain && set.Below(a.Limits)
+	g.do(name, func(groups *consumergroup.Groups, now int64) {
+		epoch, steady := groups.SteadyShare(name, member, img)
+		if steady && set.Settled(share.Attendance(groups.ShareAttendance(now, name, member))) {
+			a.Stamp = stampOf(img, name, own.Topic, epoch)
+		}
+	})
 	return a, out
+}
+
+// levelsOf returns the Levels and KeepsFinished of a share.Agreement.
+func levelsOf(img *meta.Image, topic string) (levels int, keepsFinished bool) {
+	name := append(make([]byte, 0, 300), topic...)
+	for level := range share.PrioritiesMax {
+		if t := img.Topics[string(name)]; t != nil {
+			levels, keepsFinished = level+1, keepsFinished || !share.DeletesFinished(t.Config)
+		}
+		name = share.AppendLevel(name[:len(topic)], level+1)
+	}
+	return levels, keepsFinished
+}
+
+var stampSeed = maphash.MakeSeed()
+
+// stampOf returns the Stamp of a share.Agreement. epoch is that of the group, which changes with its members.
+func stampOf(img *meta.Image, group, topic string, epoch int32) uint64 {
+	stamp := struct {
+		config                int64
+		epoch                 int32
+		levels                int
+		keepsFinished, wishes bool
+	}{config: img.GroupVersion(group), epoch: epoch, wishes: img.Wishes()}
+	stamp.levels, stamp.keepsFinished = levelsOf(img, topic)
+	return maphash.Comparable(stampSeed, stamp) | 1
+}
+
+// Renew implements backend.ShareMembers.
+func (g *groupCoordinator) Renew(n share.Renewal) (granted bool) {
+	img := g.view.Image()
+	g.do(n.Group, func(groups *consumergroup.Groups, now int64) {
+		epoch, steady := groups.SteadyShare(n.Group, n.Member, img)
+		if granted = steady && stampOf(img, n.Group, n.Topic, epoch) == n.Stamp; granted {
+			groups.RenewShare(now, n.Group, n.Member)
+		}
+	})
+	return granted
 }
 
 // rosterChange is the result of a heartbeat for a group's configuration.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 
@@ -222,8 +223,9 @@ func (k *groupKey) wanted(c *Config, value string) string {
 
 // findGroupKey returns the group config with that name, or nil.
 func findGroupKey(name string) *groupKey {
-	if i := slices.IndexFunc(groupKeys.Get(), func(k groupKey) bool { return k.name == name }); i >= 0 {
-		return &groupKeys.Get()[i]
+	keys := groupKeys.Get()
+	if i := sort.Search(len(keys), func(i int) bool { return keys[i].name >= name }); i < len(keys) && keys[i].name == name {
+		return &keys[i]
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ type shareMember struct {
 	topics                     []string // ascending
 	epoch                      int32    // 0: loaded from the log, with no heartbeat since
 	assigned                   []Partition
-	deadline                   int64
+	deadline, timeout          int64 // timeout is that of the last heartbeat
 	saved                      bool
 	wish                       uint64 // Heartbeat.Wish
 	since                      int64  // when this coordinator first heard of the member
@@ -90,7 +90,8 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		}
 		m.update(&hb)
 		m.wish, s.plain = hb.Wish, s.plain || hb.Wish == 0
-		m.deadline, r.Interval = now+limits.SessionTimeout, limits.HeartbeatInterval
+		m.deadline, m.timeout, r.Interval = now+limits.SessionTimeout, limits.SessionTimeout, limits.HeartbeatInterval
+		g.shares.noteDeadline(m.deadline)
 		if !s.assign(m, g.topics) {
 			r.Interval = min(r.Interval, missingTopicInterval)
 		}
@@ -180,6 +181,30 @@ func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 		m.epoch, m.assigned, m.saved = s.epoch, assigned, false
 	}
 	return complete
+}
+
+// SteadyShare returns a share group's epoch, and whether a member is saved and has all partitions of its topics.
+func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, steady bool) {
+	s := g.shares.byName[name]
+	if s == nil || s.members[member] == nil {
+		return 0, false
+	}
+	m := s.members[member]
+	rest := m.assigned
+	for _, name := range m.topics {
+		id, n, _ := topics.Topic(name)
+		if n == 0 || n > len(rest) || rest[n-1] != (Partition{id, int32(n - 1)}) {
+			return 0, false
+		}
+		rest = rest[n:]
+	}
+	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
+}
+
+// RenewShare extends the session of a member that SteadyShare has just found steady.
+func (g *Groups) RenewShare(now int64, name, member string) {
+	m := g.shares.byName[name].members[member]
+	m.deadline = now + m.timeout
 }
 
 // DescribeShare describes a share group; false if there is none with this name.

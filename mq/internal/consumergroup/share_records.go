@@ -25,6 +25,14 @@ type shareGroups struct {
 	byName map[string]*shareGroup
 	lookAt int64 // 0 while the log is being loaded
 	told   int64 // bytes of member metadata, as of the last check
+	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
+	firstDeadline int64
+}
+
+func (g *shareGroups) noteDeadline(at int64) {
+	if g.firstDeadline == 0 || at < g.firstDeadline {
+		g.firstDeadline = max(at, 1)
+	}
 }
 
 func (g *shareGroups) add(name string) *shareGroup {
@@ -74,7 +82,7 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	if g.lookAt == 0 {
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
 	}
-	g.lookAt, g.told = now+sharePeriod, 0
+	g.lookAt, g.told, g.firstDeadline = now+sharePeriod, 0, 0
 	var silent [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
@@ -83,6 +91,7 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 			} else if m.deadline < now {
 				silent = append(silent, [2]string{name, id})
 			}
+			g.noteDeadline(m.deadline)
 			g.told += (&Heartbeat{Topics: m.topics}).Bytes()
 		}
 	}

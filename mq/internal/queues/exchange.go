@@ -20,6 +20,7 @@ type exchange struct {
 	results  []backend.ShareResult
 	named    int // the first so many results, ascending, are for partitions that the request names
 	unsaved  []unsaved
+	refused  bool // an acknowledgement was, which the member should learn soon
 }
 
 // noResult is the unsaved.result of a change that the response waits for, and does not report on.
@@ -65,6 +66,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		result := backend.ShareResult{Part: named.Part}
 		if len(named.Acks) > 0 {
 			result.AckCode, result.AckMessage = x.acknowledge(named)
+			x.refused = x.refused || result.AckCode != kerr.None
 		}
 		x.results = append(x.results, result)
 	}
@@ -128,7 +130,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 			}
 		}
 	}
-	return bytes, due, unsure
+	return bytes, due || x.refused, unsure
 }
 
 // result returns the index of a partition in results, and adds it if needed.

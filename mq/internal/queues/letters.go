@@ -75,7 +75,9 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 	to, err := p.s.letterTopic(set)
-	p.noLetterTopic.Store(err != nil)
+	if was := p.noLetterTopic.Swap(err != nil); err != nil && !was {
+		p.waitQueue.wakeAll()
+	}
 	img := p.s.cfg.Cluster.Image()
 	from := img.TopicByID(p.Topic)
 	if err != nil || from == nil {

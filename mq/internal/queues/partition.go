@@ -30,6 +30,11 @@ type partition struct {
 	waitQueue waitQueue
 	work      *backend.Waiter // wakes run
 	ended     atomic.Bool
+	stirred   atomic.Bool // see stir
+	// asleep is set while the dispatcher watches the log for the group, and passed is the result of the last sleep.
+	dispatcher *dispatcher
+	asleep     atomic.Bool
+	passed     atomic.Pointer[passed]
 	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
 	// ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
@@ -119,6 +124,7 @@ func (p *partition) confirm() {
 
 // leave removes a session, and returns the change of share.Partition.Rest.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
+	p.pass(new(p.dispatcher.unwanted(p)))
 	p.lock()
 	defer p.unlock()
 	if delete(p.mu.users, h); p.mu.core == nil {
@@ -169,6 +175,7 @@ func (p *partition) storeResponded(a share.Response) {
 		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
 	}
 	p.unlock()
+	p.stir()
 	for _, g := range unjudged {
 		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
@@ -193,6 +200,7 @@ func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, kn
 // fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
 	var read *page
+	p.catchUp()
 	for range pagesPerFetch {
 		set := p.lock()
 		if c := p.mu.core; c == nil || !c.Has(p.mu.confirmed) || !p.mu.users[f.Holder] || p.ended.Load() {
@@ -218,10 +226,14 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		}
 		p.unlock()
 		if read = nil; g != nil {
+			p.stir()
 			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
 			}
 		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
+			if len(out.acquired) == 0 {
+				p.dispatcher.sleep(p, f, offset)
+			}
 			return true, kerr.None
 		} else if read, code = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); read == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
@@ -395,17 +407,20 @@ func (p *partition) wakeLocked(all bool) {
 }
 
 func (p *partition) end() {
+	p.ended.Store(true)
+	p.dispatcher.wake(p)
 	p.log.Unwatch(&p.waitQueue)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
+	if p.dispatcher.users.Add(-1) == 0 {
+		delete(p.s.mu.dispatchers, p.dispatcher.dispatcherKey)
+	}
 	if p.s.mu.partitions[p.partitionKey] == p {
 		delete(p.s.mu.partitions, p.partitionKey)
 	}
-	p.s.mu.stopped = append(p.s.mu.stopped, p.partitionKey)
-	p.s.sweepWork.Wake()
+	p.stir()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.ended.Store(true)
 	p.keepPagesLocked(0)
 	p.wakeLocked(true)
 }

@@ -76,30 +76,37 @@ type Config struct {
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
 type Service struct {
-	cfg          Config
-	ctx          context.Context
-	wg           sync.WaitGroup
-	cached       atomic.Int64 // bytes of pages
-	lost         atomic.Int64 // see Lost
-	retired      atomic.Bool  // see Retire
-	declarations atomic.Pointer[declarations]
-	sweepWork    *backend.Waiter
+	cfg                   Config
+	ctx                   context.Context
+	wg                    sync.WaitGroup
+	cached                atomic.Int64 // bytes of pages
+	lost                  atomic.Int64 // see Lost
+	retired               atomic.Bool  // see Retire
+	declarations          atomic.Pointer[declarations]
+	sweepWork, reviewWork *backend.Waiter
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
+	// stirred lists the partitions for the next sweep. No other lock is taken while its mutex is held.
+	stirred struct {
+		sync.Mutex
+		partitions []*partition
+	}
 	mu struct {
 		sync.Mutex
-		closed     bool
-		holders    share.Holder
-		full       retry.Lasting // sessions are refused
-		sessions   map[sessionKey]*session
-		partitions map[partitionKey]*partition
-		stopped    []partitionKey // those that have ended since the last sweep
-		movers     map[leadership]bool
-		sendings   map[backend.Partition]*sendings
+		closed      bool
+		holders     share.Holder
+		full        retry.Lasting // sessions are refused
+		sessions    map[sessionKey]*session
+		partitions  map[partitionKey]*partition
+		stopped     []partitionKey     // those that have ended since the last sweep
+		demoted     map[layout.ID]bool // the topics of Demoted since the last review
+		dispatchers map[dispatcherKey]*dispatcher
+		movers      map[leadership]bool
+		sendings    map[backend.Partition]*sendings
 	}
 }
 
@@ -114,7 +121,8 @@ const (
 
 // Start returns a service that runs until ctx ends.
 func Start(ctx context.Context, cfg Config) *Service {
-	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter()}
+	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter(), reviewWork: backend.NewWaiter()}
+	s.mu.dispatchers, s.mu.demoted = map[dispatcherKey]*dispatcher{}, map[layout.ID]bool{}
 	s.mu.sendings = map[backend.Partition]*sendings{}
 	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
 	newStore := func() *share.Store {
@@ -126,6 +134,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Pace: cfg.Pace, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)
+	s.wg.Go(s.review)
 	return s
 }
 

@@ -206,9 +206,9 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	if p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(m.holder)
-		s.mu.partitions[key] = p
+		s.mu.partitions[key], p.dispatcher = p, s.dispatcherLocked(p)
 		s.wg.Go(p.run)
-		s.sweepWork.Wake()
+		p.stir()
 	}
 	m.mu.used[part] = p
 	return p, kerr.None
@@ -241,6 +241,20 @@ func (s *Service) Disconnected(conn any) {
 	}
 	s.mu.Unlock()
 	for _, m := range ended {
+		m.end(false)
+	}
+}
+
+// Drop implements backend.Queues.
+func (s *Service) Drop(conn any, group, member string) {
+	s.mu.Lock()
+	m := s.mu.sessions[sessionKey{group, member}]
+	own := m != nil && m.conn == conn
+	if own {
+		delete(s.mu.sessions, m.sessionKey)
+	}
+	s.mu.Unlock()
+	if own {
 		m.end(false)
 	}
 }

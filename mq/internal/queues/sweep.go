@@ -90,7 +90,10 @@ func (s *Service) KeepsUnfinished(topic string) bool {
 }
 
 // ImageChanged tells the service of a new image. It does not block.
-func (s *Service) ImageChanged() { s.sweepWork.Wake() }
+func (s *Service) ImageChanged() {
+	s.sweepWork.Wake()
+	s.reviewWork.Wake()
+}
 
 // Lost returns how many unfinished offsets queues have found removed from their logs.
 func (s *Service) Lost() int64 { return s.lost.Load() }
@@ -98,7 +101,7 @@ func (s *Service) Lost() int64 { return s.lost.Load() }
 // sweeper does for the partitions that the broker leads what no fetch does: it gives up expired messages, reports those
 // that retention has removed, lets groups forget ids, and deletes what all queues have finished.
 //
-// Appends, changes of metadata and running partitions wake it. Otherwise it sleeps until something is due, so that an
+// Appends, changes of metadata and partitions at work wake it. Otherwise it sleeps until something is due, so that an
 // idle queue costs next to nothing.
 type sweeper struct {
 	s    *Service
@@ -108,6 +111,8 @@ type sweeper struct {
 	findAt int64
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
+	// remembering has the running partitions that may have ids to forget.
+	remembering map[*partition]struct{}
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -118,6 +123,8 @@ type sweptLog struct {
 	epoch      int32
 	start, end int64
 	watches    map[string]*watch // by group
+	deletes    bool              // deletesFinished(topic)
+	workAt     int64             // when the sweeper looks at the log even if it has not changed
 	deleteAt   int64             // no deletion is tried before this time
 	changed    atomic.Bool       // start and end may be out of date
 	work       *backend.Waiter   // wakes the sweeper
@@ -136,7 +143,7 @@ func (l *sweptLog) Note() {}
 
 // sweep runs the sweeper until the service ends.
 func (s *Service) sweep() {
-	k := &sweeper{s: s, img: &meta.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}}
+	k := &sweeper{s: s, img: &meta.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}, remembering: map[*partition]struct{}{}}
 	defer func() {
 		for part := range k.logs {
 			k.keepLog(part, nil)
@@ -167,68 +174,100 @@ func (s *Service) livePartitions() []*partition {
 	return slices.Collect(maps.Values(s.mu.partitions))
 }
 
+// stir makes the next sweep look at the partition, which has read records, saved a change or ended.
+func (p *partition) stir() {
+	if p.stirred.Load() || p.stirred.Swap(true) {
+		return
+	}
+	p.s.stirred.Lock()
+	defer p.s.stirred.Unlock()
+	p.s.stirred.partitions = append(p.s.stirred.partitions, p)
+	p.s.sweepWork.Wake()
+}
+
 // round does what is due, and returns when the next round is.
 func (k *sweeper) round(img *meta.Image) (wakeAt int64) {
 	now := millis()
 	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
 		k.findLogs(img, now >= k.findAt)
 	}
-	live := k.rouseUsed()
-	var wg sync.WaitGroup
-	slots := make(chan struct{}, sweepsAtOnce)
+	k.rouseStirred()
+	var due []*sweptLog
+	wakeAt = k.findAt
 	for _, l := range k.logs {
-		if l.changed.Swap(false) && !l.measure() {
-			k.unready[l.topic.Name] = false
-			continue
-		}
-		for _, w := range l.watches {
-			if now >= w.workAt() {
-				slots <- struct{}{}
-				wg.Go(func() {
-					w.tendAndRest()
-					<-slots
-				})
-			}
+		if l.changed.Load() || now >= l.workAt {
+			due = append(due, l)
+		} else {
+			wakeAt = min(wakeAt, l.workAt)
 		}
 	}
-	wg.Wait()
-	k.release(img)
-	if wakeAt = k.endRound(now); live || len(k.unready) > 0 {
+	k.tend(due, now)
+	wakeAt = min(wakeAt, k.release(img, due), k.endRound(due, now))
+	if len(k.unready) > 0 {
 		return now
 	}
 	return wakeAt
 }
 
-// endRound ends the visits and prunes the indexes. It returns when there is more to do.
-func (k *sweeper) endRound(now int64) (wakeAt int64) {
-	records, delays := k.s.recordIndexes.prune(now), k.s.delayIndexes.prune(now)
-	if wakeAt = k.findAt; records || delays {
-		wakeAt = min(wakeAt, now+indexIdleMillis)
+// tend tends the watches of some logs that have work.
+func (k *sweeper) tend(logs []*sweptLog, now int64) {
+	var due []*watch
+	for _, l := range logs {
+		if l.changed.Swap(false) && !l.measure() {
+			k.unready[l.topic.Name] = false
+			continue
+		}
+		for _, w := range l.watches {
+			if now >= w.workAt() && !w.followSleeper(now) {
+				due = append(due, w)
+			}
+		}
 	}
-	for _, l := range k.logs {
+	var wg sync.WaitGroup
+	var taken atomic.Int64
+	for range min(len(due), sweepsAtOnce) {
+		wg.Go(func() {
+			for i := taken.Add(1); i <= int64(len(due)); i = taken.Add(1) {
+				due[i-1].tendAndRest()
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// endRound ends the visits in some logs and prunes the indexes. It returns when those have more to do.
+func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
+	records, delays := k.s.recordIndexes.prune(now), k.s.delayIndexes.prune(now)
+	if wakeAt = share.Never; records || delays {
+		wakeAt = now + indexIdleMillis
+	}
+	for _, l := range logs {
+		if l.workAt = share.Never; l.deletes && l.finished() > l.start {
+			l.workAt = l.deleteAt
+		}
 		for _, w := range l.watches {
 			w.leave()
-			wakeAt = min(wakeAt, w.workAt())
+			l.workAt = min(l.workAt, w.workAt())
 		}
-		if deletesFinished(l.topic) && l.finished() > l.start {
-			wakeAt = min(wakeAt, l.deleteAt)
-		}
+		wakeAt = min(wakeAt, l.workAt)
 	}
 	return wakeAt
 }
 
-// rouseUsed rouses the watches of the partitions that have run since the last round, and reports whether any runs.
-func (k *sweeper) rouseUsed() (live bool) {
-	k.s.mu.Lock()
-	used := slices.AppendSeq(k.s.mu.stopped, maps.Keys(k.s.mu.partitions))
-	live, k.s.mu.stopped = len(k.s.mu.partitions) > 0, nil
-	k.s.mu.Unlock()
-	for _, key := range used {
-		if l := k.logs[key.Part]; l != nil && l.watches[key.group] != nil {
-			l.watches[key.group].rouse()
+// rouseStirred rouses the watches of the partitions that have done something since the last round.
+func (k *sweeper) rouseStirred() {
+	k.s.stirred.Lock()
+	stirred := k.s.stirred.partitions
+	k.s.stirred.partitions = nil
+	k.s.stirred.Unlock()
+	for _, p := range stirred {
+		p.stirred.Store(false)
+		k.remembering[p] = struct{}{}
+		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
+			l.watches[p.group].rouse()
+			l.workAt = 0
 		}
 	}
-	return live
 }
 
 // findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
@@ -324,7 +363,7 @@ func (l *sweptLog) setQueues(s *Service, t *meta.Topic, groups []string, reconfi
 			l.watches[group].rouse()
 		}
 	}
-	if l.topic = t; len(l.watches) > len(groups) {
+	if l.topic, l.deletes = t, deletesFinished(t); len(l.watches) > len(groups) {
 		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
 	}
 }
@@ -353,24 +392,39 @@ func (l *sweptLog) finished() int64 {
 	return floor
 }
 
-// release asks the cluster what it still needs, and then deletes finished records and forgets old ids.
-func (k *sweeper) release(img *meta.Image) {
+// release asks the cluster what it still needs, and then deletes finished records and forgets old ids. It returns
+// when more ids may be old.
+func (k *sweeper) release(img *meta.Image, due []*sweptLog) (wakeAt int64) {
 	var q share.Survey
 	var logs []*sweptLog
 	now := millis()
-	for _, l := range k.logs {
-		if deletesFinished(l.topic) && now >= l.deleteAt && l.finished() > l.start {
+	for _, l := range due {
+		if l.deletes && now >= l.deleteAt && l.finished() > l.start {
 			logs, q.Positions = append(logs, l), append(q.Positions, l.topic.Name)
 		}
 	}
 	stale := map[*partition]string{}
-	for _, p := range k.s.livePartitions() {
-		if t := img.TopicByID(p.Topic); t != nil && p.hasOldIDs(now) {
+	for _, l := range due {
+		for _, w := range l.watches {
+			if w.guest == nil {
+				continue
+			}
+			if p := w.running(); p != nil { // the visit of this round may have recalled ids
+				k.remembering[p] = struct{}{}
+			}
+		}
+	}
+	wakeAt = share.Never
+	for p := range k.remembering {
+		at := p.oldIDsAt()
+		if wakeAt = min(wakeAt, at); at == share.Never {
+			delete(k.remembering, p)
+		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
 			stale[p], q.Delays = t.Name, append(q.Delays, t.Name)
 		}
 	}
 	if len(logs)+len(stale) == 0 {
-		return
+		return wakeAt
 	}
 	needs := share.NewNeeds()
 	if img.Wishes() { // a broker of an earlier release would not answer, and its delayed messages tell no time of sending
@@ -388,6 +442,7 @@ func (k *sweeper) release(img *meta.Image) {
 			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finished()))
 		}
 	}
+	return wakeAt
 }
 
 func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
@@ -402,12 +457,16 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	}
 }
 
-// hasOldIDs reports whether the group remembers ids beyond their window, and has not just been told to keep them.
-func (p *partition) hasOldIDs(now int64) bool {
+// oldIDsAt returns from when on the group remembers ids beyond their window, and has not just been told to keep them.
+// It returns share.Never if the group remembers none.
+func (p *partition) oldIDsAt() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
-	return c != nil && now >= p.mu.forgetAt && c.ForgetAt() != 0 && now-transitMillis >= c.ForgetAt()
+	if c == nil || p.ended.Load() || c.ForgetAt() == 0 || c.ForgetAt() >= share.Never-transitMillis {
+		return share.Never
+	}
+	return max(p.mu.forgetAt, c.ForgetAt()+transitMillis)
 }
 
 // forget lets the group forget the ids that no message sent from a time on can repeat.

@@ -47,7 +47,7 @@ func (w *watch) workAt() int64 {
 	if w.end == 0 {
 		return at
 	}
-	if !w.known || w.scanned < w.end || w.start > w.checkedStart || deletesFinished(w.topic) && w.state.Needs() < w.end {
+	if !w.known || w.scanned < w.end || w.start > w.checkedStart || w.deletes && w.state.Needs() < w.end {
 		at = w.restUntil
 	}
 	if w.known && w.dueAt < at {
@@ -73,9 +73,36 @@ func (w *watch) tendAndRest() {
 	w.restUntil = millis() + w.rest
 }
 
+// followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves
+// nothing to do.
+func (w *watch) followSleeper(now int64) bool {
+	p := w.running()
+	if p == nil || !p.asleep.Load() {
+		return false
+	}
+	if r := p.dispatcher.unwanted(p); w.deletes || w.start > w.checkedStart { // then its progress matters
+		p.pass(&r)
+	} else if w.known && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
+		w.scanned = max(w.scanned, r.to)
+		return w.dueAt > now && w.state.Recall >= w.state.Next
+	}
+	return false
+}
+
+// running returns the group's partition, or nil.
+func (w *watch) running() *partition {
+	w.s.mu.Lock()
+	defer w.s.mu.Unlock()
+	return w.s.mu.partitions[partitionKey{w.group, w.Part}]
+}
+
 // tend looks at the group's progress, and visits its partition if there is something to do in it.
 func (w *watch) tend() {
-	set, before := w.s.cfg.Cluster.Settings(w.s.cfg.Cluster.Image(), w.group).For(w.topic.Name), w.state
+	cache, before := &settings{topic: w.Topic}, w.state
+	if p := w.running(); p != nil {
+		cache = &p.settings
+	}
+	set := cache.of(w.s.cfg.Cluster, w.group)
 	live, code := w.look()
 	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && w.stillDeclared() { // a state is what shows later losses
 		w.visit(func(*partition) {})
@@ -116,10 +143,7 @@ func (w *watch) stillDeclared() bool {
 
 // look reads the group's progress, from memory if its partition is running.
 func (w *watch) look() (live bool, _ kerr.Code) {
-	w.s.mu.Lock()
-	p := w.s.mu.partitions[partitionKey{w.group, w.Part}]
-	w.s.mu.Unlock()
-	if p != nil {
+	if p := w.running(); p != nil {
 		p.mu.Lock()
 		if live = p.mu.core != nil && !p.ended.Load(); live {
 			w.state = p.mu.core.State()
@@ -249,6 +273,8 @@ func (p *partition) readAhead(end int64) {
 
 // removed finishes what the group has left unfinished below the start of the log, and reports it.
 func (p *partition) removed(logStart int64) {
+	p.pass(new(p.dispatcher.unwanted(p)))
+	p.pass(p.passed.Swap(nil))
 	p.lock()
 	lost := p.mu.core.Removed(logStart)
 	p.unlock()

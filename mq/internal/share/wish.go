@@ -83,6 +83,9 @@ type Agreement struct {
 	Levels int `json:"levels"`
 	// Now is the coordinator's time.
 	Now int64 `json:"now"`
+	// Stamp, unless it is 0, lets the member replace its heartbeats by a Renewal. It stands for all that this response
+	// depends on.
+	Stamp uint64 `json:"stamp,omitempty,string"`
 }
 
 // JSON encodes a Wish, an Agreement or a Roster.
@@ -139,6 +142,11 @@ func LevelTopic(topic string, level int) string {
 		return topic
 	}
 	return topic + PriorityInfix + strconv.Itoa(level)
+}
+
+// AppendLevel turns the name of a topic of priority 0 into that of a higher priority.
+func AppendLevel(topic []byte, level int) []byte {
+	return strconv.AppendInt(append(topic, PriorityInfix...), int64(level), 10)
 }
 
 // BaseTopic returns the topic of priority 0 for that of a higher priority, and any other name as it is.

@@ -22,8 +22,8 @@ const (
 	responseChunk = 4 << 20  // what a new connection allocates for a response before its bytes have arrived
 )
 
-// Conn is one connection to a broker. Requests are pipelined, and the broker responds in order. All methods but Decode
-// are safe for concurrent use.
+// Conn is one connection to a broker. Requests are pipelined, and the broker responds in order, except to the
+// share sessions of a shared connection. All methods but Decode are safe for concurrent use.
 //
 // At most one flush goroutine runs at a time, so requests that are queued during a write leave together in the next.
 type Conn struct {
@@ -40,6 +40,9 @@ type Conn struct {
 	// negotiate sets these before the connection is shared.
 	versions       map[int16]VersionRange
 	transactionsV2 bool
+	sharing        bool // the broker has repeated wire.SharedTag
+
+	pinged time.Time // belongs to Pool.watch; see keepAlive
 
 	mu struct {
 		sync.Mutex
@@ -50,9 +53,11 @@ type Conn struct {
 		fetched     bool          // see starved
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
-		muted       time.Time     // until then the broker throttles the connection and reads nothing
-		reauthAt    time.Time     // from then on requests wait for a new login; zero: never
-		held        []outgoing    // the requests that wait for it
+		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is zero.
+		unordered map[int32]pendingCall
+		muted     time.Time  // until then the broker throttles the connection and reads nothing
+		reauthAt  time.Time  // from then on requests wait for a new login; zero: never
+		held      []outgoing // the requests that wait for it
 	}
 }
 
@@ -110,6 +115,9 @@ func (c *Conn) Throttle(d time.Duration) {
 // start begins to read responses.
 func (c *Conn) start() {
 	c.now, _ = nowait.New(c.conn)
+	if c.key.class < 0 {
+		c.mu.unordered, c.pinged = map[int32]pendingCall{}, time.Now()
+	}
 	c.pool.wg.Go(c.read)
 }
 
@@ -169,7 +177,11 @@ func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
 	c.mu.out = append(c.mu.out, f)
 	if f.timeout = s.timeout; s.done != nil {
 		f.timeout = 0 // the pool watches the deadline of the pending call instead
-		c.mu.pending = append(c.mu.pending, pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done})
+		if call := (pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done}); c.overtakes(f.key()) {
+			c.mu.unordered[call.correlation] = call
+		} else {
+			c.mu.pending = append(c.mu.pending, call)
+		}
 	}
 	c.startFlushLocked()
 }
@@ -257,7 +269,11 @@ func (c *Conn) read() {
 		}
 		size := int(int32(binary.BigEndian.Uint32(head[:])))
 		if size < 4 || size > limit {
-			c.Fail(fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.key.addr, size, limit))
+			err := fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.key.addr, size, limit)
+			if c.skip(r, size, err) {
+				continue
+			}
+			c.Fail(err)
 			return
 		}
 		body, err := readBody(r, size, trusted)
@@ -271,7 +287,9 @@ func (c *Conn) read() {
 			c.Fail(fmt.Errorf("%w: %s answered out of order", ErrProtocol, c.key.addr))
 			return
 		}
-		call.done(body[4:], nil)
+		if call.done != nil {
+			call.done(body[4:], nil)
+		}
 	}
 }
 
@@ -293,10 +311,14 @@ func readBody(r io.Reader, size, trusted int) ([]byte, error) {
 	}
 }
 
-// take removes the oldest pending call if it has the given correlation id.
+// take removes the call with the given correlation id, if its response may come now.
 func (c *Conn) take(correlation int32) (pendingCall, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if call, ok := c.mu.unordered[correlation]; ok {
+		delete(c.mu.unordered, correlation)
+		return call, true
+	}
 	if c.mu.head == len(c.mu.pending) || c.mu.pending[c.mu.head].correlation != correlation {
 		return pendingCall{}, false
 	}
@@ -322,7 +344,12 @@ func (c *Conn) Fail(err error) {
 	}
 	c.mu.err = err
 	pending := c.mu.pending[c.mu.head:]
-	c.mu.pending, c.mu.head = nil, 0
+	for _, call := range c.mu.unordered {
+		if call.done != nil {
+			pending = append(pending, call)
+		}
+	}
+	c.mu.pending, c.mu.head, c.mu.unordered = nil, 0, nil
 	out, held := c.mu.out, c.mu.held
 	c.mu.out, c.mu.held = nil, nil
 	c.mu.Unlock()

@@ -4,14 +4,15 @@
 //
 // [Open] returns its two halves:
 //
-//   - A [Pool] owns the connections: one [Conn] for each broker address and connection [Class].
+//   - A [Pool] owns the connections: one [Conn] for each broker address and connection [Class]. Share
+//     sessions get a [Link], many of which use one connection if the broker allows it.
 //   - A [Cluster] owns the metadata, which it publishes as an immutable [View], and routes requests by broker id.
 //
 // # Goroutines
 //
 // [Pool.Close] ends and waits for all of them.
 //
-//   - Pool.watch fails connections whose broker does not respond in time.
+//   - Pool.watch fails connections whose broker does not respond in time, and pings on shared ones.
 //   - Pool.probe runs while a connection is silent. It finds out whether the broker is slow, gone or unreachable.
 //   - Pool.connect makes one attempt to dial, negotiate and log in.
 //   - Cluster.run refreshes the metadata and tells the users of the topics.

@@ -67,6 +67,9 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
 	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
+	if req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk}); c.key.class < 0 {
+		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
+	}
 	if want.cluster != "" && version >= apiVersionsDefault {
 		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
 	}
@@ -105,6 +108,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 		for _, k := range resp.ApiKeys {
 			c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
 		}
+		c.sharing = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
 		c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
 			return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
 		})

@@ -52,7 +52,7 @@ type Config struct {
 // connection to each broker.
 type Class int32
 
-// The shared connection classes. Pool.NewClass returns private ones.
+// The common connection classes. Pool.NewClass returns private ones, and Link has its own.
 const (
 	ProduceClass Class = iota // for all producers, and for administrative changes
 	QuickClass                // for requests that brokers respond to at once
@@ -90,6 +90,7 @@ type connSlot struct {
 	conn    *Conn
 	dialing chan struct{} // closed when the attempt ends
 	err     error         // of the last attempt
+	links   int           // of a shared connection, see Link
 }
 
 // Open returns a pool and the cluster that it connects to. Nothing is dialed before the first request or refresh. When
@@ -217,6 +218,7 @@ func (p *Pool) watch() {
 				if c.age(period) >= silentAfter {
 					p.startProbe(c.key.addr)
 				}
+				c.keepAlive(now, period)
 				late, overdue := c.overdue(now)
 				if late {
 					p.cluster.Suspect(c.key.addr)

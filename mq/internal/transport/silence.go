@@ -32,7 +32,7 @@ func (c *Conn) starved() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	fetched := c.mu.fetched
-	c.mu.fetched = fetched && c.mu.head < len(c.mu.pending)
+	c.mu.fetched = fetched && (c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0)
 	return !c.fed.Swap(false) && fetched
 }
 

@@ -1,0 +1,129 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+// sharedCallsMax bounds the requests of sessions that wait on one shared connection.
+const sharedCallsMax = 1 << 17
+
+// sessionName identifies a share session.
+type sessionName struct{ group, member string }
+
+// sessionCalls are the requests of one session on a shared connection whose responses are not queued yet, in order.
+type sessionCalls struct {
+	sessionName
+	calls []*call
+}
+
+// offerSharing handles wire.SharedTag. A test's hook holds or cuts whole connections, so with one they stay private.
+func (c *conn) offerSharing(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.s.cfg.Hook == nil {
+		resp.UnknownTags.Set(wire.SharedTag, value)
+		c.shared = c.shared || value[0] == wire.SharedBegin
+	}
+}
+
+// overtakes reports whether a call's response keeps its order only within its session.
+func (r *reader) overtakes(cl *call) bool {
+	return r.shared && (cl.key == kmsg.ShareFetch || cl.key == kmsg.ShareAcknowledge)
+}
+
+// dispatchShared is dispatch for a request that overtakes.
+func (r *reader) dispatchShared(cl *call) error {
+	var name sessionName
+	drop := false
+	switch req := cl.req.(type) {
+	case *kmsg.ShareFetchRequest:
+		name = sessionName{text(req.GroupID), text(req.MemberID)}
+	case *kmsg.ShareAcknowledgeRequest:
+		name = sessionName{text(req.GroupID), text(req.MemberID)}
+		drop = req.UnknownTags.Len() > 0 && wire.Tagged(&req.UnknownTags, wire.DropTag) != nil
+	}
+	if err := r.enqueueShared(cl, name); err != nil {
+		return err
+	}
+	if drop { // like closing the connection, it takes no rights
+		r.s.backend.Queues.Drop(r.conn, name.group, name.member)
+		cl.reply(&kmsg.ShareAcknowledgeResponse{})
+		return nil
+	}
+	err := r.dispatch(cl)
+	r.waiting = nil // the requests of other sessions leave it alone
+	return err
+}
+
+// enqueueShared reserves a call's place among the responses of its session, and ends that session's long poll.
+func (r *reader) enqueueShared(cl *call, name sessionName) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.mu.sessions[name]
+	if s == nil {
+		s = &sessionCalls{sessionName: name, calls: make([]*call, 0, 2)}
+	}
+	// The reader cannot wait for capacity here, since that would hold up all sessions.
+	if len(s.calls) >= max(r.s.cfg.InFlightMax, sessionCallsMin) || r.mu.sessionCalls >= sharedCallsMax {
+		return fmt.Errorf("too many requests wait on a shared connection: %d of one session, %d of all", len(s.calls), r.mu.sessionCalls)
+	}
+	if r.mu.sessions == nil {
+		r.mu.sessions = map[sessionName]*sessionCalls{}
+	}
+	s.cut()
+	s.calls, cl.session, r.mu.sessions[name] = append(s.calls, cl), s, s
+	r.mu.sessionCalls++
+	return nil
+}
+
+// sessionCallsMin is how many requests of a session may wait whatever Config.InFlightMax says. Our client sends a fetch
+// and an acknowledgement, and after a timeout a drop and the same again.
+const sessionCallsMin = 16
+
+// cut ends the session's long poll. Only the reader calls it, with the connection's mutex held.
+func (s *sessionCalls) cut() {
+	if n := len(s.calls); n > 0 && !s.calls[n-1].done && s.calls[n-1].waiting != nil {
+		s.calls[n-1].waiting.cut()
+	}
+}
+
+// cutSessions ends the long polls of all sessions.
+func (r *reader) cutSessions() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range r.mu.sessions {
+		s.cut()
+	}
+}
+
+// advanceLocked queues the responses of a session that no earlier one holds back.
+func (c *conn) advanceLocked(s *sessionCalls) {
+	n := 0
+	for ; n < len(s.calls) && s.calls[n].done; n++ {
+		c.mu.queue = append(c.mu.queue, s.calls[n])
+	}
+	c.mu.sessionCalls -= n
+	if s.calls = slices.Delete(s.calls, 0, n); len(s.calls) == 0 {
+		delete(c.mu.sessions, s.sessionName)
+	}
+}
+
+// dropSessionsLocked drops the responses that wait for earlier ones of their sessions.
+func (c *conn) dropSessionsLocked() {
+	for _, s := range c.mu.sessions {
+		for _, cl := range s.calls {
+			if cl.done {
+				cl.release()
+			}
+		}
+	}
+}
+
+// silent reports whether the client of a shared connection has missed its ping. See wire.PingLate.
+func (c *conn) silent() bool {
+	return time.Since(c.s.meter.began)-time.Duration(c.heard.Load()) > wire.PingLate
+}

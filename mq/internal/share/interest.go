@@ -1,0 +1,56 @@
+package share
+
+import (
+	"slices"
+	"strings"
+)
+
+// Interest says which records a group may want, so that one reader of a log can stand in for many groups that wait.
+type Interest struct {
+	// Subjects select all records with one of these subjects, and Filters the others.
+	Subjects []string
+	Filters  []*Filter
+}
+
+// Interest returns the interest of a group that is fetched from with a member's filter, which may be nil. It returns
+// false if the group may want any record.
+func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
+	filters := []*Filter{&s.Filter}
+	if s.wishes != nil {
+		filters = nil
+		for i := range s.wishes {
+			filters = append(filters, &s.wishes[i].Filter)
+		}
+	}
+	if member == nil {
+		member = &s.Filter
+	}
+	if !slices.ContainsFunc(filters, member.equal) {
+		return in, false
+	}
+	for _, f := range filters {
+		switch {
+		case len(f.Subjects)+len(f.Headers) == 0:
+			return in, false
+		case len(f.Subjects) == 0 || slices.ContainsFunc(f.Subjects, func(pattern string) bool { return strings.ContainsAny(pattern, "*>") }):
+			in.Filters = append(in.Filters, f)
+		default:
+			in.Subjects = append(in.Subjects, f.Subjects...)
+		}
+	}
+	return in, true
+}
+
+// Address returns the subject of a record of the topic, and the only group that it is for, or nil. That group takes it
+// whatever its filter.
+func Address(r *Record, topic string) (subject, group []byte) {
+	l := labelsOf(r, topic)
+	return l.subject, l.queue
+}
+
+// Pass moves the group from one offset to another, between which no record is in its Interest.
+func (p *Partition) Pass(from, to int64) {
+	if p.recall == p.next && from <= p.next && p.next < to {
+		p.next, p.recall, p.wanted = to, to, true
+	}
+}

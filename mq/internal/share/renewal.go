@@ -1,0 +1,80 @@
+package share
+
+import "encoding/binary"
+
+// RenewalTag is the tagged field of a ShareGroupHeartbeat that stands for the heartbeats of many members, to which the
+// coordinator would respond as it did last time. The request holds their Renewals one after another, and no other field
+// counts. The response holds what EncodeRenewed returns.
+const RenewalTag = 10_122
+
+// RenewalsMax bounds the Renewals of one request.
+const RenewalsMax = 2000
+
+// renewalTextMax bounds each text of a Renewal.
+const renewalTextMax = 1024
+
+// Renewal asks a coordinator to extend a member's session, provided that its Agreement.Stamp still holds.
+type Renewal struct {
+	Group, Member string
+	Topic         string // that of the member's Wish
+	Stamp         uint64
+}
+
+// AppendTo appends the renewal's encoding.
+func (n *Renewal) AppendTo(b []byte) []byte {
+	return binary.AppendUvarint(appendText(appendText(appendText(b, n.Group), n.Member), n.Topic), n.Stamp)
+}
+
+// ParseRenewals reads the value of RenewalTag in a request.
+func ParseRenewals(b []byte) (list []Renewal, err error) {
+	r := &reader{b: b}
+	for len(r.b) > 0 && len(list) < RenewalsMax {
+		list = append(list, Renewal{r.text(renewalTextMax), r.text(renewalTextMax), r.text(renewalTextMax), r.bits()})
+	}
+	if r.err != nil || len(r.b) > 0 {
+		return nil, errFormat
+	}
+	return list, nil
+}
+
+// EncodeRenewed encodes the coordinator's time, and for each Renewal whether it was granted.
+func EncodeRenewed(now int64, granted []bool) []byte {
+	b := appendNumbers(make([]byte, 0, binary.MaxVarintLen64+len(granted)), now)
+	for _, yes := range granted {
+		if b = append(b, 0); yes {
+			b[len(b)-1] = 1
+		}
+	}
+	return b
+}
+
+// ParseRenewed reads the response to n Renewals. If it is malformed, none is granted.
+func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
+	r := &reader{b: b}
+	now, granted = r.int64(), make([]bool, n)
+	for i, mark := range r.take(int64(n)) {
+		granted[i] = mark == 1
+	}
+	return now, granted
+}
+
+// Settled reports whether Update has nothing to do, however much time passes, while the attendance stays as it is.
+func (s *Settings) Settled(a Attendance) bool {
+	r, keys := s.Roster, s.Keys()
+	if r == nil || r.Plain || r.Keys != keys.ID() || r.rest() != nil || a.Plain || a.Unknown {
+		return false
+	}
+	listed := map[uint64]bool{}
+	for _, l := range r.Wishes {
+		if listed[l.ID()] = true; l.Away > 0 || l.Revoked {
+			return false
+		}
+	}
+	held := map[uint64]bool{}
+	for _, id := range a.Wishes {
+		if held[id] = true; !listed[id] {
+			return false
+		}
+	}
+	return len(held) == len(listed)
+}

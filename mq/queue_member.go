@@ -1,0 +1,305 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+// shareMember is a member of a share group that subscribes to the topic of one priority.
+type shareMember struct {
+	r           *receiver
+	level       int
+	topic, id   string
+	class       transport.Class
+	coordinator groupClient
+	epoch       int32  // belongs to run
+	stamp       uint64 // likewise: the share.Agreement.Stamp of the last heartbeat, if the member has acted on all of that
+
+	assigned []share.Part
+	sessions map[int32]*shareSession
+	ready    []*lease // fetched, oldest first
+	fetched  int      // leases in leaseFetched; ready also has some that have ended
+	started  time.Time
+	refused  bool  // see failLocked
+	unrouted error // why an assigned partition has no session
+}
+
+// expectMax is how long lower priorities wait for a broker's response about a higher priority.
+const expectMax = time.Second
+
+func newShareMember(r *receiver, level int) *shareMember {
+	var id [16]byte
+	_, _ = rand.Read(id[:])
+	c := r.q.c
+	return &shareMember{
+		r: r, level: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
+		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
+	}
+}
+
+// run sends heartbeats until the receiver stops, and then leaves the group. It returns early if the client's renewals
+// take over, which run it again later.
+func (m *shareMember) run() {
+	r := m.r
+	var trouble retry.Lasting
+	for failures := 0; ; {
+		m.stamp = 0
+		interval, err := m.heartbeat(r.netCtx)
+		switch {
+		case err == nil:
+			failures = 0
+		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
+			m.epoch = 0
+		case errors.Is(err, ErrGroupIDNotFound):
+			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
+			return
+		case !transport.Temporary(err):
+			r.mu.Lock()
+			m.failLocked(err)
+			r.mu.Unlock()
+			return
+		}
+		if why := cmp.Or(err, m.unserved()); why != nil {
+			r.reportLasting(&trouble, why)
+		} else if trouble = (retry.Lasting{}); m.stamp != 0 && r.q.c.renewals.add(m, interval) {
+			return
+		}
+		if err != nil {
+			failures++
+			interval = r.q.c.backoff(failures)
+		}
+		select {
+		case <-time.After(interval):
+		case <-r.stopping:
+			m.leave()
+			return
+		}
+	}
+}
+
+func (m *shareMember) leave() {
+	m.epoch = -1
+	_, _ = m.heartbeat(m.r.netCtx) // on failure the group notices after the session timeout
+}
+
+// unserved returns why the member cannot fetch from all of its topic, or nil.
+func (m *shareMember) unserved() error {
+	m.r.mu.Lock()
+	defer m.r.mu.Unlock()
+	if len(m.assigned) == 0 && m.level < len(m.r.q.topics) {
+		return fmt.Errorf("the group assigns no partition of %s", m.topic)
+	}
+	return m.unrouted
+}
+
+// reportLasting logs a failure that is retried, if it has gone on for long.
+func (r *receiver) reportLasting(trouble *retry.Lasting, err error) {
+	if !r.stopped() {
+		r.q.c.reportLasting(trouble, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
+	}
+}
+
+// heartbeat sends one heartbeat and returns the time until the next.
+func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, err error) {
+	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: m.coordinator.group, MemberID: m.id, MemberEpoch: m.epoch, SubscribedTopicNames: []string{m.topic}}
+	m.r.addWish(&req.UnknownTags)
+	err = m.coordinator.once(ctx, 0, req, func(r kmsg.Response) error {
+		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
+		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
+			return err
+		}
+		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
+		a, told := agreementOf(resp)
+		if m.stamp = a.Stamp; m.level == 0 && m.epoch > 0 && !m.r.agree(a, told) {
+			m.stamp = 0
+		}
+		m.r.mu.Lock()
+		defer m.r.mu.Unlock()
+		if resp.Assignment != nil {
+			m.assigned = nil
+			for _, t := range resp.Assignment.TopicPartitions {
+				for _, index := range t.Partitions {
+					m.assigned = append(m.assigned, share.Part{Topic: t.TopicID, Index: index})
+				}
+			}
+			slices.SortFunc(m.assigned, share.Part.Compare)
+			m.routeLocked()
+		}
+		if len(m.assigned) == 0 { // Apache Kafka assigns a moment after the join
+			interval = min(interval, 2*sessionTick)
+		}
+		return nil
+	})
+	return interval, err
+}
+
+// codeErrorWithText is codeError with the broker's error message added.
+func codeErrorWithText(code int16, message *string) error {
+	if code == 0 || deref(message) == "" {
+		return codeError(code)
+	}
+	return fmt.Errorf("%w (%s)", Error(code), *message)
+}
+
+// routeLocked gives each assigned partition to the session with its leader.
+func (m *shareMember) routeLocked() {
+	if m.r.ctx.Err() != nil {
+		return
+	}
+	view, wanted := m.r.q.c.cluster.View(), map[int32][]share.Part{}
+	if m.refused {
+		m.assigned = nil
+	}
+	m.unrouted = nil
+	for _, p := range m.assigned {
+		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
+		if !ok || view.Topics[m.topic].ID != p.Topic {
+			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
+			m.r.q.c.cluster.RefreshSoon(m.topic)
+			continue
+		}
+		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {
+			m.sessions[leader] = newShareSession(m, leader)
+			m.r.sessions++
+			m.r.wg.Go(m.sessions[leader].run)
+		}
+	}
+	for broker, s := range m.sessions {
+		s.wanted = wanted[broker]
+		wake.Up(s.wake)
+	}
+}
+
+// expectsLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch was full.
+func (m *shareMember) expectsLocked() bool {
+	for _, s := range m.sessions {
+		if time.Since(s.expecting) < expectMax {
+			return true
+		}
+	}
+	return len(m.sessions) == 0 && time.Since(m.started) < expectMax
+}
+
+// renewals sends the heartbeats of a client's steady members, as one request for each coordinator (share.RenewalTag).
+// Such a member has no goroutine. It runs again when its renewal is not granted, or its receiver stops.
+type renewals struct {
+	mu      sync.Mutex
+	rounds  map[renewalKey]map[*shareMember]struct{} // each has a goroutine
+	members map[*shareMember]renewalKey
+}
+
+type renewalKey struct {
+	coordinator string
+	interval    time.Duration
+}
+
+// add takes over from a member's run, unless the receiver has stopped.
+func (n *renewals) add(m *shareMember, interval time.Duration) bool {
+	c, key := m.r.q.c, renewalKey{m.coordinator.addr(), interval}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if m.r.ctx.Err() != nil {
+		return false
+	}
+	if n.rounds == nil {
+		n.rounds, n.members = map[renewalKey]map[*shareMember]struct{}{}, map[*shareMember]renewalKey{}
+	}
+	if n.rounds[key] == nil {
+		if !c.pool.Go(func() { n.run(c, key) }) {
+			return false
+		}
+		n.rounds[key] = map[*shareMember]struct{}{}
+	}
+	n.rounds[key][m], n.members[m] = struct{}{}, key
+	m.r.wg.Add(1)
+	return true
+}
+
+// resume gives a member its goroutine back, if it has none.
+func (n *renewals) resume(m *shareMember) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	key, ok := n.members[m]
+	if !ok {
+		return
+	}
+	delete(n.members, m)
+	delete(n.rounds[key], m)
+	go func() {
+		defer m.r.wg.Done()
+		select {
+		case <-m.r.stopping:
+			m.leave()
+		default:
+			m.run()
+		}
+	}()
+}
+
+// run renews the members of one round until none is left. When the client closes, their receivers resume them.
+func (n *renewals) run(c *Client, key renewalKey) {
+	for retry.Sleep(c.ctx, key.interval) == nil {
+		var members []*shareMember
+		var list []share.Renewal
+		n.mu.Lock()
+		for m := range n.rounds[key] {
+			members, list = append(members, m), append(list, share.Renewal{Group: m.r.q.cfg.Name, Member: m.id, Topic: m.r.q.cfg.Topic, Stamp: m.stamp})
+		}
+		if len(members) == 0 {
+			delete(n.rounds, key)
+		}
+		n.mu.Unlock()
+		if len(members) == 0 {
+			return
+		}
+		ctx, cancel := context.WithTimeout(c.ctx, min(coordinatorCheckPeriod, key.interval))
+		for from := 0; from < len(members); from += share.RenewalsMax {
+			to := min(from+share.RenewalsMax, len(members))
+			now, granted := c.renew(ctx, key.coordinator, list[from:to])
+			for i, m := range members[from:to] {
+				if !granted[i] || m.unserved() != nil {
+					n.resume(m)
+				} else {
+					m.r.setClock(now)
+				}
+			}
+		}
+		cancel()
+	}
+}
+
+// renew sends renewals, and returns the coordinator's time and which of them it has granted.
+func (c *Client) renew(ctx context.Context, coordinator string, list []share.Renewal) (now int64, granted []bool) {
+	var encoded, renewed []byte
+	for i := range list {
+		encoded = list[i].AppendTo(encoded)
+	}
+	req := kmsg.NewPtrShareGroupHeartbeatRequest()
+	req.UnknownTags.Set(share.RenewalTag, encoded)
+	if resp, err := c.pool.Request(ctx, coordinator, transport.QuickClass, req, 0); err == nil { // each member handles a failure itself
+		renewed = wire.Tagged(&resp.(*kmsg.ShareGroupHeartbeatResponse).UnknownTags, share.RenewalTag)
+	}
+	return share.ParseRenewed(renewed, len(list))
+}
+
+// setClock records the time that a coordinator has just told.
+func (r *receiver) setClock(now int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.clock.brokers, r.clock.local = now, time.Now()
+}
