@@ -102,7 +102,6 @@ type Service struct {
 		full        retry.Lasting // sessions are refused
 		sessions    map[sessionKey]*session
 		partitions  map[partitionKey]*partition
-		stopped     []partitionKey     // those that have ended since the last sweep
 		demoted     map[layout.ID]bool // the topics of Demoted since the last review
 		dispatchers map[dispatcherKey]*dispatcher
 		movers      map[leadership]bool

@@ -1,0 +1,268 @@
+package mq
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// watchedNetwork counts the traffic of one client, and can freeze it.
+type watchedNetwork struct {
+	Network
+	open, writes, bytes atomic.Int64
+	frozen              atomic.Bool // writes are lost
+}
+
+type watchedConn struct {
+	net.Conn
+	n      *watchedNetwork
+	closed sync.Once
+}
+
+func (n *watchedNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	n.open.Add(1)
+	return &watchedConn{Conn: c, n: n}, nil
+}
+
+func (c *watchedConn) Write(b []byte) (int, error) {
+	c.n.writes.Add(1)
+	if c.n.bytes.Add(int64(len(b))); c.n.frozen.Load() {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *watchedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.n.bytes.Add(int64(n))
+	return n, err
+}
+
+func (c *watchedConn) Close() error {
+	c.closed.Do(func() { c.n.open.Add(-1) })
+	return c.Conn.Close()
+}
+
+// watched returns the test with another client, whose traffic is counted.
+func (t *queueTest) watched(cfg ClientConfig) (*queueTest, *watchedNetwork) {
+	network := &watchedNetwork{Network: t.cluster.Network()}
+	cfg.Seeds, cfg.Network = t.cluster.Addrs(), network
+	c, err := Connect(t.ctx, cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return &queueTest{t.T, t.ctx, t.cluster, c}, network
+}
+
+// listener is a queue with a running receiver.
+type listener struct {
+	*Queue
+	got  chan string // as "value/count"
+	done chan error
+}
+
+// listenOn starts a receiver, and returns when it waits. Its handler blocks on the value "block".
+func (t *queueTest) listenOn(cfg QueueConfig) *listener {
+	l := &listener{t.queue(cfg), make(chan string, 100), make(chan error, 1)}
+	go func() {
+		l.done <- l.Receive(t.ctx, func(ctx context.Context, m *Message) error {
+			if l.got <- fmt.Sprintf("%s/%d", m.Value, m.Deliveries); string(m.Value) == "block" {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+	}()
+	time.Sleep(30 * time.Millisecond)
+	return l
+}
+
+func (t *queueTest) startMany(n int) (all []*listener) {
+	for i := range n {
+		name := fmt.Sprintf("q%02d", i)
+		all = append(all, t.listenOn(QueueConfig{Name: name, Topic: name}))
+	}
+	return all
+}
+
+// after returns the deliveries that have come when some more time has passed.
+func (l *listener) after(d time.Duration) (got []string) {
+	time.Sleep(d)
+	synctest.Wait()
+	for len(l.got) > 0 {
+		got = append(got, <-l.got)
+	}
+	return got
+}
+
+func (t *queueTest) sendValue(l *listener, value string) {
+	require.NoError(t, l.Send(t.ctx, &Message{Value: []byte(value)}))
+}
+
+func TestIdleQueuesCostLittle(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		t, network := t.watched(ClientConfig{})
+		const queues = 24
+		goroutines := runtime.NumGoroutine()
+		all := t.startMany(queues)
+		time.Sleep(7 * time.Second)
+		require.LessOrEqual(t, network.open.Load(), int64(6))
+		require.Less(t, runtime.NumGoroutine()-goroutines, 5*queues+50)
+
+		writes := network.writes.Load()
+		time.Sleep(50 * time.Second) // longer than the members' sessions, and than a lock
+		require.Less(t, network.writes.Load()-writes, int64(50*6), "a ping a second on each connection, and the renewals")
+		info, err := t.c.DescribeGroup(t.ctx, "q07")
+		require.NoError(t, err)
+		require.Len(t, info.Members, 1)
+
+		for _, l := range all[:queues/2] {
+			t.sendValue(l, "block")
+		}
+		for _, l := range all[queues/2:] {
+			t.sendValue(l, "a")
+			require.Equal(t, []string{"a/1"}, l.after(time.Millisecond), "neither a long poll nor a handler is in its way")
+		}
+		require.Equal(t, []string{"block/1"}, all[0].after(2*testLock), "its lock counts from the end of the wait, and is renewed")
+
+		for _, l := range all {
+			require.NoError(t, l.Close())
+		}
+		synctest.Wait()
+		require.Equal(t, int64(2), network.open.Load())
+		require.Empty(t, t.c.cluster.View().Topics)
+	})
+}
+
+func TestIdleReceiverHearsOfChanges(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		l := t.listenOn(QueueConfig{})
+		require.NoError(t, l.Pause(t.ctx))
+		t.sendValue(l, "paused")
+		require.Empty(t, l.after(7*time.Second))
+		require.NoError(t, l.Resume(t.ctx))
+		require.Equal(t, []string{"paused/1"}, l.after(time.Second/2))
+
+		time.Sleep(6 * time.Second)
+		require.NoError(t, t.c.CreatePartitions(t.ctx, "orders", 2))
+		p, err := t.c.NewProducer(ProducerConfig{Partitioner: ManualPartitioner})
+		require.NoError(t, err)
+		require.NoError(t, p.SendSync(t.ctx, &Record{Topic: "orders", Partition: 1, Value: []byte("wider")}))
+		require.Equal(t, []string{"wider/1"}, l.after(5500*time.Millisecond))
+
+		require.NoError(t, t.queue(QueueConfig{Priorities: 2}).Send(t.ctx, &Message{Priority: 1, Value: []byte("higher")}))
+		require.Equal(t, []string{"higher/1"}, l.after(5500*time.Millisecond))
+	})
+}
+
+func TestFrozenReceiverTakesNothing(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		other, network := t.watched(ClientConfig{})
+		frozen := other.listenOn(QueueConfig{})
+		time.Sleep(3 * time.Second)
+		awake := t.listenOn(QueueConfig{})
+		network.frozen.Store(true)
+		time.Sleep(1700 * time.Millisecond)
+		t.sendValue(awake, "a")
+		require.Equal(t, []string{"a/1"}, awake.after(time.Millisecond))
+		require.Empty(t, frozen.got)
+	})
+}
+
+func TestSessionFailsAloneOnSharedConnection(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		small, _ := t.watched(ClientConfig{ResponseBytesMax: 20_000})
+		all := small.startMany(8)
+		for _, l := range all[1:] {
+			t.sendValue(l, "block")
+		}
+		large := strings.Repeat("x", 30_000)
+		t.sendValue(all[0], large)
+		require.ErrorIs(t, <-all[0].done, ErrProtocol)
+		got := t.listenOn(QueueConfig{Name: "q00", Topic: "q00"}).after(testLock / 3)
+		require.Len(t, got, 1, "the lock has ended with the session")
+		for _, l := range all[1:] {
+			require.Equal(t, []string{"block/1"}, l.after(0))
+			require.Empty(t, l.done)
+		}
+	})
+}
+
+func TestTrafficDoesNotGrowWithTopics(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		t, network := t.watched(ClientConfig{})
+		lasting, err := t.c.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		var costs []int64
+		for i := range 24 {
+			name, before := fmt.Sprintf("%0200d", i), network.bytes.Load()
+			l := t.listenOn(QueueConfig{Name: name, Topic: name})
+			require.NoError(t, lasting.SendSync(t.ctx, &Record{Topic: name, Value: []byte("a")}))
+			require.Equal(t, []string{"a/1"}, l.after(time.Millisecond))
+			if i%2 == 0 { // the others stay open
+				asking, cancel := context.WithTimeout(t.ctx, time.Millisecond)
+				_, err = t.c.Request(asking, name, &Message{})
+				cancel()
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+				require.NoError(t, l.Close())
+				require.NoError(t, t.c.DeleteTopics(t.ctx, name))
+			}
+			costs = append(costs, network.bytes.Load()-before)
+		}
+		require.Less(t, costs[22]+costs[23], (costs[4]+costs[5])*11/10)
+		time.Sleep(6 * time.Second)
+		require.Len(t, t.c.cluster.View().Topics, 12)
+		require.Len(t, *lasting.topics.Load(), 12)
+	})
+}
+
+func TestManyFiltersOnOneTopic(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		var all []*listener
+		listen := func(f Filter) {
+			all = append(all, t.listenOn(QueueConfig{Name: fmt.Sprint("q", len(all)), Filter: f, DeleteFinished: true}))
+		}
+		for i := range 12 {
+			listen(Filter{Subjects: []string{fmt.Sprint("s.", i)}})
+		}
+		listen(Filter{Subjects: []string{"*.3"}})
+		listen(Filter{Headers: map[string]string{"size": "large"}})
+		send := func(subject string, headers ...Header) {
+			require.NoError(t, all[0].Send(t.ctx, &Message{Subject: subject, Value: []byte(subject), Headers: headers}))
+		}
+		send("nobody") // from now on they all sleep
+		time.Sleep(3 * time.Second)
+		asked := t.cluster.Broker(1).Stats().BytesOut
+		for range 20 {
+			send("nobody")
+			synctest.Wait()
+		}
+		require.Less(t, t.cluster.Broker(1).Stats().BytesOut-asked, int64(20*2*100), "the log is read once, and not by each queue")
+		send("s.3")
+		send("s.5", Header{"size", []byte("large")})
+		send("other")
+		want := map[int][]string{3: {"s.3/1"}, 5: {"s.5/1"}, 12: {"s.3/1"}, 13: {"s.5/1"}}
+		for i, l := range all {
+			require.Equal(t, want[i], l.after(time.Millisecond), i)
+		}
+
+		wider := t.listenOn(QueueConfig{Name: "q7", Filter: Filter{Subjects: []string{"other"}}})
+		send("other")
+		require.Equal(t, []string{"other/1"}, wider.after(time.Second), "only the message that came after the change")
+		time.Sleep(10 * time.Second)
+		starts, err := t.c.ListOffsets(t.ctx, "orders", OffsetEarliest)
+		require.NoError(t, err)
+		require.Equal(t, int64(25), starts[0].Offset, "a sleeping queue keeps nothing from being deleted")
+	})
+}
