@@ -168,8 +168,9 @@ func TestSendAllocations(t *testing.T) {
 	c := &Client{cfg: ClientConfig{}}
 	p := &Producer{c: c, cfg: ProducerConfig{Partitioner: DefaultPartitioner, BatchBytesMax: 1 << 20}}
 	p.buffered.init(1 << 30)
+	p.expiry.set.Store(true)
 	topic := &producerTopic{p: p, name: "t"}
-	topic.partitions.Store(&[]*producerPartition{{p: p, topic: topic, bytesMax: p.cfg.BatchBytesMax, pid: -1}})
+	topic.partitions.Store(&[]*producerPartition{{p: p, topic: topic, sink: &producerSink{}, scheduled: true, bytesMax: p.cfg.BatchBytesMax, pid: -1}})
 	p.topics.Store(&map[string]*producerTopic{"t": topic})
 	rng := rand.New(rand.NewPCG(1, 2))
 	r := &Record{Topic: "t", Key: []byte("key"), Value: make([]byte, 20), Headers: []Header{{"h", []byte("v")}}}

@@ -334,18 +334,18 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	if err := codeError(r.ErrorCode); err != nil {
 		return err
 	}
-	stale := false
+	var stale []string
 	for ti := range r.Topics {
 		t := &r.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			if pp := f.currentLocked(items, t.Topic, part.Partition); pp != nil {
-				stale = f.storeLocked(pp, part) || stale
+			if pp := f.currentLocked(items, t.Topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
+				stale = append(stale, pp.tp.Topic)
 			}
 		}
 	}
-	if stale {
-		c.c.cluster.RefreshSoon()
+	if len(stale) > 0 {
+		c.c.cluster.RefreshSoon(stale...)
 	}
 	return nil
 }

@@ -324,7 +324,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 		case <-timer.C:
 		}
 		if g.missingTopics() {
-			g.c.c.cluster.RefreshSoon()
+			g.c.c.cluster.RefreshSoon(slices.Collect(maps.Keys(g.counts))...)
 		}
 		err := g.heartbeat(ctx)
 		wait := cfg.HeartbeatInterval

@@ -434,7 +434,7 @@ func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, par
 		if !err.Retriable() {
 			f.c.reportLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
 		}
-		f.c.c.cluster.RefreshSoon()
+		f.c.c.cluster.RefreshSoon(topic)
 		return nil
 	}
 	pp.failures = 0

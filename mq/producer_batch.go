@@ -152,11 +152,11 @@ func (b *producerBatch) settle(base int64, appendTime int64, err error) {
 func (pp *producerPartition) suspectLeaderLocked() {
 	if pp.sink != nil {
 		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
-			pp.p.c.cluster.Suspect(addr)
+			pp.p.c.cluster.Suspect(addr, pp.topic.name)
 			return
 		}
 	}
-	pp.p.c.cluster.RefreshSoon()
+	pp.p.c.cluster.RefreshSoon(pp.topic.name)
 }
 
 // unknownForLongLocked reports whether the leader has not known the partition for longer than UnknownTopicTimeout.

@@ -125,12 +125,12 @@ func (c *Cluster) AnyConn(ctx context.Context) (*Conn, error) {
 }
 
 // Suspect asks for a refresh soon, from another broker than the one at addr if there is one. That broker may be cut off
-// from the cluster, and so have stale metadata.
-func (c *Cluster) Suspect(addr string) {
+// from the cluster, and so have stale metadata. topics are those of RefreshSoon.
+func (c *Cluster) Suspect(addr string, topics ...string) {
 	c.mu.Lock()
 	c.mu.suspected[addr] = time.Now()
 	c.mu.Unlock()
-	c.RefreshSoon()
+	c.RefreshSoon(topics...)
 }
 
 // crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
