@@ -225,10 +225,12 @@ func (t *producerTopic) metadataChanged() {
 	}
 }
 
-// expireLater starts the timer of expire, unless it runs.
+// expireLater starts the timer of expire, unless it runs. The timers of all producers fire together, which wakes the
+// process once.
 func (p *Producer) expireLater() {
 	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
-		p.expiry.timer.Reset(max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond))
+		now, period := time.Now(), max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond)
+		p.expiry.timer.Reset(now.Truncate(period).Add(period).Sub(now))
 	}
 }
 

@@ -410,8 +410,10 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
 			return err
 		}
-		if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
-			return err
+		for range 2 { // the other brokers are seldom behind for longer than it takes to ask them
+			if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
+				return err
+			}
 		}
 		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
 	})

@@ -374,7 +374,7 @@ func (q *Queue) createTopics(ctx context.Context) error {
 // metadataChanged creates deleted topics for the messages that wait for them. An idle queue leaves them deleted.
 func (q *Queue) metadataChanged() {
 	if q.sending.Load() > 0 && q.c.missing(q.topics...) {
-		q.topicsAgain.start(q.ctx, q.c, q.createTopics)
+		q.topicsAgain.start(q.ctx, q.c, q.topics, q.createTopics)
 	}
 }
 
@@ -397,14 +397,14 @@ const (
 // redeclarer declares a topic again in the background, one attempt at a time.
 type redeclarer struct{ running atomic.Bool }
 
-// start calls declare soon, unless a call is under way. It does not block. A refresh of the metadata follows, after
+// start calls declare soon, unless a call is under way. It does not block. A refresh of the topics follows, after
 // which the caller starts again if the topic is still missing.
-func (d *redeclarer) start(ctx context.Context, c *Client, declare func(context.Context) error) {
+func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, declare func(context.Context) error) {
 	if !d.running.CompareAndSwap(false, true) {
 		return
 	}
 	c.pool.Go(func() {
-		defer c.cluster.RefreshSoon()
+		defer c.cluster.RefreshSoon(topics...)
 		defer d.running.Store(false)
 		if c.sleep(ctx, redeclareAfter) != nil {
 			return

@@ -243,12 +243,12 @@ func TestManyFiltersOnOneTopic(t *testing.T) {
 		}
 		send("nobody") // from now on they all sleep
 		time.Sleep(3 * time.Second)
-		asked := t.cluster.Broker(1).Stats().BytesOut
+		asked := t.cluster.Broker(1).Stats().Traffic.BytesOut
 		for range 20 {
 			send("nobody")
 			synctest.Wait()
 		}
-		require.Less(t, t.cluster.Broker(1).Stats().BytesOut-asked, int64(20*2*100), "the log is read once, and not by each queue")
+		require.Less(t, t.cluster.Broker(1).Stats().Traffic.BytesOut-asked, int64(20*2*100), "the log is read once, and not by each queue")
 		send("s.3")
 		send("s.5", Header{"size", []byte("large")})
 		send("other")

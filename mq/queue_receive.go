@@ -283,13 +283,13 @@ func (r *receiver) end() error {
 // declareLettersAgain declares the topic of dead letters again, in the background.
 func (r *receiver) declareLettersAgain() {
 	if r.q.cfg.DeadLetters != "" {
-		r.lettersAgain.start(r.ctx, r.q.c, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.vivarium) })
+		r.lettersAgain.start(r.ctx, r.q.c, []string{r.q.cfg.DeadLetters}, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.vivarium) })
 	}
 }
 
 func (r *receiver) metadataChanged() {
 	if r.q.c.missing(r.q.topics...) {
-		r.topicsAgain.start(r.ctx, r.q.c, r.q.createTopics)
+		r.topicsAgain.start(r.ctx, r.q.c, r.q.topics, r.q.createTopics)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

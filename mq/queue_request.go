@@ -337,7 +337,7 @@ func (in *inbox) metadataChanged() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if c := in.producer.c; len(in.waiting) > 0 && c.missing(in.replies.Topic) {
-		in.again.start(in.producer.ctx, c, in.declare)
+		in.again.start(in.producer.ctx, c, []string{in.replies.Topic}, in.declare)
 	}
 	in.retireLocked()
 }

@@ -50,7 +50,7 @@ func (r *Relay) run() {
 			failures, trouble = 1, retry.Lasting{}
 		}
 		if c.missing(r.topic) {
-			again.start(r.ctx, c, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
+			again.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
 		}
 		if r.ctx.Err() == nil {
 			c.reportLasting(&trouble, "a relay cannot connect, and keeps trying", r.topic, err)
@@ -290,7 +290,7 @@ func (r *Relay) leaderRelays() bool {
 			return conn.IsVivarium()
 		}
 	}
-	r.c.cluster.RefreshSoon() // an idle producer does not notice that the leader is gone
+	r.c.cluster.RefreshSoon(r.topic) // an idle producer does not notice that the leader is gone
 	return false
 }
 

@@ -94,10 +94,7 @@ func stampOf(img *meta.Image, group, topic string, epoch int32) uint64 {
 func (g *groupCoordinator) Renew(n share.Renewal) (granted bool) {
 	img := g.view.Image()
 	g.do(n.Group, func(groups *consumergroup.Groups, now int64) {
-		epoch, steady := groups.SteadyShare(n.Group, n.Member, img)
-		if granted = steady && stampOf(img, n.Group, n.Topic, epoch) == n.Stamp; granted {
-			groups.RenewShare(now, n.Group, n.Member)
-		}
+		granted = groups.RenewShare(now, n.Group, n.Member, img, n.Stamp, func(epoch int32) uint64 { return stampOf(img, n.Group, n.Topic, epoch) })
 	})
 	return granted
 }

@@ -31,8 +31,9 @@ type shareMember struct {
 	assigned                   []Partition
 	deadline, timeout          int64 // timeout is that of the last heartbeat
 	saved                      bool
-	wish                       uint64 // Heartbeat.Wish
-	since                      int64  // when this coordinator first heard of the member
+	renewed                    renewal // the last one
+	wish                       uint64  // Heartbeat.Wish
+	since                      int64   // when this coordinator first heard of the member
 }
 
 // ShareLimits holds the limits of one share group. Times are in milliseconds.
@@ -201,10 +202,29 @@ func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, s
 	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
 }
 
-// RenewShare extends the session of a member that SteadyShare has just found steady.
-func (g *Groups) RenewShare(now int64, name, member string) {
-	m := g.shares.byName[name].members[member]
-	m.deadline = now + m.timeout
+// RenewShare extends the session of a steady member that shows the right stamp, and reports whether it has. stampOf
+// returns that stamp for the group's epoch. Its result must change only with the epoch and the topics.
+func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp uint64, stampOf func(epoch int32) uint64) bool {
+	s := g.shares.byName[name]
+	if s == nil || s.members[member] == nil {
+		return false
+	}
+	m, this := s.members[member], renewal{topics, s.epoch, stamp}
+	if m.renewed != this {
+		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
+			m.renewed = renewal{}
+			return false
+		}
+	}
+	m.deadline, m.renewed = now+m.timeout, this
+	return true
+}
+
+// renewal is all that a granted renewal has depended on.
+type renewal struct {
+	topics Topics
+	epoch  int32
+	stamp  uint64
 }
 
 // DescribeShare describes a share group; false if there is none with this name.

@@ -27,6 +27,8 @@ type dispatcher struct {
 	topic string
 	work  *backend.Waiter
 	users atomic.Int32 // running partitions; changed under Service.mu
+	// backlog is the last long page that one of many groups has read. Groups that start together need the same one.
+	backlog atomic.Pointer[page]
 
 	mu struct {
 		sync.Mutex
@@ -60,6 +62,24 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 	}
 	d.users.Add(1)
 	return d
+}
+
+// backlogMin is the number of records from which a page is worth keeping for other groups.
+const backlogMin = 64
+
+// read is readPage for one of the log's groups.
+func (d *dispatcher) read(from int64, committed bool) (*page, kerr.Code) {
+	last := d.backlog.Load()
+	if last.covers(from) && last.committed == committed && last.readAt > millis()-pageAgeMax {
+		return last, kerr.None
+	}
+	g, code := readPage(d.log, d.epoch, from, pageBytes, committed)
+	if g != nil && len(g.Records) >= backlogMin && d.users.Load() >= dispatchFrom {
+		if d.backlog.Store(g); last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
+			d.backlog.Store(nil)
+		}
+	}
+	return g, code
 }
 
 // sleep lets a partition sleep whose fetch has found nothing below the offset from, if that is worthwhile.

@@ -150,6 +150,14 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 	return nil
 }
 
+// dropPages frees the cache, for which a partition whose fetches wait for minutes has no other occasion.
+func (p *partition) dropPages() {
+	p.dispatcher.backlog.Store(nil)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.keepPagesLocked(0)
+}
+
 // keepPagesLocked drops all but the n most recently used pages.
 func (p *partition) keepPagesLocked(n int) {
 	for len(p.mu.pages) > n {

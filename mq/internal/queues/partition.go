@@ -235,7 +235,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 				p.dispatcher.sleep(p, f, offset)
 			}
 			return true, kerr.None
-		} else if read, code = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); read == nil {
+		} else if read, code = p.dispatcher.read(offset, set.Committed); read == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}

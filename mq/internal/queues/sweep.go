@@ -262,6 +262,7 @@ func (k *sweeper) rouseStirred() {
 	k.s.stirred.Unlock()
 	for _, p := range stirred {
 		p.stirred.Store(false)
+		p.dropPages()
 		k.remembering[p] = struct{}{}
 		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
 			l.watches[p.group].rouse()

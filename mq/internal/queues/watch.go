@@ -160,8 +160,15 @@ func (w *watch) look() (live bool, _ kerr.Code) {
 
 // scan searches the unfinished records for times to live, a bounded number at a time.
 func (w *watch) scan(set *share.Settings) {
+	var unwanted passed
+	if p := w.running(); p != nil {
+		unwanted = p.dispatcher.unwanted(p)
+	}
 	for range pagesPerFetch {
-		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
+		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= unwanted.from {
+			w.scanned = max(w.scanned, unwanted.to)
+		}
+		if w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
 			return
 		}
 		g, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)

@@ -153,9 +153,8 @@ func (c *Cluster) run() {
 		if w.all || w.periodic {
 			complete = time.Now()
 		}
-		if err != nil || !w.first || w.all {
-			last = time.Now()
-			streak++
+		if last, streak = time.Now(), streak+1; err == nil && w.first && !w.all {
+			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
 		}
 	}
 }
