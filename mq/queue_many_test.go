@@ -123,9 +123,9 @@ func TestIdleQueuesCostLittle(t *testing.T) {
 		writes := network.writes.Load()
 		time.Sleep(50 * time.Second) // longer than the members' sessions, and than a lock
 		require.Less(t, network.writes.Load()-writes, int64(50*6), "a ping a second on each connection, and the renewals")
-		info, err := t.c.DescribeGroup(t.ctx, "q07")
+		info, err := all[7].Info(t.ctx)
 		require.NoError(t, err)
-		require.Len(t, info.Members, 1)
+		require.Equal(t, 1, info.Receivers)
 
 		for _, l := range all[:queues/2] {
 			t.sendValue(l, "block")

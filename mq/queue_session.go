@@ -138,8 +138,8 @@ func (s *shareSession) resetLocked(cause error) {
 	s.r.isolateLocked()
 }
 
-// serve runs the session on one link, and returns nil after an orderly close. It closes the link, which makes the broker
-// release the remaining locks.
+// serve runs the session on one link, and returns nil after an orderly close. It closes the link, which makes the
+// broker release the remaining locks.
 func (s *shareSession) serve(addr string) (result error) {
 	r, c := s.r, s.r.q.c
 	if _, known := c.cluster.View().Brokers[s.broker]; !known {

@@ -268,7 +268,7 @@ func (op *shareOp) respond() {
 func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
-	if op.waited >= wire.WaitedMin && len(results) > 0 {
+	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
 		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
 	}
 	if op.notice || op.Notice != (share.Notice{}) {

@@ -123,7 +123,7 @@ func (c *conn) dropSessionsLocked() {
 	}
 }
 
-// silent reports whether the client of a shared connection has missed its ping. See wire.PingLate.
+// silent reports whether the client of a shared connection has missed its ping. See wire.PingLateMillis.
 func (c *conn) silent() bool {
-	return time.Since(c.s.meter.began)-time.Duration(c.heard.Load()) > wire.PingLate
+	return time.Since(c.s.meter.began)-time.Duration(c.heard.Load()) > wire.PingLateMillis*time.Millisecond
 }

@@ -53,7 +53,8 @@ type Conn struct {
 		fetched     bool          // see starved
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
-		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is zero.
+		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is
+		// zero.
 		unordered map[int32]pendingCall
 		muted     time.Time  // until then the broker throttles the connection and reads nothing
 		reauthAt  time.Time  // from then on requests wait for a new login; zero: never

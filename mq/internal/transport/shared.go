@@ -99,11 +99,11 @@ func (c *Conn) overtakes(key kmsg.Key) bool {
 	return c.key.class < 0 && (key == kmsg.ShareFetch || key == kmsg.ShareAcknowledge)
 }
 
-// keepAlive runs at each tick of Pool.watch. While requests of sessions wait on a shared connection, it shows the broker
-// that the client lives, and learns the same of the broker: a ping is watched like any other request. A session's
-// request that is overdue fails alone.
+// keepAlive runs at each tick of Pool.watch. While requests of sessions wait on a shared connection, it shows the
+// broker that the client lives, and learns the same of the broker: a ping is watched like any other request. A
+// session's request that is overdue fails alone.
 func (c *Conn) keepAlive(now time.Time, tick time.Duration) {
-	if c.key.class >= 0 || now.Sub(c.pinged) < wire.PingPeriod-tick/2 {
+	if c.key.class >= 0 || now.Sub(c.pinged) < wire.PingMillis*time.Millisecond-tick/2 {
 		return
 	}
 	c.pinged = now

@@ -1,7 +1,5 @@
 package wire
 
-import "time"
-
 // A shared connection carries many share sessions between our client and our broker. Each session behaves as if it had
 // the connection to itself: its responses keep their order, and only its own next request ends its long poll. Responses
 // of different sessions overtake each other.
@@ -9,11 +7,11 @@ const (
 	// SharedTag is a tagged field of ApiVersions with one byte. The client sends SharedAsk or SharedBegin, and a broker
 	// that can share connections repeats it.
 	SharedTag = 10_120
-	// WaitedTag is a tagged field of a ShareFetch response on a shared connection: for how many milliseconds the request
-	// had waited before it locked anything, as a uint32. It is left out below WaitedMin.
+	// WaitedTag is a tagged field of a ShareFetch response on a shared connection: for how many milliseconds the
+	// request had waited before it locked anything, as a uint32. It is left out below WaitedMinMillis.
 	WaitedTag = 10_121
-	// DropTag marks a ShareAcknowledge request on a shared connection that ends its session as the end of the connection
-	// would.
+	// DropTag marks a ShareAcknowledge request on a shared connection that ends its session as the end of the
+	// connection would.
 	DropTag = 10_121
 )
 
@@ -24,11 +22,11 @@ const (
 )
 
 const (
-	// WaitedMin is the shortest wait that WaitedTag reports.
-	WaitedMin = 50 * time.Millisecond
-	// PingPeriod is how often a client sends something on a shared connection while a request waits there.
-	PingPeriod = time.Second
-	// PingLate is the silence after which a broker locks nothing more for the waiting fetches of a shared connection. Their
-	// process may be frozen, or its host gone.
-	PingLate = PingPeriod * 3 / 2
+	// WaitedMinMillis is the shortest wait that WaitedTag reports.
+	WaitedMinMillis = 50
+	// PingMillis is how often a client sends something on a shared connection while a request waits there.
+	PingMillis = 1000
+	// PingLateMillis is the silence after which a broker locks nothing more for the waiting fetches of a shared
+	// connection. Their process may be frozen, or its host gone.
+	PingLateMillis = PingMillis * 3 / 2
 )
