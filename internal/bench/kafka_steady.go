@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -41,16 +42,11 @@ func steadyRows() []Row {
 	return []Row{cost, tail}
 }
 
-// performance is a run of ProducerPerformance at steadyRate.
-type performance struct {
-	recordBytes, batchBytes int
-	warm, dur               time.Duration // the latencies of the first part do not count
-}
-
 func recordsIn(d time.Duration) int { return int(d.Seconds() * steadyRate) }
 
-// run returns the 99th percentile of the producer's latency, in whole milliseconds.
-func (r performance) run(ctx context.Context, env *Env, k *kafka) (p99 float64, err error) {
+// produceSteadily runs ProducerPerformance for warm and then for dur. It returns the 99th percentile of the latencies in dur, in whole
+// milliseconds.
+func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Duration) (p99 float64, err error) {
 	jars, err := kafkaJars(ctx, "kafka-tools-"+kafkaRelease, strings.Replace(maven.KafkaPOM(kafkaRelease), "kafka_2.13", "kafka-tools", 1))
 	if err != nil {
 		return 0, err
@@ -60,12 +56,12 @@ func (r performance) run(ctx context.Context, env *Env, k *kafka) (p99 float64, 
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, ps.Close()) }()
-	measured := max(recordsIn(r.dur), 1)
+	measured := max(recordsIn(dur), 1)
 	// The second compiler would take a core from the brokers for as long as a run lasts.
 	p, err := ps.start("java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars,
 		"org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", strings.Join(k.seeds, ","), "--topic", mqTopic,
-		"--throughput", strconv.Itoa(steadyRate), "--record-size", strconv.Itoa(r.recordBytes), "--command-property", fmt.Sprint("batch.size=", r.batchBytes),
-		"--warmup-records", strconv.Itoa(recordsIn(r.warm)), "--num-records", strconv.Itoa(recordsIn(r.warm)+measured))
+		"--throughput", strconv.Itoa(steadyRate), "--record-size", strconv.Itoa(steadyBytes),
+		"--warmup-records", strconv.Itoa(recordsIn(warm)), "--num-records", strconv.Itoa(recordsIn(warm)+measured))
 	if err != nil {
 		return 0, err
 	}
@@ -74,7 +70,7 @@ func (r performance) run(ctx context.Context, env *Env, k *kafka) (p99 float64, 
 	case <-ctx.Done():
 	}
 	summary := fmt.Sprint(measured) // it counts the records that were acknowledged
-	if r.warm > 0 {
+	if warm > 0 {
 		summary += " steady state"
 	}
 	text, err := p.awaitOutput(ctx, `(?m)^`+summary+` records sent.* (\d+) ms 99th`)
@@ -84,28 +80,26 @@ func (r performance) run(ctx context.Context, env *Env, k *kafka) (p99 float64, 
 	return strconv.ParseFloat(text, 64)
 }
 
-// warmSteadily sends the steady load with short records: code is compiled by how often it has run.
+// warmSteadily repeats the measurement, each time with a new topic, for env.Warm. It goes on, for as long again at most, while the
+// figure still falls by a tenth: on busy cores the compiler needs longer, and its time would count as Kafka's.
 func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
-	if env.Warm == 0 {
-		return nil
+	last, falling := math.Inf(1), true
+	for begin := time.Now(); time.Since(begin) < env.Warm || falling && time.Since(begin) < 2*env.Warm; {
+		l, err := a.topic(ctx, 3, false)
+		if err != nil {
+			return err
+		}
+		cost, err := steadyCost(ctx, env, l.(*kafka), env.Warm/5)
+		if err := errors.Join(err, l.Close()); err != nil {
+			return err
+		}
+		last, falling = cost, cost < 0.9*last
 	}
-	l, err := a.topic(ctx, 3, false)
-	if err != nil {
-		return err
-	}
-	const shrink = 32
-	warming, cancel := context.WithTimeout(ctx, env.Warm) // a cold cluster falls far behind the load
-	defer cancel()
-	_, err = performance{recordBytes: steadyBytes / shrink, batchBytes: batchBytes / shrink, dur: env.Warm}.run(warming, env, l.(*kafka))
-	if warming.Err() != nil {
-		err = ctx.Err()
-	}
-	return errors.Join(err, l.Close())
+	return nil
 }
 
-// processorTime is the user and system time that the brokers' processes take for a second of the steady load.
-func processorTime(_ context.Context, env *Env, l messageLog) (*Bench, error) {
-	k := l.(*kafka)
+// steadyCost returns the milliseconds of user and system time that the brokers' processes take for a second of the steady load.
+func steadyCost(ctx context.Context, env *Env, k *kafka, dur time.Duration) (float64, error) {
 	used := func() (total time.Duration, err error) {
 		for _, b := range k.brokers {
 			d, unread := b.processorTime()
@@ -113,18 +107,20 @@ func processorTime(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 		}
 		return total, err
 	}
-	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
-		before, unread := used()
-		_, failed := performance{recordBytes: steadyBytes, batchBytes: batchBytes, dur: env.Dur}.run(ctx, env, k)
-		after, err := used()
-		return (after - before).Seconds() * 1e3 / env.Dur.Seconds(), errors.Join(unread, failed, err)
-	}}, nil
+	before, unread := used()
+	_, failed := produceSteadily(ctx, env, k, 0, dur)
+	after, err := used()
+	return (after - before).Seconds() * 1e3 / dur.Seconds(), errors.Join(unread, failed, err)
+}
+
+func processorTime(_ context.Context, env *Env, l messageLog) (*Bench, error) {
+	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) { return steadyCost(ctx, env, l.(*kafka), env.Dur) }}, nil
 }
 
 // producerP99 leaves out as long a time as it measures, up to 5 s, in which the producer's own code is compiled.
 func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
-		return performance{recordBytes: steadyBytes, batchBytes: batchBytes, warm: min(env.Dur, 5*time.Second), dur: env.Dur}.run(ctx, env, l.(*kafka))
+		return produceSteadily(ctx, env, l.(*kafka), min(env.Dur, 5*time.Second), env.Dur)
 	}}, nil
 }
 
