@@ -88,6 +88,9 @@ func (m Map[K, V]) All() iter.Seq2[K, V] {
 	}
 }
 
+// Keys yields the keys in no particular order.
+func (m Map[K, V]) Keys() iter.Seq[K] { return m.Changed(Map[K, V]{}) }
+
 // Changed yields each key that only one of two maps has, or that was set between them, even to the same value. If one
 // map was made from the other, the cost is that of the changes.
 func (m Map[K, V]) Changed(other Map[K, V]) iter.Seq[K] {

@@ -106,3 +106,20 @@ func TestChangeOfALongListDecodesLittle(t *testing.T) {
 		}), 1000.0)
 	}
 }
+
+func TestResourcesOfAPrincipal(t *testing.T) {
+	a, b, set := Resource{Topic, Literal, "a"}, Resource{Group, Prefixed, "b"}, new(Set)
+	f := &Filter{ResourceType: anything, ResourcePatternType: anything, Principal: new("User:u1"), Operation: anything, PermissionType: anything}
+	set.Put(a, with(List{}, users(2)...))
+	set.Put(b, with(List{}, users(3)...))
+	require.Equal(t, []Resource{a, b}, set.Resources(f))
+	before := set.Clone()
+	rest, _ := set.List(a).Apply(Change{Remove: f})
+	set.Put(a, rest)
+	require.Equal(t, []Resource{b}, set.Resources(f))
+	set.Put(b, List{})
+	require.Empty(t, set.Resources(f))
+	require.Equal(t, 1, set.named.Len())
+	f.ResourceName = new("b")
+	require.Equal(t, []Resource{b}, before.Resources(f))
+}

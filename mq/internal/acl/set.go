@@ -2,6 +2,7 @@ package acl
 
 import (
 	"cmp"
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -29,6 +30,8 @@ func CanonicalHost(host string) string {
 // Set is all ACLs of a cluster. The zero value has none. A set that is shared does not change: changes go to a Clone.
 type Set struct {
 	lists hashtrie.Map[Resource, List]
+	// named has the resources whose lists name a principal.
+	named hashtrie.Map[string, hashtrie.Map[Resource, bool]]
 	// prefixes are the lengths that prefixes have or had, ascending: a name is looked up once for each.
 	prefixes []int
 }
@@ -38,6 +41,15 @@ func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
 func (s *Set) Put(r Resource, l List) {
+	for principal := range l.by.Changed(s.List(r).by) {
+		resources := s.named.Get(principal).Without(r)
+		if l.by.Get(principal).Len() > 0 {
+			resources = resources.With(r, true)
+		}
+		if s.named = s.named.Without(principal); resources.Len() > 0 {
+			s.named = s.named.With(principal, resources)
+		}
+	}
 	if l.value == nil {
 		s.lists = s.lists.Without(r)
 		return
@@ -54,7 +66,15 @@ func Closed() []Entry { return []Entry{{everybody, Wildcard, All, Deny}} }
 // List returns the ACLs of a resource.
 func (s *Set) List(r Resource) List { return s.lists.Get(r) }
 
-// Resources returns the resources that a filter selects, sorted.
+// naming yields the resources whose lists name a principal, or all if that is nil.
+func (s *Set) naming(principal *string) iter.Seq[Resource] {
+	if principal != nil {
+		return s.named.Get(*principal).Keys()
+	}
+	return s.lists.Keys()
+}
+
+// Resources returns the resources that may have ACLs which a filter selects, sorted.
 func (s *Set) Resources(f *Filter) []Resource {
 	var found []Resource
 	if f.ResourceName != nil && f.ResourcePatternType != kmsg.ACLResourcePatternTypeMatch {
@@ -67,7 +87,7 @@ func (s *Set) Resources(f *Filter) []Resource {
 		}
 		return found
 	}
-	for r := range s.lists.All() {
+	for r := range s.naming(f.Principal) {
 		if r.Fits(f) {
 			found = append(found, r)
 		}
@@ -112,9 +132,11 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 	if v >= Allowed {
 		return v
 	}
-	for r, l := range s.lists.All() {
-		if r.Type == t && l.judge(c, op) == Allowed && s.judgeAll(c, op, t, r.Name) != Denied {
-			return Allowed
+	for _, principal := range [...]string{c.Principal, everybody} {
+		for r := range s.named.Get(principal).All() {
+			if r.Type == t && s.List(r).judge(c, op) == Allowed && s.judgeAll(c, op, t, r.Name) != Denied {
+				return Allowed
+			}
 		}
 	}
 	return v
