@@ -74,7 +74,7 @@ func (cn *clientConn) compact() {
 	want := cn.bufBytes
 	if len(cn.in) >= 4 {
 		frame := 4 + int(binary.BigEndian.Uint32(cn.in))
-		want = max(want, min(frame, 2*len(cn.in))) // memory grows only with the bytes received
+		want = max(want, min(frame, 8*len(cn.in))) // memory grows only with the bytes received
 	}
 	buf := cn.buf
 	if want > len(buf) || want < len(buf)/4 {

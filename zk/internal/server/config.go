@@ -121,6 +121,10 @@ type Config struct {
 
 	memory *vfs.Mem // what FS is or wraps, if writes to it take no time to speak of; else nil
 
+	// shortHistory is set for a server that is alone and in memory. Its history serves no peer and fills the host's
+	// heap, so it keeps one in proportion to its tree.
+	shortHistory bool
+
 	killed *atomic.Bool // what is written from now on is not on the disk that a restart finds; may be nil
 
 	AllowInsecure bool
@@ -179,6 +183,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.ClientCnxnsMax, defaultClientCnxnsMax)
 	setDefault(&c.ConnectionsMax, defaultConnectionsMax)
 	setDefault(&c.PeerQueueBytesMax, max(defaultBytesQueuedMax, framesQueuedMin*c.FrameBytesMax))
+	snapshotsChosen := c.SnapCount != 0 || c.SnapBytes != 0 || c.PurgeInterval != 0
 	setDefault(&c.SnapCount, defaultSnapCount)
 	setDefault(&c.SnapBytes, DefaultSnapBytes)
 	setDefault(&c.SnapRetainCount, defaultSnapRetainCount)
@@ -210,6 +215,7 @@ func (c Config) withDefaults() (Config, error) {
 	if memory, ok := c.FS.(*vfs.Mem); ok {
 		c.memory = memory
 	}
+	c.shortHistory = c.memory != nil && len(c.Servers) <= 1 && !c.ReconfigEnabled && !snapshotsChosen
 	if c.DataDir == "" {
 		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)
 	}
@@ -375,3 +381,10 @@ func (tcp) DialContext(ctx context.Context, network, address string) (net.Conn, 
 	var d net.Dialer
 	return d.DialContext(ctx, network, address)
 }
+
+// shortHistoryBytes is the size of a short history's segments, of its window, and at least of the writes between two
+// of its snapshots. These come when the writes are shortHistoryFactor times as large as the tree.
+const (
+	shortHistoryBytes  = 1 << 20
+	shortHistoryFactor = 4
+)

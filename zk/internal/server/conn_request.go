@@ -113,7 +113,11 @@ func (q *requestReader) fill() error {
 				return io.EOF
 			}
 		}
-		q.buf = slices.Grow(q.buf, max(clientReadMin, cap(q.buf)))
+		size := len(q.buf) + max(clientReadMin, cap(q.buf))
+		if len(q.buf) >= clientReadBytes { // the start of one frame, whose length next has checked
+			size = min(size, 4+int(binary.BigEndian.Uint32(q.buf)))
+		}
+		q.buf = append(slices.Grow([]byte(nil), size), q.buf...)
 	}
 	if q.c.readOnly { // nobody else expires its session
 		if err := q.c.net.SetReadDeadline(time.Now().Add(q.c.timeout)); err != nil {

@@ -200,12 +200,20 @@ func (s *loop) startChore(chore func(), done func(*loop)) {
 // snapshotIfDue starts a snapshot when enough has been applied since the last one. It does not while the tree's digest
 // is disputed, because a snapshot would make a wrong tree permanent.
 func (s *loop) snapshotIfDue() {
-	if s.snapshotting || s.poll.disputed || s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.cfg.SnapBytes {
+	if s.snapshotting || s.poll.disputed || s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.snapBytes() {
 		return
 	}
 	s.snapshotting, s.appliedSince, s.appliedBytes = true, 0, 0
 	snap := s.newSnapshot(nil)
 	s.goroutines.Go(func() { s.saveSnapshot(snap) })
+}
+
+// snapBytes returns how many bytes of writes make a snapshot due.
+func (s *loop) snapBytes() int {
+	if !s.cfg.shortHistory {
+		return s.cfg.SnapBytes
+	}
+	return int(min(int64(s.cfg.SnapBytes), max(shortHistoryBytes, shortHistoryFactor*s.tree.Load().Stats().HeapBytes())))
 }
 
 // saveSnapshot is the goroutine that writes one snapshot beside the log.

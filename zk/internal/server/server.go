@@ -193,6 +193,9 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 		PersistFirst:     s.cfg.memory != nil,
 		CounterMax:       s.cfg.counterMax,
 	}
+	if s.cfg.shortHistory {
+		pc.WindowBytesMax = min(pc.WindowBytesMax, shortHistoryBytes)
+	}
 	initial := s.initialMembership(&rec)
 	s.begin(&initial)
 	pc.Initial = *initial.zab()

@@ -185,11 +185,15 @@ func (s *Server) openStore() (*txnlog.Store, zab.Recovered, error) {
 }
 
 func (s *Server) storeConfig() txnlog.Config {
-	return txnlog.Config{
+	cfg := txnlog.Config{
 		FS: s.files, Dir: s.cfg.DataDir, LogDir: s.cfg.DataLogDir, ID: zab.ServerID(s.cfg.ID), Logger: slog.New(untilKilled{s.log.Handler(), s.cfg.killed}), Restore: s.restore,
 		Check:    func(z zab.Zxid, r io.Reader) error { _, err := s.loadTree(z, r); return err },
 		Progress: func() { s.progress.Store(true) },
 	}
+	if s.cfg.shortHistory {
+		cfg.SegmentBytes = shortHistoryBytes
+	}
+	return cfg
 }
 
 func (s *Server) restore(z zab.Zxid, r io.Reader) error {

@@ -39,7 +39,7 @@ func (s *Store) openLog() error {
 		return err
 	}
 	// The lock on Dir keeps nobody away from a directory of its own: servers of one host may name the same.
-	cfg := wal.Config{FS: s.cfg.FS, NoLock: s.cfg.LogDir == ""}
+	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == ""}
 	if s.failed == nil { // else each attempt would repeat what the caller has reported
 		cfg.Logger = s.cfg.Logger
 	}

@@ -44,6 +44,8 @@ type Config struct {
 	LogDir string // holds log/; empty: Dir does
 	ID     zab.ServerID
 	Logger *slog.Logger
+	// SegmentBytes is that of wal.Config.
+	SegmentBytes int64
 
 	// Restore replaces the caller's tree by the snapshot that r holds. It may be
 	// called again, for an older snapshot, if it fails.
