@@ -3,10 +3,12 @@ package server_test
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
 // A lone server in memory does not keep every version of a znode that is rewritten, and still restarts with the last.
@@ -26,8 +28,9 @@ func TestLoneServerKeepsAShortHistory(t *testing.T) {
 		for range writes {
 			_, err = c.Set(ctx, "/list", make([]byte, size), zk.AnyVersion)
 			require.NoError(t, err)
-			synctest.Wait()
+			time.Sleep(server.EnsembleTickTime) // a snapshot begins at a tick
 		}
+		synctest.Wait()
 		require.Less(t, ensemble.Disk(1).Used()-before, int64(writes*size/2))
 		require.NoError(t, ensemble.Kill(1))
 		require.NoError(t, ensemble.Restart(ctx, 1))
