@@ -11,6 +11,9 @@
 // topics, and says how each figure grows with their number. Command backup
 // (cmd/backup) measures a backup and a restore beside cp.
 //
+// Command grow (cmd/grow) compares the cost of some quotas, ACLs, ordered messages
+// and compacted keys with that of ten times as many.
+//
 // # How to read the table
 //
 // Every line is one of our subjects in one workload, beside the peers that did
