@@ -65,6 +65,7 @@ type contact struct {
 	session   int64
 	refused   int  // dials in a row
 	spent     bool // its refusals do not count
+	shut      bool // it has refused a dial since it last accepted one
 }
 
 // suspicion is a znode below /brokers/suspicions.
@@ -72,7 +73,7 @@ type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the broker has joined since
 	refuted     bool                    // the znode is to be deleted
-	dialed      bool                    // this broker has dialed the suspect since,
+	dialed      bool                    // this broker has dialed any other since,
 	dialedAt    int64                   // first at this time
 	confirmed   bool                    // the suspect has had the time to refute it
 }
@@ -99,14 +100,14 @@ func (c *Controller) contact(p Peer) *contact {
 	return c.contacts[p.Broker]
 }
 
-// Dialed reports the outcome of a dial.
+// Dialed reports the outcome of a dial, and the time on a monotonic clock.
 func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	k := c.contact(p)
 	if k == nil || !slices.Contains(c.watched, p) {
 		return
 	}
 	c.stirred = true
-	if s := c.suspicions[p.Broker]; c.suspected(p.Broker) {
+	for _, s := range c.suspicions { // all of them: a dial of the suspect itself may take until it times out
 		if !s.dialed {
 			s.dialed, s.dialedAt = true, nowMillis
 		}
@@ -115,8 +116,9 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	switch outcome {
 	case DialAccepted:
 		k.refused, k.spent = 0, false
+		k.shut = false
 	case DialRefused:
-		k.refused = min(k.refused+1, refusedDials)
+		k.refused, k.shut = min(k.refused+1, refusedDials), true
 	case DialFailed:
 		k.refused = 0
 	}
@@ -154,11 +156,11 @@ func (c *Controller) accuses(broker int32) bool {
 	return c.refuses(broker) && !c.contacts[broker].spent && !c.isLeaving(broker) && !c.mayBeCutOff()
 }
 
-// mayBeCutOff reports whether a broker that has been suspected still refuses this one, and may be alive.
+// mayBeCutOff reports whether a broker that has been suspected has not accepted this one again, and may be alive.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
 		dead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
-		return c.refuses(p.Broker) && c.contacts[p.Broker].spent && !dead
+		return c.contacts[p.Broker].shut && c.contacts[p.Broker].spent && !dead
 	})
 }
 

@@ -31,6 +31,7 @@ type Controller struct {
 	log    *slog.Logger
 	ctx    context.Context // ends with the session
 	wg     *sync.WaitGroup
+	began  time.Time
 	// rewatch wakes watchPeers.
 	rewatch chan struct{}
 	// hangUp is the latest closed connection of a watched broker; nil before the first.
@@ -48,6 +49,7 @@ type Controller struct {
 func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, view *View) *Controller {
 	from, cfg := &view.cfg, view.cfg.Broker
 	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
+	r.began = time.Now()
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: from.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
 		KeepTopics: !cfg.DeleteTopicEnable,

@@ -108,7 +108,7 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	endWait, redial := func() {}, retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
-		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Now().UnixMilli()) }
+		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Since(r.began).Milliseconds()) }
 		r.step(report)
 		if err == nil {
 			since, lasted := time.Now(), time.AfterFunc(dyingMax, endWait)
