@@ -443,3 +443,52 @@ func TestThrottleTimes(t *testing.T) {
 		require.Equal(t, 4*time.Second, time.Since(began).Round(time.Millisecond))
 	})
 }
+
+// A change begins with the list in the broker's image, which other changes outdate meanwhile.
+func TestConcurrentChangesOfACLsKeepARevocation(t *testing.T) {
+	withGuarded(t, ClusterConfig{Brokers: 1}, func(t *testing.T, g *guarded) {
+		admin, secret := g.c.Broker(1).admin, acl.Resource{Type: acl.Topic, Pattern: acl.Literal, Name: "secret"}
+		g.only("revoked", acl.Read, secret.Type, secret.Name)
+		all := acl.Filter{Operation: kmsg.ACLOperationAny, PermissionType: kmsg.ACLPermissionTypeAny}
+		revoked := all
+		revoked.Principal = new("User:revoked")
+		changes := []acl.Change{{Remove: &revoked}}
+		var want []acl.Entry
+		for i := range 4 {
+			want = append(want, acl.Entry{Principal: fmt.Sprint("User:", i), Host: "*", Operation: acl.Read, Permission: acl.Allow})
+			changes = append(changes, acl.Change{Add: []acl.Entry{want[i]}})
+		}
+		outcomes := make(chan backend.Outcome, len(changes))
+		g.c.memory.Delay(hostName(1), "zk-1", time.Millisecond) // so all begin before one has written
+		for _, change := range changes {
+			go func() {
+				_, out := admin.UpdateACLs(g.ctx, secret, change)
+				outcomes <- out
+			}()
+		}
+		for range changes {
+			require.Zero(t, <-outcomes)
+		}
+		require.Equal(t, want, admin.Image().ACLs.List(secret).Select(&all))
+	})
+}
+
+// Each fiftieth change removes the notifications that are old, also those that came after the broker last listed them.
+func TestOldNotificationsExpire(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a cluster for 16 virtual minutes")
+	}
+	withGuarded(t, ClusterConfig{Brokers: 1}, func(t *testing.T, g *guarded) {
+		change := func(times int) {
+			for i := range times {
+				g.only(fmt.Sprint(i), acl.Read, acl.Topic, "secret")
+			}
+		}
+		change(60)
+		time.Sleep(16 * time.Minute)
+		change(100)
+		left, _, err := g.c.Broker(1).view.Session().ZK.Children(g.ctx, layout.LiteralACLChangesPath)
+		require.NoError(t, err)
+		require.Len(t, left, 100)
+	})
+}

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -112,5 +114,35 @@ func TestCompactionSortsManyKeys(t *testing.T) {
 		got, _ := b.entries(t, 0)
 		require.Len(t, got, keys+1)
 		require.Equal(t, values(all, math.MaxInt64), values(got, math.MaxInt64))
+	}
+}
+
+// A compaction that sorts knows records by their position, which shifts when retention frees segments between passes.
+func TestRetentionDuringACompactionThatSorts(t *testing.T) {
+	const keys, start = 40, 30
+	for at, reached := 0, true; reached; at++ {
+		b := newBench(t, vfs.NewMem(), func(c *Config) {
+			compacting(c)
+			c.Settings.Compaction.DirtyRatio, c.Settings.Compaction.keysMax = 0, 2
+		}).lead(1)
+		b.fill(keys, keys)
+		b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{fmt.Sprint("k", keys-1), "newer"}))
+		b.seal()
+		want, _ := b.entries(t, start)
+		want = slices.DeleteFunc(want, func(e entry) bool { return e.offset == keys-1 })
+		left := at
+		_, err := b.Compact(0, b.LEO(), func(bytes int) error {
+			if left -= min(bytes, 1); left < 0 {
+				return b.DeleteRecordsBefore(start)
+			}
+			return nil
+		})
+		if !errors.Is(err, wal.ErrGone) {
+			require.NoError(t, err)
+		}
+		reached = left < 0
+		b.clean(0)
+		got, _ := b.entries(t, start)
+		require.Equal(t, want, got, "retention at step %d", at)
 	}
 }
