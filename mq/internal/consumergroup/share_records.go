@@ -27,6 +27,7 @@ type shareGroups struct {
 	told   int64 // bytes of member metadata, as of the last check
 	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
 	firstDeadline int64
+	written       bool // a group has changed since the last check
 }
 
 func (g *shareGroups) noteDeadline(at int64) {
@@ -59,6 +60,7 @@ func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 }
 
 func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fsm.Record) {
+	g.written = true
 	g.byName[name].writes++
 	f.Deadline = now + replyMax
 	g.Send(f, records...)
@@ -81,8 +83,11 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	}
 	if g.lookAt == 0 {
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
+	} else if !g.written && (g.firstDeadline == 0 || g.firstDeadline >= now) {
+		g.lookAt = now + sharePeriod
+		return
 	}
-	g.lookAt, g.told, g.firstDeadline = now+sharePeriod, 0, 0
+	g.lookAt, g.told, g.firstDeadline, g.written = now+sharePeriod, 0, 0, false
 	var silent [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {

@@ -117,7 +117,7 @@ func (c *Conn) Throttle(d time.Duration) {
 func (c *Conn) start() {
 	c.now, _ = nowait.New(c.conn)
 	if c.key.class < 0 {
-		c.mu.unordered, c.pinged = map[int32]pendingCall{}, time.Now()
+		c.mu.unordered = map[int32]pendingCall{}
 	}
 	c.pool.wg.Go(c.read)
 }

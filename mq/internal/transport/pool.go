@@ -218,7 +218,7 @@ func (p *Pool) watch() {
 				if c.age(period) >= silentAfter {
 					p.startProbe(c.key.addr)
 				}
-				c.keepAlive(now, period)
+				c.keepAlive(now)
 				late, overdue := c.overdue(now)
 				if late {
 					p.cluster.Suspect(c.key.addr)

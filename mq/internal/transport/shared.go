@@ -102,11 +102,12 @@ func (c *Conn) overtakes(key kmsg.Key) bool {
 // keepAlive runs at each tick of Pool.watch. While requests of sessions wait on a shared connection, it shows the
 // broker that the client lives, and learns the same of the broker: a ping is watched like any other request. A
 // session's request that is overdue fails alone.
-func (c *Conn) keepAlive(now time.Time, tick time.Duration) {
-	if c.key.class >= 0 || now.Sub(c.pinged) < wire.PingMillis*time.Millisecond-tick/2 {
+func (c *Conn) keepAlive(now time.Time) {
+	second := now.Truncate(wire.PingMillis * time.Millisecond) // all connections ping at the same tick
+	if c.key.class >= 0 || second.Equal(c.pinged) {
 		return
 	}
-	c.pinged = now
+	c.pinged = second
 	var overdue []pendingCall
 	slow := false
 	c.mu.Lock()
