@@ -41,7 +41,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		return nil, code
 	}
 	if r.Epoch == backend.ShareOpen {
-		s.adopt(m, r.Wish, r.Waiter)
+		s.adopt(m, r.Wish)
 		m.told.Store(0)
 	}
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
@@ -101,7 +101,7 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 // Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
 // It hashes the epoch for that, because every second request may be an acknowledgement.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
-	if x.m.catchingUp.Load() {
+	if x.m.holdsBack(x.Waiter) {
 		return 0, false, true
 	}
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)

@@ -147,7 +147,11 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.unlock()
 		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
 	}
-	if change, code, why = p.mu.core.Acknowledge(millis(), h, acks); shard == nil || !p.mu.core.Unsaved() {
+	now := millis()
+	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
+		p.waitQueue.Wake()
+	}
+	if change, code, why = p.mu.core.Acknowledge(now, h, acks); shard == nil || !p.mu.core.Unsaved() {
 		p.unlock()
 		return change, code, why
 	}

@@ -10,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 // silentCluster has the topic t, and two brokers that never respond.
@@ -25,6 +27,10 @@ func (c *silentCluster) Image() *meta.Image {
 		Brokers: map[int32]*meta.Broker{1: {}, 2: {}},
 		Topics:  map[string]*meta.Topic{"t": {Partitions: []meta.Partition{{State: layout.PartitionState{Leader: c.leader.Load()}}}}},
 	}
+}
+
+func (*silentCluster) Settings(*meta.Image, string) *share.Settings {
+	return &share.Settings{DeliveriesMax: 5}
 }
 
 func (*silentCluster) Ask(ctx context.Context, _ int32, _ kmsg.Request) (kmsg.Response, error) {
@@ -44,5 +50,40 @@ func TestRequestEndsWhenItsBrokerNoLongerLeads(t *testing.T) {
 		time.AfterFunc(time.Second, func() { cluster.leader.Store(2) })
 		_, err = s.requestLeader(t.Context(), "t", 0, kmsg.NewPtrWriteShareGroupStateRequest())
 		require.ErrorIs(t, err, context.Canceled)
+	})
+}
+
+func TestLaterFetchWakesWhenImageHasCaughtUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Service{ctx: t.Context(), cfg: Config{
+			Cluster: &silentCluster{}, SessionsMax: 1, CatchUp: func(context.Context, string) { time.Sleep(time.Second) },
+		}}
+		s.mu.sessions = map[sessionKey]*session{}
+		var last *backend.Waiter
+		for epoch := range int32(2) {
+			last = backend.NewWaiter()
+			x, code := s.Begin(&backend.ShareRequest{Group: "g", Member: "m", Epoch: epoch, Wish: &share.Wish{}, Waiter: last})
+			require.Zero(t, code)
+			_, _, unsure := x.Fetch(1)
+			require.True(t, unsure)
+		}
+		s.wg.Wait()
+		require.Len(t, last.Woken(), 1)
+	})
+}
+
+// An acknowledgement advances the clock, and may come just before the partition's timer.
+func TestBackoffThatEndsInAcknowledgementWakesFetch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPartition(&Service{cfg: Config{Cluster: &silentCluster{}}}, partitionKey{group: "g"}, nil, 0)
+		state := share.State{Next: 1, Recall: 1, Runs: []share.Run{{Due: millis() + 5}}}
+		p.mu.core = share.NewPartition(millis(), "g", p.settings.of(p.s.cfg.Cluster, "g"), state)
+		fetch := backend.NewWaiter()
+		p.waitQueue.join(fetch)
+		p.acknowledge(1, nil, false)
+		require.Empty(t, fetch.Woken())
+		time.Sleep(10 * time.Millisecond)
+		p.acknowledge(1, nil, false)
+		require.Len(t, fetch.Woken(), 1)
 	})
 }

@@ -22,9 +22,11 @@ type session struct {
 	holder   share.Holder
 	settings settings
 	ended    atomic.Bool
-	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish.
+	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish, and heldBack is
+	// the last fetch that has found it so.
 	filter     atomic.Pointer[share.Filter]
 	catchingUp atomic.Bool
+	heldBack   atomic.Pointer[backend.Waiter]
 	// mode is a share.Mode, and told the last Notice.DeliveriesMax.
 	mode, told atomic.Int32
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
@@ -98,7 +100,7 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 
 // adopt gives a session its member's filter. The coordinator has stored the wish before the member got partitions, so
 // an image without it is behind, and the session takes no records until that has caught up.
-func (s *Service) adopt(m *session, wish *share.Wish, w *backend.Waiter) {
+func (s *Service) adopt(m *session, wish *share.Wish) {
 	if wish == nil {
 		m.filter.Store(nil)
 		return
@@ -113,9 +115,20 @@ func (s *Service) adopt(m *session, wish *share.Wish, w *backend.Waiter) {
 		s.wg.Go(func() {
 			s.catchUp(s.ctx, m.group)
 			m.catchingUp.Store(false)
-			w.Wake()
+			if w := m.heldBack.Swap(nil); w != nil {
+				w.Wake()
+			}
 		})
 	}
+}
+
+// holdsBack reports whether the image still lacks the member's wish. If so, w will be woken.
+func (m *session) holdsBack(w *backend.Waiter) bool {
+	if m.catchingUp.Load() {
+		m.heldBack.Store(w)
+		return m.catchingUp.Load() // or adopt may have missed w
+	}
+	return false
 }
 
 // unknownPartsMax bounds a session's partitions that are not in the image. Some are allowed, since the image may lag.
