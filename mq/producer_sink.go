@@ -59,7 +59,9 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	p.c.cluster.Track(ctx, p.cfg.AutoCreateTopics, nil, name)
+	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
+	defer untrack()
+	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
 	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
 		if tv := v.Topics[name]; tv != nil {

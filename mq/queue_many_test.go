@@ -266,3 +266,81 @@ func TestManyFiltersOnOneTopic(t *testing.T) {
 		require.Equal(t, int64(25), starts[0].Offset, "a sleeping queue keeps nothing from being deleted")
 	})
 }
+
+func TestIdleReceiverFollowsLeadersAndTopics(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		other, _ := t.watched(ClientConfig{})
+		l, sender := other.listenOn(QueueConfig{}), &listener{Queue: t.queue(QueueConfig{})}
+		arrives := func(value string, within time.Duration) {
+			t.sendValue(sender, value)
+			require.Equal(t, []string{value + "/1"}, l.after(within))
+			time.Sleep(time.Second) // the receiver is idle again
+		}
+		time.Sleep(2 * time.Second)
+		arrives("first", time.Second)
+
+		from := t.cluster.Leader("orders", 0)
+		require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {from%3 + 1, (from+1)%3 + 1}}))
+		time.Sleep(time.Second)
+		require.NotEqual(t, from, t.cluster.Leader("orders", 0))
+		arrives("moved", time.Second)
+
+		require.NoError(t, t.cluster.Stop(t.ctx, t.cluster.Leader("orders", 0)))
+		arrives("stopped", 2*time.Second)
+	})
+	withQueues(t, 1, func(t *queueTest) {
+		other, _ := t.watched(ClientConfig{})
+		l := other.listenOn(QueueConfig{})
+		time.Sleep(time.Second)
+		require.NoError(t, t.c.DeleteTopics(t.ctx, "orders"))
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders"}))
+		t.sendValue(&listener{Queue: t.queue(QueueConfig{})}, "anew")
+		require.Equal(t, []string{"anew/1"}, l.after(6*time.Second))
+	})
+}
+
+func TestMissingTopicDoesNotDelayRefreshOfOthers(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Partitions: 1}))
+		other, _ := t.watched(ClientConfig{MetadataMaxAge: 2 * time.Second})
+		_, err := other.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{"missing", 0}: 0}})
+		require.NoError(t, err)
+		k, err := other.c.NewConsumer(ConsumerConfig{Topics: []string{"orders"}})
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		require.NoError(t, t.c.CreatePartitions(t.ctx, "orders", 2))
+		time.Sleep(4 * time.Second)
+		require.Len(t, k.Assignment(), 2)
+	})
+}
+
+func TestSharedConnectionUnderLoginsQuotasAndACLs(t *testing.T) {
+	withSecured(t, 1, SASLConfig{SessionMax: 70 * time.Second}, func(ctx context.Context, t *testing.T, s *secured) {
+		s.allow("alice", ACLAll, ACLTopic, "*")
+		s.allow("alice", ACLAll, ACLGroup, "*")
+		admin, all := &queueTest{t, ctx, s.Cluster, s.admin}, (&queueTest{t, ctx, s.Cluster, s.as("alice")}).startMany(5)
+		send := func(i int, value string) {
+			admin.sendValue(&listener{Queue: admin.queue(QueueConfig{Name: all[i].cfg.Name, Topic: all[i].cfg.Topic})}, value)
+		}
+		send(0, "block")
+		time.Sleep(time.Second)
+
+		require.NoError(t, s.admin.AlterQuotas(ctx, QuotaEntity{User: "alice"}, ConfigChange{Name: "consumer_byte_rate", Value: "1000"}))
+		time.Sleep(time.Millisecond)
+		for range 25 {
+			send(4, strings.Repeat("x", 2000))
+		}
+		early := len(all[4].after(3 * time.Second))
+		require.Less(t, early, 25)
+		require.Len(t, all[4].after(70*time.Second), 25-early)
+		require.Equal(t, []string{"block/1"}, all[0].after(0), "its lock has lasted through the pauses, and the next login")
+
+		require.NoError(t, s.admin.CreateACLs(ctx, ACL{Principal: "User:alice", Permission: ACLDeny, Operation: ACLRead, Resource: ACLGroup, Name: "q01"}))
+		time.Sleep(time.Millisecond)
+		send(1, "denied")
+		send(2, "allowed")
+		require.Empty(t, all[1].after(time.Second))
+		require.ErrorIs(t, <-all[1].done, ErrGroupAuthorizationFailed)
+		require.Equal(t, []string{"allowed/1"}, all[2].after(0))
+	})
+}

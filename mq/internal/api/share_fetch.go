@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -245,6 +246,8 @@ func (op *shareOp) wait(wait time.Duration) {
 		if cl := op.cl; cl.session != nil && op.fetching {
 			op.waited, op.fetching = time.Since(cl.c.s.meter.began)-cl.arrived, !cl.c.silent()
 		}
+		op.cl.access.renew() // Fetch checks only the topics
+		op.fetching = op.fetching && op.cl.access.can(acl.Read, acl.Group, op.Group)
 	}
 }
 

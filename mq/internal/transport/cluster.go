@@ -164,7 +164,12 @@ func (c *Cluster) run() {
 // While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
 // that broker died there would be no other to ask.
 func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
-	age := time.After(max(c.pool.cfg.MetadataMaxAge-time.Since(complete), 1))
+	left := c.pool.cfg.MetadataMaxAge - time.Since(complete)
+	if left <= 0 { // however often refreshes of single topics are wanted
+		c.refreshPeriodically()
+		return
+	}
+	age := time.After(left)
 	const period = wire.LookoutMillis * time.Millisecond
 	timer := time.NewTimer(period)
 	defer timer.Stop()
