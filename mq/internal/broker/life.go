@@ -37,9 +37,22 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.chroot == "" {
 		c.chroot, _ = restoredChroot(ctx, z)
 	}
+	if !c.owned && c.ensembleConnections() > 1 { // any but z may be the original of a copy
+		return
+	}
 	for _, id := range c.IDs() {
 		dropRegistration(ctx, z, c.chroot, id, func(st zk.Stat) bool { return c.owned || c.leftBehind(ctx, z, id, st) })
 	}
+}
+
+// ensembleConnections counts the clients' connections to the ensemble in this process.
+func (c *Cluster) ensembleConnections() (n int) {
+	for _, id := range c.ensemble.IDs() {
+		if s := c.ensemble.Server(id); s != nil {
+			n += s.Stats().Connections
+		}
+	}
+	return n
 }
 
 // leftBehind reports whether a registration in the caller's ensemble, which other clusters may use, is of a former

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"os"
 	"runtime"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // Brokers whose processes were killed come back while their former sessions, the controller's among them, are still
@@ -69,4 +71,67 @@ func TestSameLockAtAnotherAddress(t *testing.T) {
 		require.NoError(t, c.Restart(ctx, 1))
 		require.NoError(t, c.Close())
 	})
+}
+
+// A copy on the same machine, which advertises its original's address, leaves that alone.
+func TestCopyWithTheSameAddress(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux names its files")
+	}
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: t.TempDir()})
+		require.NoError(t, c.Kill(1)) // so that no file changes while it is copied
+		cfg, copied := c.config(c.mu.brokers[1]), t.TempDir()
+		require.NoError(t, os.CopyFS(copied, os.DirFS(cfg.DataDir)))
+		require.NoError(t, c.Restart(ctx, 1))
+		cfg.DataDir, cfg.Network = copied, c.memory.Host("copy")
+		cfg.Listeners = []brokercfg.Listener{{Name: cfg.Listeners[0].Name, Address: "copy:9092", Advertised: c.Broker(1).Addr()}}
+		requireUndisturbed(ctx, t, c, func() error {
+			b, err := Start(ctx, cfg)
+			if err == nil {
+				_ = b.Close()
+			}
+			return err
+		})
+		require.NoError(t, c.Close())
+	})
+}
+
+// So does a copy of a cluster on the original's ensemble, though the registration is from before an election.
+func TestCopyOnTheSameEnsemble(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+		require.NoError(t, err)
+		defer e.Close()
+		disk := vfs.NewMem()
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Ensemble: e, DataDir: "data", FS: disk})
+		require.NoError(t, e.Kill(1))
+		require.NoError(t, e.Restart(ctx, 1))
+		pause(ctx, 3*time.Second)
+		requireUndisturbed(ctx, t, c, func() error {
+			listen := func(int32) []brokercfg.Listener {
+				return []brokercfg.Listener{{Name: "PLAINTEXT", Address: "mq-1:9093"}}
+			}
+			other, err := StartCluster(ctx, ClusterConfig{Brokers: 1, Ensemble: e, DataDir: "data", FS: disk.Clone(), Listen: listen})
+			if err == nil {
+				_ = other.Close()
+			}
+			return err
+		})
+		require.NoError(t, c.Close())
+	})
+}
+
+// requireUndisturbed checks that start is refused, and neither fences broker 1 nor ends its registration.
+func requireUndisturbed(ctx context.Context, t *testing.T, c *Cluster, start func() error) {
+	z, err := c.Ensemble().Connect(ctx)
+	require.NoError(t, err)
+	read := zk.GetOp(layout.IncarnationPath(1))
+	before, err := z.MultiRead(ctx, read, zk.GetOp(layout.BrokerPath(1)))
+	require.NoError(t, err)
+	require.NoError(t, z.Close())
+	require.ErrorContains(t, start(), "broker 1 is registered already")
+	after, err := c.Broker(1).view.Session().ZK.MultiRead(ctx, read, zk.GetOp(layout.BrokerPath(1)))
+	require.NoError(t, err)
+	require.Equal(t, before, after)
 }

@@ -33,7 +33,7 @@ type Broker struct {
 	Rack        string     // empty: none
 	Timestamp   int64      // milliseconds since 1970
 	Incarnation int64      // data version of /brokers/incarnations/N after the multi that registered; NoIncarnation: unknown
-	Lock        string     // names the lock of a data directory, which its process holds; empty: unknown
+	Lock        string     // names the locks of the data directories, which its process holds; empty: unknown
 }
 
 // Directory is a data directory of a broker.

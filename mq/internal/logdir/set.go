@@ -256,16 +256,20 @@ func (set *Set) SurvivedAmong(registered []layout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
 }
 
-// Lock returns a name for a lock that the broker holds. While it does, no process with the same name lives, whereas
-// one on a copy of the directories has another. It is empty where the system does not tell.
+// Lock returns a name for the locks that the broker holds. While it does, no process with the same name lives, whereas
+// one on a copy of the directories has another. The name covers all directories, since a live broker unlocks one that
+// has failed. It is empty while one is offline, and where the system does not tell.
 func (set *Set) Lock() string {
-	for _, d := range set.Online() {
-		if boot := vfs.Boot(d.fs); d.lockID != "" && boot != "" {
-			sum := sha256.Sum256([]byte(boot + " " + d.lockID))
-			return hex.EncodeToString(sum[:16])
+	var locks []string
+	for _, d := range set.All() {
+		if d.Failure() != nil || d.lockID == "" || vfs.Boot(d.fs) == "" {
+			return ""
 		}
+		locks = append(locks, fmt.Sprintln(vfs.Boot(d.fs), d.lockID, d.id.Directory))
 	}
-	return ""
+	slices.Sort(locks)
+	sum := sha256.Sum256([]byte(strings.Join(locks, "")))
+	return hex.EncodeToString(sum[:16])
 }
 
 // IdleAmong reports whether a directory is one of the registered ones, and no broker runs on it.

@@ -54,9 +54,14 @@ type Registration struct {
 	Lock string
 }
 
-// holdsLockOf reports whether this process has the very lock that a registered one had, which is therefore dead.
-func (r *Registration) holdsLockOf(former *layout.Broker) bool {
-	return r.Lock != "" && r.Lock == former.Lock
+// replaces reports whether this process has taken the place of a registered one. The same locks prove that one dead.
+// With other locks it may be the original of a copy, even if both advertise the same addresses. Only where the locks
+// are unknown do the addresses decide, and only if byAddress is set.
+func (r *Registration) replaces(former *layout.Broker, byAddress bool) bool {
+	if r.Lock != "" && former.Lock != "" {
+		return r.Lock == former.Lock
+	}
+	return byAddress && slices.Equal(r.Endpoints, former.Endpoints)
 }
 
 // Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
@@ -149,8 +154,8 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	return s.awaitDuplicateID(ctx, r, owns)
 }
 
-// awaitDuplicateID waits while the broker's id is registered with another data directory, or at other addresses with
-// what may be the original of this one. That registration ends if the disk was replaced, or the broker has moved.
+// awaitDuplicateID waits while the broker's id is registered with another data directory, or with what may be the
+// original of this one. That registration ends if the disk was replaced, or the broker has moved.
 func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns func([]layout.Directory) bool) error {
 	id := s.cfg.BrokerID
 	data, _, err := s.ZK.Get(ctx, layout.IncarnationPath(id))
@@ -169,7 +174,7 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 		overdue := expiry.Overdue(ctx)
 		other := s.view.Image().Brokers[id]
 		switch {
-		case other == nil, own && (r.holdsLockOf(&other.Broker) || slices.Equal(other.Endpoints, r.Endpoints)):
+		case other == nil, own && r.replaces(&other.Broker, true):
 			return nil
 		case overdue:
 			return registeredError(id, other.Endpoints)
@@ -190,9 +195,8 @@ func registeredError(id int32, at []layout.Endpoint) error {
 }
 
 // formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
-// cluster need not wait for that session to expire. There are none unless this process holds that one's lock, or
-// listens on the same addresses in the same boot. They go into the multi that registers, where the incarnation's
-// version proves that no third process has registered since.
+// cluster need not wait for that session to expire. There are none unless this process replaces that one. They go
+// into the multi that registers, where the incarnation's version proves that no third process has registered since.
 func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.Op {
 	if !r.FormerDead && r.Lock == "" {
 		return nil
@@ -202,7 +206,7 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.
 	if err != nil || found[0].Err != nil {
 		return nil
 	}
-	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !r.holdsLockOf(&reg) && !(r.FormerDead && slices.Equal(reg.Endpoints, r.Endpoints)) {
+	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !r.replaces(&reg, r.FormerDead) {
 		return nil
 	}
 	ops := []layout.Op{layout.Delete(path, layout.AnyVersion)}
