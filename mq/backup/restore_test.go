@@ -427,13 +427,15 @@ func TestImpossibleZnodesAreRefused(t *testing.T) {
 // test makes such a cut of a later one's znodes and topics, and an earlier one's offsets.
 func TestOffsetsOfDeletedTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, client := t.Context(), mqtest.Start(t, oneBroker).Connect()
-		for _, topic := range []string{"a", "deleted", "replaced"} {
+		ctx, c := t.Context(), mqtest.Start(t, oneBroker)
+		client := c.Connect()
+		for _, topic := range []string{"a", "deleted", "replaced", "refilled"} {
 			fill(t, client, topic, 3)
 		}
 		beyond := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "a"}: {Offset: 42}}
 		require.NoError(t, client.CommitOffsets(ctx, "plain", beyond))
 		require.NoError(t, client.CommitOffsets(ctx, "plain", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "deleted"}: {Offset: 3}, {Topic: "replaced"}: {Offset: 3}}))
+		require.NoError(t, client.CommitOffsets(ctx, "plain", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "refilled"}: {Offset: 3}}))
 		member := must(client.NewConsumer(mq.ConsumerConfig{Group: "in-a-transaction", Topics: []string{"deleted"}, AutoOffsetReset: mq.ResetEarliest}))(t)
 		require.NoError(t, must(client.NewProducer(mq.ProducerConfig{TransactionalID: "teller"}))(t).Transact(ctx, func(tx *mq.Transaction) error {
 			for _, err := range tx.Records(member) {
@@ -445,8 +447,11 @@ func TestOffsetsOfDeletedTopics(t *testing.T) {
 		require.NoError(t, member.Close())
 		before := frames(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
 		time.Sleep(time.Second)
-		require.NoError(t, client.DeleteTopics(ctx, "deleted", "replaced"))
+		require.NoError(t, client.DeleteTopics(ctx, "deleted", "replaced", "refilled"))
 		fill(t, client, "replaced", 1)
+		fill(t, client, "refilled", 5)
+		stone := layout.Tombstone{Topic: "refilled", ID: layout.ID{1}, Replicas: [][]int32{{2}}} // broker 2 never confirms it
+		must(connectZK(t, c.Ensemble()).Create(ctx, layout.TombstonePath(stone.ID), layout.EncodeTombstone(stone), zk.Persistent))(t)
 		after := frames(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
 
 		pick := func(all []frame, offsets bool) (picked []frame) {

@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
@@ -96,30 +97,43 @@ func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	}
 }
 
-// topicsChanged removes the offsets of topics that a new image has deleted.
+// topicsChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics
+// with tombstones: the cluster may have been killed before its coordinators heard of them.
 func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []string) {
 	for _, name := range changed {
-		old, now := before.Topics[name], after.Topics[name]
-		if old != nil && !old.ID.IsZero() && (now == nil || now.ID != old.ID) {
-			at := time.Now().UnixMilli()
-			oldest := at - deletedKept.Milliseconds()
-			if now != nil {
-				at = min(at, now.Created-1) // this broker may learn late, and later commits belong to the new topic
-			}
-			g.mu.Lock()
-			if len(g.mu.deleted) > 2*g.mu.swept {
-				maps.DeleteFunc(g.mu.deleted, func(_ string, t int64) bool { return t < oldest })
-				g.mu.swept = len(g.mu.deleted)
-			}
-			g.mu.deleted[name] = at
-			g.mu.Unlock()
-			g.forgetting.Go(func() {
-				for _, s := range g.shards.Shards() {
-					s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, at) })
-				}
-			})
+		if old := before.Topics[name]; old != nil && !old.ID.IsZero() {
+			g.forgetIfDeleted(after, name, old.ID)
 		}
 	}
+	if before.ClusterID == "" {
+		for id, t := range after.Tombstones {
+			g.forgetIfDeleted(after, t.Topic, id)
+		}
+	}
+}
+
+// forgetIfDeleted removes the offsets of a topic, unless the image has it.
+func (g *groupCoordinator) forgetIfDeleted(img *meta.Image, name string, id layout.ID) {
+	at := time.Now().UnixMilli()
+	oldest := at - deletedKept.Milliseconds()
+	if current := img.Topics[name]; current != nil {
+		if current.ID == id {
+			return
+		}
+		at = min(at, current.Created-1) // this broker may learn late, and later commits belong to the new topic
+	}
+	g.mu.Lock()
+	if len(g.mu.deleted) > 2*g.mu.swept {
+		maps.DeleteFunc(g.mu.deleted, func(_ string, t int64) bool { return t < oldest })
+		g.mu.swept = len(g.mu.deleted)
+	}
+	g.mu.deleted[name] = at
+	g.mu.Unlock()
+	g.forgetting.Go(func() {
+		for _, s := range g.shards.Shards() {
+			s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, at) })
+		}
+	})
 }
 
 // deletedKept is how long deleted topics are remembered. It is longer than any group stays without a coordinator.

@@ -20,7 +20,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // coordinator finds a group's coordinator.
@@ -565,6 +567,38 @@ func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 		require.NoError(t, c.Kill(r.coordinator(name)))
 		r.deleteTopic(r.any(), "t")
 		eventually(t, ctx, "the offset is forgotten", func() bool { return r.committed(name) == -1 })
+	})
+}
+
+// No broker may be left that has seen a topic's deletion. The test deletes the znodes as the killed controller would.
+func TestOffsetsAreForgottenAfterAKill(t *testing.T) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		require.Equal(t, kerr.None, r.commit("g", "", -1, 7))
+		stone := layout.Tombstone{Topic: "t", ID: c.Broker(1).view.Image().Topics["t"].ID, Replicas: [][]int32{{1, 2}}} // 2 never confirms
+		restart := func(meanwhile func()) {
+			require.NoError(t, c.Kill(1))
+			r.close()
+			meanwhile()
+			require.NoError(t, c.Restart(ctx, 1))
+			pause(ctx, time.Second)
+		}
+		restart(func() {
+			z, err := c.Ensemble().Connect(ctx)
+			require.NoError(t, err)
+			defer z.Close()
+			_, err = z.Create(ctx, layout.TombstonePath(stone.ID), layout.EncodeTombstone(stone), zk.Persistent)
+			require.NoError(t, err)
+			require.NoError(t, z.DeleteAll(ctx, layout.TopicPath("t")))
+			require.NoError(t, z.DeleteAll(ctx, layout.TopicConfigPath("t")))
+		})
+		require.Equal(t, int64(-1), r.committed("g"))
+
+		r.create("t", 1, 1, nil)
+		r.awaitTopic("t")
+		require.Equal(t, kerr.None, r.commit("g", "", -1, 3))
+		restart(func() {})
+		require.Contains(t, c.Broker(1).view.Image().Tombstones, stone.ID)
+		require.Equal(t, int64(3), r.committed("g"), "the new topic's offset stays")
 	})
 }
 

@@ -113,12 +113,12 @@ func (s *offsetScan) suspects() suspects {
 }
 
 // forget appends tombstones for the suspects of a partition that are of deleted topics. It needs the ends of all logs:
-// a position that is older than its topic counts as such only beyond the end, since the two times are of different
-// clocks.
+// a position that is older than its topic counts as such only beyond the end, or if a former topic of that name has
+// left a tombstone, since the two times are of different clocks.
 func (w *restorer) forget(s *Section, found suspects) error {
 	tombstones := map[string][]byte{}
 	for key, p := range found {
-		if w.catalog.gone(p) || p.offset > w.catalog.Topics[p.Topic].ends[p.Partition] {
+		if w.catalog.gone(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].ends[p.Partition] {
 			tombstones[key] = nil
 		}
 	}

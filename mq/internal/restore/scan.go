@@ -48,8 +48,9 @@ type Catalog struct {
 	Info   Info
 	Topics map[string]*Topic
 
-	deleting  map[string]bool // topics whose deletion is certain
-	ofCluster bool            // false for the backup of an ensemble, whose znodes mean nothing here
+	deleting   map[string]bool // topics whose deletion is certain
+	tombstoned map[string]bool // names of topics that have tombstones
+	ofCluster  bool            // false for the backup of an ensemble, whose znodes mean nothing here
 }
 
 // Topic is a topic of a Catalog.
@@ -66,7 +67,7 @@ type Topic struct {
 func NewCatalog(h *backupfile.Header) *Catalog {
 	return &Catalog{
 		Info: Info{Time: h.Time, Chroot: h.Chroot, Warning: h.Warning}, Topics: map[string]*Topic{},
-		deleting: map[string]bool{}, ofCluster: h.Brokers > 0,
+		deleting: map[string]bool{}, tombstoned: map[string]bool{}, ofCluster: h.Brokers > 0,
 	}
 }
 
@@ -87,6 +88,10 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 		err = fmt.Errorf("it has %d bytes, and one of the brokers has %d at most", len(z.Data), metadataBytesMax)
 	case ref.Kind == layout.KindDeleteTopic:
 		c.deleting[ref.Topic] = true
+	case ref.Kind == layout.KindTombstone:
+		if stone, err := layout.DecodeTombstone(z.Data); err == nil {
+			c.tombstoned[stone.Topic] = true
+		}
 	case ref.Kind == layout.KindClusterID:
 		c.Info.Cluster, err = layout.DecodeClusterID(z.Data)
 	case ref.Kind == layout.KindTopic && t == nil:
