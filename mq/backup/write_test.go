@@ -371,3 +371,21 @@ func TestRestoredChrootIsFound(t *testing.T) {
 		must(backup.Verify(ctx, bytes.NewReader(must(writeWhile(t, client, backup.Config{}, func() {}))(t))))(t)
 	})
 }
+
+// Brokers that may not read the root get nothing but their chroot, and the restored ones still find that.
+func TestChrootBelowAClosedRoot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, disk, e := t.Context(), vfs.NewMem(), zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		cfg := e.ClientConfig()
+		cfg.Chroot = "/shop"
+		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Zookeeper: cfg, Network: e.Memory}).Connect()
+		fill(t, client, "a", 3)
+		must(e.Connect().SetACL(ctx, "/", zk.AnyVersion, annsACL))(t)
+		stream := must(writeWhile(t, client, backup.Config{}, func() {}))(t)
+		info := must(backup.Restore(ctx, bytes.NewReader(stream), backup.RestoreConfig{DataDir: "data", FS: disk}))(t)
+		require.Regexp(t, `lacks .*: "/"$`, info.Warning)
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: disk})
+		require.Len(t, read(t, c.Connect(), "a"), 3)
+		must(connectZK(t, c.Ensemble()).Exists(ctx, "/zookeeper/quota"))(t)
+	})
+}

@@ -1,11 +1,15 @@
 package mirror_test
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -97,6 +101,59 @@ func TestMultisAreWhole(t *testing.T) {
 		for i := range pairs {
 			require.Equal(t, all[fmt.Sprint("/left-", i)], all[fmt.Sprint("/right-", i)])
 		}
+	})
+}
+
+// busyNetwork calls before ahead of each write of its connections.
+type busyNetwork struct {
+	zk.Network
+	before func()
+}
+
+func (n busyNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.Network.DialContext(ctx, network, address)
+	return busyConn{c, n.before}, err
+}
+
+type busyConn struct {
+	net.Conn
+	before func()
+}
+
+func (c busyConn) Write(b []byte) (int, error) {
+	c.before()
+	return c.Conn.Write(b)
+}
+
+// The application creates a znode ahead of each request of the mirror, so no moment is ever reached.
+func TestCeaselessWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		app, cfg := e.Connect(), e.ClientConfig()
+		require.NoError(t, app.EnsurePath(t.Context(), "/kafka/brokers"))
+		var busy atomic.Bool
+		var made atomic.Int32
+		cfg.Network = busyNetwork{cfg.Network, func() {
+			if busy.Load() {
+				time.Sleep(10 * time.Millisecond)
+				write(t, app, create(fmt.Sprint("/job-", made.Add(1)), "x"))
+			}
+		}}
+		c, err := zk.Connect(t.Context(), cfg)
+		require.NoError(t, err)
+		defer c.Close()
+		m := mirror.New(c, mirror.Config{Chroot: "/kafka", BytesMax: 1 << 20})
+		require.NoError(t, m.Walk(t.Context()))
+		write(t, app, create("/before", "b"), zk.SetOp("/kafka/brokers", []byte("b"), 0))
+
+		busy.Store(true)
+		lease, cancel := context.WithTimeout(t.Context(), 750*time.Millisecond)
+		defer cancel()
+		_, warning, err := m.Freeze(lease)
+		busy.Store(false)
+		require.NoError(t, err)
+		require.Contains(t, warning, "changed too fast")
+		require.Subset(t, contents(t, m), map[string]string{"/before": "b", "/kafka/brokers": "b", "/job-1": "x"})
 	})
 }
 

@@ -109,7 +109,12 @@ func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 	if !w.catalog.ofCluster {
 		return nil
 	}
-	if w.header.Chroot != "" && w.hasSystem {
+	if w.header.Chroot != "" {
+		if !w.hasSystem { // the brokers could not read it, or the root
+			if err := emit(&backupfile.Znode{Path: systemPath}); err != nil {
+				return err
+			}
+		}
 		z := w.clusterID // which is as closed as the new znodes should be
 		z.Path, z.Data = layout.ChrootPath, []byte(w.header.Chroot)
 		if err := emit(&z); err != nil {
