@@ -39,6 +39,7 @@ type reader struct {
 	interrupt context.CancelFunc // ends the loop over the consumer's records
 	current   time.Time          // rows has all that was stable at this time
 	skipped   bool               // an offset without a record was passed since
+	stray     time.Time          // of the latest tombstone outside its key's partition, which rows may have forgotten
 	err       error              // the consumer's last one
 	errTime   time.Time
 }
@@ -120,6 +121,9 @@ func (r *reader) apply(record *mq.Record, err error) {
 	default:
 		if record.Key != nil { // one without a key may be from before the topic was compacted
 			r.storeLocked(record)
+			if record.Value == nil && record.Timestamp.After(r.stray) && record.Partition != home(string(record.Key), len(r.next)) {
+				r.stray = record.Timestamp
+			}
 		}
 		r.passLocked(record.Partition, record.Offset, record.Offset+1)
 	}

@@ -174,7 +174,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
 	known, _ := r.rows.Get(row{key: key})
-	records := row{key, known.versions}.records(s.topic, len(r.next), value)
+	records := row{key, known.versions}.records(s.topic, len(r.next), value, r.stray)
 	before := r.next[records[0].Partition]
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
