@@ -233,26 +233,34 @@ func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[stri
 // notificationAge is how long a change notification is kept, as in Apache Kafka.
 const notificationAge = 15 * time.Minute
 
-// expireNotifications removes old change notifications, the oldest first and ReadChunk at most. It lists them again
-// only when all of the last list are gone. What fails is left to the next list.
+// expireNotifications removes old change notifications, the oldest first. It lists them again only when all of the last
+// list are gone. What fails is left to the next list.
 func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent string) {
 	a.mu.Lock()
 	names := a.notifications[parent]
 	a.mu.Unlock()
-	if len(names) == 0 {
+	if names = deleteExpired(ctx, c, parent, names); len(names) == 0 {
 		names, _, _ = c.Children(ctx, parent)
 		slices.Sort(names)
+		names = deleteExpired(ctx, c, parent, names)
 	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.notifications[parent] = names
+}
+
+// deleteExpired deletes the expired notifications among the first ReadChunk names, and returns the remaining names.
+func deleteExpired(ctx context.Context, c *zk.Client, parent string, names []string) []string {
 	ops := make([]zk.Op, 0, zksession.ReadChunk)
 	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
 		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
 	}
 	if len(ops) == 0 {
-		return
+		return nil
 	}
 	found, err := c.MultiRead(ctx, ops...)
 	if err != nil {
-		return
+		return names
 	}
 	for i := range found {
 		if r := &found[i]; r.Err == nil {
@@ -263,9 +271,7 @@ func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent st
 		}
 		names = names[1:]
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.notifications[parent] = names
+	return names
 }
 
 // AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session
