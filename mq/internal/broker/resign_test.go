@@ -130,13 +130,9 @@ func TestBrokerPortIsCutInOneDirection(t *testing.T) {
 					_, _ = w.produce(1, "t", own, 1, records(nil, "makes the followers lag"))
 					pause(w.ctx, handOverWithin)
 					require.Subset(t, w.c.InSync("t", own), []int32{2, 3}, "it has not dropped its successors, though they lagged")
-					if how == "rejected" && direction == "out" { // it takes the others for dead, and they can follow it
-						require.Equal(t, []int32{-1, -1}, []int32{w.ledBy(2), w.ledBy(3)})
-					} else {
-						require.EqualValues(t, -1, w.ledBy(1))
-						require.NotEqualValues(t, 1, w.c.Controller())
-						require.Equal(t, direction == "in", slices.Contains(w.c.InSync("t", own), 1), "it follows if it can")
-					}
+					require.EqualValues(t, -1, w.ledBy(1))
+					require.NotEqualValues(t, 1, w.c.Controller())
+					require.Equal(t, direction == "in", slices.Contains(w.c.InSync("t", own), 1), "it follows if it can")
 					w.writeAll()
 					set(nil)
 					pause(w.ctx, 3*time.Second)
