@@ -85,7 +85,7 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	})
 	c.awaitDeletion(ctx, deleted)
 	view := c.cluster.View()
-	if used := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics[name] == nil }); len(used) > 0 {
+	if used := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics.Get(name) == nil }); len(used) > 0 {
 		c.cluster.RefreshSoon(used...) // so that idle producers let go of them
 	}
 	return err
@@ -440,6 +440,7 @@ func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceTy
 			if err := codeError(r.ErrorCode); err != nil {
 				return final(&OpError{Op: "describe configs of", Subject: resourceName(kind, name), Detail: deref(r.ErrorMessage), Err: err})
 			}
+			entries = slices.Grow(entries, len(r.Configs))
 			for _, e := range r.Configs {
 				entries = append(entries, ConfigEntry{
 					Name: e.Name, Value: deref(e.Value), IsNull: e.Value == nil, ReadOnly: e.ReadOnly, Sensitive: e.IsSensitive,

@@ -213,7 +213,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		topics = append(topics, tp.Topic)
 	}
 	c.cluster.Track(k.ctx, false, k.metadataChanged, topics...)
-	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics[name] == nil }) {
+	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		c.cluster.RefreshSoon(topics...)
 	}
 	k.wg.Go(k.run)

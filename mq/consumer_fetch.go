@@ -154,7 +154,7 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		pp.leader = -1
 		return false
 	}
-	c.identifyLocked(pp, v.Topics[pp.tp.Topic].ID)
+	c.identifyLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
 	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.next >= 0 {
 		pp.validate = true
 	}
@@ -162,7 +162,7 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
 	moved := pp.leader != id
-	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.Topics[pp.tp.Topic].Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
+	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
 		pp.replica, moved = readReplica{}, true
 	}
 	pp.leader, pp.leaderEpoch = id, epoch

@@ -292,7 +292,7 @@ func (g *consumerGroup) partitionCounts(topics []string) map[string]int32 {
 	counts := make(map[string]int32, len(topics))
 	for _, t := range topics {
 		counts[t] = 0
-		if tv := v.Topics[t]; tv != nil {
+		if tv := v.Topics.Get(t); tv != nil {
 			counts[t] = int32(len(tv.Partitions))
 		}
 	}

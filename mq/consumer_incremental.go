@@ -208,7 +208,7 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	}
 	names, v := map[[16]byte]string{}, m.c.c.cluster.View()
 	for _, topic := range m.c.cfg.Topics {
-		if tv := v.Topics[topic]; tv != nil {
+		if tv := v.Topics.Get(topic); tv != nil {
 			names[tv.ID] = topic
 		}
 	}

@@ -404,7 +404,7 @@ func (c *Consumer) reportDeniedLocked(err error) {
 // reportHiddenLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
 func (c *Consumer) reportHiddenLocked(v *transport.View) {
 	note := func(topic string) {
-		if tv := v.Topics[topic]; tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
+		if tv := v.Topics.Get(topic); tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
 			c.reportDeniedLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
 		}
 	}

@@ -48,7 +48,7 @@ func (c *Consumer) runTopics() {
 		offsets := make(map[TopicPartition]int64)
 		missing := false
 		for _, topic := range c.cfg.Topics {
-			tv := v.Topics[topic]
+			tv := v.Topics.Get(topic)
 			if tv == nil || len(tv.Partitions) == 0 {
 				missing = true
 				continue
@@ -232,7 +232,7 @@ type topicBegin struct {
 // But if the view is old, it may lack a topic that was created before the consumer.
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
-		tv := v.Topics[topic]
+		tv := v.Topics.Get(topic)
 		if tv == nil || tv.ErrorCode != 0 && (old || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition) {
 			continue
 		}

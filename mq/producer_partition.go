@@ -469,7 +469,7 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 // lateError returns ErrDeliveryTimeout, with the reason if there is no leader or it returned an error. pp.mu is held.
 func (pp *producerPartition) lateError() error {
 	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
-	if t := pp.p.c.cluster.View().Topics[pp.topic.name]; t != nil && int(pp.number) < len(t.Partitions) {
+	if t := pp.p.c.cluster.View().Topics.Get(pp.topic.name); t != nil && int(pp.number) < len(t.Partitions) {
 		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
 	}
 	if e.Detail == "" && pp.lastCode != 0 {

@@ -64,7 +64,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
 	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
-		if tv := v.Topics[name]; tv != nil {
+		if tv := v.Topics.Get(name); tv != nil {
 			if len(tv.Partitions) > 0 {
 				return p.addTopic(name, v)
 			}
@@ -76,7 +76,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 			if p.ctx.Err() != nil {
 				return nil, ErrClosed
 			}
-			if ctx.Err() != nil && v.Topics[name] != nil {
+			if ctx.Err() != nil && v.Topics.Get(name) != nil {
 				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
 			}
 			return nil, err
@@ -117,10 +117,10 @@ func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, err
 	}
 	t := (*p.topics.Load())[name]
 	if t == nil {
-		t = &producerTopic{p: p, name: name, id: v.Topics[name].ID}
+		t = &producerTopic{p: p, name: name, id: v.Topics.Get(name).ID}
 		t.partitions.Store(&[]*producerPartition{})
-		t.growLocked(len(v.Topics[name].Partitions))
-		t.sticky.Store(int32(p.c.random.intN(len(v.Topics[name].Partitions))))
+		t.growLocked(len(v.Topics.Get(name).Partitions))
+		t.sticky.Store(int32(p.c.random.intN(len(v.Topics.Get(name).Partitions))))
 		topics := maps.Clone(*p.topics.Load())
 		topics[name] = t
 		p.topics.Store(&topics)
@@ -198,7 +198,7 @@ func (t *producerTopic) metadataChanged() {
 		return
 	}
 	v := p.c.cluster.View()
-	if tv := v.Topics[t.name]; tv != nil {
+	if tv := v.Topics.Get(t.name); tv != nil {
 		if t.missingForLongLocked(tv) {
 			p.dropLocked(t)
 			return

@@ -382,7 +382,7 @@ func (q *Queue) metadataChanged() {
 func (c *Client) missing(topics ...string) bool {
 	view := c.cluster.View()
 	return slices.ContainsFunc(topics, func(name string) bool {
-		t := view.Topics[name]
+		t := view.Topics.Get(name)
 		return t != nil && Error(t.ErrorCode) == ErrUnknownTopicOrPartition
 	})
 }

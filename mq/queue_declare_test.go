@@ -216,7 +216,7 @@ func TestReceiverOfAnEarlierRelease(t *testing.T) {
 		t.pass(20 * time.Second)
 		require.Equal(t, []string{"mail"}, mail.take())
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("mail:eu"), MemberID: new("old"), MaxRecords: 10, MaxBytes: 1 << 20, MaxWaitMillis: 100}
-		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics["orders"].ID})
+		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
 		resp, err := t.c.RoundTrip(t.ctx, 1, req)
 		require.NoError(t, err)
 		got := resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords

@@ -141,7 +141,7 @@ func TestIdleQueuesCostLittle(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Equal(t, int64(2), network.open.Load())
-		require.Empty(t, t.c.cluster.View().Topics)
+		require.Zero(t, t.c.cluster.View().Topics.Len())
 	})
 }
 
@@ -222,7 +222,7 @@ func TestTrafficDoesNotGrowWithTopics(t *testing.T) {
 		}
 		require.Less(t, costs[22]+costs[23], (costs[4]+costs[5])*11/10)
 		time.Sleep(6 * time.Second)
-		require.Len(t, t.c.cluster.View().Topics, 12)
+		require.Equal(t, 12, t.c.cluster.View().Topics.Len())
 		require.Len(t, *lasting.topics.Load(), 12)
 	})
 }

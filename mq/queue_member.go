@@ -168,7 +168,7 @@ func (m *shareMember) routeLocked() {
 	m.unrouted = nil
 	for _, p := range m.assigned {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
-		if !ok || view.Topics[m.topic].ID != p.Topic {
+		if !ok || view.Topics.Get(m.topic).ID != p.Topic {
 			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
 			m.r.q.c.cluster.RefreshSoon(m.topic)
 			continue

@@ -179,7 +179,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		r.members = append(r.members, newShareMember(r, level))
 	}
 	q.c.cluster.Track(r.ctx, false, r.metadataChanged, q.topics...)
-	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics[name] == nil }) {
+	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
 	for _, m := range r.members {

@@ -328,7 +328,7 @@ func (in *inbox) check(ctx context.Context) (usable bool, err error) {
 			err = c.cluster.Refresh(ctx, in.replies.Topic)
 		}
 	}
-	t := c.cluster.View().Topics[in.replies.Topic]
+	t := c.cluster.View().Topics.Get(in.replies.Topic)
 	return t == nil || len(t.Partitions) == 0 || int(in.replies.Partition) < len(t.Partitions), err
 }
 

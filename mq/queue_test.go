@@ -339,7 +339,7 @@ func TestShareGroupStartsAsJustConfigured(t *testing.T) {
 		_, err := t.c.RoundTrip(t.ctx, 1, alterConfigs(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
 		require.NoError(t, err)
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("g"), MemberID: new("m"), MaxRecords: 1}
-		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics["orders"].ID})
+		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
 		resp, err := t.c.RoundTrip(t.ctx, 2, req)
 		require.NoError(t, err)
 		require.Len(t, resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords, 1)

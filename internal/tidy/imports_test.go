@@ -92,7 +92,7 @@ var layers = map[string][]string{
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
-	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake"},
+	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake"},
 
 	"mq/internal/coordinator":     {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
 	"mq/internal/coordinator/fsm": {"mq/internal/kerr"},

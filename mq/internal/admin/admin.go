@@ -153,7 +153,7 @@ func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
 // has it.
 func (a *Admin) awaitTopic(ctx context.Context, name string, there bool) {
 	a.awaitImage(ctx, func(img *meta.Image) bool {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		if t == nil || !there {
 			return (t != nil) == there
 		}
@@ -316,7 +316,7 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
 	if out.Code == kerr.None {
 		a.awaitImage(ctx, func(img *meta.Image) bool {
-			t, p := img.Topics[topic], img.Partition(topic, partition)
+			t, p := img.Topics.Get(topic), img.Partition(topic, partition)
 			if p == nil {
 				return true
 			}

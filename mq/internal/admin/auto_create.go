@@ -77,7 +77,7 @@ const autoCreateMax = 100
 // EnsureTopic creates a topic through the controller, unless it exists. With 0 replicas, the number of live brokers
 // decides.
 func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
-	for a.Image().Topics[name] == nil {
+	for a.Image().Topics.Get(name) == nil {
 		if replicas == 0 {
 			a.awaitBrokers(ctx)
 			replicas = a.replicationFactor(0)

@@ -88,7 +88,7 @@ func (n *configNode) in(img *meta.Image) map[string]string {
 	if n.broker != "" {
 		return img.BrokerConfigs[n.broker]
 	}
-	if t := img.Topics[n.topic]; t != nil {
+	if t := img.Topics.Get(n.topic); t != nil {
 		return t.Config
 	}
 	return nil

@@ -47,7 +47,7 @@ func (a *access) readsOwn(topic string) bool {
 		return false
 	}
 	queue, replies := queueTopicOf(topic)
-	return queue == "" || a.img.Topics[queue] == nil || a.granted(acl.Read, queue) || replies && a.granted(acl.Write, queue) ||
+	return queue == "" || a.img.Topics.Get(queue) == nil || a.granted(acl.Read, queue) || replies && a.granted(acl.Write, queue) ||
 		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
@@ -70,7 +70,7 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 
 // readsLetterSources reports whether the client may read every source of the dead letters in a topic.
 func (a *access) readsLetterSources(topic string) bool {
-	t := a.img.Topics[topic]
+	t := a.img.Topics.Get(topic)
 	if t == nil {
 		return true
 	}

@@ -111,7 +111,7 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 		return
 	}
 	cl.background(func() {
-		if s.backend.Metadata.Image().Topics[backend.OffsetsTopic] == nil { // the partition depends on the topic's size
+		if s.backend.Metadata.Image().Topics.Get(backend.OffsetsTopic) == nil { // the partition depends on the topic's size
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)
 				return

@@ -82,7 +82,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 	if why := backend.CheckTopicName(t.Topic); why != "" {
 		return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 	}
-	if s.backend.Metadata.Image().Topics[t.Topic] != nil { // this error takes precedence over invalid parameters
+	if s.backend.Metadata.Image().Topics.Get(t.Topic) != nil { // this error takes precedence over invalid parameters
 		return backend.Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
 	}
 	n := backend.NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}

@@ -57,7 +57,7 @@ func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTop
 			return backend.Outcome{Code: kerr.UnknownTopicID}
 		}
 		t.Topic, id = &known.Name, known.ID
-	} else if known := img.Topics[*t.Topic]; known != nil {
+	} else if known := img.Topics.Get(*t.Topic); known != nil {
 		t.TopicID = known.ID
 	}
 	if out := s.guard(*t.Topic, deleteWhole); out.Code != kerr.None {

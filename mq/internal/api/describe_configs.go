@@ -37,7 +37,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 			img := s.backend.Metadata.Image()
 			if why = backend.CheckTopicName(rr.ResourceName); why != "" {
 				code = kerr.InvalidTopicException
-			} else if t := img.Topics[rr.ResourceName]; t == nil {
+			} else if t := img.Topics.Get(rr.ResourceName); t == nil {
 				code = kerr.UnknownTopicOrPartition
 			} else {
 				replicas := 0
@@ -95,7 +95,7 @@ func (s *Server) checkBrokerName(name string) string {
 
 // describedConfigs lists the requested keys with the resource's own values, or else the defaults.
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
-	out := []kmsg.DescribeConfigsResponseResourceConfig{}
+	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, len(values))
 	for _, v := range values {
 		if _, set := own[v.Name]; v.Internal && !set || len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name) {
 			continue

@@ -58,8 +58,8 @@ func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
 	img := s.backend.Metadata.Image()
 	for _, name := range img.TopicNames() {
 		t := kmsg.ElectLeadersRequestTopic{Topic: name}
-		for i := range img.Topics[name].Partitions {
-			p := &img.Topics[name].Partitions[i]
+		for i := range img.Topics.Get(name).Partitions {
+			p := &img.Topics.Get(name).Partitions[i]
 			leader := img.Leader(p)
 			if leader == layout.NoLeader || !unclean && len(p.Replicas) > 0 && leader != p.Replicas[0] {
 				t.Partitions = append(t.Partitions, int32(i))

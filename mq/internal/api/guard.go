@@ -33,7 +33,7 @@ func (s *Server) guard(topic string, what change) backend.Outcome {
 		}
 	}
 	if what == deleteRecordsOf {
-		if t := s.backend.Metadata.Image().Topics[topic]; t != nil && backend.OnlyCompacted(t, s.topicDefault(backend.CleanupPolicy)) {
+		if t := s.backend.Metadata.Image().Topics.Get(topic); t != nil && backend.OnlyCompacted(t, s.topicDefault(backend.CleanupPolicy)) {
 			return backend.Outcome{Code: kerr.PolicyViolation, Text: "the topic's cleanup.policy has compact and no delete"}
 		}
 	}

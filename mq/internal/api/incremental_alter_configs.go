@@ -94,7 +94,7 @@ func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, ow
 	case kmsg.ConfigResourceTypeGroupConfig:
 		return s.backend.Consumers.GroupConfigs(of.Name), m.Image().GroupConfig(of.Name)
 	}
-	if t := m.Image().Topics[of.Name]; t != nil {
+	if t := m.Image().Topics.Get(of.Name); t != nil {
 		own = t.Config
 	}
 	return m.TopicDefaults(0), own // no list depends on the number of replicas

@@ -25,7 +25,7 @@ func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequ
 		brokers = append(brokers, strconv.Itoa(int(id)))
 	}
 	all := map[kmsg.ConfigResourceType][]string{
-		kmsg.ConfigResourceTypeTopic: slices.Sorted(maps.Keys(img.Topics)), kmsg.ConfigResourceTypeBroker: brokers, kmsg.ConfigResourceTypeGroupConfig: img.ConfiguredGroups(),
+		kmsg.ConfigResourceTypeTopic: img.TopicNames(), kmsg.ConfigResourceTypeBroker: brokers, kmsg.ConfigResourceTypeGroupConfig: img.ConfiguredGroups(),
 		kmsg.ConfigResourceTypeBrokerLogger: nil, kmsg.ConfigResourceTypeClientMetrics: nil,
 	}
 	for _, kind := range req.ResourceTypes {

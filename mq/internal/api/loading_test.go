@@ -59,7 +59,9 @@ func (a away) Coordinator(context.Context, string) (int32, kerr.Code) { return -
 type withTopicT struct{ backend.Metadata }
 
 func (withTopicT) Image() *meta.Image {
-	return &meta.Image{Topics: map[string]*meta.Topic{"t": {Partitions: make([]meta.Partition, 1)}}}
+	var img meta.Image
+	img.Topics = img.Topics.With("t", &meta.Topic{Partitions: make([]meta.Partition, 1)})
+	return &img
 }
 
 // A member whose group is still loading stays in it, but restarts an unfinished rebalance. All other requests are told

@@ -118,7 +118,7 @@ func (a *access) screenQueue(img *meta.Image, q *manage.Queue, r *manage.Result)
 		r.Definition, r.Error = nil, manage.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
 	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
-		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics[topic] == nil && !a.can(acl.Delete, acl.Topic, topic) })
+		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.can(acl.Delete, acl.Topic, topic) })
 		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)
 	}
 }

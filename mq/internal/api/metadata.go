@@ -30,7 +30,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	all := req.Topics == nil || (cl.version == 0 && len(req.Topics) == 0)
 	if all {
 		for _, name := range img.TopicNames() {
-			resp.Topics = append(resp.Topics, topicFor(img, img.Topics[name], cl.c.listener))
+			resp.Topics = append(resp.Topics, topicFor(img, img.Topics.Get(name), cl.c.listener))
 		}
 	}
 	create := req.AllowAutoTopicCreation || cl.version < 4
@@ -117,7 +117,7 @@ func (s *Server) requestedTopic(img *meta.Image, req *kmsg.MetadataRequestTopic,
 		return unknownTopic(nil, req.TopicID, kerr.InvalidTopicException)
 	}
 	name := *req.Topic
-	if t := img.Topics[name]; t != nil {
+	if t := img.Topics.Get(name); t != nil {
 		return topicFor(img, t, listener)
 	}
 	code := kerr.UnknownTopicOrPartition

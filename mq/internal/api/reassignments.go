@@ -48,7 +48,7 @@ func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignment
 		wanted := selection(req.Topics, func(t kmsg.ListPartitionReassignmentsRequestTopic) (string, []int32) { return t.Topic, t.Partitions })
 		img := s.backend.Metadata.Image()
 		for _, name := range img.TopicNames() {
-			if moving := reassignmentsOf(img.Topics[name], wanted); moving != nil {
+			if moving := reassignmentsOf(img.Topics.Get(name), wanted); moving != nil {
 				resp.Topics = append(resp.Topics, kmsg.ListPartitionReassignmentsResponseTopic{Topic: name, Partitions: moving})
 			}
 		}

@@ -206,7 +206,7 @@ func (b *backup) pinLeaders() (seen cut.Begun) {
 		}
 	}
 	img := b.view.Image()
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
 			p, part := &t.Partitions[i], cut.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)

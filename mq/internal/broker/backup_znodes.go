@@ -177,7 +177,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 // countBrokers counts the brokers that run or have replicas.
 func countBrokers(img *meta.Image) int {
 	ids := img.BrokerIDs()
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
 			for _, id := range t.Partitions[i].Replicas {
 				if !slices.Contains(ids, id) {

@@ -101,7 +101,7 @@ func (c *changeLog) see(before, img *meta.Image, topics []string) {
 		c.compareBrokersLocked(old, img)
 	}
 	for _, name := range topics {
-		was, now := old.Topics[name], img.Topics[name]
+		was, now := old.Topics.Get(name), img.Topics.Get(name)
 		if was == nil || now == nil || was.ID != now.ID {
 			continue
 		}

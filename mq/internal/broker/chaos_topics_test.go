@@ -318,7 +318,7 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 	healed := time.Now()
 	eventually(s.t, s.ctx, "a topic that was created and not deleted is there", func() bool {
-		t = s.c.Broker(1).view.Image().Topics[name]
+		t = s.c.Broker(1).view.Image().Topics.Get(name)
 		return t != nil
 	})
 	s.mu.Lock()

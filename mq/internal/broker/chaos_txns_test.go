@@ -82,7 +82,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", p)) == 3 })
 		eventually(t, ctx, "no transaction is open", func() bool {
 			b := c.Broker(c.Leader("t", p))
-			r := b.host.Stats(b.view.Image().Topics["t"], p)
+			r := b.host.Stats(b.view.Image().Topics.Get("t"), p)
 			return r.LastStable == r.LogEnd
 		})
 		all := admin.readCommitted("t", p)
@@ -110,7 +110,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	t.Logf("seed %d: %d faults, transactions %v", seed, faults, outcomes)
 	require.NotZero(t, outcomes[committedTxn])
 	require.NotZero(t, outcomes[abortedTxn])
-	require.NotNil(t, c.Broker(1).view.Image().Topics[backend.TxnTopic])
+	require.NotNil(t, c.Broker(1).view.Image().Topics.Get(backend.TxnTopic))
 }
 
 // chaosTxnProducer writes one transaction after the other until it is told to stop.

@@ -311,7 +311,7 @@ func (c *Cluster) newest(topic string, partition int32) (*meta.Partition, *meta.
 	var best *meta.Partition
 	var img *meta.Image
 	newer := func(i *meta.Image, p *meta.Partition) bool {
-		return cmp.Or(cmp.Compare(i.Topics[topic].Czxid, img.Topics[topic].Czxid), cmp.Compare(p.Version, best.Version)) > 0
+		return cmp.Or(cmp.Compare(i.Topics.Get(topic).Czxid, img.Topics.Get(topic).Czxid), cmp.Compare(p.Version, best.Version)) > 0
 	}
 	for _, id := range c.IDs() {
 		b := c.Broker(id)
@@ -524,7 +524,7 @@ func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 		if b == nil || b.view.Await(ctx, func(img *meta.Image) bool { return img.Brokers[id] == nil }) != nil {
 			continue
 		}
-		for _, t := range b.view.Image().Topics {
+		for _, t := range b.view.Image().Topics.All() {
 			if slices.ContainsFunc(t.Partitions, func(p meta.Partition) bool { return slices.Contains(p.Replicas, id) }) {
 				return true
 			}

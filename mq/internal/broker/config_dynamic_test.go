@@ -245,7 +245,7 @@ func TestBrokerConfigsOfOneAndAll(t *testing.T) {
 		require.Equal(t, map[string]string{"log.retention.ms": "2000 DYNAMIC_DEFAULT_BROKER_CONFIG | log.retention.ms=2000 DYNAMIC_DEFAULT_BROKER_CONFIG"},
 			r.configs(kmsg.ConfigResourceTypeBroker, ""))
 
-		topic := c.Broker(1).view.Image().Topics["t"]
+		topic := c.Broker(1).view.Image().Topics.Get("t")
 		millis := func(id int32) int64 {
 			b := c.Broker(id)
 			return b.cfg.TopicSettings(b.view.Image(), topic).Log.RetentionMillis

@@ -32,14 +32,14 @@ func (r *rawClient) alter(name, value string, op kmsg.IncrementalAlterConfigOp) 
 func TestAppendToADefault(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("cleanup.policy", "compact", kmsg.IncrementalAlterConfigOpAppend))
-		require.Equal(t, "delete,compact", c.Broker(1).view.Image().Topics["t"].Config["cleanup.policy"])
+		require.Equal(t, "delete,compact", c.Broker(1).view.Image().Topics.Get("t").Config["cleanup.policy"])
 	})
 }
 
 // Appending and subtracting take lists, and only lists can be changed so.
 func TestIncrementsAreLists(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-		policy := func() string { return c.Broker(1).view.Image().Topics["t"].Config["cleanup.policy"] }
+		policy := func() string { return c.Broker(1).view.Image().Topics.Get("t").Config["cleanup.policy"] }
 		require.Zero(t, r.alter("cleanup.policy", "compact, delete", kmsg.IncrementalAlterConfigOpAppend))
 		require.Equal(t, "delete,compact", policy())
 		require.Zero(t, r.alter("cleanup.policy", "compact,delete", kmsg.IncrementalAlterConfigOpSubtract))
@@ -56,7 +56,7 @@ func TestForeignConfigsStay(t *testing.T) {
 		_, err := session.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(foreign), -1)
 		require.NoError(t, err)
 		require.Zero(t, r.alter("retention.ms", "5", kmsg.IncrementalAlterConfigOpSet))
-		require.Equal(t, map[string]string{"of.a.later.release": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics["t"].Config)
+		require.Equal(t, map[string]string{"of.a.later.release": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics.Get("t").Config)
 	})
 }
 

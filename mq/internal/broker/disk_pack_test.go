@@ -34,7 +34,7 @@ func packBySeed(cfg *ClusterConfig) {
 var packing = brokercfg.Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
 
 func isPacked(b *Broker, topic string, index int32) bool {
-	p := b.host.ByKey(logdir.Key{Topic: b.view.Image().Topics[topic].ID, Index: index})
+	p := b.host.ByKey(logdir.Key{Topic: b.view.Image().Topics.Get(topic).ID, Index: index})
 	at := p.Dir().LogConfig(p.Key())
 	return at.Pack.Find(at.Dir) != nil
 }
@@ -62,7 +62,7 @@ func TestPackedOnDisk(t *testing.T) {
 	r.mustProduce("t", 1, -1, records(nil, large))
 	r.mustProduce("t", 2, -1, records(nil, large))
 	require.Error(t, asReleasesRead())
-	names, err := vfs.OS.ReadDir(dataFile(c.Broker(1), topicsDir, c.Broker(1).view.Image().Topics["t"].ID.String()))
+	names, err := vfs.OS.ReadDir(dataFile(c.Broker(1), topicsDir, c.Broker(1).view.Image().Topics.Get("t").ID.String()))
 	require.NoError(t, err)
 	require.Equal(t, []string{"1", "2"}, names)
 

@@ -122,7 +122,7 @@ func (s *shelf) write(n int32) bool {
 // led returns the partitions that have a leader, which must have all that was acknowledged.
 func (s *shelf) led() (all []int32) {
 	s.t.Helper()
-	for n := range int32(len(s.c.Broker(1).view.Image().Topics["t"].Partitions)) {
+	for n := range int32(len(s.c.Broker(1).view.Image().Topics.Get("t").Partitions)) {
 		if leader := s.c.Leader("t", n); leader >= 0 {
 			require.Subset(s.t, s.readAll(leader, "t", n), s.acked[n], "partition %d", n)
 			all = append(all, n)
@@ -240,7 +240,7 @@ func TestTopicIsRecreatedWithADirectoryOffline(t *testing.T) {
 func TestUnreadableTopicDirectory(t *testing.T) {
 	withShelf(t, 1, func(t *testing.T, s *shelf) {
 		s.fill()
-		id := s.c.Broker(1).view.Image().Topics["t"].ID
+		id := s.c.Broker(1).view.Image().Topics.Get("t").ID
 		s.stop()
 		s.fail("a/topics/" + id.String())
 		s.restart("a", "b")
@@ -258,7 +258,7 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 		s.restart("b")
 		s.restart("a", "b")
 		b := s.c.Broker(1)
-		_, err := b.dirs.Home(logdir.Key{Topic: b.view.Image().Topics["t"].ID, Index: 0})
+		_, err := b.dirs.Home(logdir.Key{Topic: b.view.Image().Topics.Get("t").ID, Index: 0})
 		require.Regexp(t, "both in a/topics/.*/0 and in b/topics/.*/0", err)
 		require.Equal(t, []int32{2}, s.state(0).ISR)
 		require.Len(t, s.state(1).ISR, 2)
@@ -356,7 +356,7 @@ func (s *shelf) interruptMove(fault string, step int64) (reached bool) {
 	require.Len(t, s.led(), 1, step)
 	copies := 0
 	for _, d := range s.c.Broker(1).dirs.All() {
-		keys, err := d.PartitionsOf(s.c.Broker(1).view.Image().Topics["t"].ID)
+		keys, err := d.PartitionsOf(s.c.Broker(1).view.Image().Topics.Get("t").ID)
 		require.NoError(t, err)
 		require.Empty(t, d.Staged(), step)
 		copies += len(keys)
@@ -449,7 +449,7 @@ func TestDirectoryReturns(t *testing.T) {
 					s.fill()
 					s.create("gone", 2, int16(brokers), nil)
 					s.mustProduce("gone", 0, -1, records(nil, "x"))
-					gone := s.c.Broker(1).view.Image().Topics["gone"].ID
+					gone := s.c.Broker(1).view.Image().Topics.Get("gone").ID
 					for round := range 2 {
 						c.harm(s)
 						pause(s.ctx, 10*time.Second)

@@ -101,7 +101,7 @@ func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 // with tombstones: the cluster may have been killed before its coordinators heard of them.
 func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []string) {
 	for _, name := range changed {
-		if old := before.Topics[name]; old != nil && !old.ID.IsZero() {
+		if old := before.Topics.Get(name); old != nil && !old.ID.IsZero() {
 			g.forgetIfDeleted(after, name, old.ID)
 		}
 	}
@@ -116,7 +116,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 func (g *groupCoordinator) forgetIfDeleted(img *meta.Image, name string, id layout.ID) {
 	at := time.Now().UnixMilli()
 	oldest := at - deletedKept.Milliseconds()
-	if current := img.Topics[name]; current != nil {
+	if current := img.Topics.Get(name); current != nil {
 		if current.ID == id {
 			return
 		}
@@ -154,7 +154,7 @@ func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
 	if len(name) > backend.GroupNameMax {
 		return nil, kerr.InvalidGroupID
 	}
-	t := g.view.Image().Topics[backend.OffsetsTopic]
+	t := g.view.Image().Topics.Get(backend.OffsetsTopic)
 	if t == nil {
 		return nil, kerr.NotCoordinator
 	}

@@ -509,7 +509,7 @@ func commitWhileLocked(c *Cluster, name string, offset int64, codes chan<- kerr.
 
 // offsetsPartition is broker 1's replica of the partition that a group's offsets are in.
 func offsetsPartition(c *Cluster, name string) *replicas.Replica {
-	partitions := c.Broker(1).view.Image().Topics[backend.OffsetsTopic].Partitions
+	partitions := c.Broker(1).view.Image().Topics.Get(backend.OffsetsTopic).Partitions
 	p, _ := c.Broker(1).host.Find(backend.OffsetsTopic, group.PartitionFor(name, int32(len(partitions))))
 	return p.(*replicas.Replica)
 }
@@ -574,7 +574,7 @@ func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 func TestOffsetsAreForgottenAfterAKill(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 7))
-		stone := layout.Tombstone{Topic: "t", ID: c.Broker(1).view.Image().Topics["t"].ID, Replicas: [][]int32{{1, 2}}} // 2 never confirms
+		stone := layout.Tombstone{Topic: "t", ID: c.Broker(1).view.Image().Topics.Get("t").ID, Replicas: [][]int32{{1, 2}}} // 2 never confirms
 		restart := func(meanwhile func()) {
 			require.NoError(t, c.Kill(1))
 			r.close()
@@ -640,8 +640,8 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 		pause(ctx, time.Second)
 		require.Equal(t, kerr.None, r.commit(name, "", -1, 3))
 		c.memory.Heal()
-		id := c.Broker(controller).view.Image().Topics["t"].ID
-		eventually(t, ctx, "the coordinator hears of the new topic", func() bool { return c.Broker(late).view.Image().Topics["t"].ID == id })
+		id := c.Broker(controller).view.Image().Topics.Get("t").ID
+		eventually(t, ctx, "the coordinator hears of the new topic", func() bool { return c.Broker(late).view.Image().Topics.Get("t").ID == id })
 		synctest.Wait()
 		require.Equal(t, int64(3), r.committed(name))
 	})

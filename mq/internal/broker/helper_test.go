@@ -109,7 +109,7 @@ func (r *rawClient) create(name string, partitions int32, replicas int16, config
 func (r *rawClient) awaitTopic(name string) {
 	r.t.Helper()
 	eventually(r.t, r.ctx, "every broker knows the topic", func() bool {
-		return !slices.ContainsFunc(r.c.IDs(), func(id int32) bool { return r.c.Broker(id).view.Image().Topics[name] == nil })
+		return !slices.ContainsFunc(r.c.IDs(), func(id int32) bool { return r.c.Broker(id).view.Image().Topics.Get(name) == nil })
 	})
 }
 

@@ -174,14 +174,14 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 // including those that are being copied or wait their turn.
 func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
-	for name := range img.Topics {
+	for name := range img.Topics.Keys() {
 		if !img.Deleting[name] && (had < len(nodes) || backend.InternalTopic(name)) {
 			factors[name] = min(usualFactor(c, name), len(nodes))
 		}
 	}
 	holds, leads, copying := map[int32]int{}, map[int32]int{}, 0
 	for _, name := range slices.Sorted(maps.Keys(factors)) {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
 			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= had || backend.InternalTopic(name))

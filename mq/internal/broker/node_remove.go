@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
 	"strconv"
@@ -281,8 +280,8 @@ func (n *Node) planRemoval(members zk.Membership, img *meta.Image, leaving []int
 // planMoves finds new replicas for the partitions of the leaving nodes, wideningMax at a time.
 func (r *removal) planMoves() {
 	var affected []controller.TopicPartition
-	for _, name := range slices.Sorted(maps.Keys(r.img.Topics)) {
-		for i, p := range r.img.Topics[name].Partitions {
+	for _, name := range r.img.TopicNames() {
+		for i, p := range r.img.Topics.Get(name).Partitions {
 			for _, id := range p.Replicas {
 				r.holds[id]++
 				r.left[id] += oneIf(r.leaves(id))
@@ -294,7 +293,7 @@ func (r *removal) planMoves() {
 	}
 	copying := 0
 	for _, tp := range affected {
-		t := r.img.Topics[tp.Topic]
+		t := r.img.Topics.Get(tp.Topic)
 		p, removing := &t.Partitions[tp.Partition], t.Removing[tp.Partition]
 		now := slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(removing, id) })
 		next, blocked := r.replace(now)

@@ -23,7 +23,7 @@ const coordinatorWait = 3 * time.Second
 // statePartition returns the partition of an internal topic that holds the state of a group or a transactional id. It
 // returns false if the topic does not exist yet.
 func statePartition(img *meta.Image, topic, name string) (int32, bool) {
-	t := img.Topics[topic]
+	t := img.Topics.Get(topic)
 	if t == nil || len(t.Partitions) == 0 {
 		return 0, false
 	}
@@ -43,7 +43,7 @@ func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partition
 		img, _ := b.host.ClientImage()
 		index, ok := statePartition(img, topic, name)
 		if ok {
-			leader = img.Leader(&img.Topics[topic].Partitions[index])
+			leader = img.Leader(&img.Topics.Get(topic).Partitions[index])
 		}
 		return leader >= 0 || img != newest // without a session no election will show
 	})

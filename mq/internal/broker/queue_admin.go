@@ -47,7 +47,7 @@ func (g *groupCoordinator) Manage(ctx context.Context, r *manage.Request, rights
 }
 
 // hasGroups reports whether any group can exist.
-func hasGroups(img *meta.Image) bool { return img.Topics[backend.OffsetsTopic] != nil }
+func hasGroups(img *meta.Image) bool { return img.Topics.Get(backend.OffsetsTopic) != nil }
 
 func (g *groupCoordinator) describeQueues(ctx context.Context, queues []manage.Queue) (results []manage.Result) {
 	ctx, cancel := context.WithTimeout(ctx, storeWait)
@@ -103,12 +103,12 @@ func (g *groupCoordinator) describeQueue(ctx context.Context, img *meta.Image, q
 	r, readers := manage.Result{Name: q.Name, Definition: d}, map[string]int{}
 	for _, base := range slices.AppendSeq(slices.Clone(q.Topics), share.Sources(declared)) {
 		for level := range share.PrioritiesMax {
-			if topic := share.LevelTopic(base, level); level == 0 || img.Topics[topic] != nil {
+			if topic := share.LevelTopic(base, level); level == 0 || img.Topics.Get(topic) != nil {
 				readers[topic] = 0
 			}
 		}
 	}
-	if declared == "" && img.Topics[backend.ShareTopic] != nil {
+	if declared == "" && img.Topics.Get(backend.ShareTopic) != nil {
 		a := g.queues.Call(ctx, &share.Call{Op: share.List, Group: name})
 		r.Error = manage.Refusal(a.Code, "the queue's progress cannot be read")
 		for _, p := range a.Progress {

@@ -28,7 +28,7 @@ func TestReleaseWithoutTransactionsStaysOutOfSync(t *testing.T) {
 			req.Version, req.ReplicaState.ID, req.ReplicaState.Epoch = replicas.FetchVersion, 3, int64(st.Version)
 			asked := kmsg.NewFetchRequestTopicPartition()
 			asked.CurrentLeaderEpoch, asked.PartitionMaxBytes = p.State.LeaderEpoch, 1<<20
-			req.Topics = []kmsg.FetchRequestTopic{{TopicID: img.Topics[topic].ID, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
+			req.Topics = []kmsg.FetchRequestTopic{{TopicID: img.Topics.Get(topic).ID, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
 			return kerr.Code(r.do(p.State.Leader, req).(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode)
 		}
 		r.mustProduce("plain", 0, -1, records(nil, "v"))

@@ -68,7 +68,7 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 func levelsOf(img *meta.Image, topic string) (levels int, keepsFinished bool) {
 	name := append(make([]byte, 0, 300), topic...)
 	for level := range share.PrioritiesMax {
-		if t := img.Topics[string(name)]; t != nil {
+		if t := img.Topics.Get(string(name)); t != nil {
 			levels, keepsFinished = level+1, keepsFinished || !share.DeletesFinished(t.Config)
 		}
 		name = share.AppendLevel(name[:len(topic)], level+1)
@@ -132,7 +132,7 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 	if own != nil { // a full roster does not list it
 		declared += "," + own.Topic
 	}
-	topics := c.roster.TopicsWith(declared, func(topic string) bool { return img.Topics[topic] != nil })
+	topics := c.roster.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
 	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: topics} {
 		if img.GroupConfig(name)[key] != value {
 			c.changes[key] = &value

@@ -584,7 +584,7 @@ func TestFailedReplicaIsOpenedAgain(t *testing.T) {
 func TestDamagedListOfMoves(t *testing.T) {
 	withShelf(t, 1, func(t *testing.T, s *shelf) {
 		s.fill()
-		half := path.Join("b", topicsDir, s.c.Broker(1).view.Image().Topics["t"].ID.String(), "0", "log")
+		half := path.Join("b", topicsDir, s.c.Broker(1).view.Image().Topics.Get("t").ID.String(), "0", "log")
 		s.stop()
 		require.NoError(t, vfs.MakeDir(s.mem, half))
 		require.NoError(t, vfs.WriteFile(s.mem, "b/"+stagesFile, []byte(`[{"topic":`)))
@@ -600,7 +600,7 @@ func TestRepairBesideAnEarlierRelease(t *testing.T) {
 	withRot(t, 3, scrubOften, func(t *testing.T, w rot) {
 		w.flip(w.order[0], 1)
 		w.flip(w.order[1], 5)
-		session, topic := w.c.Broker(w.order[2]).view.Session(), w.c.Broker(1).view.Image().Topics["t"]
+		session, topic := w.c.Broker(w.order[2]).view.Session(), w.c.Broker(1).view.Image().Topics.Get("t")
 		for range 5 {
 			eventually(t, w.ctx, "a replica is listed", func() bool { return len(w.state().Damaged) > 0 || w.count("is repaired") == 2 })
 			_, err := session.AmendState(w.ctx, topic, 0, func(s layout.PartitionState) (layout.PartitionState, bool) {
@@ -663,7 +663,7 @@ func TestRepairsShareTheDiskSpace(t *testing.T) {
 			w.mustProduce("big", i%2, -1, records(nil, strings.Repeat("x", 128<<10)))
 		}
 		w.stop(bad)
-		for _, name := range w.named(bad, w.c.Broker(w.any()).view.Image().Topics["big"].ID.String()) {
+		for _, name := range w.named(bad, w.c.Broker(w.any()).view.Image().Topics.Get("big").ID.String()) {
 			if path.Base(name) == "meta" {
 				w.overwrite(bad, name, []byte("damaged"))
 			}
@@ -683,7 +683,7 @@ func TestRepairsShareTheDiskSpace(t *testing.T) {
 // A high watermark without files is what vivarium repair reports as a lost partition.
 func TestDeletedTopicLeavesNoWatermark(t *testing.T) {
 	withRot(t, 1, noScrub, func(t *testing.T, w rot) {
-		id := w.c.Broker(1).view.Image().Topics["t"].ID
+		id := w.c.Broker(1).view.Image().Topics.Get("t").ID
 		saved := func() bool { return bytes.Contains(w.files(1)["broker/offsets"], id[:]) }
 		require.True(t, saved())
 		w.deleteTopic(1, "t")

@@ -292,7 +292,7 @@ func TestSharedStallEnds(t *testing.T) {
 			after := w.c.Broker(2).view.Image()
 			require.True(t, after.Diagnosis.Empty())
 			require.Equal(t, before.Controller, after.Controller, order)
-			require.Equal(t, before.Topics["t"].Partitions, after.Topics["t"].Partitions, order)
+			require.Equal(t, before.Topics.Get("t").Partitions, after.Topics.Get("t").Partitions, order)
 		})
 	}
 }

@@ -109,7 +109,7 @@ func (q *scraper) ok(code int16) bool {
 
 func (q *scraper) offsets(img *meta.Image, at int64) map[group.TopicPartition]int64 {
 	var topics []kmsg.ListOffsetsRequestTopic
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		asked := kmsg.ListOffsetsRequestTopic{Topic: t.Name}
 		for i := range t.Partitions {
 			if img.Leader(&t.Partitions[i]) == q.ID {

@@ -364,7 +364,7 @@ func TestNoPermissionNoEffect(t *testing.T) {
 			for i := 0; key.Request() != nil && key != kmsg.SASLHandshake && i < 10*int(key.Request().MaxVersion()+1); i++ {
 				req := key.Request()
 				req.SetVersion(int16(i / 10))
-				aim(rng, reflect.ValueOf(req).Elem(), b.view.Image().Topics["secret"].ID)
+				aim(rng, reflect.ValueOf(req).Elem(), b.view.Image().Topics.Get("secret").ID)
 				if p, ok := req.(*kmsg.ProduceRequest); ok {
 					p.Acks = 1
 				}

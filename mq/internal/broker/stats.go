@@ -59,7 +59,7 @@ type events struct{ shrinks, expands, unclean, expired atomic.Int64 }
 // count compares two images. Changes that undo each other between the two are not seen.
 func (e *events) count(self int32, before, after *meta.Image, changed []string) {
 	for _, name := range changed {
-		old, now := before.Topics[name], after.Topics[name]
+		old, now := before.Topics.Get(name), after.Topics.Get(name)
 		if old == nil || now == nil || old.ID != now.ID {
 			continue
 		}
@@ -96,7 +96,7 @@ func (b *Broker) Stats() Stats {
 	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
 	s.Traffic, s.Topics = b.host.Traffic()
 	for _, name := range img.TopicNames() {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		for i := range t.Partitions {
 			mp := &t.Partitions[i]
 			s.OfflinePartitions += oneIf(mp.Version >= 0 && img.Leader(mp) < 0 && !img.Deleting[name])

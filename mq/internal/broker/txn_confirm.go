@@ -35,7 +35,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 		p.done(kerr.InvalidProducerIDMapping)
 		return
 	}
-	state := &img.Topics[backend.TxnTopic].Partitions[index]
+	state := &img.Topics.Get(backend.TxnTopic).Partitions[index]
 	coordinator = state.State.LeaderEpoch
 	switch leader := img.Leader(state); {
 	case leader < 0:

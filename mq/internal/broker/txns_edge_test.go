@@ -80,7 +80,7 @@ func TestOffsetsJoinBeforeTheirTopicExists(t *testing.T) {
 func TestTxnOffsetCommitByTopicID(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("txn", true, time.Minute)
-		id := c.Broker(1).view.Image().Topics["t"].ID
+		id := c.Broker(1).view.Image().Topics.Get("t").ID
 		commit := func(version int16, id [16]byte, generation int32) kerr.Code {
 			req := txnCommit(version, 7)
 			req.ProducerID, req.ProducerEpoch, req.Generation, req.Topics[0].TopicID = x.p.id, x.p.epoch, generation, id

@@ -91,7 +91,7 @@ func TestFetchAtAFollower(t *testing.T) {
 		leader := c.Leader("t", 0)
 		fetch := func(rack string, offset int32) *kmsg.FetchResponse {
 			req := sessionFetch(0, -1, [2]int32{0, offset})
-			req.Version, req.Rack, req.MaxWaitMillis, req.Topics[0].TopicID = 18, rack, 5000, c.Broker(leader).view.Image().Topics["t"].ID
+			req.Version, req.Rack, req.MaxWaitMillis, req.Topics[0].TopicID = 18, rack, 5000, c.Broker(leader).view.Image().Topics.Get("t").ID
 			return r.do(leader%3+1, req).(*kmsg.FetchResponse)
 		}
 		require.NotEmpty(t, fetch("east", 0).Topics[0].Partitions[0].RecordBatches)

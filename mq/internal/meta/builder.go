@@ -65,7 +65,7 @@ func NewBuilder() *Builder {
 	return &Builder{
 		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]layout.Report{},
 		image: &Image{
-			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
+			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{},
 			Security:   Security{ACLs: &acl.Set{}},
 			suspicions: map[int32]int64{},
@@ -353,10 +353,9 @@ func (b *Builder) tombstone(id layout.ID) *Tombstone {
 func (b *Builder) Image() (img *Image, changed []string) {
 	if len(b.dirty) > 0 {
 		next := b.other()
-		next.Topics = maps.Clone(next.Topics)
 		for name, c := range b.dirty {
 			changed = append(changed, name)
-			if old := next.Topics[name]; old != nil && !c.whole {
+			if old := next.Topics.Get(name); old != nil && !c.whole {
 				b.patch(next, old, c.states)
 			} else {
 				b.rebuild(next, name)
@@ -377,8 +376,8 @@ func (b *Builder) Image() (img *Image, changed []string) {
 
 // rebuild makes a topic of next from its znodes.
 func (b *Builder) rebuild(next *Image, name string) {
-	if old := next.Topics[name]; old != nil {
-		delete(next.Topics, name)
+	if old := next.Topics.Get(name); old != nil {
+		next.Topics = next.Topics.Without(name)
 		if next.TopicByID(old.ID) == old {
 			next.byID = next.byID.Without(old.ID)
 		}
@@ -425,7 +424,7 @@ func (n *topicNodes) partition(i int32, replicas []int32) Partition {
 }
 
 func (img *Image) put(t *Topic) {
-	img.Topics[t.Name] = t
+	img.Topics = img.Topics.With(t.Name, t)
 	if !t.ID.IsZero() {
 		img.byID = img.byID.With(t.ID, t)
 	}

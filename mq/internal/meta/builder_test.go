@@ -26,7 +26,7 @@ func TestBuilderFollowsATopic(t *testing.T) {
 	// The state may be read before the assignment.
 	require.NoError(t, b.Set(node(layout.StatePath("t", 0), layout.EncodeState(state), 12, 7)))
 	img, changed := b.Image()
-	require.Empty(t, img.Topics)
+	require.Zero(t, img.Topics.Len())
 	require.Equal(t, []string{"t"}, changed)
 
 	require.NoError(t, b.Set(node(layout.TopicPath("t"), layout.EncodeTopic(layout.Topic{ID: id, Replicas: [][]int32{{1, 2}, {2, 1}}}), 10, 0)))
@@ -35,7 +35,7 @@ func TestBuilderFollowsATopic(t *testing.T) {
 	img, changed = b.Image()
 	require.Equal(t, []string{"t"}, changed)
 	require.Empty(t, before.Topics, "a published image does not change")
-	require.Same(t, img.Topics["t"], img.TopicByID(id))
+	require.Same(t, img.Topics.Get("t"), img.TopicByID(id))
 	require.Equal(t, int32(7), img.Partition("t", 0).Version)
 	require.Equal(t, int32(1), img.Leader(img.Partition("t", 0)))
 	require.Equal(t, int32(-1), img.Partition("t", 1).Version)
@@ -59,7 +59,7 @@ func TestBuilderFollowsATopic(t *testing.T) {
 		b.Remove(path)
 	}
 	img, changed = b.Image()
-	require.Empty(t, img.Topics)
+	require.Zero(t, img.Topics.Len())
 	require.Nil(t, img.TopicByID(id))
 	require.Equal(t, []string{"t"}, changed)
 }

@@ -45,7 +45,7 @@ func (img *Image) WithoutBroker(id int32) *Image {
 // WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
 func (img *Image) WithoutLeaders(partitions map[layout.ID][]int32) *Image {
 	next := *img
-	next.Topics, next.mark = maps.Clone(img.Topics), new(byte)
+	next.mark = new(byte)
 	for id, indexes := range partitions {
 		old := img.TopicByID(id)
 		if old == nil {

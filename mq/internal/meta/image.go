@@ -18,7 +18,7 @@ type Image struct {
 	// Brokers are the live brokers.
 	Brokers map[int32]*Broker
 	// Topics by name; those without a readable assignment are left out.
-	Topics map[string]*Topic
+	Topics hashtrie.Map[string, *Topic]
 	// Deleting are the topics whose deletion was asked for.
 	Deleting map[string]bool
 	// Tombstones of deleted topics.
@@ -158,7 +158,7 @@ func (img *Image) TopicByID(id layout.ID) *Topic { return img.byID.Get(id) }
 
 // Topic returns a topic's id and how many partitions it has; false if there is none of this name.
 func (img *Image) Topic(name string) (id layout.ID, partitions int, ok bool) {
-	t := img.Topics[name]
+	t := img.Topics.Get(name)
 	if t == nil {
 		return id, 0, false
 	}
@@ -167,7 +167,7 @@ func (img *Image) Topic(name string) (id layout.ID, partitions int, ok bool) {
 
 // Partition returns a partition, or nil.
 func (img *Image) Partition(topic string, partition int32) *Partition {
-	t := img.Topics[topic]
+	t := img.Topics.Get(topic)
 	if t == nil || partition < 0 || int(partition) >= len(t.Partitions) {
 		return nil
 	}
@@ -186,8 +186,8 @@ func (img *Image) BrokerIDs() []int32 {
 
 // TopicNames returns the topics' names, ascending.
 func (img *Image) TopicNames() []string {
-	names := make([]string, 0, len(img.Topics))
-	for name := range img.Topics {
+	names := make([]string, 0, img.Topics.Len())
+	for name := range img.Topics.Keys() {
 		names = append(names, name)
 	}
 	slices.Sort(names)
@@ -310,7 +310,7 @@ func (img *Image) Replaceable(id int32) bool {
 }
 
 func (img *Image) anyState(fits func(*layout.PartitionState) bool) bool {
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
 			if fits(&t.Partitions[i].State) {
 				return true

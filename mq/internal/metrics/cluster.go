@@ -71,7 +71,7 @@ func (p *page) cluster(s broker.Scrape) {
 	var rows []row[partition]
 	p.family("kafka_topic_partitions", "Partitions of the topic.")
 	for _, name := range s.Image.TopicNames() {
-		all := s.Image.Topics[name].Partitions
+		all := s.Image.Topics.Get(name).Partitions
 		p.int(none.With("topic", name), int64(len(all)))
 		for i := range int32(len(all)) {
 			rows = append(rows, row[partition]{withPartition(none, name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})

@@ -17,7 +17,7 @@ import (
 func (m *mover) send(out []delay.Leaving) error {
 	img := m.s.cfg.Cluster.Image()
 	m.outbox.Add(millis(), out, func(topic string) int {
-		if t := img.Topics[topic]; t != nil {
+		if t := img.Topics.Get(topic); t != nil {
 			return m.s.cfg.Cluster.Rules(img, t).BatchBytesMax
 		}
 		return delay.MessageBytesMax
@@ -89,7 +89,7 @@ func (m *mover) appendOwn(records []byte) error {
 }
 
 func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (err error) {
-	t := m.s.cfg.Cluster.Image().Topics[s.Topic]
+	t := m.s.cfg.Cluster.Image().Topics.Get(s.Topic)
 	if s.Topic != "" && (t == nil || len(t.Partitions) == 0) {
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", s.Topic, "messages", len(s.Offsets))
 		return nil

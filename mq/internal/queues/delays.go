@@ -242,10 +242,10 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		}
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)
-			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics[topic] == nil {
+			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
 				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
 			}
-			rules = s.cfg.Cluster.Rules(img, img.Topics[topic])
+			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
 		}
 		_, moved := delay.FirstOf(&rec)
 		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, delay.MessageBytesMax); {

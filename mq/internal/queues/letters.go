@@ -148,7 +148,7 @@ func (s *Service) letterTopic(set *share.Settings) (*meta.Topic, error) {
 			return nil, err
 		}
 	}
-	t := s.cfg.Cluster.Image().Topics[set.DeadLetters]
+	t := s.cfg.Cluster.Image().Topics.Get(set.DeadLetters)
 	if t == nil || len(t.Partitions) == 0 {
 		return nil, errors.New("the topic does not exist")
 	}

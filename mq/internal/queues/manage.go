@@ -81,7 +81,7 @@ func (s *Service) Manage(ctx context.Context, r *manage.Request, rights backend.
 
 // ledOf returns the partitions of a topic that the broker leads, and the number of all.
 func (s *Service) ledOf(img *meta.Image, topic string, committed bool) (out []*led, size int32) {
-	t := img.Topics[topic]
+	t := img.Topics.Get(topic)
 	if t == nil {
 		return nil, 0
 	}
@@ -133,7 +133,7 @@ func (s *Service) eachPart(img *meta.Image, op manage.Op, queues []*managed, dea
 			var logs []*led
 			logs, q.result.Sizes[topic] = s.ledOf(img, topic, settings[i].Committed)
 			for _, l := range logs {
-				t := &task{led: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics[topic]).NeedsKeys, deadline: deadline}
+				t := &task{led: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
 				t.part, tasks = manage.Part{Place: manage.Place{Topic: topic, Index: l.Index}, Unfinished: true}, append(tasks, t)
 				running.Go(func() error { do(t); return nil })
 			}
@@ -318,7 +318,7 @@ func (s *Service) findUsers(img *meta.Image, q *managed) {
 		return
 	}
 	for _, topic := range q.Topics {
-		if t := img.Topics[topic]; len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || t != nil && !share.Owned(t.Config) {
+		if t := img.Topics.Get(topic); len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || t != nil && !share.Owned(t.Config) {
 			q.result.Used = append(q.result.Used, topic)
 		} else {
 			q.result.Unused = append(q.result.Unused, topic)

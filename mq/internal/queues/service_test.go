@@ -23,10 +23,9 @@ type silentCluster struct {
 }
 
 func (c *silentCluster) Image() *meta.Image {
-	return &meta.Image{
-		Brokers: map[int32]*meta.Broker{1: {}, 2: {}},
-		Topics:  map[string]*meta.Topic{"t": {Partitions: []meta.Partition{{State: layout.PartitionState{Leader: c.leader.Load()}}}}},
-	}
+	img := &meta.Image{Brokers: map[int32]*meta.Broker{1: {}, 2: {}}}
+	img.Topics = img.Topics.With("t", &meta.Topic{Partitions: []meta.Partition{{State: layout.PartitionState{Leader: c.leader.Load()}}}})
+	return img
 }
 
 func (*silentCluster) Settings(*meta.Image, string) *share.Settings {

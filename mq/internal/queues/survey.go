@@ -80,7 +80,7 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 	img, n := s.cfg.Cluster.Image(), share.NewNeeds()
 	names, partitions := map[layout.ID]string{}, map[string]int32{}
 	for _, name := range q.Positions {
-		if t := img.Topics[name]; t != nil {
+		if t := img.Topics.Get(name); t != nil {
 			names[t.ID], partitions[name] = name, int32(len(t.Partitions))
 		}
 	}
@@ -142,7 +142,7 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 func (s *Service) survey(img *meta.Image, q *share.Survey) *share.Needs {
 	leaders := map[int32]bool{}
 	for name, asked := range map[string][]string{backend.OffsetsTopic: q.Positions, backend.ShareTopic: q.Positions, delay.Topic: q.Delays} {
-		if t := img.Topics[name]; t != nil && len(asked) > 0 {
+		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {
 			for i := range t.Partitions {
 				leaders[img.Leader(&t.Partitions[i])] = true
 			}

@@ -86,7 +86,7 @@ func deletesFinished(t *meta.Topic) bool { return t != nil && share.DeletesFinis
 // KeepsUnfinished reports whether the sweeper, and not their age, decides when a topic's records go.
 func (s *Service) KeepsUnfinished(topic string) bool {
 	img := s.cfg.Cluster.Image()
-	return deletesFinished(img.Topics[topic]) && len(s.declared(img).of(topic)) > 0
+	return deletesFinished(img.Topics.Get(topic)) && len(s.declared(img).of(topic)) > 0
 }
 
 // ImageChanged tells the service of a new image. It does not block.
@@ -281,7 +281,7 @@ func (k *sweeper) findLogs(img *meta.Image, all bool) {
 	}
 	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
 		k.findAt = millis() + restMillisMax
-		for name := range img.Topics {
+		for name := range img.Topics.Keys() {
 			topics[name] = false
 		}
 	}
@@ -293,14 +293,14 @@ func (k *sweeper) findLogs(img *meta.Image, all bool) {
 	}
 	for base := range bases {
 		for level := range share.PrioritiesMax {
-			if name := share.LevelTopic(base, level); img.Topics[name] != nil {
+			if name := share.LevelTopic(base, level); img.Topics.Get(name) != nil {
 				topics[name] = true
 			}
 		}
 	}
 	declared := k.s.declared(img)
 	for name, reconfigured := range topics {
-		k.findLogsOf(before.Topics[name], img.Topics[name], declared.of(name), reconfigured)
+		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
 	}
 	if k.findAt = min(k.findAt, millis()+restMillisMax); len(k.logs) == 0 {
 		k.findAt = share.Never

@@ -112,7 +112,7 @@ func (p *Replica) compact(nowMillis int64) {
 // sparse reports whether every replica, even one whose broker is down, can follow a log with gaps in its offsets. The
 // release before compaction refuses such logs.
 func (p *Replica) sparse(img *meta.Image) bool {
-	t := img.Topics[p.topic]
+	t := img.Topics.Get(p.topic)
 	if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
 		return false
 	}

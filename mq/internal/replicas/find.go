@@ -25,7 +25,7 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	if h.aboutToLead(mp) && !p.turnsAway() {
-		p = h.awaitLeading(logdir.Key{Topic: img.Topics[topic].ID, Index: index})
+		p = h.awaitLeading(logdir.Key{Topic: img.Topics.Get(topic).ID, Index: index})
 	}
 	if p == nil || p.turnsAway() {
 		return nil, kerr.NotLeaderOrFollower

@@ -203,7 +203,7 @@ func (h *Host) run() {
 		h.forgetHardened(synced) // before anything is relaxed again
 		img := h.view.Image()
 		if all {
-			for name := range img.Topics {
+			for name := range img.Topics.Keys() {
 				topics[name] = struct{}{}
 			}
 			for _, name := range h.hostedTopics() {

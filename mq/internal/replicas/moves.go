@@ -264,7 +264,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 		}
 		return kerr.UnknownTopicOrPartition
 	}
-	key, session := logdir.Key{Topic: img.Topics[topic].ID, Index: partition}, h.view.Session()
+	key, session := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}, h.view.Session()
 	switch p := h.ByKey(key); {
 	case h.isBroken(key):
 		return kerr.KafkaStorageError

@@ -53,7 +53,7 @@ func (h *Host) markOffline() {
 	for woken(h, h.wakeMarks) {
 		session, img := h.view.Session(), h.view.Image()
 		var writing burst.Group
-		for _, t := range img.Topics {
+		for _, t := range img.Topics.All() {
 			for i := range int32(len(t.Partitions)) {
 				if amend := h.markDue(img, t, i); amend != nil {
 					writing.Go(func() {

@@ -45,7 +45,7 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layou
 func (h *Host) lastCopy() string {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
-		for i, mp := range img.Topics[name].Partitions {
+		for i, mp := range img.Topics.Get(name).Partitions {
 			if mp.Version >= 0 && slices.Contains(mp.Replicas, h.self) && h.isLastCopy(&mp) {
 				return fmt.Sprintf("%s-%d", name, i)
 			}
@@ -59,7 +59,7 @@ func (h *Host) lastCopy() string {
 func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		if t.ID.IsZero() {
 			continue
 		}
@@ -101,7 +101,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 		return err
 	}
 	for _, name := range img.TopicNames() {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		if len(h.OfTopic(name)) < len(t.Partitions) {
 			h.mayHaveStrays(name)
 		}

@@ -12,7 +12,7 @@ import (
 func (h *Host) noteRelaxed(img *meta.Image, topics []string) {
 	var relaxed []layout.ID
 	for _, name := range topics {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		here := func(p meta.Partition) bool { return slices.Contains(p.Replicas, h.self) }
 		if t == nil || t.ID.IsZero() || h.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue

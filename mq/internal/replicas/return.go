@@ -139,7 +139,7 @@ func (o *outage) admit(session *zksession.Session, back *logdir.Return) error {
 	resume := o.pauseRun() // which notes the relaxed topics in the directory before it opens a log there
 	deleted, twice := back.Commit()
 	o.repairs.forget(o.dir)
-	for name := range o.view.Image().Topics {
+	for name := range o.view.Image().Topics.Keys() {
 		o.mayHaveStrays(name)
 	}
 	o.ChangedAll()

@@ -58,7 +58,7 @@ func (h *Host) saveTopicNames(d *logdir.Dir) {
 		return
 	}
 	names := map[layout.ID]string{}
-	for name, t := range h.view.Image().Topics {
+	for name, t := range h.view.Image().Topics.All() {
 		if slices.ContainsFunc(t.Partitions, func(mp meta.Partition) bool { return slices.Contains(mp.Replicas, h.self) }) {
 			names[t.ID] = name
 		}

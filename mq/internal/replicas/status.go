@@ -82,7 +82,7 @@ func (p *Replica) status() (ReplicaStatus, error) {
 func (h *Host) Faults(img *meta.Image, inSync bool) (first string) {
 	n := 0
 	for _, name := range img.TopicNames() {
-		t := img.Topics[name]
+		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			if why := h.faultOf(img, t, i, inSync); why != "" {
 				if n++; n == 1 {

@@ -17,7 +17,7 @@ func (h *Host) dropStrays(img *meta.Image, session *zksession.Session) {
 	h.pending.Unlock()
 	slices.Sort(topics)
 	for _, name := range slices.Compact(topics) {
-		if t := img.Topics[name]; t != nil {
+		if t := img.Topics.Get(name); t != nil {
 			err := h.dirs.Each(func(d *logdir.Dir) error { return h.dropStraysOf(d, t, session) })
 			if err != nil && session.Context().Err() == nil {
 				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)

@@ -86,7 +86,7 @@ func (h *Host) AwaitSettings(ctx context.Context, topic string) {
 func (h *Host) hasCurrentSettings(name string) bool {
 	img := h.view.Image()
 	applied, settings := h.appliedTopic(name)
-	t := img.Topics[name]
+	t := img.Topics.Get(name)
 	return t == nil || applied == nil || settings == h.settingsOf(img, t)
 }
 
@@ -113,7 +113,7 @@ func same(a, b *meta.Topic, i int) bool {
 func (h *Host) openAll(img *meta.Image, incarnation int64) {
 	var opening burst.Group
 	defer opening.Wait()
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		if t.ID.IsZero() || img.Tombstones[t.ID] != nil {
 			continue
 		}
@@ -129,7 +129,7 @@ func (h *Host) openAll(img *meta.Image, incarnation int64) {
 
 // follow opens, configures and closes the replicas of one topic as the image says.
 func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
-	t := img.Topics[name]
+	t := img.Topics.Get(name)
 	if t != nil && img.Tombstones[t.ID] != nil {
 		t = nil // its deletion has begun, which takes several steps for a large topic
 	}

@@ -65,9 +65,8 @@ func (c *Cluster) untrack(user *topicUser, topics []string) {
 		}
 		if delete(c.mu.topics, name); next == nil {
 			next = new(*c.View())
-			next.Topics = maps.Clone(next.Topics)
 		}
-		delete(next.Topics, name)
+		next.Topics = next.Topics.Without(name)
 	}
 	if next != nil {
 		c.view.Store(next)
@@ -110,7 +109,7 @@ func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
 			continue
 		}
 		t.requested, topics = true, append(topics, name)
-		if seen := view.Topics[name]; (seen == nil || seen.ErrorCode != 0) && t.creates() {
+		if seen := view.Topics.Get(name); (seen == nil || seen.ErrorCode != 0) && t.creates() {
 			create = append(create, name)
 		}
 	}
@@ -146,7 +145,7 @@ func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.Metadata
 	users = map[*topicUser]struct{}{}
 	for _, name := range requested {
 		_, asked := w.topics[name]
-		if t := c.mu.topics[name]; t != nil && (asked || w.all || v.Topics[name] != before.Topics[name]) {
+		if t := c.mu.topics[name]; t != nil && (asked || w.all || v.Topics.Get(name) != before.Topics.Get(name)) {
 			maps.Copy(users, t.users)
 		}
 	}

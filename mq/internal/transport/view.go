@@ -1,13 +1,13 @@
 package transport
 
 import (
-	"maps"
 	"net"
 	"slices"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -18,9 +18,9 @@ const epochRewindsMax = 5
 // View is the cluster's metadata at one moment. It is shared, and nothing in it may be modified.
 type View struct {
 	clusterID  string
-	Controller int32             // broker id; -1: none
-	Brokers    map[int32]string  // addresses by broker id
-	Topics     map[string]*Topic // those given to Cluster.Track
+	Controller int32                        // broker id; -1: none
+	Brokers    map[int32]string             // addresses by broker id
+	Topics     hashtrie.Map[string, *Topic] // those given to Cluster.Track
 }
 
 // Topic is a topic's metadata. A topic that does not exist has an ErrorCode and no partitions.
@@ -47,7 +47,7 @@ type Partition struct {
 
 // Leader returns a partition's leader and leader epoch. ok is false if the partition is unknown or has no live leader.
 func (v *View) Leader(topic string, partition int32) (id, epoch int32, ok bool) {
-	t := v.Topics[topic]
+	t := v.Topics.Get(topic)
 	if t == nil || int(partition) >= len(t.Partitions) {
 		return -1, -1, false
 	}
@@ -65,10 +65,7 @@ func Addr(host string, port int32) string { return net.JoinHostPort(host, strcon
 func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	next = &View{
 		clusterID: v.clusterID, Controller: resp.ControllerID,
-		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: maps.Clone(v.Topics),
-	}
-	if next.Topics == nil {
-		next.Topics = map[string]*Topic{}
+		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: v.Topics,
 	}
 	if resp.ClusterID != nil {
 		next.clusterID = *resp.ClusterID
@@ -78,9 +75,9 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	}
 	for i := range resp.Topics {
 		if t := &resp.Topics[i]; t.Topic != nil {
-			merged := mergeTopic(v.Topics[*t.Topic], t)
-			if !merged.equal(v.Topics[*t.Topic]) {
-				next.Topics[*t.Topic] = merged
+			merged := mergeTopic(v.Topics.Get(*t.Topic), t)
+			if !merged.equal(v.Topics.Get(*t.Topic)) {
+				next.Topics = next.Topics.With(*t.Topic, merged)
 			}
 			for n, rewinds := range merged.rewinds {
 				if leader := merged.Partitions[n].Leader; rewinds > 0 && len(t.Partitions) > 0 {

@@ -140,7 +140,7 @@ func (s *Session) overtaken(ctx context.Context, version int32) bool {
 func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([]layout.Directory) bool) error {
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
-	for _, t := range img.Topics {
+	for _, t := range img.Topics.All() {
 		used = used || len(t.Partitions) > 0 && t.Partitions[0].Version >= 0
 	}
 	ours, _, err := s.ZK.Children(ctx, layout.IncarnationsPath)

@@ -59,7 +59,7 @@ func (s *Session) keepZnodesClosed() {
 	}
 	brokers := func() []int32 {
 		img, ids := s.view.Image(), map[int32]bool{}
-		for _, t := range img.Topics {
+		for _, t := range img.Topics.All() {
 			for i := range t.Partitions {
 				for _, id := range t.Partitions[i].Replicas {
 					ids[id] = true
