@@ -34,7 +34,7 @@ func TestBuilderFollowsATopic(t *testing.T) {
 	before := img
 	img, changed = b.Image()
 	require.Equal(t, []string{"t"}, changed)
-	require.Empty(t, before.Topics, "a published image does not change")
+	require.Zero(t, before.Topics.Len(), "a published image does not change")
 	require.Same(t, img.Topics.Get("t"), img.TopicByID(id))
 	require.Equal(t, int32(7), img.Partition("t", 0).Version)
 	require.Equal(t, int32(1), img.Leader(img.Partition("t", 0)))
@@ -90,11 +90,12 @@ func TestBuilderTombstonesAndRest(t *testing.T) {
 	require.Empty(t, img.ClusterID)
 }
 
-// An image shares the users and ACLs that did not change with the image before it.
+// An image shares the users, ACLs and topics that did not change with the image before it.
 func TestOneMoreEntityCopiesLittle(t *testing.T) {
 	config := layout.EncodeConfig(map[string]string{"producer_byte_rate": "1"})
 	for parent, data := range map[string][]byte{
 		layout.UserConfigsPath: config, layout.LiteralACLsPath + "/Topic": acl.Encode(acl.Closed()),
+		layout.TopicsPath: layout.EncodeTopic(layout.Topic{Replicas: [][]int32{{1}}}),
 	} {
 		b, n := meta.NewBuilder(), 0
 		add := func(count int) (bytes uint64) {
