@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
@@ -30,6 +31,11 @@ const (
 	// keeps failing it doubles, up to fetchRetryPauseMax.
 	fetchRetryPause    = 20 * time.Millisecond
 	fetchRetryPauseMax = 16 * fetchRetryPause
+	// A follower often learns of a new topic a moment before its leader does, and the first producer waits for both. So
+	// earlyRetries short pauses come first, unless more than earlyPausedMax partitions are failing.
+	earlyRetryPause = time.Millisecond
+	earlyRetries    = 3
+	earlyPausedMax  = 16
 )
 
 // fetchLoop is the state that only a fetcher's own goroutine uses.
@@ -75,6 +81,7 @@ type position struct {
 type fetchPause struct {
 	epoch int32
 	fails int
+	early int // short pauses, which fails does not count
 	until time.Time
 }
 
@@ -174,7 +181,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 		}
 	case f.paused[p] != nil && !f.paused[p].until.IsZero():
 	case old == nil && outside && f.host.followerThrottle.spend(p, 0):
-		f.pauseAt(p, req.LeaderEpoch)
+		f.pauseAt(p, req.LeaderEpoch, false)
 	case old == nil || old.p != p || old.req != req || old.state != state:
 		f.unsent[p.key] = &position{p, req, state, outside}
 		delete(f.forgotten, p.key)
@@ -195,22 +202,30 @@ func (f *fetchLoop) drop(key logdir.Key) {
 	delete(f.unsent, key)
 }
 
-// pauseAt holds back the fetches of a partition that has failed.
-func (f *fetchLoop) pauseAt(p *Replica, epoch int32) {
+// pauseAt holds back the fetches of a partition that has failed. unknown says that the leader does not have it.
+func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
 	w := f.paused[p]
 	if w == nil || w.epoch != epoch {
 		w = &fetchPause{epoch: epoch}
 		f.paused[p] = w
 	}
+	if unknown && w.early < earlyRetries && len(f.paused) <= earlyPausedMax {
+		pause := earlyRetryPause << w.early
+		w.early++
+		w.until = time.Now().Add(pause)
+		f.retryWithin(pause)
+		return
+	}
 	w.fails++
 	w.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(w.fails))
-	f.retryLater()
+	f.retryWithin(fetchRetryPause)
 }
 
-func (f *fetchLoop) retryLater() {
-	if !f.retrying {
-		f.retrying, f.retryAt = true, time.Now().Add(fetchRetryPause)
-		f.retry.Reset(fetchRetryPause)
+// retryWithin makes resume run after d at the latest.
+func (f *fetchLoop) retryWithin(d time.Duration) {
+	if at := time.Now().Add(d); !f.retrying || at.Before(f.retryAt) {
+		f.retrying, f.retryAt = true, at
+		f.retry.Reset(d)
 	}
 }
 
@@ -229,7 +244,7 @@ func (f *fetchLoop) resume() {
 		}
 	}
 	if left {
-		f.retryLater()
+		f.retryWithin(fetchRetryPause)
 	}
 }
 
@@ -429,7 +444,7 @@ func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartit
 		f.host.followerThrottle.spend(q.p, len(rp.RecordBatches))
 	}
 	if q.p.takeFetched(q.req, rp, syncNow) {
-		f.pauseAt(q.p, q.req.LeaderEpoch)
+		f.pauseAt(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode) == kerr.UnknownTopicID)
 	} else if f.paused[q.p] != nil && rp.ErrorCode == 0 {
 		delete(f.paused, q.p)
 	}

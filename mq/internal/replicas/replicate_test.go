@@ -2,6 +2,8 @@ package replicas
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -34,4 +36,22 @@ func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
 	next := f.request()
 	require.Len(t, next.Topics, 1)
 	require.Len(t, next.ForgottenTopics, 1)
+}
+
+func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, p := newFetchLoop(&fetcher{}), &Replica{}
+		for _, want := range []time.Duration{time.Millisecond, 2 * time.Millisecond, 4 * time.Millisecond, fetchRetryPause} {
+			began := time.Now()
+			f.retrying = false
+			f.retryWithin(fetchRetryPause) // for another partition
+			f.pauseAt(p, 0, true)
+			require.Equal(t, want, (<-f.retry.C).Sub(began))
+		}
+		for range earlyPausedMax {
+			p = &Replica{}
+			f.pauseAt(p, 0, true)
+		}
+		require.Zero(t, f.paused[p].early, "many partitions fail")
+	})
 }
