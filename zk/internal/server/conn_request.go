@@ -32,8 +32,9 @@ type requestReader struct {
 	c       *conn
 	buf     []byte // bytes read and not yet taken: buf[from:]
 	from    int
-	filled  bool // the last read filled the buffer
-	grown   bool // it holds a slot of Server.arriving
+	kept    []byte // the buffer that buf has outgrown, while buf is larger than clientKeepBytes
+	filled  bool   // the last read filled the buffer
+	grown   bool   // it holds a slot of Server.arriving
 	txn     tree.Txn
 	pending []event // writes that the loop has not been told of
 	writes  slab[clientWrite]
@@ -101,7 +102,7 @@ func (q *requestReader) fill() error {
 	if q.from > 0 {
 		rest := q.buf[q.from:]
 		if cap(q.buf) > clientKeepBytes && len(rest) < clientReadBytes {
-			q.buf, q.txn = make([]byte, 0, clientReadBytes), tree.Txn{} // do not keep the memory of a large frame
+			q.buf, q.kept, q.txn = slices.Grow(q.kept, clientReadBytes), nil, tree.Txn{} // do not keep the memory of a large frame
 			q.shrunk()
 		}
 		q.buf = append(q.buf[:0], rest...)
@@ -114,8 +115,14 @@ func (q *requestReader) fill() error {
 			}
 		}
 		size := len(q.buf) + max(clientReadMin, cap(q.buf))
+		if q.grown { // the slot allows for a whole frame, so fewer steps will do
+			size = 8 * len(q.buf)
+		}
 		if len(q.buf) >= clientReadBytes { // the start of one frame, whose length next has checked
 			size = min(size, 4+int(binary.BigEndian.Uint32(q.buf)))
+		}
+		if cap(q.buf) <= clientKeepBytes && size > clientKeepBytes {
+			q.kept = q.buf[:0]
 		}
 		q.buf = append(slices.Grow([]byte(nil), size), q.buf...)
 	}
