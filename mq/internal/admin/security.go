@@ -106,7 +106,7 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	for {
-		out, err := a.try(ctx, session.ZK, u)
+		out, err := a.try(ctx, session, u)
 		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
 		switch {
 		case out.Code != kerr.None:
@@ -123,7 +123,8 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	}
 }
 
-func (a *Admin) try(ctx context.Context, c *zk.Client, u *znodeUpdate) (out backend.Outcome, err error) {
+func (a *Admin) try(ctx context.Context, session *zksession.Session, u *znodeUpdate) (out backend.Outcome, err error) {
+	c := session.ZK
 	if err := c.Sync(ctx, "/"); err != nil { // or a stale value could make a revocation seem needless
 		return out, err
 	}
@@ -147,10 +148,10 @@ func (a *Admin) try(ctx context.Context, c *zk.Client, u *znodeUpdate) (out back
 		op = zk.SetOp(u.path, next, stat.Version)
 	}
 	write := []zk.Op{op, zksession.CreateOp(a.cfg, u.notificationPrefix, u.notification, zk.PersistentSequential)}
-	results, err := c.Multi(ctx, write...)
+	results, err := session.Write(ctx, u.path, next, write...)
 	if errors.Is(err, zk.ErrNoNode) {
 		if err = zksession.EnsurePaths(ctx, a.cfg, c, path.Dir(u.path), path.Dir(u.notificationPrefix)); err == nil {
-			results, err = c.Multi(ctx, write...)
+			results, err = session.Write(ctx, u.path, next, write...)
 		}
 	}
 	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // every 50th time, since it reads many notifications

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -22,6 +24,8 @@ const (
 	// for imageRest times as long. Otherwise an election in a large topic would cost a copy for every few partitions.
 	imageCheap = 300 * time.Microsecond
 	imageRest  = 10
+	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
+	ownWriteBytesMin = 4 << 10
 	// RetryPause is the pause before a failed ZooKeeper operation is retried.
 	RetryPause = 20 * time.Millisecond
 )
@@ -54,9 +58,19 @@ type metadataReader struct {
 		rescan bool
 	}
 	wake chan struct{}
+	// own is this broker's latest write of a large value, until the reader has used it.
+	own atomic.Pointer[ownWrite]
 	// scanned is closed when the first image is published.
 	scanned chan struct{}
 	once    sync.Once
+}
+
+// ownWrite is a value that this broker writes to a znode.
+type ownWrite struct {
+	path  string
+	data  []byte
+	done  chan struct{} // closed when the write has returned
+	mzxid int64         // set before that; 0 unless the write is known to have succeeded
 }
 
 // metadataLoop is the state that only the metadataReader's own goroutine uses.
@@ -166,6 +180,11 @@ func (r *metadataLoop) run(ctx context.Context) {
 
 // read reads znodes and passes them to the builder and the sink.
 func (r *metadataLoop) read(ctx context.Context, paths []string) error {
+	if w := r.own.Load(); w != nil {
+		if i := slices.Index(paths, w.path); i >= 0 && r.showOwn(ctx, w) {
+			paths = slices.Delete(paths, i, i+1)
+		}
+	}
 	for len(paths) > 0 {
 		n := min(len(paths), ReadChunk)
 		ops := make([]zk.Op, n)
@@ -182,6 +201,22 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 		paths = paths[n:]
 	}
 	return nil
+}
+
+// showOwn shows the value of a write without transferring it. It returns false unless the znode has that value now.
+func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
+	r.own.CompareAndSwap(w, nil)
+	select {
+	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
+	case <-ctx.Done():
+		return false
+	}
+	stat, err := r.zk.Exists(ctx, w.path)
+	if err != nil || stat.Mzxid != w.mzxid {
+		return false
+	}
+	r.show(w.path, &zk.OpResult{Data: w.data, Stat: stat})
+	return true
 }
 
 // multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.

@@ -45,6 +45,21 @@ func (s *Session) Incarnation() int64 { return s.inc.Load() }
 // Reread has a znode read again, and a new image published.
 func (s *Session) Reread(path string) { s.reader.mark(path) }
 
+// Write executes a multi whose first operation leaves data in the znode at path. The next image may keep data instead
+// of reading it back, so the caller must not change it.
+func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk.Op) ([]zk.OpResult, error) {
+	w := &ownWrite{path: path, data: data, done: make(chan struct{})}
+	defer close(w.done)
+	if len(data) >= ownWriteBytesMin {
+		s.reader.own.Store(w)
+	}
+	results, err := s.ZK.Multi(ctx, ops...)
+	if err == nil {
+		w.mzxid = results[0].Stat.Mzxid
+	}
+	return results, err
+}
+
 // Start begins the duties of a registered broker: it keeps the cluster's znodes closed, and stands for controller.
 func (s *Session) Start() {
 	s.keepZnodesClosed()
