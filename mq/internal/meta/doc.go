@@ -5,8 +5,7 @@
 // it likes (R8). On every connect the caller sets one recursive watch, reads all znodes, removes those that Missing
 // returns, and only then asks for the next Image. Until then the broker keeps using the previous Image.
 //
-// An Image shares everything that did not change with its predecessor. Publishing one costs the topics that changed,
-// plus one copy of the map of topics.
+// An Image shares everything that did not change with its predecessor. Publishing one costs the topics that changed.
 //
 // The package is pure. A Builder is not safe for concurrent use; an Image is.
 package meta
