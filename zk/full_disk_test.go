@@ -79,11 +79,12 @@ func (e *smallEnsemble) connect(server int, reserved bool) (*Client, error) {
 	return Connect(ctx, ClientConfig{Servers: []string{fmt.Sprint(server, ":2181")}, Network: e.network, Reserved: reserved})
 }
 
-// fill creates znodes of a size, sixteen at a time, until all are refused even after a pause for compaction.
+// fill creates znodes of a size, sixteen at a time, until all are refused in three rounds with pauses between them. A
+// refusal can itself let a compaction finish, and so make room for the next round.
 func (e *smallEnsemble) fill(size int) (paths []string) {
 	var mu sync.Mutex
-	for before := -1; before < len(paths); <-time.After(2 * time.Second) {
-		before = len(paths)
+	for refused := 0; refused < 3; <-time.After(2 * time.Second) {
+		before := len(paths)
 		var wg sync.WaitGroup
 		for range 16 {
 			wg.Go(func() {
@@ -99,6 +100,9 @@ func (e *smallEnsemble) fill(size int) (paths []string) {
 			})
 		}
 		wg.Wait()
+		if refused++; len(paths) > before {
+			refused = 0
+		}
 	}
 	return paths
 }
