@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -61,10 +62,12 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	if err != nil {
 		return err
 	}
-	defer l.Close()
+	// Accept fails before Close has freed the address, which the server needs next. So a second call must wait.
+	closeListener := sync.OnceFunc(func() { _ = l.Close() })
+	defer closeListener()
 	bounded, cancel := context.WithTimeout(ctx, nodePatience)
 	defer cancel()
-	context.AfterFunc(bounded, func() { _ = l.Close() })
+	context.AfterFunc(bounded, closeListener)
 	for {
 		c, err := l.Accept()
 		if err != nil {
