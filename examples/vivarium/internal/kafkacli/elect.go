@@ -6,11 +6,13 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -60,9 +62,24 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := c.ElectLeaders(ctx, how, partitions...); err != nil {
 		return err
 	}
-	return describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
-		fmt.Fprintf(stdout, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
-	})
+	return printLeaders(ctx, c, partitions, stdout)
+}
+
+// printLeaders prints the leaders after an election. The broker that responds may not know them all yet, so it asks
+// again, for two seconds at most.
+func printLeaders(ctx context.Context, c *mq.Client, partitions []mq.TopicPartition, stdout io.Writer) error {
+	for attempt := 1; ; attempt++ {
+		var lines strings.Builder
+		known := true
+		err := describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
+			known = known && p.Leader >= 0
+			fmt.Fprintf(&lines, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
+		})
+		if err != nil || known || attempt == 40 || retry.Sleep(ctx, 50*time.Millisecond) != nil {
+			fmt.Fprint(stdout, lines.String())
+			return err
+		}
+	}
 }
 
 // describeEach calls visit for those of the partitions that exist. It describes each topic once.
