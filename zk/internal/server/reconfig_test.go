@@ -99,7 +99,9 @@ func (f *flock) connect(ids ...int64) *zk.Client {
 	for _, id := range ids {
 		addresses = append(addresses, fmt.Sprintf("zk-%d:2181", id))
 	}
-	c, err := zk.Connect(f.t.Context(), zk.ClientConfig{Servers: addresses, Network: f.memory})
+	ctx, cancel := context.WithTimeout(f.t.Context(), 10*time.Minute)
+	defer cancel()
+	c, err := zk.Connect(ctx, zk.ClientConfig{Servers: addresses, Network: f.memory})
 	require.NoError(f.t, err)
 	f.t.Cleanup(func() { _ = c.Close() }) // closed already, or the test failed
 	return c

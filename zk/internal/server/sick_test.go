@@ -54,7 +54,13 @@ func newWard(t *testing.T, servers int, hooked bool, more func(*server.Config)) 
 			w.more(c)
 		}
 	})
-	t.Cleanup(w.heal)
+	t.Cleanup(func() {
+		if w.heal(); t.Failed() {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			t.Log(strings.Join(w.lines, ""))
+		}
+	})
 	return w
 }
 
@@ -322,7 +328,7 @@ func TestStartOnSickDisk(t *testing.T) {
 					w := newWard(t, 3, true, nil)
 					if w.up(1, 2); again {
 						w.up(3)
-						w.ready(3)
+						w.ready(1, 2, 3) // a server that never had data has no vote once another has (R3)
 						require.NoError(t, w.servers[3].Close())
 					}
 					w.fail(3, cause, vfs.Op.Changes)
