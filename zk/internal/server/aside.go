@@ -451,10 +451,10 @@ func (s *Server) scrub() {
 	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
 	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
 		s.pace.Rest(s.ctx)
-		store := s.store.Load()
+		store, repairs := s.store.Load(), s.stats.repairs.Load()
 		if found := store.Scrub(pace); len(found) > 0 {
 			s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-				if s.store.Load() == store {
+				if s.store.Load() == store && s.stats.repairs.Load() == repairs { // or the pass has seen former files
 					s.onDamage(found...)
 				}
 			}})

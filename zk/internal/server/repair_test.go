@@ -549,3 +549,23 @@ func TestRemedyNamesTheLogDir(t *testing.T) {
 		require.ErrorContains(t, err, "vivarium repair data logs ")
 	})
 }
+
+// A slow pass of the scrub sees damage, and ends after the server has mended it. The server does not mend it again.
+func TestDamageIsMendedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = 1 << 30 })
+		w.hook.Store(new(func(_ int64, op vfs.Op) error {
+			switch {
+			case op.Kind == vfs.OpRead && strings.Contains(op.Name, "snapshot"):
+				time.Sleep(700 * time.Millisecond)
+			case op.Kind == vfs.OpCreate && strings.Contains(op.Name, "myid"):
+				time.Sleep(1500 * time.Millisecond) // the next pass begins a second after the last
+			}
+			return nil
+		}))
+		require.NoError(t, vfs.Remove(w.disks[1], "data/myid"))
+		time.Sleep(time.Minute)
+		w.heal()
+		require.EqualValues(t, 1, w.servers[1].Stats().Repairs)
+	})
+}
