@@ -67,6 +67,8 @@ var layers = map[string][]string{
 	"mq/internal/intercept":  {"mq/internal/kerr", "mq/internal/relay", "mq/internal/wire"},
 	"zk/internal/intercept":  {"zk/internal/jute"},
 
+	"internal/mqtt": {"internal/mqtt", "internal/base/invariant"},
+
 	"mq/periodic": {"mq", "internal/base/retry"},
 
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
@@ -125,6 +127,7 @@ var pure = []string{
 	"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
+	"internal/mqtt/filter", "internal/mqtt/packet",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}

@@ -1,0 +1,189 @@
+package filter
+
+import (
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// depthMax is the number of levels that get a node each. The rest of a longer topic is one leaf, which a search
+// compares as a whole. That bounds both the recursion and the memory for a topic of 65,535 slashes.
+const depthMax = 16
+
+// Filters maps valid filters, without the prefix of a shared subscription, to values. The zero value is empty. Any
+// number of goroutines may read it while none changes it.
+type Filters[V any] struct{ trie[V] }
+
+// Matching yields each filter that matches name, with its value. It does not look at filters that differ from name
+// within their first 16 levels. The loop's body must not change f.
+func (f *Filters[V]) Matching(name string) iter.Seq2[string, V] {
+	return func(yield func(string, V) bool) { f.root.filtersFor(name, 0, yield) }
+}
+
+// Names maps valid names to values. The zero value is empty. Any number of goroutines may read it while none changes
+// it.
+type Names[V any] struct{ trie[V] }
+
+// Matching yields each name that filter matches, with its value, sorted level by level. The loop's body must not change
+// n.
+func (n *Names[V]) Matching(filter string) iter.Seq2[string, V] {
+	return func(yield func(string, V) bool) { n.root.namesFor(filter, 0, yield) }
+}
+
+type trie[V any] struct {
+	root node[V]
+	len  int
+}
+
+// A node other than the root has a topic, or children, or both.
+type node[V any] struct {
+	children map[string]*node[V]
+	topic    string // empty if no topic ends here
+	value    V
+}
+
+// cut returns the key of the child that a node at depth has for the rest of a topic.
+func cut(topic string, depth int) (key, rest string, more bool) {
+	if depth == depthMax {
+		return topic, "", false
+	}
+	return strings.Cut(topic, "/")
+}
+
+// Len returns the number of topics.
+func (t *trie[V]) Len() int { return t.len }
+
+// Get returns the value of exactly this topic.
+func (t *trie[V]) Get(topic string) (value V, ok bool) {
+	n := &t.root
+	for depth, more := 0, true; more; depth++ {
+		var key string
+		key, topic, more = cut(topic, depth)
+		if n = n.children[key]; n == nil {
+			return value, false
+		}
+	}
+	return n.value, n.topic != ""
+}
+
+// Set adds a topic, or replaces its value.
+func (t *trie[V]) Set(topic string, value V) {
+	n, rest := &t.root, topic
+	for depth, more := 0, true; more; depth++ {
+		var key string
+		key, rest, more = cut(rest, depth)
+		child := n.children[key]
+		if child == nil {
+			if n.children == nil {
+				n.children = map[string]*node[V]{}
+			}
+			child = &node[V]{}
+			n.children[strings.Clone(key)] = child // the node may outlive this topic
+		}
+		n = child
+	}
+	if n.topic == "" {
+		t.len++
+	}
+	n.topic, n.value = topic, value
+}
+
+// Delete removes a topic with the nodes that only it needed, and reports whether the topic was there.
+func (t *trie[V]) Delete(topic string) bool {
+	found := t.root.delete(topic, 0)
+	if found {
+		t.len--
+	}
+	return found
+}
+
+func (n *node[V]) delete(topic string, depth int) (found bool) {
+	key, rest, more := cut(topic, depth)
+	child := n.children[key]
+	switch {
+	case child == nil:
+		return false
+	case more:
+		found = child.delete(rest, depth+1)
+	default:
+		found = child.topic != ""
+		*child = node[V]{children: child.children}
+	}
+	if child.topic == "" && child.children == nil {
+		if delete(n.children, key); len(n.children) == 0 {
+			n.children = nil
+		}
+	}
+	return found
+}
+
+// visit yields the topic that ends at n, if there is one. Like the searches, it returns false once yield has.
+func (n *node[V]) visit(yield func(string, V) bool) bool {
+	return n == nil || n.topic == "" || yield(n.topic, n.value)
+}
+
+func (n *node[V]) sortedKeys() []string { return slices.Sorted(maps.Keys(n.children)) }
+
+// filtersFor yields the filters below n that match the rest of a name.
+func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool) bool {
+	if depth == depthMax {
+		for _, rest := range n.sortedKeys() {
+			if matchLevels(rest, name) && !n.children[rest].visit(yield) {
+				return false
+			}
+		}
+		return true
+	}
+	level, rest, more := strings.Cut(name, "/")
+	next := [2]*node[V]{n.children[level]}
+	if depth > 0 || !isReserved(level) {
+		next[1] = n.children["+"]
+		if !n.children["#"].visit(yield) {
+			return false
+		}
+	}
+	for _, child := range next {
+		switch {
+		case child == nil:
+		case more:
+			if !child.filtersFor(rest, depth+1, yield) {
+				return false
+			}
+		case !child.visit(yield) || !child.children["#"].visit(yield):
+			return false
+		}
+	}
+	return true
+}
+
+// namesFor yields the names at and below n that match the rest of a filter.
+func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool) bool {
+	if filter == "#" && !n.visit(yield) {
+		return false
+	}
+	level, rest, more := strings.Cut(filter, "/")
+	if level == "#" {
+		rest, more = "#", true
+	}
+	keys, wildcard := []string{level}, level == "+" || level == "#"
+	if wildcard || depth == depthMax {
+		keys = n.sortedKeys()
+	}
+	for _, key := range keys {
+		child, goOn := n.children[key], true
+		switch {
+		case child == nil, wildcard && depth == 0 && isReserved(key):
+		case depth == depthMax:
+			goOn = !matchLevels(filter, key) || child.visit(yield)
+		case more:
+			goOn = child.namesFor(rest, depth+1, yield)
+		default:
+			goOn = child.visit(yield)
+		}
+		if !goOn {
+			return false
+		}
+	}
+	return true
+}
