@@ -21,12 +21,11 @@ func TestMutexIsFreeDuringIO(t *testing.T) {
 	})
 	l, err := Open("log", Config{FS: disk, SegmentBytes: 256})
 	require.NoError(t, err)
-	l.mu.Lock()
-	l.orphaned = true // the caller does the Flusher's work, so no other goroutine takes the mutex
-	l.mu.Unlock()
+	require.NoError(t, l.flusher.Close()) // the caller does its work, so no other goroutine takes the mutex
 	for key := range uint64(40) {
 		require.NoError(t, l.Append(Record{key, make([]byte, 20)}))
 	}
+	l.SyncAsync(func(_ uint64, err error) { require.NoError(t, err) })
 	require.NoError(t, l.Sync())
 	first := l.Segments()[0]
 	r, err := l.NewReplacement(first.First, first.Last)
