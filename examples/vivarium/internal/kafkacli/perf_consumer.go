@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -14,49 +15,44 @@ import (
 
 var perfConsumerTool = &tool{
 	name: "perf-consumer", script: "kafka-consumer-perf-test", about: "measures how fast records are read", run: perfConsumer,
-	flags: []flag{
+	flags: slices.Concat([]flag{
 		bootstrapFlag,
 		{"topic", "NAME", "the topic"},
 		{"include", "REGEXP", "all topics that match"},
-		{"num-records|messages", "LONG", "how many records to read"},
 		{"group", "NAME", "the group; the default is a new one"},
 		{"from-latest", "", "start at the end, unless the group has an offset"},
-		{"timeout", "LONG", "end when no record has come for so many milliseconds; the default is 10000"},
 		{"fetch-size", "INT", "sets max.partition.fetch.bytes"},
 		{"show-detailed-stats", "", "print a line for each interval instead of one for all"},
-		{"reporting-interval", "LONG", "its milliseconds; the default is 5000"},
-		{"date-format", "PATTERN", "the default is " + defaultDateFormat},
-		{"hide-header", "", "leave out the titles"},
-		{"print-metrics", "", "print totals and rates as metrics too"},
-		{"command-property", "KEY=VALUE…", "a property of the consumer"},
-		{"command-config|consumer.config", "FILE", "properties of the consumer"},
-		{"socket-buffer-size", "INT", noEffect},
 		{"threads", "INT", noEffect},
 		{"num-fetch-threads", "INT", noEffect},
-	},
+	}, perfReadFlags),
 }
 
 var perfShareConsumerTool = &tool{
 	name: "perf-share-consumer", script: "kafka-share-consumer-perf-test", run: perfShareConsumer,
 	about: "measures how fast a member of a share group reads and accepts records",
-	flags: []flag{
+	flags: slices.Concat([]flag{
 		bootstrapFlag,
 		{"topic", "NAME", "the topic"},
-		{"num-records|messages", "LONG", "how many records to read"},
 		{"group", "NAME", "the share group; the default is perf-share-consumer"},
-		{"timeout", "LONG", "end when no record has come for so many milliseconds; the default is 10000"},
 		{"fetch-size", "INT", "sets fetch.max.bytes"},
 		{"threads", "INT", "must be 1; for more members, run the command several times"},
 		{"show-detailed-stats", "", "print a line for each interval too"},
 		{"show-consumer-stats", "", "print a line for the member too"},
-		{"reporting-interval", "LONG", "the interval's milliseconds; the default is 5000"},
-		{"date-format", "PATTERN", "the default is " + defaultDateFormat},
-		{"hide-header", "", "leave out the titles"},
-		{"print-metrics", "", "print totals and rates as metrics too"},
-		{"command-property", "KEY=VALUE…", "a property of the consumer"},
-		{"command-config|consumer.config", "FILE", "properties of the consumer"},
-		{"socket-buffer-size", "INT", noEffect},
-	},
+	}, perfReadFlags),
+}
+
+// perfReadFlags are the flags that both tools have.
+var perfReadFlags = []flag{
+	{"num-records|messages", "LONG", "how many records to read"},
+	{"timeout", "LONG", "end when no record has come for so many milliseconds; the default is 10000"},
+	{"reporting-interval", "LONG", "the milliseconds of an interval; the default is 5000"},
+	{"date-format", "PATTERN", "the default is " + defaultDateFormat},
+	{"hide-header", "", "leave out the titles"},
+	{"print-metrics", "", "print totals and rates as metrics too"},
+	{"command-property", "KEY=VALUE…", "a property of the consumer"},
+	{"command-config|consumer.config", "FILE", "properties of the consumer"},
+	{"socket-buffer-size", "INT", noEffect},
 }
 
 const (
@@ -76,6 +72,41 @@ type readMeter struct {
 
 	unassigned time.Time    // since when the member has no partitions; the consumer's callbacks own it
 	joining    atomic.Int64 // nanoseconds without partitions since the last report
+}
+
+// newMeasurement reads the flags that both tools have. group is the default of --group.
+func newMeasurement(c *call, group string) (*readMeter, *consumption, error) {
+	m := &readMeter{c: c, dateFormat: cmp.Or(c.text("date-format"), defaultDateFormat)}
+	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
+		return nil, nil, usagef("--date-format: %v", err)
+	}
+	// Ignore the group.id of the properties file: a measurement would take the records of the application that owns it.
+	c.props.set("group.id", cmp.Or(c.text("group"), group), "--group")
+	return m, &consumption{c: c, limit: c.number("num-records", 0), idle: milliseconds(c.number("timeout", 10_000))}, nil
+}
+
+// checkCounts checks the numbers that both tools take.
+func (m *readMeter) checkCounts() error {
+	return cmp.Or(m.c.oneOf("num-records"), m.c.atLeast(0, "num-records"), m.c.atLeast(1, "reporting-interval"))
+}
+
+func (m *readMeter) interval() time.Duration {
+	return milliseconds(m.c.number("reporting-interval", 5000))
+}
+
+// begin prints the titles, and shows the progress from now on.
+func (m *readMeter) begin(k *consumption, titles string) {
+	if !m.c.has("hide-header") {
+		m.c.printf("%s\n", titles)
+	}
+	m.c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
+}
+
+// printTotals prints the metrics of a measurement that took d.
+func (m *readMeter) printTotals(group, clientID string, d time.Duration) {
+	printMetrics(m.c, group, clientID, map[string]float64{
+		"records-consumed-total": float64(m.records), "records-consumed-rate": perSecond(m.records, d),
+	})
 }
 
 func (m *readMeter) date(t time.Time) string {
@@ -105,11 +136,6 @@ func (m *readMeter) report(now time.Time) {
 }
 
 func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
-	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
-		return mq.ConsumerConfig{}, usagef("--date-format: %v", err)
-	}
-	// Ignore the group.id of the properties file: a measurement would move the offsets of the application that owns it.
-	c.props.set("group.id", cmp.Or(c.text("group"), fmt.Sprint("perf-consumer-", rand.Uint32())), "--group")
 	cfg, err := consumerConfig(c.props, "earliest")
 	if cfg.AutoOffsetReset = mq.ResetEarliest; c.has("from-latest") {
 		cfg.AutoOffsetReset = mq.ResetLatest
@@ -125,27 +151,26 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 			m.unassigned = time.Time{}
 		}
 	}
-	return cfg, cmp.Or(c.oneOf("topic", "include"), c.oneOf("num-records"), c.atLeast(0, "num-records"), c.atLeast(1, "reporting-interval"), err)
+	return cfg, cmp.Or(c.oneOf("topic", "include"), m.checkCounts(), err)
 }
 
 func perfConsumer(c *call) error {
-	m := &readMeter{c: c, dateFormat: cmp.Or(c.text("date-format"), defaultDateFormat)}
-	cfg, err := perfConsumerConfig(c, m)
+	m, k, err := newMeasurement(c, fmt.Sprint("perf-consumer-", rand.Uint32()))
 	if err != nil {
 		return err
 	}
-	k := &consumption{c: c, cfg: cfg, limit: c.number("num-records", 0), idle: milliseconds(c.number("timeout", 10_000)), each: m.add}
+	if k.cfg, err = perfConsumerConfig(c, m); err != nil {
+		return err
+	}
+	k.each = m.add
 	if err := k.connect(perfConsumerID); err != nil {
 		return err
 	}
 	titles := "start.time, end.time"
 	if c.has("show-detailed-stats") {
-		titles, m.every = "time, threadId", milliseconds(c.number("reporting-interval", 5000))
+		titles, m.every = "time, threadId", m.interval()
 	}
-	if !c.has("hide-header") {
-		c.printf("%s, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec\n", titles)
-	}
-	c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
+	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
 	began := time.Now()
 	m.reported.since, m.unassigned = began, began
 	if err := k.run(); errors.Is(err, errIdle) {
@@ -157,9 +182,7 @@ func perfConsumer(c *call) error {
 	if m.every == 0 {
 		m.report(ended)
 	}
-	printMetrics(c, "consumer-fetch-manager-metrics", perfConsumerID, map[string]float64{
-		"records-consumed-total": float64(m.records), "records-consumed-rate": perSecond(m.records, ended.Sub(began)),
-	})
+	m.printTotals("consumer-fetch-manager-metrics", perfConsumerID, ended.Sub(began))
 	return nil
 }
 
@@ -177,30 +200,24 @@ func (m *readMeter) shareFigures(from tally, now time.Time) string {
 }
 
 func perfShareConsumer(c *call) error {
-	m := &readMeter{c: c, dateFormat: cmp.Or(c.text("date-format"), defaultDateFormat)}
-	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
-		return usagef("--date-format: %v", err)
+	m, k, err := newMeasurement(c, c.tool.name)
+	if err != nil {
+		return err
 	}
 	if c.number("threads", 1) != 1 {
 		return usagef("--threads %s: this program runs one member; for more, run it several times", c.text("threads"))
 	}
-	// Ignore the group.id of the properties file: a measurement would take the records of the application that owns it.
-	c.props.set("group.id", cmp.Or(c.text("group"), c.tool.name), "--group")
-	k := &consumption{c: c, limit: c.number("num-records", 0), idle: milliseconds(c.number("timeout", 10_000))}
 	member, err := newShareMember(k, "")
-	if err := cmp.Or(c.oneOf("topic"), c.oneOf("num-records"), c.atLeast(0, "num-records"), c.atLeast(1, "reporting-interval"), err); err != nil {
+	if err := cmp.Or(c.oneOf("topic"), m.checkCounts(), err); err != nil {
 		return err
 	}
 	if err := k.connect(perfShareConsumerID); err != nil {
 		return err
 	}
 	c.release = kafka4 // older releases have no such script
-	if !c.has("hide-header") {
-		c.printf("start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms\n")
-	}
-	c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
+	m.begin(k, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
 	began := tally{since: time.Now()}
-	detailed, every, last := c.has("show-detailed-stats"), milliseconds(c.number("reporting-interval", 5000)), began
+	detailed, every, last := c.has("show-detailed-stats"), m.interval(), began
 	member.judge = func(r *mq.Record, _ int) (int8, error) {
 		err := m.add(r)
 		if detailed && time.Since(last.since) >= every {
@@ -221,8 +238,6 @@ func perfShareConsumer(c *call) error {
 		k.printTimeout()
 	}
 	c.printf("%s\n", m.shareFigures(began, k.ended))
-	printMetrics(c, "consumer-share-fetch-manager-metrics", perfShareConsumerID, map[string]float64{
-		"records-consumed-total": float64(m.records), "records-consumed-rate": perSecond(m.records, k.ended.Sub(began.since)),
-	})
+	m.printTotals("consumer-share-fetch-manager-metrics", perfShareConsumerID, k.ended.Sub(began.since))
 	return nil
 }
