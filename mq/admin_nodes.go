@@ -97,17 +97,9 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 
 // planSpread returns the new replicas of the partitions that are to move.
 func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, error) {
-	topics, err := c.Topics(ctx)
+	topics, racks, err := c.topicsAndRacks(ctx)
 	if err != nil {
 		return nil, err
-	}
-	cluster, err := c.Cluster(ctx)
-	if err != nil {
-		return nil, err
-	}
-	racks := map[int32]string{}
-	for _, b := range cluster.Brokers {
-		racks[b.ID] = b.Rack
 	}
 	next := make([][][]int32, len(topics))
 	for i, t := range topics {

@@ -51,17 +51,9 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 	if err != nil {
 		return nil, err
 	}
-	topics, err := c.Topics(ctx)
+	topics, racks, err := c.topicsAndRacks(ctx)
 	if err != nil {
 		return nil, err
-	}
-	cluster, err := c.Cluster(ctx)
-	if err != nil {
-		return nil, err
-	}
-	racks := map[int32]string{}
-	for _, b := range cluster.Brokers {
-		racks[b.ID] = b.Rack
 	}
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
@@ -104,6 +96,23 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 		return left, nil
 	}
 	return left, c.Reassign(ctx, plan)
+}
+
+// topicsAndRacks returns what a plan of reassignments starts from: all topics, and the rack of each live broker.
+func (c *Client) topicsAndRacks(ctx context.Context) ([]TopicInfo, map[int32]string, error) {
+	topics, err := c.Topics(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster, err := c.Cluster(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	racks := map[int32]string{}
+	for _, b := range cluster.Brokers {
+		racks[b.ID] = b.Rack
+	}
+	return topics, racks, nil
 }
 
 // Reassignment describes a partition that is being moved to other brokers.
