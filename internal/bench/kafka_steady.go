@@ -44,8 +44,8 @@ func steadyRows() []Row {
 
 func recordsIn(d time.Duration) int { return int(d.Seconds() * steadyRate) }
 
-// produceSteadily runs ProducerPerformance for warm and then for dur. It returns the 99th percentile of the latencies in dur, in whole
-// milliseconds.
+// produceSteadily runs ProducerPerformance for warm and then for dur. It returns the 99th percentile of the latencies
+// in dur, in whole milliseconds.
 func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Duration) (p99 float64, err error) {
 	jars, err := kafkaJars(ctx, "kafka-tools-"+kafkaRelease, strings.Replace(maven.KafkaPOM(kafkaRelease), "kafka_2.13", "kafka-tools", 1))
 	if err != nil {
@@ -80,8 +80,9 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 	return strconv.ParseFloat(text, 64)
 }
 
-// warmSteadily repeats the measurement, each time with a new topic, for env.Warm. It goes on, for as long again at most, while the
-// figure still falls by a tenth: on busy cores the compiler needs longer, and its time would count as Kafka's.
+// warmSteadily repeats the measurement, each time with a new topic, for env.Warm. It goes on, for as long again at
+// most, while the figure still falls by a tenth: on busy cores the compiler needs longer, and its time would count as
+// Kafka's.
 func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 	last, falling := math.Inf(1), true
 	for begin := time.Now(); time.Since(begin) < env.Warm || falling && time.Since(begin) < 2*env.Warm; {
@@ -98,7 +99,8 @@ func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 	return nil
 }
 
-// steadyCost returns the milliseconds of user and system time that the brokers' processes take for a second of the steady load.
+// steadyCost returns the milliseconds of user and system time that the brokers' processes take for a second of the
+// steady load.
 func steadyCost(ctx context.Context, env *Env, k *kafka, dur time.Duration) (float64, error) {
 	used := func() (total time.Duration, err error) {
 		for _, b := range k.brokers {
@@ -124,8 +126,9 @@ func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	}}, nil
 }
 
-// threeSteadyFiles appends the steady load to three files, and returns the 99th percentile of the milliseconds from when a batch is
-// due until all three have synced it. Each file takes all batches that are due with one write and one sync.
+// threeSteadyFiles appends the steady load to three files, and returns the 99th percentile of the milliseconds from
+// when a batch is due until all three have synced it. Each file takes all batches that are due with one write and one
+// sync.
 func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
 	const interval = time.Second * batchBytes / (steadyRate * steadyBytes)
 	dir, remove, err := env.TempDir()
