@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -17,22 +18,46 @@ type Kind struct {
 	Name string
 	// N is a number that takes long enough to be measured.
 	N   int
-	run func(ctx context.Context, cluster *mq.Cluster, c *mq.Client, n int) error
+	run step
+	// prepare, if there is one, comes before run and is not measured.
+	prepare step
 }
 
-// Kinds are all of them. Quotas and ACLs are created with one request each.
+type step func(ctx context.Context, cluster *mq.Cluster, c *mq.Client, n int) error
+
+// Kinds are all of them. Quotas and ACLs are created and deleted with one request each.
 var Kinds = []Kind{
-	{"quotas", 300, singly(func(ctx context.Context, c *mq.Client, name string) error {
+	{Name: "quotas", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
 		return c.AlterQuotas(ctx, mq.QuotaEntity{User: name}, mq.ConfigChange{Name: "producer_byte_rate", Value: "1000000"})
 	})},
-	{"acls", 300, singly(func(ctx context.Context, c *mq.Client, name string) error {
-		return c.CreateACLs(ctx, mq.ACL{Principal: "User:" + name, Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: name})
+	{Name: "acls", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
+		return c.CreateACLs(ctx, writer(name, name))
 	})},
-	{"acls-of-one-topic", 100, singly(func(ctx context.Context, c *mq.Client, name string) error {
-		return c.CreateACLs(ctx, mq.ACL{Principal: "User:" + name, Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: "t"})
+	{Name: "acls-of-one-topic", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
+		return c.CreateACLs(ctx, writer(name, "t"))
 	})},
-	{"ordered-messages", 5000, drainOrdered},
-	{"compacted-keys", 300_000, compactKeys},
+	{Name: "acls-deleted", N: 300, prepare: createWriters, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
+		deleted, err := c.DeleteACLs(ctx, mq.ACLFilter(writer(name, "t")))
+		if err == nil && len(deleted) != 1 {
+			err = fmt.Errorf("%d ACLs of %s were deleted", len(deleted), name)
+		}
+		return err
+	})},
+	{Name: "ordered-messages", N: 5000, run: drainOrdered},
+	{Name: "compacted-keys", N: 300_000, run: compactKeys},
+}
+
+func writer(user, topic string) mq.ACL {
+	return mq.ACL{Principal: "User:" + user, Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: topic}
+}
+
+// createWriters lets the users that singly names write to the topic. Their order in its list is another.
+func createWriters(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) error {
+	var all []mq.ACL
+	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(n) {
+		all = append(all, writer(fmt.Sprint("u", i), "t"))
+	}
+	return c.CreateACLs(ctx, all...)
 }
 
 // Seconds returns the processor time that n of the kind take on a new broker.
@@ -53,15 +78,20 @@ func (k Kind) Seconds(ctx context.Context, n int) (float64, error) {
 	if err := c.CreateTopic(ctx, mq.TopicSpec{Name: "t", Partitions: 1, Configs: map[string]string{"segment.bytes": "1048576"}}); err != nil {
 		return 0, err
 	}
+	if k.prepare != nil {
+		if err := k.prepare(ctx, cluster, c, n); err != nil {
+			return 0, err
+		}
+	}
 	began := ownSeconds()
 	err = k.run(ctx, cluster, c, n)
 	return ownSeconds() - began, err
 }
 
-func singly(create func(ctx context.Context, c *mq.Client, name string) error) func(context.Context, *mq.Cluster, *mq.Client, int) error {
+func singly(change func(ctx context.Context, c *mq.Client, name string) error) step {
 	return func(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) (err error) {
 		for i := 0; i < n && err == nil; i++ {
-			err = create(ctx, c, fmt.Sprint("u", i))
+			err = change(ctx, c, fmt.Sprint("u", i))
 		}
 		return err
 	}

@@ -2,7 +2,7 @@
 // The client runs in the same process, and is included.
 //
 //	cd internal/bench
-//	go run ./cmd/grow             # all kinds, half a minute
+//	go run ./cmd/grow             # all kinds, under a minute
 //	go run ./cmd/grow -kind quotas -n 1000
 package main
 
@@ -14,6 +14,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/bench"
 )
+
+// smallRuns is how many runs of the smaller number are averaged. One alone is too short to be steady.
+const smallRuns = 5
 
 func main() {
 	only := flag.String("kind", "", "measure only this kind")
@@ -29,9 +32,13 @@ func main() {
 		}
 		var seconds [2]float64
 		for i, n := range []int{kind.N, 10 * kind.N} {
-			var err error
-			if seconds[i], err = kind.Seconds(context.Background(), n); err != nil {
-				log.Fatalf("%d %s: %v", n, kind.Name, err)
+			runs := []int{smallRuns, 1}[i]
+			for range runs {
+				s, err := kind.Seconds(context.Background(), n)
+				if err != nil {
+					log.Fatalf("%d %s: %v", n, kind.Name, err)
+				}
+				seconds[i] += s / float64(runs)
 			}
 		}
 		fmt.Printf("%-18s %8d: %.3f s  %9d: %.3f s  %.1f times\n", kind.Name, kind.N, seconds[0], 10*kind.N, seconds[1], seconds[1]/seconds[0])
