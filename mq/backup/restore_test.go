@@ -288,6 +288,23 @@ func TestPurgedCancelledAndStagedMessages(t *testing.T) {
 	})
 }
 
+func TestJournalOfACLsIsRestored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: withACLs}
+		ctx, client := t.Context(), mqtest.Start(t, cfg).Connect()
+		for _, user := range []string{strings.Repeat("x", 17000), "ann", "eve"} {
+			require.NoError(t, client.CreateACLs(ctx, mq.ACL{Principal: "User:" + user, Permission: mq.ACLDeny, Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "a"}))
+		}
+		var stream bytes.Buffer
+		must(backup.Write(ctx, client, &stream, backup.Config{}))(t)
+		require.True(t, slices.ContainsFunc(frames(t, stream.Bytes()), func(f frame) bool { return bytes.Contains(f.payload, []byte(`+{"principal":"User:eve"`)) }))
+		file := t.TempDir() + "/backup"
+		require.NoError(t, os.WriteFile(file, stream.Bytes(), 0o600))
+		got := must(mqtest.StartFrom(t, file, cfg).Connect().DescribeACLs(ctx, mq.ACLFilter{}))(t)
+		require.Equal(t, must(client.DescribeACLs(ctx, mq.ACLFilter{}))(t), got)
+	})
+}
+
 func TestDeletedRecordsAreNotInABackup(t *testing.T) {
 	for _, f := range frames(t, must(os.ReadFile(golden))(t)) {
 		require.NotContains(t, string(f.payload), "forget me")

@@ -142,6 +142,8 @@ func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 		return b, errors.New("the resource's name is empty")
 	case b.Type == Cluster && b.Name != ClusterName:
 		return b, fmt.Errorf("the cluster's name is %s, not %.100q", ClusterName, b.Name)
+	case b.Principal == markPrincipal:
+		return b, fmt.Errorf("the principal %s is reserved", markPrincipal)
 	}
 	return b, b.check()
 }

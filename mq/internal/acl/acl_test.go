@@ -47,9 +47,9 @@ func TestSetJudgesAsTheList(t *testing.T) {
 			require.True(t, ok)
 			e := b.Entry
 			e.Host = strings.Replace(e.Host, "::1", "0:0:0:0:0:0:0:1", 1)
-			list, err := set.List(r).Read(with(set.List(r), e).Value())
+			stored, err := Stored{}.WithValue(Encode(append(set.List(r).Select(everything), e)))
 			require.NoError(t, err)
-			set.Put(r, list)
+			set.Put(r, stored.List())
 			all = append(all, b)
 		}
 		c, some := Client{"User:a", "::1"}, false
@@ -77,6 +77,13 @@ func TestZnodes(t *testing.T) {
 		_, ok := ParsePath(path)
 		require.False(t, ok, path)
 	}
+}
+
+func TestPrincipalOfTheMarkIsReserved(t *testing.T) {
+	_, err := Created(&kmsg.CreateACLsRequestCreation{
+		ResourceType: Topic, ResourcePatternType: Literal, ResourceName: "a", Principal: markPrincipal, Host: "7", Operation: All, PermissionType: Deny,
+	})
+	require.ErrorContains(t, err, "reserved")
 }
 
 func FuzzDecode(f *testing.F) {

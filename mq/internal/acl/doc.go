@@ -4,7 +4,25 @@
 //	/kafka-acl/Topic/orders                  {"version":1,"acls":[{"principal":"User:a","permissionType":"Allow","operation":"Read","host":"*"}]}
 //	/kafka-acl-extended/prefixed/Topic/ord   the same, for every topic whose name begins so
 //
-// A List keeps a znode's value, so that a change decodes only the entries that differ.
-//
 // A znode that cannot be read might hold a denial, so it denies everything about its resource. The package is pure.
+//
+// # Journals
+//
+// Kafka's znode has all ACLs of a resource, so n changes would write n² entries. A series of changes to a long list
+// therefore goes to a second znode, the journal, with a line for each entry that is added or removed:
+//
+//	/kafka-acl-extended/journals/%2Fkafka-acl%2FTopic%2Forders
+//	-{"principal":"Vivarium:journal","permissionType":"Deny","operation":"All","host":"4294967338"}
+//	-{"principal":"User:*","permissionType":"Deny","operation":"All","host":"*"}
+//	+{"principal":"User:b","permissionType":"Deny","operation":"Read","host":"*"}
+//
+// The multi that begins a journal adds two entries to Kafka's znode, which the journal's first lines remove again:
+//
+//   - The mark, whose host is the journal's id. A journal counts only while Kafka's znode holds its mark, so it is
+//     never applied to an earlier or a later list.
+//   - The guard, which denies everybody everything. A reader that lacks the journal, such as an earlier release,
+//     therefore misses no denial. If the list has that entry as an ACL of its own, the journal does not remove it.
+//
+// To fold a journal is to write the resulting list to Kafka's znode, and to delete the journal or begin the next in the
+// same multi. Each write is conditional on the versions of both znodes.
 package acl

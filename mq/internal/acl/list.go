@@ -1,7 +1,6 @@
 package acl
 
 import (
-	"bytes"
 	"cmp"
 	"iter"
 	"slices"
@@ -9,23 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
-// The parts of what Encode writes. JSON escapes the quotes within a string, so opening occurs only where an entry
-// begins.
-const (
-	header  = `{"version":1,"acls":[`
-	trailer = `]}`
-	opening = `{"principal":`
-)
-
-// removalsMax is how many entries are cut out of a value one by one. For more it is cheaper to encode the rest.
-const removalsMax = 16
-
 // List is the ACLs of one resource. It is immutable, and the zero value has none.
-//
-// Kafka keeps them all in one znode, which every change rewrites. A List keeps that value, so that a change encodes and
-// decodes only the entries that differ, and merely copies the others.
 type List struct {
-	value []byte // as Encode writes it
 	// by has the entries by principal and canonical host.
 	by hashtrie.Map[string, hashtrie.Map[string, []Entry]]
 }
@@ -36,8 +20,11 @@ type Change struct {
 	Add    []Entry
 }
 
-// Value returns the value of the resource's znode; nil without entries. It must not be changed.
-func (l List) Value() []byte { return l.value }
+// edit adds an entry unless it is there, or removes it.
+type edit struct {
+	Entry
+	add bool
+}
 
 // Select returns the entries that a filter selects, ordered by principal and host.
 func (l List) Select(f *Filter) (found []Entry) {
@@ -65,108 +52,44 @@ func matching[V any](m hashtrie.Map[string, V], key *string) iter.Seq2[string, V
 	return func(yield func(string, V) bool) { yield(*key, m.Get(*key)) }
 }
 
-// Apply returns the list after a change, and the entries that it has removed.
-func (l List) Apply(c Change) (_ List, removed []Entry) {
-	if c.Remove != nil {
-		removed = l.Select(c.Remove)
-		l = l.cut(removed)
+// Removed returns the entries that a change would remove.
+func (l List) Removed(c Change) []Entry {
+	if c.Remove == nil {
+		return nil
 	}
-	var added []Entry
-	for _, e := range c.Add {
-		if !slices.Contains(l.alike(e), e) {
-			l.index(e)
-			added = append(added, e)
-		}
-	}
-	switch {
-	case added == nil:
-	case l.value == nil:
-		l.value = Encode(added)
-	default:
-		l.value = bytes.Join([][]byte{l.value[:len(l.value)-len(trailer)], Encode(added)[len(header):]}, []byte(","))
-	}
-	return l, removed
+	return slices.DeleteFunc(l.Select(c.Remove), func(e Entry) bool { return slices.Contains(c.Add, e) })
 }
 
-// cut returns the list without some of its entries.
-func (l List) cut(entries []Entry) List {
-	for _, e := range entries {
-		l.unindex(e)
+// Shows reports whether a change would leave the list as it is.
+func (l List) Shows(c Change) bool { return len(l.edits(c)) == 0 }
+
+// edits returns what a change would do to the list.
+func (l List) edits(c Change) (edits []edit) {
+	for _, e := range l.Removed(c) {
+		edits = append(edits, edit{Entry: e})
 	}
-	if len(entries) > removalsMax || l.by.Len() == 0 {
-		l.value = Encode(l.Select(&Filter{Operation: anything, PermissionType: anything}))
-		return l
-	}
-	for _, e := range entries {
-		before, after, _ := bytes.Cut(l.value, body(Encode([]Entry{e})))
-		if after[0] == ',' {
-			after = after[1:]
-		} else {
-			before = before[:len(before)-1]
+	for _, e := range c.Add {
+		if !l.has(e) {
+			edits = append(edits, edit{Entry: e, add: true})
 		}
-		l.value = bytes.Join([][]byte{before, after}, nil)
+	}
+	return edits
+}
+
+func (l List) edited(edits []edit) List {
+	for _, e := range edits {
+		if e.add && !l.has(e.Entry) {
+			l.index(e.Entry)
+		}
+		for !e.add && l.has(e.Entry) { // another program may have written it twice
+			l.unindex(e.Entry)
+		}
 	}
 	return l
 }
 
-// Read returns the list that a value of the resource's znode holds, and may keep value. The more that has in common
-// with l, the less is decoded. With an error the list is Closed.
-func (l List) Read(value []byte) (List, error) {
-	if bytes.Equal(value, l.value) {
-		return l, nil
-	}
-	if l.value != nil && bytes.HasPrefix(value, []byte(header)) && bytes.HasSuffix(value, []byte(trailer)) {
-		was, now := differing(body(l.value), body(value))
-		if added, ok := decodeRun(now); ok {
-			removed, _ := decodeRun(was)
-			for _, e := range removed {
-				l.unindex(e)
-			}
-			for _, e := range added {
-				l.index(e)
-			}
-			l.value = value
-			return l, nil
-		}
-	}
-	entries, err := Decode(value)
-	l = List{value: Encode(entries)}
-	for _, e := range entries {
-		l.index(e)
-	}
-	return l, err
-}
-
-// body returns the entries of a value, with commas between them.
-func body(value []byte) []byte { return value[len(header) : len(value)-len(trailer)] }
-
-// differing drops whole entries that two bodies have in common from both ends, and leaves at least one.
-func differing(a, b []byte) (_, _ []byte) {
-	const step = 256 // bytes that are compared at once
-	between := []byte("," + opening)
-	same := 0
-	for same+step <= min(len(a), len(b)) && bytes.Equal(a[same:same+step], b[same:same+step]) {
-		same += step
-	}
-	if i := bytes.LastIndex(a[:same], between); i >= 0 {
-		a, b = a[i+1:], b[i+1:]
-	}
-	same = 0
-	for same+step <= min(len(a), len(b)) && bytes.Equal(a[len(a)-same-step:len(a)-same], b[len(b)-same-step:len(b)-same]) {
-		same += step
-	}
-	if i := bytes.Index(a[len(a)-same:], between); i >= 0 {
-		a, b = a[:len(a)-same+i], b[:len(b)-same+i]
-	}
-	return a, b
-}
-
-// decodeRun reads a part of a body. It returns false unless that is one or more entries exactly as Encode writes them.
-func decodeRun(run []byte) ([]Entry, bool) {
-	value := slices.Concat([]byte(header), run, []byte(trailer))
-	entries, err := Decode(value)
-	return entries, err == nil && bytes.Equal(Encode(entries), value)
-}
+func (l List) empty() bool      { return l.by.Len() == 0 }
+func (l List) has(e Entry) bool { return slices.Contains(l.alike(e), e) }
 
 // alike returns the entries with the same principal and canonical host.
 func (l List) alike(e Entry) []Entry { return l.by.Get(e.Principal).Get(CanonicalHost(e.Host)) }
@@ -189,7 +112,7 @@ func (l *List) unindex(e Entry) {
 }
 
 func (l List) judge(c Client, op Operation) Verdict {
-	if l.value == nil {
+	if l.empty() {
 		return NoACL
 	}
 	v := NotAllowed

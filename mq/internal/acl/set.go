@@ -50,7 +50,7 @@ func (s *Set) Put(r Resource, l List) {
 			s.named = s.named.With(principal, resources)
 		}
 	}
-	if l.value == nil {
+	if l.empty() {
 		s.lists = s.lists.Without(r)
 		return
 	}
@@ -80,7 +80,7 @@ func (s *Set) Resources(f *Filter) []Resource {
 	if f.ResourceName != nil && f.ResourcePatternType != kmsg.ACLResourcePatternTypeMatch {
 		for t := range Types {
 			for _, r := range [...]Resource{{Type(t), Literal, *f.ResourceName}, {Type(t), Prefixed, *f.ResourceName}} {
-				if r.Fits(f) && s.List(r).value != nil {
+				if r.Fits(f) && !s.List(r).empty() {
 					found = append(found, r)
 				}
 			}

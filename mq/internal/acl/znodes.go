@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -17,6 +18,18 @@ func (r Resource) Path() string {
 		root = layout.PrefixedACLsPath
 	}
 	return root + "/" + Types[r.Type] + "/" + r.Name
+}
+
+// JournalPath is the znode with the resource's journal, if it has one.
+func (r Resource) JournalPath() string {
+	return layout.ACLJournalsPath + "/" + url.PathEscape(r.Path())
+}
+
+// ParseJournalPath returns the resource of a journal; false if the znode is none.
+func ParseJournalPath(path string) (Resource, bool) {
+	of, _ := url.PathUnescape(strings.TrimPrefix(path, layout.ACLJournalsPath+"/"))
+	r, ok := ParsePath(of)
+	return r, ok && r.JournalPath() == path
 }
 
 // Parents are the znodes above those of resources, and of announcements.

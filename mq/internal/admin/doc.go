@@ -4,7 +4,7 @@
 // the change.
 //
 // An [Admin] owns a block of producer ids and the set of topics that it is creating automatically, with one goroutine
-// for each.
+// for each. The broker gives it one more goroutine, for [Admin.KeepFoldingACLs].
 //
 // A broker's configurations are written in Kafka's format, with Kafka's notification below /config/changes, which stays
 // for 15 minutes. Nothing is restarted or sent: each broker applies what its next image shows, so what Apache Kafka's

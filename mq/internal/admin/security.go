@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -27,77 +27,77 @@ const (
 	securityPathMax = 4 << 10
 )
 
-// UpdateACLs implements backend.Security.
-func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
-	img := a.Image()
-	known := img.ACLs.List(r)
-	var next acl.List
-	u := znodeUpdate{
-		path: r.Path(), known: known.Value(), knownZxid: img.ACLZxid(r),
-		change: func(data []byte) ([]byte, backend.Outcome) {
-			list, _ := known.Read(data) // an unreadable value decodes as a denial, which can be deleted
-			var gone []acl.Entry
-			next, gone = list.Apply(change)
-			if removed = append(removed, gone...); bytes.Equal(next.Value(), list.Value()) {
-				return data, backend.Outcome{}
-			}
-			return next.Value(), backend.Outcome{}
-		},
-		shown: func(img *meta.Image) bool { return bytes.Equal(img.ACLs.List(r).Value(), next.Value()) },
-	}
-	u.notificationPrefix, u.notification = r.Announcement()
-	out := a.update(ctx, &u)
-	return removed, out
-}
-
 // UpdateClientConfig implements backend.Security.
 func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) backend.Outcome) backend.Outcome {
 	var next map[string]string
-	return a.update(ctx, &znodeUpdate{
-		path:               e.Path(),
-		notificationPrefix: layout.ConfigChangePrefix,
-		notification:       layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(e.Path(), "/config/")}),
-		change: func(data []byte) (_ []byte, out backend.Outcome) {
-			var err error
-			if next, err = layout.DecodeSecretConfig(data); err != nil {
-				return nil, backend.Outcome{Code: kerr.UnknownServerError, Text: e.Path() + ": " + err.Error()}
-			}
-			if out = change(next); len(next) == 0 {
-				return nil, out
-			}
-			return layout.EncodeConfig(next), out
-		},
-		shown: func(img *meta.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) },
-	})
-}
-
-// znodeUpdate is a conditional write of one znode, with Apache Kafka's change notification. A nil value deletes the
-// znode.
-type znodeUpdate struct {
-	path               string
-	notificationPrefix string
-	notification       []byte
-	change             func(data []byte) ([]byte, backend.Outcome)
-	shown              func(*meta.Image) bool
-	// known, if it is not nil, stands for the znode's value while that has the mzxid knownZxid.
-	known     []byte
-	knownZxid int64
-}
-
-// read returns the znode's value. It does not transfer a value that is known: a list of ACLs may be long.
-func (u *znodeUpdate) read(ctx context.Context, c *zk.Client) ([]byte, zk.Stat, error) {
-	if u.known != nil {
-		if stat, err := c.Exists(ctx, u.path); err == nil && stat.Mzxid == u.knownZxid {
-			return u.known, stat, nil
+	try := func(ctx context.Context, session *zksession.Session) (out backend.Outcome, _ error) {
+		stored, stat, err := session.ZK.Get(ctx, e.Path())
+		z, err := znodeOf(e.Path(), zk.OpResult{Data: stored, Stat: stat, Err: err})
+		if err != nil {
+			return out, err
 		}
+		if next, err = layout.DecodeSecretConfig(z.data); err != nil {
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: z.path + ": " + err.Error()}, nil
+		}
+		var data []byte
+		if out = change(next); len(next) > 0 {
+			data = layout.EncodeConfig(next)
+		}
+		switch {
+		case out.Code != kerr.None, bytes.Equal(data, z.data):
+			return out, nil
+		case len(data) > max(securityBytesMax, len(z.data)):
+			return tooLarge(z.path, len(data)), nil
+		}
+		notification := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(z.path, "/config/")})
+		return out, a.writeAndNotify(ctx, session, layout.ConfigChangePrefix, notification, znodeWrite{z, data})
 	}
-	return c.Get(ctx, u.path)
+	return a.update(ctx, e.Path(), try, func(img *meta.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) })
 }
 
-// update writes an update, which any broker may do, and waits until the image shows it.
-func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
-	if zk.ValidatePath(u.path) != nil || len(u.path) > securityPathMax {
-		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", u.path)}
+func tooLarge(path string, size int) backend.Outcome {
+	return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", path, size, securityBytesMax)}
+}
+
+// znode is what a read has found at a path.
+type znode struct {
+	path    string
+	data    []byte
+	stat    zk.Stat
+	missing bool
+}
+
+func znodeOf(path string, read zk.OpResult) (znode, error) {
+	if errors.Is(read.Err, zk.ErrNoNode) {
+		return znode{path: path, missing: true}, nil
+	}
+	return znode{path: path, data: read.Data, stat: read.Stat}, read.Err
+}
+
+// znodeWrite replaces the value of a znode, unless that has changed since it was read. A nil value deletes the znode.
+type znodeWrite struct {
+	znode
+	next []byte
+}
+
+func (w *znodeWrite) op(cfg *brokercfg.Config) zk.Op {
+	switch {
+	case w.missing:
+		return zksession.CreateOp(cfg, w.path, w.next, zk.Persistent)
+	case w.next == nil && w.stat.NumChildren == 0:
+		return zk.DeleteOp(w.path, w.stat.Version)
+	}
+	return zk.SetOp(w.path, w.next, w.stat.Version)
+}
+
+// attempt reads znodes, and writes them on the condition that they are unchanged.
+type attempt func(context.Context, *zksession.Session) (backend.Outcome, error)
+
+// update repeats an attempt to change the znode at path, which any broker may do, until no other write comes between.
+// Then it waits until the image shows the change.
+func (a *Admin) update(ctx context.Context, path string, try attempt, shown func(*meta.Image) bool) backend.Outcome {
+	if zk.ValidatePath(path) != nil || len(path) > securityPathMax {
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", path)}
 	}
 	session := a.view.Session()
 	if session == nil {
@@ -106,13 +106,17 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	for {
-		out, err := a.try(ctx, session, u)
+		var out backend.Outcome
+		err := session.ZK.Sync(ctx, "/") // or a stale value could make a revocation seem needless
+		if err == nil {
+			out, err = try(ctx, session)
+		}
 		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
 		switch {
 		case out.Code != kerr.None:
 			return out
 		case err == nil:
-			a.awaitImage(ctx, u.shown)
+			a.awaitImage(ctx, shown)
 			return out
 		case ctx.Err() != nil || session.ZK.Err() != nil:
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
@@ -123,39 +127,27 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	}
 }
 
-func (a *Admin) try(ctx context.Context, session *zksession.Session, u *znodeUpdate) (out backend.Outcome, err error) {
-	c := session.ZK
-	if err := c.Sync(ctx, "/"); err != nil { // or a stale value could make a revocation seem needless
-		return out, err
-	}
-	data, stat, err := u.read(ctx, c)
-	missing := errors.Is(err, zk.ErrNoNode)
-	if err != nil && !missing {
-		return out, err
-	}
-	next, out := u.change(data)
-	var op zk.Op
-	switch {
-	case out.Code != kerr.None, bytes.Equal(next, data):
-		return out, nil
-	case len(next) > max(securityBytesMax, len(data)):
-		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
-	case missing:
-		op = zksession.CreateOp(a.cfg, u.path, next, zk.Persistent)
-	case next == nil && stat.NumChildren == 0:
-		op = zk.DeleteOp(u.path, stat.Version)
-	default:
-		op = zk.SetOp(u.path, next, stat.Version)
-	}
-	write := []zk.Op{op, zksession.CreateOp(a.cfg, u.notificationPrefix, u.notification, zk.PersistentSequential)}
-	results, err := session.Write(ctx, u.path, next, write...)
-	if errors.Is(err, zk.ErrNoNode) {
-		if err = zksession.EnsurePaths(ctx, a.cfg, c, path.Dir(u.path), path.Dir(u.notificationPrefix)); err == nil {
-			results, err = session.Write(ctx, u.path, next, write...)
+// writeAndNotify executes writes in one multi with Apache Kafka's change notification, a sequential znode.
+func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, prefix string, notification []byte, writes ...znodeWrite) error {
+	var ops []zk.Op
+	parents := []string{path.Dir(prefix)}
+	for _, w := range writes {
+		if ops = append(ops, w.op(a.cfg)); w.missing {
+			parents = append(parents, path.Dir(w.path))
 		}
 	}
-	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // every 50th time, since it reads many notifications
-		a.expireNotifications(ctx, c, path.Dir(u.notificationPrefix))
+	ops = append(ops, zksession.CreateOp(a.cfg, prefix, notification, zk.PersistentSequential))
+	results, err := session.Write(ctx, writes[0].path, writes[0].next, ops...)
+	if errors.Is(err, zk.ErrNoNode) {
+		if err = zksession.EnsurePaths(ctx, a.cfg, session.ZK, parents...); err == nil {
+			results, err = session.Write(ctx, writes[0].path, writes[0].next, ops...)
+		}
 	}
-	return out, err
+	if err != nil {
+		return err
+	}
+	if name := results[len(writes)].Path; strings.HasSuffix(name, "00") || strings.HasSuffix(name, "50") {
+		a.expireNotifications(ctx, session.ZK, path.Dir(prefix)) // every 50th time, since it reads many notifications
+	}
+	return nil
 }

@@ -130,6 +130,7 @@ func (b *Broker) start(ctx context.Context) error {
 		b.cfg.Logger.Warn(open)
 	}
 	b.wg.Go(func() { b.keepAlive(session) })
+	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
 	return b.view.Await(ctx, func(img *meta.Image) bool {
 		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // perhaps no longer the first session
 		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
@@ -196,6 +197,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 	b.groups.shards.Retire() // or Drain would wait for joins, which last as long as members like
 	b.txns.shards.Retire()
 	err := b.server.Drain(ctx)
+	b.admin.FoldACLs(ctx) // an earlier release may be the next to start
 	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
 }
 

@@ -138,7 +138,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true, Repairs: true,
 			Management: true, Passes: true, Removals: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
-			StagedDelays: true, KeyBacklogs: true, Backups: true,
+			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,
 		}},
 	})
 }

@@ -473,45 +473,6 @@ func TestConcurrentChangesOfACLsKeepARevocation(t *testing.T) {
 	})
 }
 
-// The broker does not read back a long list that it has written, but it never shows one that it has failed to write.
-func TestLongListOfACLsIsNotReadBack(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1}, func(t *testing.T, g *guarded) {
-		b, secret := g.c.Broker(1), acl.Resource{Type: acl.Topic, Pattern: acl.Literal, Name: "secret"}
-		entry := func(name string) []acl.Entry {
-			return []acl.Entry{{Principal: "User:" + name, Host: "*", Operation: acl.Read, Permission: acl.Allow}}
-		}
-		add := func(name string) {
-			_, out := b.admin.UpdateACLs(g.ctx, secret, acl.Change{Add: entry(name)})
-			require.Zero(t, out)
-		}
-		for i := range 20 {
-			add(fmt.Sprintf("%020000d", i))
-		}
-		const changes = 10
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		for i := range changes {
-			add(fmt.Sprint(i))
-		}
-		runtime.ReadMemStats(&after)
-		session, shown := b.view.Session(), b.view.Image().ACLs.List(secret).Value()
-		stored, stat, err := session.ZK.Get(g.ctx, secret.Path())
-		require.NoError(t, err)
-		require.Equal(t, stored, shown)
-		copies := float64(after.TotalAlloc-before.TotalAlloc) / changes / float64(len(stored))
-		t.Logf("a change allocates %.1f times the list", copies)
-		require.Less(t, copies, 11.0)
-
-		refused, other := acl.Encode(entry(strings.Repeat("x", 20000))), acl.Encode(entry("other"))
-		_, err = session.Write(g.ctx, secret.Path(), refused, zk.SetOp(secret.Path(), refused, stat.Version-1))
-		require.ErrorIs(t, err, zk.ErrBadVersion)
-		_, err = session.ZK.Set(g.ctx, secret.Path(), other, stat.Version)
-		require.NoError(t, err)
-		time.Sleep(time.Second) // the reader may rest between images
-		require.Equal(t, other, b.view.Image().ACLs.List(secret).Value())
-	})
-}
-
 // Each fiftieth change removes the notifications that are old, also those that came after the broker last listed them.
 func TestOldNotificationsExpire(t *testing.T) {
 	if testing.Short() {

@@ -8,7 +8,7 @@
 //	/brokers/ids/N                         incarnation, lock                               see Broker
 //	/brokers/topics/T/partitions/P/state   leader_incarnation, suspect and others          see PartitionState
 //
-// and six kinds of znodes are added:
+// and seven kinds of znodes are added:
 //
 //	/brokers/incarnations/N        persistent; its data version is the broker's incarnation, and a multi that lets a replica
 //	                               into an ISR checks it. Holds the ids of the data directories.
@@ -18,6 +18,7 @@
 //	                               state checks it, so that a late write never lands on a later topic of the same name.
 //	/brokers/tombstones/ID         a deleted topic: its name, id and assignment. Local data is deleted against it only.
 //	/brokers/tombstones/ID/N       broker N has deleted what it had of it.
+//	/kafka-acl-extended/journals/R the latest changes to a long list of ACLs, for some seconds; see package acl.
 //
 // Encoding is deterministic: equal values give equal bytes. Decoding takes older versions of a value, ignores unknown
 // fields, and never panics; a value that it cannot take gives an error that names the path's kind and the reason.

@@ -93,6 +93,8 @@ type Features struct {
 	Passes bool `json:"passes,omitempty"`
 	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes that.
 	Removals bool `json:"removals,omitempty"`
+	// ACLJournals: it reads the journals of long lists of ACLs, and folds them into Kafka's znodes.
+	ACLJournals bool `json:"aclJournals,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.
@@ -245,6 +247,7 @@ func DecodeControllerEpoch(data []byte) (int32, error) {
 const (
 	LiteralACLsPath        = "/kafka-acl"
 	PrefixedACLsPath       = "/kafka-acl-extended/prefixed"
+	ACLJournalsPath        = "/kafka-acl-extended/journals"
 	LiteralACLChangesPath  = "/kafka-acl-changes"
 	PrefixedACLChangesPath = "/kafka-acl-extended-changes"
 	UserConfigsPath        = "/config/users"
@@ -259,7 +262,8 @@ func parseSecurity(path string) Ref {
 		return ok && strings.HasPrefix(rest, "/")
 	}
 	switch {
-	case path == LiteralACLsPath, path == PrefixedACLsPath, below(LiteralACLsPath), below(PrefixedACLsPath):
+	case path == LiteralACLsPath, path == PrefixedACLsPath, path == ACLJournalsPath,
+		below(LiteralACLsPath), below(PrefixedACLsPath), below(ACLJournalsPath):
 		return Ref{Kind: KindACL, Entity: path}
 	case below(UserConfigsPath), below(ClientConfigsPath), below(IPConfigsPath):
 		return Ref{Kind: KindClientConfig, Entity: path}

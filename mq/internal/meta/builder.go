@@ -64,6 +64,7 @@ type stateNode struct {
 func NewBuilder() *Builder {
 	return &Builder{
 		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]layout.Report{},
+		security: securityChanges{torn: map[acl.Resource]bool{}},
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{},

@@ -258,6 +258,11 @@ func (img *Image) Passes() bool {
 	return img.all(func(a layout.Features) bool { return a.Passes })
 }
 
+// ACLJournals reports whether every live broker reads the journals of ACLs.
+func (img *Image) ACLJournals() bool {
+	return img.all(func(a layout.Features) bool { return a.ACLJournals })
+}
+
 // all reports whether every live broker has a feature.
 func (img *Image) all(has func(a layout.Features) bool) bool {
 	for id := range img.Brokers {

@@ -1,6 +1,10 @@
 package meta
 
 import (
+	"maps"
+	"slices"
+	"strings"
+
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -18,18 +22,30 @@ type Security struct {
 	ClientConfigs hashtrie.Map[quota.Entity, map[string]string]
 	// Quotas holds the quotas among ClientConfigs; nil if there are none.
 	Quotas *quota.Table
-
-	// aclZxids has the mzxid of each znode from which ACLs has a list.
-	aclZxids hashtrie.Map[acl.Resource, int64]
+	// ACLZnodes has the znodes from which ACLs was made.
+	ACLZnodes hashtrie.Map[acl.Resource, ACLZnodes]
+	// Journaled has the resources with a journal that waits to be folded.
+	Journaled hashtrie.Map[acl.Resource, bool]
 }
 
-// ACLZxid returns the mzxid of the znode from which the image has a resource's ACLs, or 0.
-func (s *Security) ACLZxid(r acl.Resource) int64 { return s.aclZxids.Get(r) }
+// ACLZnodes is the znodes of one resource.
+type ACLZnodes struct {
+	acl.Stored
+	// Mzxid is that of Kafka's znode; 0 if there is none.
+	Mzxid int64
+}
 
 // securityChanges is the Builder's state for Security.
 type securityChanges struct {
-	acls   bool            // the next image has its own copy
-	hidden map[string]bool // by path
+	acls   bool                  // the next image has its own copy
+	hidden map[string]bool       // by path
+	torn   map[acl.Resource]bool // among the resources that have changed since the last image
+}
+
+// Torn returns the resources whose two znodes may have been read on either side of a write to both. The caller reads
+// each pair again, with one request, before it asks for the next Image. Otherwise the resource may be closed in that.
+func (b *Builder) Torn() []acl.Resource {
+	return slices.SortedFunc(maps.Keys(b.security.torn), func(x, y acl.Resource) int { return strings.Compare(x.Path(), y.Path()) })
 }
 
 // Hide records that ZooKeeper does not let the broker read a znode. A later Set or Remove of the path clears that.
@@ -55,19 +71,7 @@ func (b *Builder) acls() *acl.Set {
 // putSecurity decodes a znode that holds ACLs or a client's configuration. n is zero if the znode was deleted.
 func (b *Builder) putSecurity(ref layout.Ref, n Node) error {
 	if ref.Kind == layout.KindACL {
-		delete(b.security.hidden, ref.Entity)
-		set := b.acls()
-		r, ok := acl.ParsePath(ref.Entity)
-		if !ok {
-			return nil
-		}
-		list, err := set.List(r).Read(n.Data)
-		if set.Put(r, list); list.Value() == nil {
-			b.image.aclZxids = b.image.aclZxids.Without(r)
-		} else {
-			b.image.aclZxids = b.image.aclZxids.With(r, n.Mzxid)
-		}
-		return err
+		return b.putACLs(ref.Entity, n)
 	}
 	e, ok := quota.ParsePath(ref.Entity)
 	if !ok {
@@ -84,10 +88,41 @@ func (b *Builder) putSecurity(ref layout.Ref, n Node) error {
 	return err
 }
 
+func (b *Builder) putACLs(path string, n Node) (err error) {
+	delete(b.security.hidden, path)
+	set, next := b.acls(), b.other()
+	var z ACLZnodes
+	r, ok := acl.ParsePath(path)
+	if ok {
+		z = next.ACLZnodes.Get(r)
+		z.Stored, err = z.WithValue(n.Data)
+		z.Mzxid = n.Mzxid
+	} else if r, ok = acl.ParseJournalPath(path); ok {
+		z = next.ACLZnodes.Get(r)
+		z.Stored, err = z.WithJournal(n.Data)
+	} else {
+		return nil
+	}
+	set.Put(r, z.List())
+	if z.Value() == nil && z.Journal() == nil {
+		next.ACLZnodes = next.ACLZnodes.Without(r)
+	} else {
+		next.ACLZnodes = next.ACLZnodes.With(r, z)
+	}
+	if next.Journaled = next.Journaled.Without(r); z.Journaled() {
+		next.Journaled = next.Journaled.With(r, true)
+	}
+	if delete(b.security.torn, r); z.Torn() {
+		b.security.torn[r] = true
+	}
+	return err
+}
+
 // finishSecurity computes ACLsHidden for the next image.
 func (b *Builder) finishSecurity() {
 	if b.security.acls {
 		b.image.ACLsHidden = len(b.security.hidden) > 0
 	}
 	b.security.acls = false
+	clear(b.security.torn)
 }

@@ -34,7 +34,8 @@ const (
 var scanRoots = []string{
 	layout.ControllerPath, layout.ControllerEpochPath, layout.BrokersPath, layout.TopicConfigsPath, layout.BrokerConfigsPath,
 	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.NodesPath, layout.GroupConfigsPath,
-	layout.LiteralACLsPath, layout.PrefixedACLsPath, layout.UserConfigsPath, layout.ClientConfigsPath, layout.IPConfigsPath,
+	layout.LiteralACLsPath, layout.PrefixedACLsPath, layout.ACLJournalsPath,
+	layout.UserConfigsPath, layout.ClientConfigsPath, layout.IPConfigsPath,
 }
 
 // znodeSink receives every znode that the metadata reader reads.
@@ -156,6 +157,9 @@ func (r *metadataLoop) run(ctx context.Context) {
 				return
 			}
 		}
+		if err == nil {
+			err = r.readTorn(ctx)
+		}
 		if err != nil {
 			if ctx.Err() != nil {
 				return
@@ -199,6 +203,20 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 			r.show(paths[i], &results[i])
 		}
 		paths = paths[n:]
+	}
+	return nil
+}
+
+// readTorn reads both znodes of a resource's ACLs from one state of the tree, where they do not fit together.
+func (r *metadataLoop) readTorn(ctx context.Context) error {
+	for _, resource := range r.builder.Torn() {
+		list, journal := resource.Path(), resource.JournalPath()
+		results, err := r.zk.MultiRead(ctx, zk.GetOp(list), zk.GetOp(journal))
+		if err != nil {
+			return err
+		}
+		r.show(list, &results[0])
+		r.show(journal, &results[1])
 	}
 	return nil
 }

@@ -1,12 +1,19 @@
 package kafkacli
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // aclZnodes is the aclStore in ZooKeeper, which needs neither a broker nor a Kafka ACL. Its methods ignore their
@@ -46,18 +53,74 @@ func (e aclEntry) on(a mq.ACL) mq.ACL {
 	return a
 }
 
+// A broker keeps its latest changes to a long list in a journal below aclJournals, while the list has an entry of
+// aclJournalMark. Package mq/internal/acl has the format.
+const (
+	aclJournals    = "/kafka-acl-extended/journals/"
+	aclJournalMark = "Vivarium:journal"
+)
+
+// replay applies to v the journal of the znode at path, if there is one, and returns the operation that deletes it.
+func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
+	if !slices.ContainsFunc(v.ACLs, func(e aclEntry) bool { return e.Principal == aclJournalMark }) {
+		return nil, nil
+	}
+	journal := aclJournals + url.PathEscape(path)
+	found, err := z.c.zookeeper.MultiRead(z.c.step(), zk.GetOp(path), zk.GetOp(journal)) // from one state of the tree
+	if err != nil {
+		return nil, err
+	}
+	if *v = (aclZnode{}); len(found[0].Data) > 0 {
+		err = json.Unmarshal(found[0].Data, v)
+	}
+	for _, r := range found {
+		if !errors.Is(r.Err, zk.ErrNoNode) {
+			err = cmp.Or(err, r.Err)
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("znode %s or its journal: %w", path, err)
+	}
+	entries, ok := replayed(v.ACLs, found[1].Data)
+	if !ok {
+		return nil, nil // it does not count, and the brokers too go by the list alone
+	}
+	v.ACLs = entries
+	return []zk.Op{zk.DeleteOp(journal, found[1].Stat.Version)}, nil
+}
+
+// replayed returns a list after the lines of a journal; false if that is empty, damaged, or of another list.
+func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
+	list = slices.Clone(list)
+	for line := range bytes.Lines(journal) {
+		var e aclEntry
+		if json.Unmarshal(line[1:], &e) != nil || line[0] != '+' && line[0] != '-' || line[len(line)-1] != '\n' {
+			return nil, false
+		}
+		if marked = marked || e.Principal == aclJournalMark && slices.Contains(list, e); !marked {
+			return nil, false
+		}
+		if list = slices.DeleteFunc(list, func(other aclEntry) bool { return other == e }); line[0] == '+' {
+			list = append(list, e)
+		}
+	}
+	return list, marked
+}
+
 // put adds or removes one ACL.
 func (z aclZnodes) put(a mq.ACL, present bool) error {
 	news := changeNotification{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
 	if a.Pattern == mq.ACLPrefixed {
 		news = changeNotification{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
 	}
-	return updateZnode(z.c, aclRoots[a.Pattern]+"/"+camelCase(a.Resource)+"/"+a.Name, news, func(v *aclZnode) (bool, error) {
+	path := aclRoots[a.Pattern] + "/" + camelCase(a.Resource) + "/" + a.Name
+	return updateZnode(z.c, path, news, func(v *aclZnode) (bool, []zk.Op, error) {
+		fold, err := z.replay(path, v)
 		v.Version, v.ACLs = 1, slices.DeleteFunc(v.ACLs, func(e aclEntry) bool { return e.on(a) == a })
 		if present {
 			v.ACLs = append(v.ACLs, aclEntry{a.Principal, camelCase(a.Permission), camelCase(a.Operation), a.Host})
 		}
-		return len(v.ACLs) > 0, nil
+		return len(v.ACLs) > 0, fold, err
 	})
 }
 
@@ -90,6 +153,9 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 		for paths := []string{root}; len(paths) > 0; paths = paths[1:] { // a name with slashes lies deeper
 			var v aclZnode
 			if _, err := z.c.readZnode(paths[0], &v); err != nil {
+				return nil, err
+			}
+			if _, err := z.replay(paths[0], &v); err != nil {
 				return nil, err
 			}
 			kind, name, _ := strings.Cut(strings.TrimPrefix(paths[0], root+"/"), "/")

@@ -10,6 +10,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // defaultZnode is the name of the default entity in ZooKeeper.
@@ -89,10 +91,10 @@ func alterConfigZnode(c *call, entities []entity, change configChange) error {
 	}
 	path := entityPath(entities)
 	news := changeNotification{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
-	return updateZnode(c, "/config/"+path, news, func(v *configZnode) (bool, error) {
+	return updateZnode(c, "/config/"+path, news, func(v *configZnode) (bool, []zk.Op, error) {
 		err := change.checkRemovals(v.Config)
 		v.Version, v.Config = 1, change.applyTo(v.Config)
-		return true, err
+		return true, nil, err
 	})
 }
 

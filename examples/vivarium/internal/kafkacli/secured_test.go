@@ -2,6 +2,7 @@ package kafkacli
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -60,6 +61,47 @@ func TestSecuredCluster(t *testing.T) {
 		sh.ok(produce+bob, "still allowed")
 		sh.ok(znodes+" --remove --topic a", "y")
 		sh.fails(produce+bob, "TOPIC_AUTHORIZATION_FAILED", "refused")
+	})
+}
+
+// The tool lists and changes ACLs that a killed broker has left in a journal.
+func TestACLsInAJournal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, network := t.Context(), zk.NewMemoryNetwork()
+		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Network: network})
+		require.NoError(t, err)
+		defer ens.Close()
+		b, err := mq.StartBroker(ctx, mq.Config{
+			BrokerID: 1, Network: network, Zookeeper: zk.ClientConfig{Servers: ens.Addrs(), Network: network},
+			Listeners: []mq.Listener{{Address: "broker:9092"}}, Authorizer: &mq.AuthorizerConfig{SuperUsers: []string{"User:ANONYMOUS"}},
+		})
+		require.NoError(t, err)
+		defer b.Close()
+		sh := &shell{t: t, network: network, zookeeper: ens.Addrs()[0], brokers: "broker:9092"}
+		for _, user := range []string{strings.Repeat("x", 17000), "ann", "bob", "eve"} {
+			sh.ok("acls $B --add --topic a --deny-principal User:" + user)
+		}
+		sh.ok("acls $B --remove --force --topic a --deny-principal User:ann")
+		want := words(sh.ok("acls $B --list"))
+		require.NoError(t, b.Close())
+		c, err := ens.Connect(ctx)
+		require.NoError(t, err)
+		defer c.Close()
+		journals := func() []string {
+			names, _, err := c.Children(ctx, strings.TrimSuffix(aclJournals, "/"))
+			require.NoError(t, err)
+			return names
+		}
+		require.Len(t, journals(), 1)
+
+		znodes := "acls --authorizer-properties zookeeper.connect=" + sh.zookeeper
+		require.Equal(t, want, words(sh.ok(znodes+" --list")))
+		sh.ok(znodes + " --remove --force --topic a --deny-principal User:bob")
+		require.Empty(t, journals())
+		value, _, err := c.Get(ctx, "/kafka-acl/Topic/a")
+		require.NoError(t, err)
+		require.Equal(t, 2, strings.Count(string(value), "principal"))
+		require.Contains(t, string(value), "User:eve")
 	})
 }
 

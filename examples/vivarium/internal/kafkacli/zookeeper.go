@@ -110,16 +110,16 @@ type changeNotification struct {
 	data   []byte
 }
 
-// updateZnode changes a znode's value with edit, and creates the notification in the same multi. It starts over after a
-// conflict with another writer.
-func updateZnode[V any](c *call, path string, news changeNotification, edit func(*V) (keep bool, _ error)) error {
+// updateZnode changes a znode's value with edit, and creates the notification in the same multi, which also has the
+// operations that edit returns. It starts over after a conflict with another writer.
+func updateZnode[V any](c *call, path string, news changeNotification, edit func(*V) (keep bool, also []zk.Op, _ error)) error {
 	for {
 		var v V
 		version, err := c.readZnode(path, &v)
 		if err != nil {
 			return err
 		}
-		keep, err := edit(&v)
+		keep, also, err := edit(&v)
 		if err != nil || !keep && version == absent {
 			return err
 		}
@@ -132,7 +132,8 @@ func updateZnode[V any](c *call, path string, news changeNotification, edit func
 		} else if below, _ := c.children(path); !keep && len(below) == 0 {
 			op = zk.DeleteOp(path, version)
 		}
-		_, err = c.zookeeper.Multi(c.step(), op, zk.CreateOp(news.prefix, news.data, zk.PersistentSequential, c.znodeACL(news.prefix)...))
+		notify := zk.CreateOp(news.prefix, news.data, zk.PersistentSequential, c.znodeACL(news.prefix)...)
+		_, err = c.zookeeper.Multi(c.step(), append(also, op, notify)...)
 		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}

@@ -1,0 +1,141 @@
+package acl
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+const (
+	// ShortBytesMax is the size up to which a list has no journal: writing it costs little beside the request itself.
+	ShortBytesMax = 16 << 10
+	// journalBytesMax is the size at which a journal is folded, after some 100 changes.
+	journalBytesMax = 8 << 10
+	// markPrincipal is the principal of the entry that ties Kafka's znode to a journal. No client has its type.
+	markPrincipal = "Vivarium:journal"
+)
+
+// Stored is the two znodes of a resource: Kafka's, and the journal. It is immutable, and in the zero value neither
+// exists. The slices that it is given or returns must not be changed.
+type Stored struct {
+	kafka   text
+	journal []byte
+	edits   []edit // the journal's; nil if it cannot be read
+	list    List   // of both together
+}
+
+// List returns the ACLs that count.
+func (s Stored) List() List { return s.list }
+
+// Value returns the value of Kafka's znode; nil without entries.
+func (s Stored) Value() []byte { return s.kafka.value }
+
+// Journal returns the value of the journal; nil without one.
+func (s Stored) Journal() []byte { return s.journal }
+
+// Journaled reports whether there is a journal that counts.
+func (s Stored) Journaled() bool { return s.edits != nil && s.kafka.has(s.edits[0].Entry) }
+
+// Torn reports whether there is a journal without its mark, or a mark without its journal.
+func (s Stored) Torn() bool {
+	return !s.Journaled() && (s.journal != nil || s.kafka.by.Get(markPrincipal).Len() > 0)
+}
+
+// WithValue returns s with another value of Kafka's znode. With an error the list is Closed.
+func (s Stored) WithValue(value []byte) (_ Stored, err error) {
+	if bytes.Equal(value, s.kafka.value) {
+		return s, nil
+	}
+	s.kafka, err = s.kafka.read(value)
+	return s.replayed(), err
+}
+
+// WithJournal returns s with another value of the journal. With an error that does not count, so its guard does.
+func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
+	if rest, grown := bytes.CutPrefix(journal, s.journal); grown && s.Journaled() {
+		if more, err := decodeEdits(rest); err == nil {
+			return Stored{s.kafka, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
+		}
+	}
+	if s.journal, s.edits = nil, nil; len(journal) > 0 {
+		s.journal = journal
+		s.edits, err = decodeEdits(journal)
+	}
+	if s.edits != nil && (s.edits[0].add || s.edits[0].Principal != markPrincipal) {
+		s.edits, err = nil, errors.New("journal of ACLs: line 1 removes no mark")
+	}
+	return s.replayed(), err
+}
+
+func (s Stored) replayed() Stored {
+	if s.list = s.kafka.List; s.Journaled() {
+		s.list = s.list.edited(s.edits)
+	}
+	return s
+}
+
+// Plan says how a change may be written.
+type Plan struct {
+	// BytesMax is the size beyond which a list may not grow, in Kafka's format.
+	BytesMax int
+	// JournalID is for a new journal, and differs from those of the resource's earlier ones. With 0 the resource is
+	// left without a journal that counts.
+	JournalID int64
+}
+
+// Apply returns the values of the two znodes after a change; nil for one that is not to exist. If the list would grow
+// too large it returns false, and the value that was refused.
+func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
+	edits := s.list.edits(c)
+	if len(edits) == 0 && (p.JournalID != 0 || !s.Journaled()) {
+		return s.kafka.value, s.journal, true
+	}
+	before := s.kafka
+	if s.Journaled() {
+		journal = appendEdits(slices.Clip(s.journal), edits)
+		fits := len(c.Add) == 0 || len(s.kafka.value)+len(journal) <= p.BytesMax // a line is longer than its entry
+		if p.JournalID != 0 && fits && len(journal) <= journalBytesMax {
+			return s.kafka.value, journal, true
+		}
+		before = before.edited(s.edits)
+	}
+	next := before.edited(edits)
+	if size := len(next.value); p.JournalID == 0 || size <= ShortBytesMax || size > p.BytesMax {
+		return next.value, nil, size <= max(p.BytesMax, len(before.value))
+	}
+	// Kafka's znode gets the mark and the guard, and a new journal takes them away.
+	extra := Change{Add: append([]Entry{{markPrincipal, strconv.FormatInt(p.JournalID, 10), All, Deny}}, Closed()...)}
+	edits = next.edits(extra)
+	value = next.edited(edits).value
+	for i := range edits {
+		edits[i].add = false
+	}
+	return value, appendEdits(nil, edits), true
+}
+
+// appendEdits appends lines to a journal.
+func appendEdits(journal []byte, edits []edit) []byte {
+	for _, e := range edits {
+		sign := byte('-')
+		if e.add {
+			sign = '+'
+		}
+		journal = append(append(append(journal, sign), encodeEntry(e.Entry)...), '\n')
+	}
+	return journal
+}
+
+// decodeEdits reads lines of a journal.
+func decodeEdits(lines []byte) (edits []edit, _ error) {
+	for line := range bytes.Lines(lines) {
+		entry, whole := bytes.CutSuffix(line[1:], []byte("\n"))
+		entries, ok := decodeEntries(entry)
+		if !whole || !ok || len(entries) != 1 || line[0] != '+' && line[0] != '-' {
+			return nil, fmt.Errorf("journal of ACLs: line %d neither adds nor removes an entry", len(edits)+1)
+		}
+		edits = append(edits, edit{entries[0], line[0] == '+'})
+	}
+	return edits, nil
+}
