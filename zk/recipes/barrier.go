@@ -252,13 +252,9 @@ func (p *Party) Leave(ctx context.Context) error {
 func (p *Party) leave(ctx context.Context) error {
 	b, own := p.b, zk.BaseName(p.path)
 	for {
-		_, stat, err := b.c.Get(ctx, b.path)
+		names, stat, err := b.c.Children(ctx, b.path) // in one read, or the names may be of the next round
 		if err != nil || stat.Version != p.round {
 			return err // the round is over
-		}
-		names, _, err := b.c.Children(ctx, b.path)
-		if err != nil {
-			return err
 		}
 		names = parties(names)
 		switch i := slices.Index(names, own); {

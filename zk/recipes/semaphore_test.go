@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
+	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
 func (w *world) acquire(c *zk.Client) *result[*recipes.Grant] {
@@ -323,5 +324,24 @@ func TestDoubleBarrierLostReplies(t *testing.T) {
 			}
 		}
 		require.Empty(t, w.children("/d"))
+	})
+}
+
+// A party is slow to leave, and the next round begins meanwhile. The party does not wait for that round's members.
+func TestDoubleBarrierSlowLeaver(t *testing.T) {
+	bubble(t, func(w *world) {
+		slow := w.Connect()
+		a, b, c := w.enter(slow), w.enter(w.Connect()), w.enter(w.Connect())
+		party := a.get(t)
+		require.NoError(t, party.Release(w.ctx))
+		held := w.Inject(zktest.Children, zktest.Fault{Session: slow.SessionID(), Hold: true})
+		late := w.leave(party)
+		ob, oc := w.leave(b.get(t)), w.leave(c.get(t))
+		ob.get(t)
+		oc.get(t)
+		next := w.enter(w.Connect())
+		held.Remove()
+		late.get(t)
+		require.True(t, next.pending())
 	})
 }
