@@ -74,6 +74,9 @@ var layers = map[string][]string{
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
 	"mq/typed": {"mq"},
 
+	"mq/mqtt":                  {"mq", "zk", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
+	"mq/mqtt/internal/session": {"internal/mqtt"},
+
 	"examples/bus": {"mq", "mq/table", "mq/typed"},
 
 	"mq/internal/logdir":    {"mq/internal/aside", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/layout", "mq/internal/mount", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base", "internal/storage"},
@@ -127,7 +130,7 @@ var pure = []string{
 	"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
-	"internal/mqtt/filter", "internal/mqtt/packet",
+	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/session",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}

@@ -1,0 +1,233 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// stepTimeout bounds a step that a client waits for, and an attempt of the background work.
+	stepTimeout = 10 * time.Second
+	// checkPeriod is how often the backend looks at its topics, and saves the sessions that have received messages.
+	checkPeriod = 5 * time.Second
+	// idleSavePeriod is how often it saves the others, so that they need not read far back after a crash.
+	idleSavePeriod = time.Minute
+	// workers is how many sessions the background work handles at a time.
+	workers = 32
+)
+
+// backend is all that a gateway has for the life of one ZooKeeper session. When the session or a topic is lost, the
+// backend ends with its connections, and the gateway opens another.
+type backend struct {
+	g      *Gateway
+	cfg    *Config
+	log    *slog.Logger
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	wg     sync.WaitGroup
+
+	store          store
+	kafka          *mq.Client
+	producer       *mq.Producer
+	packetBytesMax int
+	feed           *feed
+	retained       *retained
+	sequences      sequences
+	shares         shares
+	resuming       chan struct{} // a semaphore for the consumers of resumptions
+	resync         chan struct{} // capacity 1: events of fences may have been missed
+
+	mu struct {
+		sync.Mutex
+		conns    map[string]*conn // by fence
+		draining bool
+		trouble  error // of the last look at the topics
+	}
+}
+
+func newBackend(g *Gateway) *backend {
+	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, 8), resync: make(chan struct{}, 1)}
+	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
+	b.mu.conns = map[string]*conn{}
+	return b
+}
+
+// open connects and loads. The caller closes the backend, also after an error.
+func (b *backend) open() error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	client, err := b.cfg.connectZookeeper(ctx)
+	if err != nil {
+		return err
+	}
+	b.store = store{zk: client, root: "/" + b.cfg.Name, acl: b.cfg.ACL}
+	b.wg.Go(b.watchSession)
+	if err := b.store.prepare(ctx); err != nil {
+		return err
+	}
+	if err := client.AddWatch(ctx, b.store.path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
+		return err
+	}
+	if b.kafka, err = b.cfg.connectKafka(ctx); err != nil {
+		return err
+	}
+	if err := b.openTopics(); err != nil {
+		return err
+	}
+	b.wg.Go(b.watchTopics)
+	b.wg.Go(b.saveSessions)
+	b.wg.Go(b.checkFences)
+	return startSweeper(b)
+}
+
+func (b *backend) close() {
+	b.cancel(mq.ErrClosed)
+	b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway has left its cluster"})
+	if b.kafka != nil {
+		_ = b.kafka.Close() // also closes the producer, whose records were not acknowledged
+	}
+	b.wg.Wait()
+	if b.store.zk != nil {
+		_ = b.store.zk.Close() // otherwise the session expires
+	}
+}
+
+// watchSession ends the backend when its ZooKeeper session has ended, or must have for all that the gateway can tell.
+func (b *backend) watchSession() {
+	client := b.store.zk
+	for b.ctx.Err() == nil {
+		select {
+		case <-client.WhileConnected().Done():
+		case <-b.ctx.Done():
+		}
+		for lost := time.Now(); client.State() != zk.StateConnected && b.ctx.Err() == nil; {
+			if client.State().Final() || time.Since(lost) > client.SessionTimeout() {
+				b.cancel(errors.New("the ZooKeeper session is lost"))
+			}
+			_ = retry.Sleep(b.ctx, 50*time.Millisecond)
+		}
+	}
+}
+
+func (b *backend) health() error {
+	if b.ctx.Err() != nil {
+		return context.Cause(b.ctx)
+	}
+	if b.store.zk.State() != zk.StateConnected {
+		return errors.New("the connection to ZooKeeper is lost")
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.trouble
+}
+
+// add registers a connection, which must then be removed.
+func (b *backend) add(c *conn) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case b.mu.draining || b.g.open.Err() != nil:
+		return mq.ErrClosed
+	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
+		return refusal(packet.QuotaExceeded, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
+	}
+	b.mu.conns[c.lock.fence] = c
+	b.wg.Add(1)
+	return nil
+}
+
+func (b *backend) remove(c *conn) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.mu.conns, c.lock.fence)
+	b.wg.Done()
+}
+
+func (b *backend) conns() []*conn {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Collect(maps.Values(b.mu.conns))
+}
+
+// disconnectAll stops every connection, and admits no more.
+func (b *backend) disconnectAll(reason error) {
+	b.mu.Lock()
+	b.mu.draining = true
+	b.mu.Unlock()
+	for _, c := range b.conns() {
+		c.stop(reason)
+	}
+}
+
+var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
+
+// fenceChanged stops the connection whose client id another one has asked for, or has taken.
+func (b *backend) fenceChanged(e zk.Event) {
+	switch e.Type {
+	case zk.EventResync:
+		wake.Up(b.resync)
+	case zk.EventDataChanged, zk.EventDeleted:
+		b.mu.Lock()
+		c := b.mu.conns[zk.BaseName(e.Path)]
+		b.mu.Unlock()
+		if c != nil {
+			c.stop(errTakenOver)
+		}
+	}
+}
+
+// checkFences stops the connections that were taken over while the gateway was not connected to ZooKeeper.
+func (b *backend) checkFences() {
+	for {
+		select {
+		case <-b.resync:
+		case <-b.ctx.Done():
+			return
+		}
+		holders := slices.DeleteFunc(b.conns(), func(c *conn) bool { return !c.lock.held.Load() })
+		fences, err := b.store.children(b.ctx, fencesDir)
+		if err != nil {
+			b.cancel(err)
+			return
+		}
+		for _, c := range holders {
+			if _, found := slices.BinarySearch(fences, c.lock.fence); !found {
+				c.stop(errTakenOver)
+			}
+		}
+	}
+}
+
+// saveSessions bounds what a crash makes clients receive again, and what their next gateway must read.
+func (b *backend) saveSessions() {
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		var saving errgroup.Group
+		saving.SetLimit(workers)
+		progress := b.feed.progress.Load()
+		for _, c := range b.conns() {
+			if c.wantsSave(progress) {
+				saving.Go(func() error { return c.save(c.ctx) })
+			}
+		}
+		_ = saving.Wait() // a failed save has stopped its connection
+	}
+}
+
+// refusal returns an error whose code and text are for the client.
+func refusal(code packet.ReasonCode, format string, args ...any) *packet.Error {
+	return &packet.Error{Code: code, Text: fmt.Sprintf(format, args...)}
+}

@@ -1,0 +1,281 @@
+package mqtt
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config describes a Gateway. It needs Cluster, Node, or Kafka.Seeds with Zookeeper.Servers. Gateways with one Name on
+// one cluster serve the same clients, and should have the same Routes and limits.
+type Config struct {
+	// Cluster or Node is a cluster in this process. Shut the gateway down first.
+	Cluster *mq.Cluster
+	Node    *mq.Node
+	// Kafka is how the gateway connects to brokers. With Cluster or Node, unset fields are as in their ConnectWith.
+	Kafka mq.ClientConfig
+	// Zookeeper is how it connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout is how
+	// long the wills of a dead gateway's clients wait.
+	Zookeeper zk.ClientConfig
+	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
+	// everybody.
+	ACL []zk.ACL
+	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "mqtt".
+	Name string
+	// Routes choose the Kafka topic of a publication. The first that matches counts. If none does, it is Name +
+	// ".messages". The gateway creates these topics if they are missing, and delivers the records of all of them.
+	Routes []Route
+
+	// Address is the host:port to listen on; port 0 picks a free one. Empty: only Serve and ServeConn bring clients.
+	Address string
+	// Network carries the connections to Address. Nil: TCP.
+	Network mq.Network
+	// TLS encrypts the connections to Address. Nil: no TLS.
+	TLS *tls.Config
+	// AllowInsecure admits clients from other machines without TLS or without Authenticate.
+	AllowInsecure bool
+	// Authenticate admits a client by returning nil. It may change the Login's User, as to the name in a certificate.
+	// It is called concurrently, and ctx ends 10 s after the client has connected. A client id that is connected or has
+	// a session is refused to other users. Nil: no login.
+	Authenticate func(ctx context.Context, login *Login) error
+	// Authorize decides whether a client may do something with a topic. It is called concurrently and for every
+	// message, and delays only that client. It must not change the ClientInfo. Nil: clients may do everything.
+	Authorize func(client *ClientInfo, action Action, topic string) bool
+
+	// PacketBytesMax bounds a packet from a client, from 1,024 to 8,000,000. The gateway lowers it to what its topics
+	// take. 0: 1 MiB.
+	PacketBytesMax int
+	// ConnectionsMax bounds the clients of this gateway. 0: 100,000, or half of the process's file descriptors if that
+	// is less.
+	ConnectionsMax int
+	// SessionsMax bounds the stored sessions of all gateways: those that outlast their connection, or have a will.
+	// 0: 100,000.
+	SessionsMax int
+	// SessionExpiryMax bounds how long a session outlasts its connection, in whole seconds. 0: 30 days.
+	SessionExpiryMax time.Duration
+	// KeepAliveMax bounds the keep alive of a client of version 5, which is told so, in whole seconds up to 65,535.
+	// Earlier versions cannot be told. 0: no bound.
+	KeepAliveMax time.Duration
+	// SubscriptionsMax bounds the subscriptions of one session. 0: 1,000.
+	SubscriptionsMax int
+	// SharedSubscriptionsMax bounds the distinct shared subscriptions of all gateways. 0: 100.
+	SharedSubscriptionsMax int
+	// InFlightMax bounds the unacknowledged messages to one client, up to 1,000. 0: 100.
+	InFlightMax int
+	// RetainedBytesMax bounds the memory for retained messages, all of which each gateway holds. 0: 256 MiB.
+	RetainedBytesMax int
+
+	// Logger receives what an operator should know. Nil: nothing is logged.
+	Logger *slog.Logger
+}
+
+// Route sends the publications whose MQTT topic matches Filter to the Kafka topic Topic.
+type Route struct{ Filter, Topic string }
+
+// Login is what a client presents when it connects.
+type Login struct {
+	ClientID string // the gateway's choice if the client has none
+	User     string
+	Password []byte
+	TLS      *tls.ConnectionState // nil without TLS
+	Address  string               // the client's
+}
+
+// ClientInfo describes a connected client. Its JSON is the data of the client's znode.
+type ClientInfo struct {
+	ID      string    `json:"id"`
+	User    string    `json:"user"`
+	Address string    `json:"address"`
+	Version int       `json:"version"` // the protocol level: 3 for MQTT 3.1, 4 for 3.1.1, and 5
+	Gateway string    `json:"gateway"` // its host's name, and its address if it has one
+	Since   time.Time `json:"since"`
+}
+
+// Action is what Config.Authorize decides on.
+type Action int
+
+const (
+	// Publish is asked with the topic of each publication, and with that of a will when the client connects.
+	Publish Action = iota + 1
+	// Subscribe is asked with each filter, without the prefix of a shared subscription, and with the topic of each
+	// message before it is sent to the client.
+	Subscribe
+)
+
+var (
+	validName  = regexp.MustCompile(`^[a-zA-Z0-9_-]{1,100}$`)
+	validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
+)
+
+// Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
+// program can check its settings before it starts one.
+func (c Config) Validate() error {
+	_, err := c.withDefaults()
+	return err
+}
+
+// withDefaults fills in what is zero, and reports what Validate does.
+func (c Config) withDefaults() (Config, error) {
+	errs := c.checkListener()
+	for _, limit := range []struct {
+		name                  string
+		value                 *int
+		fallback, least, most int
+	}{
+		{"PacketBytesMax", &c.PacketBytesMax, 1 << 20, 1024, 8_000_000},
+		{"ConnectionsMax", &c.ConnectionsMax, min(100_000, descriptors.Limit()/2), 1, math.MaxInt32},
+		{"SessionsMax", &c.SessionsMax, 100_000, 1, math.MaxInt32},
+		{"SubscriptionsMax", &c.SubscriptionsMax, 1000, 1, 1 << 24},
+		{"SharedSubscriptionsMax", &c.SharedSubscriptionsMax, 100, 1, math.MaxInt32},
+		{"InFlightMax", &c.InFlightMax, 100, 1, 1000},
+		{"RetainedBytesMax", &c.RetainedBytesMax, 256 << 20, 1, math.MaxInt / 4},
+	} {
+		if *limit.value = cmp.Or(*limit.value, limit.fallback); *limit.value < limit.least || *limit.value > limit.most {
+			errs = append(errs, fmt.Errorf("mqtt: Config.%s is %d, want %d to %d", limit.name, *limit.value, limit.least, limit.most))
+		}
+	}
+	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
+		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
+	}
+	if c.KeepAliveMax != 0 && (c.KeepAliveMax < time.Second || c.KeepAliveMax > math.MaxUint16*time.Second) {
+		errs = append(errs, fmt.Errorf("mqtt: Config.KeepAliveMax is %v, want 1 to 65,535 seconds", c.KeepAliveMax))
+	}
+	if c.Name = cmp.Or(c.Name, "mqtt"); !validName.MatchString(c.Name) {
+		errs = append(errs, fmt.Errorf("mqtt: Config.Name is %q, want up to 100 letters, digits, - and _", c.Name))
+	}
+	c.Routes = slices.Clone(c.Routes)
+	for i, route := range c.Routes {
+		if err := c.checkRoute(route); err != nil {
+			errs = append(errs, fmt.Errorf("mqtt: Config.Routes[%d]: %w", i, err))
+		}
+	}
+	if c.Network == nil {
+		c.Network = &struct {
+			net.Dialer
+			net.ListenConfig
+		}{}
+	}
+	if len(c.ACL) == 0 && (len(c.Zookeeper.Auth) > 0 || c.Zookeeper.SASL != nil) {
+		c.ACL = []zk.ACL{zk.AuthACL(zk.PermAll)}
+	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	return c, errors.Join(errs...)
+}
+
+func (c *Config) checkListener() (errs []error) {
+	if c.Address == "" && (c.TLS != nil || c.Network != nil) {
+		errs = append(errs, errors.New("mqtt: Config.TLS and Config.Network need an Address"))
+	}
+	if t := c.TLS; t != nil && len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil {
+		errs = append(errs, errors.New("mqtt: Config.TLS has no certificate"))
+	}
+	if c.Address == "" || c.Network != nil { // only its listener tells where another network leads
+		return errs
+	}
+	if host, _, err := net.SplitHostPort(c.Address); err != nil {
+		errs = append(errs, fmt.Errorf("mqtt: Config.Address: %w", err))
+	} else if !c.admits(host == "localhost" || isLoopback(net.JoinHostPort(host, "0")), c.TLS != nil) {
+		errs = append(errs, c.insecure())
+	}
+	return errs
+}
+
+// admits is the rule for addresses and connections beyond this machine.
+func (c *Config) admits(local, encrypted bool) bool {
+	return local || c.AllowInsecure || encrypted && c.Authenticate != nil
+}
+
+func (c *Config) insecure() error {
+	return fmt.Errorf("mqtt: Config.Address %q is reachable from other machines, which needs TLS and Authenticate, or AllowInsecure", c.Address)
+}
+
+func (c *Config) checkCluster() error {
+	var errs []error
+	if c.Cluster != nil && c.Node != nil {
+		errs = append(errs, errors.New("mqtt: Config has both Cluster and Node"))
+	}
+	if c.Cluster == nil && c.Node == nil && len(c.Kafka.Seeds) == 0 {
+		errs = append(errs, errors.New("mqtt: Config needs Cluster, Node or Kafka.Seeds"))
+	}
+	if len(c.Zookeeper.Servers) == 0 && c.Node == nil && (c.Cluster == nil || c.Cluster.Ensemble() == nil) {
+		errs = append(errs, errors.New("mqtt: Config needs Zookeeper.Servers, unless Node or Cluster has the ensemble"))
+	}
+	for _, entry := range c.Zookeeper.Servers {
+		if _, _, err := zk.ParseConnectString(entry); err != nil {
+			errs = append(errs, fmt.Errorf("mqtt: Config.Zookeeper.Servers: %w", err))
+		}
+	}
+	if c.Zookeeper.Session != nil || c.Zookeeper.ReadOnly {
+		errs = append(errs, errors.New("mqtt: Config.Zookeeper cannot have Session or ReadOnly"))
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Config) checkRoute(route Route) error {
+	if err := filter.Check(route.Filter); err != nil {
+		return fmt.Errorf("filter %q: %w", route.Filter, err)
+	}
+	switch group, _ := filter.SplitShared(route.Filter); {
+	case group != "":
+		return fmt.Errorf("filter %q is a shared subscription", route.Filter)
+	case !validTopic.MatchString(route.Topic) || route.Topic == "." || route.Topic == "..":
+		return fmt.Errorf("%q is not the name of a Kafka topic", route.Topic)
+	case route.Topic == c.retainedTopic():
+		return fmt.Errorf("topic %s holds the retained messages", route.Topic)
+	}
+	return nil
+}
+
+func (c *Config) retainedTopic() string { return c.Name + ".retained" }
+
+// topics returns the Kafka topics of publications. The first takes those without a route.
+func (c *Config) topics() []string {
+	topics := []string{c.Name + ".messages"}
+	for _, route := range c.Routes {
+		if !slices.Contains(topics, route.Topic) {
+			topics = append(topics, route.Topic)
+		}
+	}
+	return topics
+}
+
+func (c *Config) connectKafka(ctx context.Context) (*mq.Client, error) {
+	cfg := c.Kafka
+	cfg.ClientID = cmp.Or(cfg.ClientID, c.Name+"-gateway")
+	switch {
+	case c.Cluster != nil:
+		return c.Cluster.ConnectWith(ctx, cfg)
+	case c.Node != nil:
+		return c.Node.ConnectWith(ctx, cfg)
+	}
+	return mq.Connect(ctx, cfg)
+}
+
+func (c *Config) connectZookeeper(ctx context.Context) (*zk.Client, error) {
+	cfg := c.Zookeeper
+	if len(cfg.Servers) == 0 {
+		var own zk.ClientConfig
+		if c.Node != nil {
+			own = c.Node.ZookeeperConfig()
+		} else {
+			own = c.Cluster.Ensemble().ClientConfig()
+		}
+		if cfg.Servers = own.Servers; cfg.Network == nil {
+			cfg.Network = own.Network
+		}
+	}
+	return zk.Connect(ctx, cfg)
+}

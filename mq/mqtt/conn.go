@@ -1,0 +1,479 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"math"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+const (
+	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
+	writeBytes = 32 << 10
+	// farewellTimeout is how long the last packets of a connection may take.
+	farewellTimeout = time.Second
+	// unreadTimeout is how long a client may send without reading the replies.
+	unreadTimeout = time.Minute
+)
+
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// conn is a client's connection. One goroutine reads and handles its packets. Another writes, and exists only while
+// there is something to write.
+type conn struct {
+	b         *backend
+	socket    net.Conn
+	info      ClientInfo
+	sender    []byte // info.ID
+	limits    session.Limits
+	keepAlive time.Duration
+	durable   bool // the session outlasts the connection
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	changed   chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
+	writing   sync.WaitGroup
+
+	// These belong to the reading goroutine.
+	reader  packet.Reader
+	aliases map[uint16]string
+
+	saving wake.Mutex // orders the saves, and guards lock.stored; taken before the feed's mutex
+	lock   *lock
+	place  place // guarded by the feed's mutex
+
+	mu struct {
+		sync.Mutex
+		s       *session.Session // nil until the client is accepted
+		expiry  uint32           // seconds
+		will    *session.Will
+		shares  map[string]*share // by subscription; only the reading goroutine changes it
+		counted int               // this client's part of the feed's queuedBytes
+		behind  bool              // the feed offers nothing until the queue is empty
+
+		acks         []*publication // in the order of their packets
+		pending      int            // records that the producer has
+		pendingBytes int
+
+		changed  bool // since the last save
+		saved    time.Time
+		progress int64 // of the feed, at the last save
+
+		writing  bool
+		broken   bool // a write or a save has failed, so later output must not follow
+		stopped  bool
+		farewell []byte // the DISCONNECT to send
+	}
+}
+
+func (c *conn) connected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.s != nil && !c.mu.stopped
+}
+
+func (c *conn) may(action Action, topic string) bool {
+	return c.b.cfg.Authorize == nil || c.b.cfg.Authorize(&c.info, action, topic)
+}
+
+// run serves an accepted client until its connection ends, and then gives up its session.
+func (c *conn) run() {
+	err := c.read()
+	if e, ok := errors.AsType[*packet.Error](err); ok && c.ctx.Err() == nil && e != errTakenOver {
+		c.b.log.Info("the MQTT gateway disconnects a client", "client", c.info.ID, "address", c.info.Address, "reason", e)
+	}
+	c.stop(err)
+	c.leave()
+	c.writing.Wait()
+	c.b.remove(c)
+}
+
+// read handles packets until the connection must end. It returns nil after a DISCONNECT.
+func (c *conn) read() error {
+	for {
+		if c.keepAlive > 0 {
+			_ = c.socket.SetReadDeadline(time.Now().Add(c.keepAlive * 3 / 2)) // if it fails, so does the read
+		}
+		p, err := c.reader.Read()
+		if c.ctx.Err() != nil {
+			return context.Cause(c.ctx)
+		}
+		if err != nil {
+			return c.readFailure(err)
+		}
+		if last, ok := p.(*packet.Disconnect); ok {
+			return c.disconnect(last)
+		}
+		if err := c.handle(p); err != nil {
+			return err
+		}
+		if err := c.awaitReplies(); err != nil {
+			return err
+		}
+	}
+}
+
+func (c *conn) readFailure(err error) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return refusal(packet.KeepAliveTimeout, "no packet came for %v", c.keepAlive*3/2)
+	}
+	if _, ok := errors.AsType[*packet.Error](err); ok {
+		c.b.g.counts.violations.Add(1)
+	}
+	return err
+}
+
+// violation returns the error for a packet that the protocol forbids at this point.
+func (c *conn) violation(code packet.ReasonCode, text string) error {
+	c.b.g.counts.violations.Add(1)
+	return &packet.Error{Code: code, Text: text}
+}
+
+func (c *conn) handle(p packet.Packet) error {
+	switch p := p.(type) {
+	case *packet.Publish:
+		return c.publish(p)
+	case *packet.Subscribe:
+		return c.subscribe(p)
+	case *packet.Unsubscribe:
+		return c.unsubscribe(p)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch p := p.(type) {
+	case *packet.Pingreq:
+		c.mu.s.Reply(&packet.Pingresp{})
+		c.flushLocked()
+		return nil
+	case *packet.Puback:
+		c.mu.s.Puback(p.ID)
+	case *packet.Pubrec:
+		c.mu.s.Pubrec(p.ID, p.Code)
+	case *packet.Pubrel:
+		c.mu.s.Pubrel(p.ID)
+	case *packet.Pubcomp:
+		c.mu.s.Pubcomp(p.ID)
+	default:
+		return c.violation(packet.ProtocolError, "unexpected "+p.Type().String())
+	}
+	c.mu.changed = true
+	c.wakeSharesLocked()
+	if !c.mu.s.Idle() {
+		c.flushLocked()
+	}
+	return nil
+}
+
+func (c *conn) disconnect(p *packet.Disconnect) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if expiry := p.Properties.SessionExpiry; expiry.Present {
+		if !c.durable && expiry.Value > 0 {
+			return c.violation(packet.ProtocolError, "DISCONNECT has a session expiry interval, and CONNECT had none")
+		}
+		c.mu.expiry = c.b.cfg.limitExpiry(expiry.Value)
+	}
+	if p.Code == packet.Success {
+		c.mu.will = nil
+	}
+	return nil
+}
+
+// awaitLocked waits until ready returns true, which it calls with the mutex held. Only the reading goroutine waits.
+func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
+	for !ready() {
+		c.mu.Unlock()
+		select {
+		case <-c.changed:
+		case <-ctx.Done():
+		}
+		if c.mu.Lock(); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// awaitReplies pauses reading while the client leaves many replies unread.
+func (c *conn) awaitReplies() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.s.ReplyBytes() < writeBytes {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(c.ctx, unreadTimeout, refusal(packet.QuotaExceeded, "the client does not read"))
+	defer cancel()
+	return c.awaitLocked(ctx, func() bool { return c.mu.s.ReplyBytes() < writeBytes })
+}
+
+// stop ends the connection. A client of version 5 is told a reason that is a *packet.Error.
+func (c *conn) stop(reason error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopLocked(reason)
+}
+
+func (c *conn) stopLocked(reason error) {
+	if c.mu.stopped {
+		return
+	}
+	c.mu.stopped = true
+	c.cancel(reason)
+	if c.mu.s == nil { // connect responds and closes
+		return
+	}
+	if e, ok := errors.AsType[*packet.Error](reason); ok && c.limits.Version == packet.V5 {
+		p := &packet.Disconnect{Code: e.Code}
+		c.mu.farewell = appendExplained(p, &p.Properties, e.Text, c.limits)
+	}
+	_ = c.socket.SetWriteDeadline(time.Now().Add(farewellTimeout)) // if it fails, so does the write
+	c.startWriterLocked()
+}
+
+// appendExplained encodes a packet with a reason string among its properties, if the client can take that.
+func appendExplained(p packet.Packet, properties *packet.Properties, text string, limits session.Limits) []byte {
+	if properties.ReasonString = text; !packet.ValidString(text) || packet.Size(limits.Version, p) > limits.PacketBytesMax {
+		properties.ReasonString = ""
+	}
+	return packet.Append(nil, limits.Version, p)
+}
+
+// offer queues a message from the feed. It returns false if the client has no room, and is behind from now on.
+func (c *conn) offer(d session.Delivery, bytesMax int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.mu.s.Offer(d, bytesMax) {
+		c.mu.behind = true
+		return false
+	}
+	c.countLocked()
+	if !c.mu.writing && !c.mu.s.Idle() {
+		c.flushLocked()
+	}
+	return true
+}
+
+// offerShared queues a message of a shared subscription, if the client keeps up.
+func (c *conn) offerShared(d session.Delivery) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.stopped || c.mu.broken || c.mu.s.QueuedBytes() > queueBytesMax || !c.mu.s.WantsShared() {
+		return false
+	}
+	c.mu.s.Offer(d, math.MaxInt)
+	c.countLocked()
+	c.flushLocked()
+	return true
+}
+
+func (c *conn) countLocked() {
+	if queued := c.mu.s.QueuedBytes(); queued != c.mu.counted {
+		c.b.feed.queuedBytes.Add(int64(queued - c.mu.counted))
+		c.mu.counted = queued
+	}
+}
+
+func (c *conn) wakeSharesLocked() {
+	for _, s := range c.mu.shares {
+		wake.Up(s.room)
+	}
+}
+
+// flushLocked has the session's output written.
+func (c *conn) flushLocked() {
+	if !c.mu.stopped {
+		c.startWriterLocked()
+	}
+}
+
+func (c *conn) startWriterLocked() {
+	if !c.mu.writing {
+		c.mu.writing = true
+		c.writing.Go(c.write)
+	}
+}
+
+// write writes until there is no more output. If the connection is stopped by then, it closes the socket.
+func (c *conn) write() {
+	buffer := buffers.Get().(*[]byte)
+	c.mu.Lock()
+	for {
+		out := c.collectLocked((*buffer)[:0])
+		if cap(out) <= 4*writeBytes {
+			*buffer = out
+		}
+		save, catchUp := c.mu.s.TakeUnsaved() && c.durable, c.mu.behind && c.mu.s.QueuedBytes() == 0
+		if len(out) == 0 && !save && !catchUp {
+			break
+		}
+		c.mu.behind = c.mu.behind && !catchUp
+		broken := c.mu.broken
+		c.mu.Unlock()
+		if catchUp {
+			c.b.feed.catchUp(c)
+		}
+		broken = broken || save && c.save(c.ctx) != nil
+		if !broken && len(out) > 0 {
+			_, err := c.socket.Write(out)
+			if broken = err != nil; broken { // reading goes on for a moment, since a DISCONNECT may have come
+				time.AfterFunc(farewellTimeout, func() { c.stop(err) })
+			}
+		}
+		c.mu.Lock()
+		c.mu.broken = broken
+	}
+	stopped, farewell := c.mu.stopped, c.mu.farewell
+	c.mu.writing = stopped // no writer follows the last
+	c.mu.Unlock()
+	buffers.Put(buffer)
+	if stopped {
+		if farewell != nil {
+			_, _ = c.socket.Write(farewell) // the client may have gone
+		}
+		_ = c.socket.Close()
+	}
+}
+
+// collectLocked appends the replies, and as many messages as the client may get. It releases the mutex around what may
+// take long.
+func (c *conn) collectLocked(out []byte) []byte {
+	s, now := c.mu.s, time.Now().UnixMilli()
+	if s.ReplyBytes() >= writeBytes {
+		wake.Up(c.changed)
+	}
+	var judged *session.Message
+	var sent, skipped int64
+	allowed := true
+	for out = s.Drain(out); len(out) < writeBytes && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
+		if sub := s.Owed(); sub != nil {
+			c.mu.Unlock()
+			matches := c.b.retained.matching(sub.Filter)
+			c.mu.Lock()
+			s.Supply(sub, matches)
+			continue
+		}
+		d := s.Next()
+		if d == nil {
+			break
+		}
+		if c.b.cfg.Authorize != nil && judged != d.Message {
+			judged = d.Message
+			c.mu.Unlock()
+			allowed = c.may(Subscribe, judged.Topic)
+			c.mu.Lock()
+			continue
+		}
+		ok := allowed
+		if ok {
+			out, ok = s.Send(out, d, now)
+		} else {
+			s.Skip()
+		}
+		if ok {
+			sent++
+		} else {
+			skipped++
+		}
+	}
+	if sent+skipped > 0 && !c.mu.stopped {
+		c.mu.changed = true
+		c.countLocked()
+		c.wakeSharesLocked()
+	}
+	c.b.g.counts.delivered.Add(sent)
+	c.b.g.counts.skipped.Add(skipped)
+	return out
+}
+
+// snapshot returns the session's state.
+func (c *conn) snapshot() *session.State {
+	f, now := c.b.feed, time.Now()
+	f.mu.Lock()
+	offered := f.offeredLocked(c)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.progress.Load()
+	f.mu.Unlock()
+	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: now.UnixMilli(), Will: c.mu.will}
+	c.mu.s.Snapshot(state, offered)
+	if !c.durable { // only its shared subscriptions must be found when the session ends
+		state.Forget(isShared)
+	}
+	return state
+}
+
+// wantsSave reports whether the stored session is worth bringing up to date.
+func (c *conn) wantsSave(progress int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.s != nil && c.durable && !c.mu.stopped &&
+		(c.mu.changed || c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod)
+}
+
+// save stores the session. If that fails, it stops the connection.
+func (c *conn) save(ctx context.Context) error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	if c.ctx.Err() != nil { // leave saves for the last time
+		return context.Cause(c.ctx)
+	}
+	err := c.lock.save(ctx, c.snapshot())
+	if err != nil {
+		c.stop(c.failure(err))
+	}
+	return err
+}
+
+// failure returns what the client is told of an error. It logs what it does not tell.
+func (c *conn) failure(err error) *packet.Error {
+	if c.ctx.Err() != nil {
+		err = context.Cause(c.ctx)
+	}
+	if e, ok := errors.AsType[*packet.Error](err); ok {
+		return e
+	}
+	if c.ctx.Err() == nil {
+		c.b.log.Warn("the MQTT gateway cannot serve a client", "client", c.info.ID, "err", err)
+	}
+	return &packet.Error{Code: packet.ServerBusy, Text: "the cluster does not serve at the moment"}
+}
+
+// leave saves or ends the session of a stopped connection, sends its will if that is due, and releases its lock. What
+// fails is left to the sweepers.
+func (c *conn) leave() {
+	b := c.b
+	c.mu.Lock()
+	subs, shares := c.mu.s.Subscriptions(), c.mu.shares
+	c.mu.s.ReturnShared()
+	c.mu.Unlock()
+	b.feed.leave(c, subs)
+	for _, s := range shares {
+		s.detach(c)
+	}
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	state := c.snapshot()
+	state.Left = state.Saved
+	var err error
+	if c.lock.stored {
+		err = c.lock.save(b.ctx, state)
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	c.mu.Lock()
+	b.feed.queuedBytes.Add(int64(-c.mu.counted))
+	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and the next connection's messages follow these
+	c.mu.Unlock()
+	if err == nil {
+		_, err = b.settle(ctx, c.lock, state, false)
+	}
+	if err = errors.Join(ignore(err, errTakenOver), c.lock.release(b.ctx)); err != nil && b.ctx.Err() == nil {
+		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
+	}
+}

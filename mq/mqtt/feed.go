@@ -1,0 +1,451 @@
+package mqtt
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+const (
+	// queueBytesMax bounds the messages that wait in memory for one client. While all queues together exceed
+	// queuesBytesMax, it is queueBytesMin.
+	queueBytesMax, queueBytesMin, queuesBytesMax = 1 << 20, 16 << 10, 256 << 20
+	// replaysMax bounds the replays that run at a time, and replayTurn how long one runs while clients wait for one.
+	replaysMax, replayTurn = 4, time.Second
+	// replaySlack is how many more records than twice its own a client lets a replay read for the sake of others.
+	replaySlack = 10_000
+	// positionPoll is how often a reader that waits for an offset looks at its consumer's position.
+	positionPoll = 50 * time.Millisecond
+)
+
+// feed reads the topics of publications, and offers each record to the clients whose subscriptions match it.
+//
+// One reader, the tail, serves all clients that keep up. A client whose queue is full, or that resumes a session, is
+// behind: the feed only remembers its offsets. When it has room, a replay reads the log from there, together for all
+// clients that are about as far behind, and hands each partition over to the tail when it has reached it.
+type feed struct {
+	b           *backend
+	logs        map[string]string // by topic
+	ends        ends
+	queuedBytes atomic.Int64
+	progress    atomic.Int64 // counts the tail's records
+
+	mu struct { // also guards each conn's place; taken before a conn's mutex
+		sync.Mutex
+		filters       filter.Filters[map[*conn]*session.Subscription]
+		tail          reader
+		grown         bool // the tail's consumer lacks partitions
+		waiting       []*conn
+		replays       int
+		clients, subs int
+		matched       []*conn // reused by offerLocked
+	}
+}
+
+// reader is the tail or a replay.
+type reader struct {
+	next    session.Offsets
+	members map[*conn]struct{}
+	behind  map[mq.TopicPartition]bool // the partitions that a replay has not handed over
+}
+
+// place is where a client is in the feed.
+type place struct {
+	reader *reader         // nil: none offers it anything
+	floor  session.Offsets // it needs no record below these
+	absent session.Offsets // it needs no record of QoS 0 below these, which came while it was not connected
+	match  session.Delivery
+}
+
+func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, error) {
+	f := &feed{b: b, logs: map[string]string{}}
+	f.ends.b, f.ends.logs = b, f.logs
+	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
+	for _, info := range topics {
+		listed, err := b.kafka.ListStableOffsets(ctx, info.Name, mq.OffsetLatest)
+		if err != nil {
+			return nil, err
+		}
+		f.logs[info.Name] = logName(info)
+		f.mu.tail.next[logName(info)] = offsetList(listed)
+	}
+	b.wg.Go(f.follow)
+	return f, nil
+}
+
+// follow runs the tail, with a new consumer whenever partitions have been added.
+func (f *feed) follow() {
+	for ctx := f.b.ctx; ctx.Err() == nil; {
+		f.mu.Lock()
+		starts := f.startsOf(f.mu.tail.next)
+		f.mu.grown = false
+		f.mu.Unlock()
+		consumer, err := f.b.consumer(starts)
+		if err != nil {
+			f.b.cancel(err)
+			return
+		}
+		for grown := false; !grown && ctx.Err() == nil; {
+			f.b.readFor(ctx, time.Second, consumer, f.takeTail)
+			f.mu.Lock()
+			grown = f.mu.grown
+			f.mu.Unlock()
+		}
+		_ = consumer.Close() // it has nothing to commit
+	}
+}
+
+func (f *feed) startsOf(offsets session.Offsets) map[mq.TopicPartition]int64 {
+	starts := map[mq.TopicPartition]int64{}
+	for topic, log := range f.logs {
+		for p, offset := range offsets[log] {
+			starts[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = offset
+		}
+	}
+	return starts
+}
+
+// grow makes the tail read a log's new partitions from their start.
+func (f *feed) grow(log string, partitions int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if next, known := f.mu.tail.next[log]; known && partitions > len(next) {
+		f.mu.tail.next[log], f.mu.grown = append(next, make([]int64, partitions-len(next))...), true
+	}
+}
+
+func (f *feed) partitions(topic string) int32 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return int32(len(f.mu.tail.next[f.logs[topic]]))
+}
+
+func (f *feed) takeTail(r *mq.Record) bool {
+	log := f.logs[r.Topic]
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := &f.mu.tail.next[log][r.Partition]
+	if r.Offset < *next {
+		f.b.cancel(fmt.Errorf("partition %d of topic %s has lost records, or was created anew", r.Partition, r.Topic))
+		return false
+	}
+	f.offerLocked(&f.mu.tail, log, r)
+	*next = r.Offset + 1
+	f.progress.Add(1)
+	return true
+}
+
+// sourceLocked returns the reader that offers a client the records of a partition, or nil.
+func (f *feed) sourceLocked(c *conn, tp mq.TopicPartition) *reader {
+	if r := c.place.reader; r == nil || r.behind[tp] {
+		return r
+	}
+	return &f.mu.tail
+}
+
+// offerLocked offers a record to each client of a reader that it matches, once for all its subscriptions.
+func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
+	if f.mu.subs == 0 {
+		return
+	}
+	var m *session.Message
+	name, tp := nameOf(r), mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	at := session.Position{Log: log, Partition: r.Partition, Offset: r.Offset}
+	for _, subscribers := range f.mu.filters.Matching(name) {
+		for c, sub := range subscribers {
+			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || sub.From.Covers(at) {
+				continue
+			}
+			if m == nil {
+				m = messageOf(log, name, r)
+			}
+			if sub.NoLocal && m.Sender == c.info.ID {
+				continue
+			}
+			if c.place.match.Message == nil {
+				c.place.match.Message = m
+				f.mu.matched = append(f.mu.matched, c)
+			}
+			c.place.match.Add(sub)
+		}
+	}
+	bytesMax := queueBytesMax
+	if f.queuedBytes.Load() > queuesBytesMax {
+		bytesMax = queueBytesMin
+	}
+	for _, c := range f.mu.matched {
+		d := c.place.match
+		c.place.match = session.Delivery{}
+		if (d.QoS > 0 || !c.place.absent.Covers(at)) && !c.offer(d, bytesMax) {
+			f.b.g.counts.fellBehind.Add(1)
+			f.moveLocked(c, nil)
+		}
+	}
+	clear(f.mu.matched)
+	f.mu.matched = f.mu.matched[:0]
+}
+
+// offeredLocked returns the offsets below which a client has been offered all that it needs.
+func (f *feed) offeredLocked(c *conn) session.Offsets {
+	offered := f.mu.tail.next.Clone()
+	for topic, log := range f.logs {
+		// Another gateway may have seen partitions that this one has not.
+		list := append(offered[log], make([]int64, max(len(c.place.floor[log])-len(offered[log]), 0))...)
+		for p := range int32(len(list)) {
+			list[p] = c.place.floor.At(log, p)
+			if r := f.sourceLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
+				list[p] = max(list[p], r.next.At(log, p))
+			}
+		}
+		offered[log] = list
+	}
+	return offered
+}
+
+// moveLocked gives a client another reader, or none.
+func (f *feed) moveLocked(c *conn, to *reader) {
+	if from := c.place.reader; from != nil {
+		c.place.floor = f.offeredLocked(c)
+		delete(from.members, c)
+	}
+	if c.place.reader = to; to != nil {
+		to.members[c] = struct{}{}
+	}
+}
+
+// joinLocked adds a client with its subscriptions. It needs the records from the given offsets on, or else new ones.
+func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Offsets) {
+	f.mu.clients++
+	for _, sub := range subs {
+		f.subscribeLocked(c, sub)
+	}
+	if c.place.floor = from; from == nil || from.Reaches(f.mu.tail.next) {
+		f.moveLocked(c, &f.mu.tail)
+		return
+	}
+	c.place.absent = f.mu.tail.next.Clone()
+	f.waitLocked(c)
+}
+
+// leave removes a client that is stopped. Its place keeps what it was offered.
+func (f *feed) leave(c *conn, subs []*session.Subscription) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.clients--
+	for _, sub := range subs {
+		f.unsubscribeLocked(c, sub.Filter)
+	}
+	if c.place.reader == nil {
+		f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(other *conn) bool { return other == c })
+	}
+	f.moveLocked(c, nil)
+}
+
+func (f *feed) subscribeLocked(c *conn, sub *session.Subscription) {
+	if isShared(sub.Filter) {
+		return
+	}
+	subscribers, _ := f.mu.filters.Get(sub.Filter)
+	if subscribers == nil {
+		subscribers = map[*conn]*session.Subscription{}
+		f.mu.filters.Set(sub.Filter, subscribers)
+	}
+	if subscribers[c] == nil {
+		f.mu.subs++
+	}
+	subscribers[c] = sub
+}
+
+func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
+	if subscribers, _ := f.mu.filters.Get(topicFilter); subscribers[c] != nil {
+		f.mu.subs--
+		if delete(subscribers, c); len(subscribers) == 0 {
+			f.mu.filters.Delete(topicFilter)
+		}
+	}
+}
+
+// start returns where a subscription that is made now begins: at the ends of the logs, which the tail may not have
+// reached. The caller must not change the result.
+func (f *feed) start() session.Offsets {
+	found := f.ends.find()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if found.Reaches(f.mu.tail.next) {
+		return found
+	}
+	start := f.mu.tail.next.Clone()
+	for log, list := range start {
+		for p := range list {
+			list[p] = max(list[p], found.At(log, int32(p)))
+		}
+	}
+	return start
+}
+
+// catchUp has a replay serve a client that is behind and has room again.
+func (f *feed) catchUp(c *conn) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if c.ctx.Err() == nil {
+		f.waitLocked(c)
+	}
+}
+
+func (f *feed) waitLocked(c *conn) {
+	if f.mu.waiting = append(f.mu.waiting, c); f.mu.replays < replaysMax {
+		f.mu.replays++
+		f.b.wg.Go(func() {
+			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
+				f.replay(r, starts)
+			}
+		})
+	}
+}
+
+// lagLocked returns how many offsets lie between a waiting client and the tail.
+func (f *feed) lagLocked(c *conn) (lag int64) {
+	for log, list := range f.mu.tail.next {
+		for p, next := range list {
+			lag += max(next-c.place.floor.At(log, int32(p)), 0)
+		}
+	}
+	return lag
+}
+
+// nextReplay returns a replay for the client that has waited longest and those that are about as far behind, with the
+// offsets at which it starts. It returns nil if none waits, and the caller's turn is over.
+func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
+		f.mu.replays--
+		return nil, nil
+	}
+	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
+	first := f.lagLocked(f.mu.waiting[0])
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
+		if lag := f.lagLocked(c); max(lag, first) > 2*min(lag, first)+replaySlack {
+			return false
+		}
+		f.moveLocked(c, r)
+		for log, list := range r.next {
+			for p := range list {
+				list[p] = min(list[p], c.place.floor.At(log, int32(p)))
+			}
+		}
+		return true
+	})
+	starts := f.startsOf(r.next)
+	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
+		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
+	})
+	for tp := range starts {
+		r.behind[tp] = true
+	}
+	return r, starts
+}
+
+// replay runs a replay until it has reached the tail, has lost its clients, or has had its turn.
+func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
+	defer f.endReplay(r)
+	if len(starts) == 0 {
+		return
+	}
+	consumer, err := f.b.consumer(starts)
+	if err != nil {
+		f.b.cancel(err)
+		return
+	}
+	defer consumer.Close()
+	for began, more := time.Now(), true; more && f.b.ctx.Err() == nil; {
+		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+			if f.advanceLocked(r, tp, record.Offset) {
+				f.offerLocked(r, f.logs[tp.Topic], record)
+				f.advanceLocked(r, tp, record.Offset+1)
+			}
+			return len(r.behind) > 0 && len(r.members) > 0
+		})
+		f.mu.Lock()
+		for tp := range r.behind {
+			at, _ := consumer.Position(tp) // negative with an error
+			f.advanceLocked(r, tp, at)
+		}
+		more = len(r.behind) > 0 && len(r.members) > 0 && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
+		f.mu.Unlock()
+	}
+}
+
+// advanceLocked notes that a replay has no more to offer below an offset, and reports whether the record at that offset
+// is still its own to offer.
+func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
+	log := f.logs[tp.Topic]
+	if !r.behind[tp] || offset < r.next[log][tp.Partition] {
+		return false
+	}
+	if r.next[log][tp.Partition] = offset; offset >= f.mu.tail.next[log][tp.Partition] {
+		delete(r.behind, tp)
+	}
+	return r.behind[tp]
+}
+
+func (f *feed) endReplay(r *reader) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for c := range r.members {
+		if len(r.behind) == 0 {
+			f.moveLocked(c, &f.mu.tail)
+		} else {
+			f.moveLocked(c, nil)
+			f.mu.waiting = append(f.mu.waiting, c)
+		}
+	}
+}
+
+// locate returns the offsets from which a stored session goes on in today's logs.
+func (f *feed) locate(ctx context.Context, state *session.State) (session.Offsets, error) {
+	f.mu.Lock()
+	ends := f.mu.tail.next.Clone()
+	f.mu.Unlock()
+	from := session.Offsets{}
+	for topic, log := range f.logs {
+		saved, known := state.Next[log]
+		at := mq.OffsetLatest // the session is ahead of the tail: has the log lost records?
+		if !known {
+			at = state.Saved // the topic or its route is new
+		} else if from[log] = saved; ends.Reaches(session.Offsets{log: saved}) {
+			continue
+		}
+		listed, err := f.b.kafka.ListOffsets(ctx, topic, at)
+		if err != nil {
+			return nil, err
+		}
+		list := offsetList(listed)
+		for p, offset := range list {
+			if known {
+				list[p] = min(offset, from.At(log, int32(p)))
+			} else if offset < 0 {
+				list[p] = ends.At(log, int32(p))
+			}
+		}
+		from[log] = list
+	}
+	return from, nil
+}
+
+func (f *feed) counts() (clients, subscriptions, behind int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return int64(f.mu.clients), int64(f.mu.subs), int64(f.mu.clients - len(f.mu.tail.members))
+}

@@ -1,0 +1,526 @@
+// Package session is the state machine of an MQTT session: its subscriptions, the messages that wait for the client,
+// the exchanges of QoS 1 and 2 in both directions, and the bytes to send. It does no I/O and has no clock.
+//
+// The caller offers messages, passes on the client's acknowledgements, and collects output with [Session.Drain],
+// [Session.Next] and [Session.Send]. If [Session.TakeUnsaved] then returns true, the caller must store a
+// [Session.Snapshot] before it writes that output. That rule keeps QoS 2 from doubling a message after a crash.
+package session
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+)
+
+const (
+	// filterBytesMax bounds the stored form of a session's subscriptions, which must fit a znode with the rest.
+	filterBytesMax = 256 << 10
+	// sentBytesMax bounds the messages in flight, which a resumption reads into memory.
+	sentBytesMax = 4 << 20
+	// sharedMax bounds the messages of shared subscriptions that one client holds, since others could handle them.
+	sharedMax = 32
+	// aliasesMax and aliasBytesMax bound the topics that get an alias.
+	aliasesMax, aliasBytesMax = 32, 256
+)
+
+// Message is a record as subscribers see it. Sessions share it, so it does not change.
+type Message struct {
+	Position
+	Topic      string
+	Payload    []byte
+	Sender     string // a client id
+	QoS        byte
+	Retain     bool
+	Expires    int64              // milliseconds since 1970; 0: never
+	Properties *packet.Properties // nil: none
+	Size       int                // about the memory that it takes
+}
+
+// Expired reports whether the message must no longer be sent.
+func (m *Message) Expired(now int64) bool { return m.Expires != 0 && now >= m.Expires }
+
+// Delivery is a message for one client.
+type Delivery struct {
+	Message         *Message
+	QoS             byte
+	Retain          bool
+	SubscriptionIDs []uint32
+	// Settle is set for a shared subscription, whose messages the session does not store. It is called once, with false
+	// if another client should get the message.
+	Settle func(finished bool)
+}
+
+// Add widens the delivery by a subscription that matches its message.
+func (d *Delivery) Add(sub *Subscription) {
+	d.QoS = max(d.QoS, min(sub.QoS, d.Message.QoS))
+	d.Retain = d.Retain || sub.RetainAsPublished && d.Message.Retain
+	if sub.ID != 0 {
+		d.SubscriptionIDs = append(d.SubscriptionIDs, sub.ID)
+	}
+}
+
+// Limits are what a connection has agreed on.
+type Limits struct {
+	Version        packet.Version
+	Window         int // deliveries in flight
+	PacketBytesMax int
+	AliasesMax     int
+}
+
+// flight is a Sent with what only this connection knows.
+type flight struct {
+	Sent
+	size   int
+	settle func(finished bool)
+	stale  bool     // sent on an earlier connection, and not yet on this one
+	again  *Message // what a stale PUBLISH repeats
+}
+
+// Session is the session of a connected client. It is not safe for concurrent use.
+type Session struct {
+	// Held keeps messages back, but not replies.
+	Held bool
+
+	limits      Limits
+	subs        map[string]*Subscription
+	filterBytes int
+	owed        []*Subscription // that await retained messages
+	retained    []*Message      // those for owed[0], once supplied
+	queue       []Delivery      // waiting from head on
+	head        int
+	queuedBytes int
+	flights     []flight // in the order of sending
+	stale       int
+	sentBytes   int
+	lastID      uint16
+	received    map[uint16]*Ticket
+	aliases     map[string]uint16
+	replies     []byte
+	unsaved     bool
+	next        Delivery // what Next returned, unless that is in the queue
+}
+
+// Resume returns the session with a stored state, which is empty for a new one. messages holds those of state.Sent that
+// their logs still have.
+func Resume(state *State, messages map[Position]*Message, limits Limits) *Session {
+	s := &Session{limits: limits, lastID: state.LastID, received: maps.Clone(state.Received)}
+	for _, sub := range state.Subscriptions {
+		s.Subscribe(&sub)
+	}
+	for _, sent := range state.Sent {
+		f := flight{Sent: sent, stale: true}
+		switch m := messages[sent.Position]; {
+		case m != nil && !sent.Released:
+			f.again, f.size = m, m.Size
+		case sent.QoS == 2: // the client may hold the id, and only PUBREL frees it
+			f.Released = true
+		default:
+			continue
+		}
+		s.flights = append(s.flights, f)
+		s.sentBytes += f.size
+	}
+	s.stale = len(s.flights)
+	return s
+}
+
+// Snapshot fills in the session's part of a state. offered holds the offsets below which every match was offered, and
+// becomes part of the state.
+func (s *Session) Snapshot(state *State, offered Offsets) {
+	for _, d := range s.queue[s.head:] {
+		if at := d.Message.Position; d.Settle == nil && offered.Covers(at) {
+			offered[at.Log][at.Partition] = at.Offset
+		}
+	}
+	state.Next, state.LastID, state.Received = offered, s.lastID, maps.Clone(s.received)
+	for _, sub := range s.Subscriptions() {
+		stored := *sub
+		if offered.Reaches(sub.From) {
+			stored.From = nil
+		}
+		state.Subscriptions = append(state.Subscriptions, stored)
+	}
+	for _, f := range s.flights {
+		if f.settle == nil {
+			state.Sent = append(state.Sent, f.Sent)
+		}
+	}
+}
+
+// Subscriptions returns the subscriptions, sorted by filter.
+func (s *Session) Subscriptions() []*Subscription {
+	return slices.SortedFunc(maps.Values(s.subs), func(a, b *Subscription) int { return cmp.Compare(a.Filter, b.Filter) })
+}
+
+// Subscription returns the subscription with a filter, or nil.
+func (s *Session) Subscription(filter string) *Subscription { return s.subs[filter] }
+
+// Fits reports whether the session can take a filter, and have at most countMax subscriptions.
+func (s *Session) Fits(filter string, countMax int) bool {
+	return s.subs[filter] != nil || len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= max(filterBytesMax, 64*countMax)
+}
+
+func storedSize(filter string) int {
+	quoted, _ := json.Marshal(filter) // cannot fail for a string
+	return len(quoted)
+}
+
+// Subscribe adds a subscription, or replaces the one with its filter.
+func (s *Session) Subscribe(sub *Subscription) {
+	s.Unsubscribe(sub.Filter)
+	if s.subs == nil {
+		s.subs = map[string]*Subscription{}
+	}
+	s.subs[sub.Filter] = sub
+	s.filterBytes += storedSize(sub.Filter)
+	if sub.Owed != (Span{}) {
+		s.owed = append(s.owed, sub)
+	}
+}
+
+// Unsubscribe removes a subscription, and reports whether there was one. Messages that already wait are still sent.
+func (s *Session) Unsubscribe(filter string) bool {
+	sub := s.subs[filter]
+	if sub == nil {
+		return false
+	}
+	delete(s.subs, filter)
+	s.filterBytes -= storedSize(filter)
+	if i := slices.Index(s.owed, sub); i >= 0 {
+		if s.owed = slices.Delete(s.owed, i, i+1); i == 0 {
+			s.retained = nil
+		}
+	}
+	return true
+}
+
+// Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
+func (s *Session) Owed() *Subscription {
+	if s.Held || len(s.owed) == 0 || len(s.retained) > 0 {
+		return nil
+	}
+	return s.owed[0]
+}
+
+// Supply takes the retained messages that match sub, and keeps the slice. It does nothing unless Owed returns sub.
+func (s *Session) Supply(sub *Subscription, matches []*Message) {
+	if s.Owed() != sub {
+		return
+	}
+	s.retained = slices.DeleteFunc(matches, func(m *Message) bool { return m.Offset < sub.Owed.From || m.Offset >= sub.Owed.To })
+	slices.SortFunc(s.retained, func(a, b *Message) int { return cmp.Compare(a.Offset, b.Offset) })
+	s.closeOwed()
+}
+
+func (s *Session) closeOwed() {
+	if len(s.retained) == 0 {
+		s.owed[0].Owed, s.retained = Span{}, nil
+		s.owed = slices.Delete(s.owed, 0, 1)
+	}
+}
+
+// Offer queues a delivery. It returns false instead if others wait, and all together would exceed bytesMax.
+func (s *Session) Offer(d Delivery, bytesMax int) bool {
+	if s.queuedBytes > 0 && s.queuedBytes+d.Message.Size > bytesMax {
+		return false
+	}
+	if len(s.queue) == cap(s.queue) && s.head > len(s.queue)/2 {
+		s.queue, s.head = slices.Delete(s.queue, 0, s.head), 0
+	}
+	s.queue = append(s.queue, d)
+	s.queuedBytes += d.Message.Size
+	return true
+}
+
+// QueuedBytes returns the size of the messages that wait.
+func (s *Session) QueuedBytes() int { return s.queuedBytes }
+
+// WantsShared reports whether the client keeps up well enough to get a message of a shared subscription.
+func (s *Session) WantsShared() bool {
+	return !s.Held && len(s.queue)-s.head+len(s.flights) < min(s.limits.Window, sharedMax)
+}
+
+// ReturnShared gives back the messages of shared subscriptions that the client has not acknowledged.
+func (s *Session) ReturnShared() {
+	for _, f := range s.flights {
+		if f.settle != nil {
+			f.settle(false)
+		}
+	}
+	for _, d := range s.queue[s.head:] {
+		if d.Settle != nil {
+			d.Settle(false)
+		}
+	}
+}
+
+// Next returns the delivery that may be sent now, or nil. It is valid until the session changes. The caller goes on
+// with Send or Skip.
+func (s *Session) Next() *Delivery {
+	full := len(s.flights)-s.stale >= s.limits.Window
+	if f := s.firstStale(); f != nil {
+		if full || f.Released {
+			return nil
+		}
+		s.next = Delivery{Message: f.again, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
+		return &s.next
+	}
+	d := &s.next
+	switch {
+	case s.Held || s.Owed() != nil:
+		return nil
+	case len(s.retained) > 0:
+		*d = Delivery{Message: s.retained[0], Retain: true}
+		d.Add(s.owed[0])
+	case s.head < len(s.queue):
+		d = &s.queue[s.head]
+	default:
+		return nil
+	}
+	if d.QoS > 0 && (full || s.sentBytes >= sentBytesMax) {
+		return nil
+	}
+	return d
+}
+
+func (s *Session) firstStale() *flight {
+	if s.stale == 0 {
+		return nil
+	}
+	return &s.flights[slices.IndexFunc(s.flights, func(f flight) bool { return f.stale })]
+}
+
+// pop removes what Next returned, unless that is a repetition.
+func (s *Session) pop() (d Delivery) {
+	if len(s.retained) > 0 {
+		d, s.next = s.next, Delivery{}
+		s.owed[0].Owed.From = d.Message.Offset + 1
+		s.retained = s.retained[1:]
+		s.closeOwed()
+		return d
+	}
+	d, s.queue[s.head] = s.queue[s.head], Delivery{}
+	s.queuedBytes -= d.Message.Size
+	if s.head++; s.head == len(s.queue) {
+		if s.queue, s.head = s.queue[:0], 0; cap(s.queue) > 64 {
+			s.queue = nil
+		}
+	}
+	return d
+}
+
+// Skip drops what Next returned.
+func (s *Session) Skip() {
+	switch f := s.firstStale(); {
+	case f == nil:
+		if d := s.pop(); d.Settle != nil {
+			d.Settle(true)
+		}
+	case f.QoS == 2:
+		f.Released, f.again = true, nil
+	default:
+		s.land(s.find(f.ID))
+	}
+}
+
+// Send appends d, which Next returned, to dst. It skips a message that has expired or is too large for the client, and
+// then returns false.
+func (s *Session) Send(dst []byte, d *Delivery, now int64) (_ []byte, sent bool) {
+	m, again := d.Message, s.firstStale()
+	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
+	if m.Properties != nil {
+		p.Properties = *m.Properties
+	}
+	p.Properties.SubscriptionIDs = d.SubscriptionIDs
+	if m.Expires != 0 {
+		p.Properties.MessageExpiry = packet.Some(uint32(min(max(m.Expires-now+999, 0)/1000, math.MaxUint32)))
+	}
+	spare := s.limits.PacketBytesMax - m.Size - 5*len(d.SubscriptionIDs) // Size exceeds that of any encoding
+	if spare < 0 {
+		spare = s.limits.PacketBytesMax - packet.Size(s.limits.Version, &p)
+	}
+	if spare < 0 || again == nil && m.Expired(now) {
+		s.Skip()
+		return dst, false
+	}
+	if spare >= 8 { // for the property, and for lengths that it makes longer
+		s.alias(&p)
+	}
+	if again != nil {
+		p.ID, p.Dup = again.ID, true
+		s.refresh(again)
+	} else {
+		p.ID = s.launch(s.pop())
+	}
+	return packet.Append(dst, s.limits.Version, &p), true
+}
+
+// alias gives the first topics of a connection an alias each.
+func (s *Session) alias(p *packet.Publish) {
+	if alias := s.aliases[p.Topic]; alias != 0 {
+		p.Topic, p.Properties.TopicAlias = "", alias
+	} else if len(s.aliases) < min(s.limits.AliasesMax, aliasesMax) && len(p.Topic) <= aliasBytesMax {
+		if s.aliases == nil {
+			s.aliases = map[string]uint16{}
+		}
+		p.Properties.TopicAlias = uint16(len(s.aliases) + 1)
+		s.aliases[p.Topic] = p.Properties.TopicAlias
+	}
+}
+
+// launch notes that a delivery is being sent, and returns its packet id.
+func (s *Session) launch(d Delivery) uint16 {
+	if d.QoS == 0 {
+		if d.Settle != nil {
+			d.Settle(true)
+		}
+		return 0
+	}
+	for s.lastID++; s.lastID == 0 || s.find(s.lastID) >= 0; {
+		s.lastID++
+	}
+	s.flights = append(s.flights, flight{
+		Sent: Sent{Position: d.Message.Position, ID: s.lastID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs},
+		size: d.Message.Size, settle: d.Settle,
+	})
+	s.sentBytes += d.Message.Size
+	s.unsaved = s.unsaved || d.QoS == 2
+	return s.lastID
+}
+
+func (s *Session) find(id uint16) int {
+	for i := range s.flights {
+		if s.flights[i].ID == id {
+			return i
+		}
+	}
+	return -1
+}
+
+// refresh notes that a flight needs no repetition any more.
+func (s *Session) refresh(f *flight) {
+	if f.stale {
+		f.stale, f.again, s.next = false, nil, Delivery{}
+		s.stale--
+	}
+}
+
+// land ends a flight.
+func (s *Session) land(i int) {
+	f := &s.flights[i]
+	s.refresh(f)
+	if s.sentBytes -= f.size; f.settle != nil {
+		f.settle(true)
+	}
+	if i == 0 && len(s.flights) > 1 { // the usual case, in constant time
+		*f, s.flights = flight{}, s.flights[1:]
+	} else {
+		s.flights = slices.Delete(s.flights, i, i+1)
+	}
+}
+
+// Puback ends a delivery of QoS 1. Like Pubcomp it ignores an id that awaits no such packet.
+func (s *Session) Puback(id uint16) {
+	if i := s.find(id); i >= 0 && s.flights[i].QoS == 1 {
+		s.land(i)
+	}
+}
+
+// Pubrec releases a delivery of QoS 2, or ends it if the client has refused it.
+func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
+	switch i := s.find(id); {
+	case i < 0 || s.flights[i].QoS != 2:
+		if !code.Failed() {
+			s.Reply(&packet.Pubrel{ID: id, Code: packet.PacketIdentifierNotFound})
+		}
+	case code.Failed():
+		s.land(i)
+	default:
+		s.flights[i].Released = true
+		s.refresh(&s.flights[i])
+		s.ReplySaved(&packet.Pubrel{ID: id})
+	}
+}
+
+// Pubcomp ends a delivery of QoS 2.
+func (s *Session) Pubcomp(id uint16) {
+	if i := s.find(id); i >= 0 && s.flights[i].Released {
+		s.land(i)
+	}
+}
+
+// Received reports whether a publication of QoS 2 with this id awaits PUBREL, and returns its ticket if it may not be
+// in its log.
+func (s *Session) Received(id uint16) (_ *Ticket, open bool) {
+	ticket, open := s.received[id]
+	return ticket, open
+}
+
+// ReceivedCount returns how many publications await PUBREL.
+func (s *Session) ReceivedCount() int { return len(s.received) }
+
+// Receive notes a publication of QoS 2. The ticket is nil once the record is in its log.
+func (s *Session) Receive(id uint16, ticket *Ticket) {
+	if s.received == nil {
+		s.received = map[uint16]*Ticket{}
+	}
+	s.received[id] = ticket
+}
+
+// Forget frees the id of a publication of QoS 2. The client may use the id again after the next reply, so that waits
+// for a save.
+func (s *Session) Forget(id uint16) {
+	delete(s.received, id)
+	s.unsaved = true
+}
+
+// Pubrel ends a publication of QoS 2.
+func (s *Session) Pubrel(id uint16) {
+	reply := packet.Pubcomp{ID: id, Code: packet.PacketIdentifierNotFound}
+	if _, open := s.received[id]; open {
+		reply.Code = packet.Success
+		s.Forget(id)
+	}
+	s.Reply(&reply)
+}
+
+// Reply queues a packet that is no PUBLISH.
+func (s *Session) Reply(p packet.Packet) { s.replies = packet.Append(s.replies, s.limits.Version, p) }
+
+// ReplySaved queues a packet that must not leave before the session is saved.
+func (s *Session) ReplySaved(p packet.Packet) {
+	s.Reply(p)
+	s.unsaved = true
+}
+
+// ReplyBytes returns the size of the queued replies.
+func (s *Session) ReplyBytes() int { return len(s.replies) }
+
+// Drain appends the queued replies to dst, and the PUBREL packets of an earlier connection whose turn has come.
+func (s *Session) Drain(dst []byte) []byte {
+	for f := s.firstStale(); f != nil && f.Released; f = s.firstStale() {
+		s.refresh(f)
+		s.ReplySaved(&packet.Pubrel{ID: f.ID})
+	}
+	dst = append(dst, s.replies...)
+	if s.replies = s.replies[:0]; cap(s.replies) > 1024 {
+		s.replies = nil
+	}
+	return dst
+}
+
+// TakeUnsaved reports whether the output since the last call must wait for a save. The caller drains first.
+func (s *Session) TakeUnsaved() bool {
+	unsaved := s.unsaved
+	s.unsaved = false
+	return unsaved
+}
+
+// Idle reports whether there is nothing to send at the moment.
+func (s *Session) Idle() bool {
+	return len(s.replies) == 0 && s.stale == 0 && s.Owed() == nil && s.Next() == nil
+}

@@ -1,0 +1,162 @@
+package session
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+)
+
+// format is the version of a State's encoding. A new field that older releases may drop needs no new format.
+const format = 1
+
+// Position locates a record. Log is a Kafka topic with its id, so positions in a deleted topic match nothing.
+type Position struct {
+	Log       string `json:"log"`
+	Partition int32  `json:"partition"`
+	Offset    int64  `json:"offset"`
+}
+
+// Offsets holds an offset for each partition of each log. A missing one is 0.
+type Offsets map[string][]int64
+
+// At returns the offset of a partition.
+func (o Offsets) At(log string, partition int32) int64 {
+	if list := o[log]; int(partition) < len(list) {
+		return list[partition]
+	}
+	return 0
+}
+
+// Covers reports whether p lies below the offset of its partition.
+func (o Offsets) Covers(p Position) bool { return p.Offset < o.At(p.Log, p.Partition) }
+
+// Reaches reports whether no offset of o lies below that of other.
+func (o Offsets) Reaches(other Offsets) bool {
+	for log, list := range other {
+		for p, offset := range list {
+			if o.At(log, int32(p)) < offset {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// Clone returns a copy that shares no memory with o.
+func (o Offsets) Clone() Offsets {
+	clone := make(Offsets, len(o))
+	for log, list := range o {
+		clone[log] = slices.Clone(list)
+	}
+	return clone
+}
+
+// Ticket is a record's place in the sequence of an idempotent producer. Brokers append it once, whoever sends it.
+type Ticket struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Producer  int64  `json:"producer"`
+	Sequence  int32  `json:"sequence"`
+}
+
+// Will is the PUBLISH packet of version 5 that is sent for a client that has gone.
+type Will struct {
+	Packet []byte  `json:"packet"`
+	Delay  uint32  `json:"delay,omitempty"`  // seconds
+	Ticket *Ticket `json:"ticket,omitempty"` // set before the first attempt to send it
+}
+
+// Subscription is a filter with its options. Once it is part of a Session only Owed changes.
+type Subscription struct {
+	Filter            string `json:"filter"` // with the prefix of a shared subscription
+	QoS               byte   `json:"qos,omitempty"`
+	ID                uint32 `json:"id,omitempty"`
+	NoLocal           bool   `json:"noLocal,omitempty"`
+	RetainAsPublished bool   `json:"retainAsPublished,omitempty"`
+	// From is where the subscription begins. Earlier records do not match.
+	From Offsets `json:"from,omitempty"`
+	// Owed holds the offsets in the log of retained messages whose matches are still to be sent.
+	Owed Span `json:"owed,omitzero"`
+}
+
+// Span is the offsets from From up to, but not including, To.
+type Span struct {
+	From int64 `json:"from"`
+	To   int64 `json:"to"`
+}
+
+// Sent is a delivery that the client has not finished acknowledging.
+type Sent struct {
+	Position
+	ID              uint16   `json:"id"`
+	QoS             byte     `json:"qos"`
+	Retain          bool     `json:"retain,omitempty"`
+	SubscriptionIDs []uint32 `json:"subscriptions,omitempty"`
+	Released        bool     `json:"released,omitempty"` // PUBREC has come, so PUBREL is what must be repeated
+}
+
+// State is what outlasts a connection. Times are milliseconds since 1970.
+type State struct {
+	Format   int    `json:"format"`
+	ClientID string `json:"id"`
+	Owner    string `json:"owner,omitempty"` // stands for the user; empty without a login
+	Expiry   uint32 `json:"expiry"`          // seconds
+	Saved    int64  `json:"saved"`
+	Left     int64  `json:"left,omitempty"` // when the connection ended; 0 until somebody has noticed
+	Will     *Will  `json:"will,omitempty"`
+
+	Subscriptions []Subscription `json:"subscriptions,omitempty"`
+	// Next holds the first offsets that are neither acknowledged nor in Sent.
+	Next   Offsets `json:"next,omitempty"`
+	Sent   []Sent  `json:"sent,omitempty"`
+	LastID uint16  `json:"lastID,omitempty"`
+	// Received holds the publications of QoS 2 that await PUBREL. One with a ticket may not be in its log yet.
+	Received map[uint16]*Ticket `json:"received,omitempty"`
+}
+
+// Encode returns the state as JSON.
+func (s *State) Encode() []byte {
+	s.Format = format
+	data, _ := json.Marshal(s) // cannot fail for these types
+	return data
+}
+
+// Decode is the reverse of Encode. It refuses the format of a later release.
+func Decode(data []byte) (*State, error) {
+	s := new(State)
+	if err := json.Unmarshal(data, s); err != nil {
+		return nil, err
+	}
+	if s.Format != format {
+		return nil, fmt.Errorf("the session has format %d, and this release knows format %d", s.Format, format)
+	}
+	return s, nil
+}
+
+// Orphan records that the session's gateway has gone without saving it. That gateway may have used more packet ids for
+// QoS 1, so the ids jump ahead: a late PUBACK must not acknowledge another message.
+func (s *State) Orphan(now int64) {
+	s.Left = now
+	s.LastID += math.MaxUint16 / 3
+}
+
+// Ends returns when the session of a client that has left expires.
+func (s *State) Ends() int64 { return s.Left + 1000*int64(s.Expiry) }
+
+// Due returns when the will of a client that has left is to be sent or, without a will, when its session expires.
+func (s *State) Due() int64 {
+	switch {
+	case s.Left == 0:
+		return 0
+	case s.Will != nil:
+		return min(s.Left+1000*int64(s.Will.Delay), s.Ends())
+	}
+	return s.Ends()
+}
+
+// Forget drops all that only a resumption needs, except the subscriptions whose filter keep selects.
+func (s *State) Forget(keep func(filter string) bool) {
+	s.Subscriptions = slices.DeleteFunc(s.Subscriptions, func(sub Subscription) bool { return !keep(sub.Filter) })
+	s.Next, s.Sent, s.Received = nil, nil, nil
+}

@@ -1,0 +1,81 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// sequencesMax is how many records with a ticket a gateway writes to one partition at a time.
+const sequencesMax = 64
+
+// sequences lends out the sequences of idempotent producers, each for one record at a time. A sequence goes on only
+// after its record is written, and is dropped after any failure. So a ticket never stands for two records, and one
+// that its sequence has passed stands for a record that is written.
+type sequences struct {
+	mu   sync.Mutex
+	idle map[mq.TopicPartition]chan *session.Ticket // the next ticket of each sequence; nil for one not yet begun
+}
+
+func (s *sequences) of(tp mq.TopicPartition) chan *session.Ticket {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.idle == nil {
+		s.idle = map[mq.TopicPartition]chan *session.Ticket{}
+	}
+	if s.idle[tp] == nil {
+		s.idle[tp] = make(chan *session.Ticket, sequencesMax)
+		for range sequencesMax {
+			s.idle[tp] <- nil
+		}
+	}
+	return s.idle[tp]
+}
+
+// errVoidTicket means that a new ticket was refused since its partition has lost records. It must not be used again.
+var errVoidTicket = errors.New("the partition has lost the records before this one")
+
+// writeOnce writes a record so that no gateway writes it again. save must store the record's ticket where the next
+// owner of the session finds it. That owner calls writeAgain.
+func (b *backend) writeOnce(ctx context.Context, r *mq.Record, save func(*session.Ticket) error) error {
+	r.Partition = mq.DefaultPartitioner(r, b.feed.partitions(r.Topic), 0)
+	idle := b.sequences.of(mq.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+	var ticket, next *session.Ticket
+	select {
+	case ticket = <-idle:
+		defer func() { idle <- next }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if ticket == nil {
+		id, err := b.kafka.NewProducerID(ctx)
+		if err != nil {
+			return err
+		}
+		ticket = &session.Ticket{Topic: r.Topic, Partition: r.Partition, Producer: id}
+	}
+	if err := save(ticket); err != nil {
+		return err
+	}
+	err := b.kafka.SendSequenced(ctx, r, ticket.Producer, ticket.Sequence)
+	if errors.Is(err, mq.ErrOutOfOrderSequenceNumber) {
+		return fmt.Errorf("%w: %w", errVoidTicket, err)
+	}
+	if err == nil && ticket.Sequence < math.MaxInt32 {
+		next = new(*ticket)
+		next.Sequence++
+	}
+	return err
+}
+
+// writeAgain writes a record with a stored ticket, unless it has been written.
+func (b *backend) writeAgain(ctx context.Context, r *mq.Record, ticket *session.Ticket) error {
+	r.Topic, r.Partition = ticket.Topic, ticket.Partition
+	err := b.kafka.SendSequenced(ctx, r, ticket.Producer, ticket.Sequence)
+	return ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
+}

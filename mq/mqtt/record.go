@@ -1,0 +1,168 @@
+package mqtt
+
+import (
+	"bytes"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// The headers of a publication's record. doc.go describes them.
+const (
+	headerPrefix      = "mqtt."
+	headerQoS         = headerPrefix + "qos"
+	headerClient      = headerPrefix + "client"
+	headerRetain      = headerPrefix + "retain"
+	headerExpiry      = headerPrefix + "expiry"
+	headerUTF8        = headerPrefix + "utf8"
+	headerContentType = headerPrefix + "content-type"
+	headerResponse    = headerPrefix + "response-topic"
+	headerCorrelation = headerPrefix + "correlation-data"
+	headerUser        = headerPrefix + "user." // before the name of a user property that would pass for a reserved header
+
+	queuePrefix   = "vivarium."
+	headerSubject = queuePrefix + "subject"
+)
+
+const (
+	// subjectBytesMax is the longest topic that is repeated as a subject.
+	subjectBytesMax = 1024
+	// messageBytes is what a message takes beyond its texts. It also exceeds what a PUBLISH packet adds to them.
+	messageBytes = 192
+)
+
+var digits = []byte("012")
+
+func isReserved(header string) bool {
+	return strings.HasPrefix(header, headerPrefix) || strings.HasPrefix(header, queuePrefix)
+}
+
+// route returns the Kafka topic for an MQTT topic.
+func (g *Gateway) route(name string) string {
+	for _, route := range g.cfg.Routes {
+		if filter.Match(route.Filter, name) {
+			return route.Topic
+		}
+	}
+	return g.topics[0]
+}
+
+// recordOf returns a publication as a record of a Kafka topic. It shares memory with p.
+func recordOf(topic string, p *packet.Publish, sender []byte) mq.Record {
+	n := len(p.Topic)
+	texts := append(make([]byte, 0, 2*n), p.Topic...)
+	r := mq.Record{Topic: topic, Key: texts[:n:n], Value: p.Payload, Headers: make([]mq.Header, 0, 3+len(p.Properties.User))}
+	if r.Value == nil {
+		r.Value = []byte{} // nil would be a tombstone
+	}
+	add := func(key string, value []byte) { r.Headers = append(r.Headers, mq.Header{Key: key, Value: value}) }
+	add(headerQoS, digits[p.QoS:p.QoS+1])
+	add(headerClient, sender)
+	if n <= subjectBytesMax {
+		add(headerSubject, appendSubject(texts[n:], p.Topic))
+	}
+	if p.Retain {
+		add(headerRetain, digits[1:2])
+	}
+	props := &p.Properties
+	if props.MessageExpiry.Present {
+		add(headerExpiry, strconv.AppendUint(nil, uint64(props.MessageExpiry.Value), 10))
+	}
+	if props.PayloadIsUTF8 {
+		add(headerUTF8, digits[1:2])
+	}
+	if props.ContentType != "" {
+		add(headerContentType, []byte(props.ContentType))
+	}
+	if props.ResponseTopic != "" {
+		add(headerResponse, []byte(props.ResponseTopic))
+	}
+	if props.CorrelationData != nil {
+		add(headerCorrelation, props.CorrelationData)
+	}
+	for _, user := range props.User {
+		if isReserved(user.Name) {
+			user.Name = headerUser + user.Name
+		}
+		add(user.Name, []byte(user.Value))
+	}
+	return r
+}
+
+// appendSubject appends a topic with its slashes and dots exchanged, so that each level is one word of a subject.
+func appendSubject(dst []byte, topic string) []byte {
+	for _, c := range []byte(topic) {
+		switch c {
+		case '/':
+			c = '.'
+		case '.':
+			c = '/'
+		}
+		dst = append(dst, c)
+	}
+	return dst
+}
+
+// nameOf returns the MQTT topic of a record: its key, or the name of its Kafka topic if the key cannot be one.
+func nameOf(r *mq.Record) string {
+	if name := string(r.Key); packet.ValidString(name) && filter.CheckName(name) == nil {
+		return name
+	}
+	return r.Topic
+}
+
+// messageOf returns a record as a message with the MQTT topic name. It leaves out the headers that no packet can carry,
+// and shares no memory with the record, which would keep its whole batch alive.
+func messageOf(log, name string, r *mq.Record) *session.Message {
+	m := &session.Message{
+		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
+		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Size: messageBytes + len(name) + len(r.Value),
+	}
+	for _, h := range r.Headers {
+		switch h.Key {
+		case headerQoS:
+			if len(h.Value) == 1 && bytes.Contains(digits, h.Value) {
+				m.QoS = h.Value[0] - '0'
+			}
+		case headerClient:
+			m.Sender = string(h.Value)
+			m.Size += len(h.Value)
+		case headerRetain:
+			m.Retain = string(h.Value) == "1"
+		case headerExpiry:
+			if seconds, err := strconv.ParseUint(string(h.Value), 10, 32); err == nil {
+				m.Expires = max(r.Timestamp.UnixMilli()+1000*int64(seconds), 1)
+			}
+		case headerSubject:
+		default:
+			addProperty(m, h)
+		}
+	}
+	return m
+}
+
+func addProperty(m *session.Message, h mq.Header) {
+	if m.Properties == nil {
+		m.Properties = new(packet.Properties)
+		m.Size += 2 * messageBytes
+	}
+	m.Size += 32 + len(h.Key) + len(h.Value)
+	p, text := m.Properties, string(h.Value)
+	switch name, escaped := strings.CutPrefix(h.Key, headerUser); {
+	case h.Key == headerCorrelation && len(text) < 1<<16:
+		p.CorrelationData = []byte(text)
+	case !packet.ValidString(text):
+	case h.Key == headerUTF8:
+		p.PayloadIsUTF8 = text == "1"
+	case h.Key == headerContentType:
+		p.ContentType = text
+	case h.Key == headerResponse && filter.CheckName(text) == nil:
+		p.ResponseTopic = text
+	case (escaped || !isReserved(name)) && packet.ValidString(name):
+		p.User = append(p.User, packet.UserProperty{Name: strings.Clone(name), Value: text})
+	}
+}

@@ -1,0 +1,227 @@
+package mqtt
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// retained is a copy of the compacted topic of retained messages.
+//
+// A record's key is its MQTT topic. A message that expires has a key of its own instead, the topic with a NUL and a
+// random text, so that the tombstone which ends it cannot delete a later message.
+type retained struct {
+	b    *backend
+	log  string
+	ends ends
+
+	mu struct {
+		sync.RWMutex
+		names    filter.Names[*session.Message]
+		bytes    int
+		expiring map[string]string // the keys of their own, by MQTT topic
+		replaced map[string]bool   // such keys that await a tombstone
+		next     int64
+		changed  chan struct{} // closed when next changes; nil unless a caller waits
+	}
+}
+
+// loadRetained starts the copy, and waits until it is complete. ctx bounds only the first request.
+func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo) (*retained, error) {
+	t := &retained{b: b, log: logName(info)}
+	t.ends.b, t.ends.logs = b, map[string]string{info.Name: t.log}
+	t.mu.expiring, t.mu.replaced = map[string]string{}, map[string]bool{}
+	listed, err := b.kafka.ListStableOffsets(ctx, info.Name, mq.OffsetLatest)
+	if err != nil {
+		return nil, err
+	}
+	tp := mq.TopicPartition{Topic: info.Name}
+	consumer, err := b.consumer(map[mq.TopicPartition]int64{tp: mq.OffsetEarliest})
+	if err != nil {
+		return nil, err
+	}
+	b.wg.Go(func() {
+		defer consumer.Close()
+		for wait := positionPoll; b.ctx.Err() == nil; wait = min(2*wait, time.Second) {
+			b.readFor(b.ctx, wait, consumer, t.take)
+			at, _ := consumer.Position(tp) // negative with an error
+			t.mu.Lock()
+			t.advanceLocked(at)
+			t.mu.Unlock()
+		}
+	})
+	if !t.await(b.ctx, listed[0].Offset, stepTimeout) {
+		return nil, errors.Join(fmt.Errorf("topic %s yields no records", info.Name), context.Cause(b.ctx))
+	}
+	return t, nil
+}
+
+// retainedSize estimates the memory for a message and the levels of its topic.
+func retainedSize(m *session.Message) int {
+	if m == nil {
+		return 0
+	}
+	return m.Size + 256*min(1+strings.Count(m.Topic, "/"), 16)
+}
+
+// retainedName returns the MQTT topic in a key.
+func retainedName(key string) string {
+	name, _, _ := strings.Cut(key, "\x00")
+	return name
+}
+
+func (t *retained) take(r *mq.Record) bool {
+	key := string(r.Key)
+	name := retainedName(key)
+	expires := name != key
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r.Offset < t.mu.next {
+		t.b.cancel(fmt.Errorf("topic %s has lost records, or was created anew", r.Topic))
+		return false
+	}
+	t.advanceLocked(r.Offset + 1)
+	own := t.mu.expiring[name]
+	if expires && len(r.Value) == 0 && own != key || !packet.ValidString(name) || filter.CheckName(name) != nil {
+		delete(t.mu.replaced, key)
+		return true
+	}
+	if delete(t.mu.expiring, name); own != "" && own != key {
+		t.mu.replaced[own] = true
+	}
+	old, _ := t.mu.names.Get(name)
+	t.mu.bytes -= retainedSize(old)
+	m := messageOf(t.log, name, r)
+	full := len(r.Value) > 0 && t.mu.bytes+retainedSize(m) > 2*t.b.cfg.RetainedBytesMax
+	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
+		t.b.log.Warn("the MQTT gateway leaves out a retained message, since it holds twice its RetainedBytesMax", "topic", name)
+	}
+	if expires && len(r.Value) > 0 && !full {
+		t.mu.expiring[name] = key
+	}
+	if len(r.Value) == 0 || full {
+		t.mu.names.Delete(name)
+	} else {
+		t.mu.names.Set(name, m)
+		t.mu.bytes += retainedSize(m)
+	}
+	return true
+}
+
+func (t *retained) advanceLocked(next int64) {
+	if next <= t.mu.next {
+		return
+	}
+	if t.mu.next = next; t.mu.changed != nil {
+		close(t.mu.changed)
+		t.mu.changed = nil
+	}
+}
+
+// await waits until the copy has the records below an offset. It returns false if ctx ends first, or if no record comes
+// for the given time.
+func (t *retained) await(ctx context.Context, end int64, patience time.Duration) bool {
+	for {
+		t.mu.Lock()
+		if t.mu.next >= end {
+			t.mu.Unlock()
+			return true
+		}
+		if t.mu.changed == nil {
+			t.mu.changed = make(chan struct{})
+		}
+		changed := t.mu.changed
+		t.mu.Unlock()
+		select {
+		case <-changed:
+		case <-time.After(patience):
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// sync waits until the copy has what was retained before the call, and returns the offset that it has reached. If the
+// topic does not respond, an older copy serves clients better than none.
+func (t *retained) sync(ctx context.Context) int64 {
+	t.await(ctx, t.ends.find().At(t.log, 0), endsTimeout)
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.mu.next
+}
+
+func (t *retained) matching(topicFilter string) (matches []*session.Message) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, m := range t.mu.names.Matching(topicFilter) {
+		matches = append(matches, m)
+	}
+	return matches
+}
+
+// checkRoom refuses a publication that would take the retained messages beyond their limit.
+func (t *retained) checkRoom(r *mq.Record) error {
+	if len(r.Value) == 0 {
+		return nil
+	}
+	m := messageOf(t.log, string(r.Key), r)
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	old, _ := t.mu.names.Get(m.Topic)
+	if more := retainedSize(m) - retainedSize(old); more > 0 && t.mu.bytes+more > t.b.cfg.RetainedBytesMax {
+		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", t.mu.bytes, t.b.cfg.RetainedBytesMax)
+	}
+	return nil
+}
+
+// write makes a publication its topic's retained message, or deletes that if the payload is empty.
+func (t *retained) write(ctx context.Context, publication *mq.Record) error {
+	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
+	if len(publication.Value) == 0 {
+		return t.b.producer.SendSync(ctx, r)
+	}
+	tombstone := *r
+	r.Value, r.Headers = publication.Value, publication.Headers
+	if _, expires := r.Header(headerExpiry); expires {
+		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
+		// The older message must not come back when this one has gone.
+		return t.b.producer.SendSync(ctx, &tombstone, r)
+	}
+	return t.b.producer.SendSync(ctx, r)
+}
+
+// sweep writes the tombstones of messages with a key of their own that have expired or been replaced.
+func (t *retained) sweep(ctx context.Context) error {
+	var tombstones []*mq.Record
+	remove := func(key string) {
+		tombstones = append(tombstones, &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: []byte(key)})
+	}
+	now := time.Now().UnixMilli()
+	t.mu.RLock()
+	for key := range t.mu.replaced {
+		remove(key)
+	}
+	for name, key := range t.mu.expiring {
+		if m, _ := t.mu.names.Get(name); m.Expired(now) {
+			remove(key)
+		}
+	}
+	t.mu.RUnlock()
+	return t.b.producer.SendSync(ctx, tombstones...)
+}
+
+func (t *retained) counts() (messages, bytes int64) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return int64(t.mu.names.Len()), int64(t.mu.bytes)
+}

@@ -1,0 +1,276 @@
+package mqtt
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
+const shareCredit = 256
+
+func isShared(subscription string) bool {
+	group, _ := filter.SplitShared(subscription)
+	return group != ""
+}
+
+// shareData is the data of a shared subscription's znode, whose children are the sessions that have it. The znode's
+// version is 0 until the queues are set to their start.
+type shareData struct {
+	Filter string `json:"filter"`
+	// ID names the queues. A subscription that has ended and is made again has another, so it inherits nothing.
+	ID    string          `json:"id"`
+	Start session.Offsets `json:"start"`
+}
+
+func (b *backend) queuePrefix() string { return b.cfg.Name + ".share." }
+
+func (b *backend) queueName(id, topic string) string { return b.queuePrefix() + id + "." + topic }
+
+// readShare returns a shared subscription's data, and its znode's version.
+func (b *backend) readShare(ctx context.Context, name string) (data shareData, version int32, _ error) {
+	result, err := b.store.do(ctx, zk.GetOp(b.store.path(sharesDir, name)))
+	if err == nil {
+		err = json.Unmarshal(result.Data, &data)
+	}
+	return data, result.Stat.Version, err
+}
+
+// joinShare stores that a session has a shared subscription, creates that if it is new, and returns its id.
+func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (id string, _ error) {
+	name := znodeName(subscription)
+	for {
+		err := l.do(ctx, zk.CreateOp(b.store.path(sharesDir, name, l.name), nil, zk.Persistent, b.store.acl...))
+		if ignore(err, zk.ErrNodeExists) == nil {
+			break
+		}
+		if errors.Is(err, zk.ErrNoNode) {
+			err = b.createShare(ctx, name, subscription)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	data, version, err := b.readShare(ctx, name)
+	if err != nil || version > 0 {
+		return data.ID, err
+	}
+	for topic, log := range b.feed.logs {
+		states := map[mq.TopicPartition]mq.ShareState{}
+		for p, start := range data.Start[log] {
+			states[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = mq.ShareState{Start: start}
+		}
+		// A queue has receivers only after another gateway has done the same.
+		if _, err := b.kafka.SetShareStates(ctx, b.queueName(data.ID, topic), states); ignore(err, mq.ErrNonEmptyGroup) != nil {
+			return "", err
+		}
+	}
+	encoded, _ := json.Marshal(data) // cannot fail for these types
+	return data.ID, l.do(ctx, zk.SetOp(b.store.path(sharesDir, name), encoded, zk.AnyVersion))
+}
+
+func (b *backend) createShare(ctx context.Context, name, subscription string) error {
+	count, err := b.store.count(ctx, sharesDir)
+	if err != nil {
+		return err
+	}
+	if count >= b.cfg.SharedSubscriptionsMax {
+		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
+	}
+	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), b.feed.start()}) // cannot fail for these types
+	_, err = b.store.do(ctx, zk.CreateOp(b.store.path(sharesDir, name), encoded, zk.Persistent, b.store.acl...))
+	return ignore(err, zk.ErrNodeExists)
+}
+
+// leaveShare stores that a session no longer has a shared subscription, and ends that if no other session has it.
+func (b *backend) leaveShare(ctx context.Context, l *lock, subscription string) error {
+	path := b.store.path(sharesDir, znodeName(subscription))
+	if err := l.do(ctx, zk.DeleteOp(path+"/"+l.name, zk.AnyVersion)); ignore(err, zk.ErrNoNode) != nil {
+		return err
+	}
+	_, err := b.store.do(ctx, zk.DeleteOp(path, zk.AnyVersion))
+	return ignore(err, zk.ErrNoNode, zk.ErrNotEmpty)
+}
+
+// sweepShares deletes the shared subscriptions without a session, and the queues without a shared subscription.
+func (b *backend) sweepShares(ctx context.Context) error {
+	dir, err := b.store.do(ctx, zk.ExistsOp(b.store.path(sharesDir)))
+	if err != nil || dir.Stat.Cversion == 0 { // there has never been one
+		return err
+	}
+	groups, err := b.kafka.ListGroups(ctx) // first: a queue is younger than its znode
+	if err != nil {
+		return err
+	}
+	if err := b.store.zk.Sync(ctx, b.store.root); err != nil {
+		return err
+	}
+	names, err := b.store.children(ctx, sharesDir)
+	if err != nil {
+		return err
+	}
+	used := map[string]bool{}
+	for _, name := range names {
+		_, err := b.store.do(ctx, zk.DeleteOp(b.store.path(sharesDir, name), zk.AnyVersion))
+		if errors.Is(err, zk.ErrNotEmpty) {
+			var data shareData
+			data, _, err = b.readShare(ctx, name)
+			used[data.ID] = true
+		}
+		if ignore(err, zk.ErrNoNode) != nil {
+			return err
+		}
+	}
+	var errs []error
+	for _, group := range groups {
+		rest, ours := strings.CutPrefix(group.Group, b.queuePrefix())
+		if id, _, _ := strings.Cut(rest, "."); ours && !used[id] {
+			errs = append(errs, ignore(b.kafka.DeleteGroups(ctx, group.Group), mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// shares holds the shared subscriptions that have clients at this gateway.
+type shares struct {
+	mu   sync.Mutex // taken before a share's
+	byID map[string]*share
+}
+
+// share receives the messages of a shared subscription, from a queue on each topic, and deals them out.
+type share struct {
+	b      *backend
+	id     string
+	filter string // without the prefix
+	cancel context.CancelFunc
+	room   chan struct{} // capacity 1: a member may want a message
+
+	mu struct { // taken before a conn's mutex
+		sync.Mutex
+		members []member
+		turn    int
+	}
+}
+
+type member struct {
+	c   *conn
+	sub *session.Subscription
+}
+
+// attach makes a client a member, or gives a member a new subscription.
+func (b *backend) attach(id string, c *conn, sub *session.Subscription) *share {
+	b.shares.mu.Lock()
+	defer b.shares.mu.Unlock()
+	s := b.shares.byID[id]
+	if s == nil {
+		ctx, cancel := context.WithCancel(b.ctx)
+		s = &share{b: b, id: id, cancel: cancel, room: make(chan struct{}, 1)}
+		_, s.filter = filter.SplitShared(sub.Filter)
+		if b.shares.byID == nil {
+			b.shares.byID = map[string]*share{}
+		}
+		b.shares.byID[id] = s
+		for topic := range b.feed.logs {
+			b.wg.Go(func() { s.run(ctx, topic) })
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.members = append(slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c }), member{c, sub})
+	wake.Up(s.room)
+	return s
+}
+
+// detach removes a member. The share ends with its last one, and its queues take back what is not acknowledged.
+func (s *share) detach(c *conn) {
+	s.b.shares.mu.Lock()
+	defer s.b.shares.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.members = slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c }); len(s.mu.members) == 0 {
+		delete(s.b.shares.byID, s.id)
+		s.cancel()
+	}
+}
+
+func (s *share) run(ctx context.Context, topic string) {
+	for failures := 1; ctx.Err() == nil; failures++ {
+		if err := s.receive(ctx, topic); err != nil && ctx.Err() == nil {
+			s.b.log.Warn("the MQTT gateway cannot receive for a shared subscription, and keeps trying", "filter", s.filter, "err", err)
+		}
+		_ = retry.Sleep(ctx, backoff.Delay(failures))
+	}
+}
+
+func (s *share) receive(ctx context.Context, topic string) error {
+	q, err := s.b.kafka.NewQueue(mq.QueueConfig{Name: s.b.queueName(s.id, topic), Topic: topic, DeliveriesMax: -1, Credit: shareCredit})
+	if err != nil {
+		return err
+	}
+	defer q.Close()
+	// With a context that has ended, Settle does not wait. If the verdict is lost, the message comes again.
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	for m, err := range q.Messages(ctx) {
+		if errors.Is(err, mq.ErrLockLost) {
+			continue
+		} else if err != nil {
+			return fmt.Errorf("topic %s: %w", topic, err)
+		}
+		settle := func(finished bool) {
+			if finished {
+				_ = m.Settle(ended, nil)
+			} else {
+				_ = m.Settle(ended, mq.Postpone(0))
+			}
+		}
+		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
+		if name := nameOf(r); filter.Match(s.filter, name) {
+			s.deal(ctx, messageOf("", name, r), settle)
+		} else {
+			settle(true)
+		}
+	}
+	return nil
+}
+
+// deal gives a message to the next member that wants one. If none does for a while, other gateways get their chance.
+func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool)) {
+	for !s.offer(m, settle) {
+		select {
+		case <-s.room:
+			continue
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+		}
+		settle(false)
+		return
+	}
+}
+
+func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for range s.mu.members {
+		s.mu.turn = (s.mu.turn + 1) % len(s.mu.members)
+		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: settle}
+		if d.Add(next.sub); next.c.offerShared(d) {
+			return true
+		}
+	}
+	return false
+}

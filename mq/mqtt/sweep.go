@@ -1,0 +1,269 @@
+package mqtt
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// sweepPause is the least time between two looks at the due times of all sessions, and so how late a will may be.
+	sweepPause = 100 * time.Millisecond
+	// tidyPeriod is how often a gateway removes what has no use any more.
+	tidyPeriod = 30 * time.Second
+)
+
+// sweeper sends the wills and ends the sessions of clients that are not connected. Every gateway has one, and the
+// session's lock decides between them. An elected one could be the gateway that cannot reach the brokers.
+type sweeper struct {
+	b    *backend
+	more chan struct{} // capacity 1: mu has changed
+
+	mu struct {
+		sync.Mutex
+		scan     bool             // events may have been missed
+		left     map[string]bool  // sessions to look at now
+		due      map[string]int64 // when to look at the others
+		earliest int64            // no entry of due is handled before this
+	}
+}
+
+func startSweeper(b *backend) error {
+	s := &sweeper{b: b, more: make(chan struct{}, 1)}
+	s.mu.scan, s.mu.left, s.mu.due = true, map[string]bool{}, map[string]int64{}
+	if err := b.store.zk.AddWatch(b.ctx, b.store.path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
+		return err
+	}
+	b.wg.Go(s.run)
+	b.wg.Go(b.tidy)
+	return nil
+}
+
+func (s *sweeper) clientChanged(e zk.Event) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch e.Type {
+	case zk.EventResync:
+		s.mu.scan = true
+	case zk.EventDeleted:
+		s.mu.left[zk.BaseName(e.Path)] = true
+	default:
+		return
+	}
+	wake.Up(s.more)
+}
+
+func (s *sweeper) run() {
+	var visits errgroup.Group
+	visits.SetLimit(workers)
+	defer visits.Wait()
+	for ctx := s.b.ctx; ctx.Err() == nil; {
+		names, scan, wait := s.take(time.Now().UnixMilli())
+		if scan {
+			all, err := s.b.store.children(ctx, sessionsDir)
+			if err != nil {
+				s.b.cancel(err)
+			}
+			for _, name := range all {
+				names[name] = true
+			}
+		}
+		for name := range names { // in random order, so that gateways rarely compete
+			visits.Go(func() error {
+				s.visit(name)
+				return nil
+			})
+		}
+		if len(names) == 0 {
+			select {
+			case <-s.more:
+			case <-time.After(wait):
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// take returns the sessions to look at, whether to look at all, and how long to wait if there are none.
+func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	names, scan = s.mu.left, s.mu.scan
+	s.mu.left, s.mu.scan = map[string]bool{}, false
+	if now >= s.mu.earliest {
+		s.mu.earliest = math.MaxInt64
+		for name, due := range s.mu.due {
+			if due <= now {
+				names[name] = true
+			} else {
+				s.mu.earliest = min(s.mu.earliest, max(due, now+sweepPause.Milliseconds()))
+			}
+		}
+	}
+	for name := range names {
+		delete(s.mu.due, name)
+	}
+	return names, scan, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
+}
+
+// schedule has a session looked at, at a time or before it.
+func (s *sweeper) schedule(name string, due int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if known, ok := s.mu.due[name]; !ok || due < known { // two visits may end in either order
+		s.mu.due[name] = due
+	}
+	if due < s.mu.earliest {
+		s.mu.earliest = due
+		wake.Up(s.more)
+	}
+}
+
+// visit settles a session if something is due, and otherwise notes when. It leaves a session that is locked, since the
+// end of that lock brings an event.
+func (s *sweeper) visit(name string) {
+	b := s.b
+	state, err := b.store.session(b.ctx, name)
+	if state != nil && state.Due() > time.Now().UnixMilli() {
+		s.schedule(name, state.Due())
+	} else if state != nil {
+		if _, err = b.store.do(b.ctx, zk.ExistsOp(b.store.path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
+			err = b.settleAbsent(name, state.ClientID)
+		}
+	}
+	if err != nil && b.ctx.Err() == nil {
+		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err)
+		if !errors.Is(err, errUnreadable) {
+			s.schedule(name, time.Now().Add(checkPeriod).UnixMilli())
+		}
+	}
+}
+
+func (b *backend) settleAbsent(name, clientID string) error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	l := b.store.newLock(name)
+	taken, err := l.try(ctx, ClientInfo{ID: clientID, Gateway: b.g.name, Since: time.Now()})
+	if !taken && err == nil {
+		return nil
+	}
+	var state *session.State
+	if err == nil {
+		state, err = l.load(ctx)
+	}
+	if state != nil {
+		_, err = b.settle(ctx, l, state, false)
+	}
+	if err = ignore(err, errTakenOver); err != nil {
+		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
+	}
+	return errors.Join(err, l.release(b.ctx))
+}
+
+// settle does what is due for a session without a connection: it sends the will, and deletes the session if that has
+// expired or is to end. It reports whether the session goes on.
+func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
+	now, changed := time.Now().UnixMilli(), state.Left == 0
+	if changed {
+		state.Orphan(now)
+	}
+	end = end || now >= state.Ends()
+	if state.Will != nil && (end || now >= state.Due()) {
+		if err := b.sendWill(ctx, l, state); err != nil {
+			return false, err
+		}
+		state.Will, changed = nil, true
+	}
+	if !end {
+		if changed {
+			return true, l.save(ctx, state)
+		}
+		return true, nil
+	}
+	for _, sub := range state.Subscriptions {
+		if isShared(sub.Filter) {
+			if err := b.leaveShare(ctx, l, sub.Filter); err != nil {
+				return false, err
+			}
+		}
+	}
+	return false, l.deleteSession(ctx)
+}
+
+// willOf returns the stored form of a will.
+func willOf(w *packet.Will) *session.Will {
+	p := packet.Publish{Topic: w.Topic, Payload: w.Payload, ID: 1, QoS: w.QoS, Retain: w.Retain, Properties: w.Properties}
+	p.Properties.WillDelay = 0
+	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay}
+}
+
+// willRecord returns the record of a stored will.
+func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record, retain bool, _ error) {
+	read, err := (&packet.Reader{Source: bytes.NewReader(will.Packet), Version: packet.V5}).Read()
+	p, ok := read.(*packet.Publish)
+	if err != nil || !ok {
+		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
+	}
+	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID))), p.Retain, nil
+}
+
+// sendWill writes a will once. It gives up only one that can never be written, which would lock its client out.
+func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
+	will := state.Will
+	r, retain, err := b.willRecord(will, state.ClientID)
+	hopeless := err != nil
+	switch {
+	case hopeless:
+	case will.Ticket != nil:
+		err = b.writeAgain(ctx, r, will.Ticket)
+		hopeless = errors.Is(err, mq.ErrUnknownTopicOrPartition) && b.feed.logs[r.Topic] == ""
+	default:
+		if retain { // the save shows that no later connection has the client id, whose message this would replace
+			if err = l.save(ctx, state); err == nil {
+				err = b.retained.write(ctx, r)
+			}
+		}
+		if err == nil {
+			err = b.writeOnce(ctx, r, func(ticket *session.Ticket) error {
+				will.Ticket = ticket
+				return l.save(ctx, state)
+			})
+		}
+	}
+	switch {
+	case err == nil:
+		b.g.counts.wills.Add(1)
+	case errors.Is(err, errVoidTicket):
+		will.Ticket = nil
+		return errors.Join(err, l.save(ctx, state))
+	case hopeless || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
+		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
+		return nil
+	}
+	return err
+}
+
+// tidy does the chores that no client waits for.
+func (b *backend) tidy() {
+	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
+		for _, chore := range []func(context.Context) error{b.widenTopics, b.retained.sweep, b.sweepShares} {
+			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+			if err := chore(ctx); err != nil && b.ctx.Err() == nil {
+				b.log.Warn("the MQTT gateway cannot tidy up, and tries again later", "err", err)
+			}
+			cancel()
+		}
+	}
+}

@@ -1,0 +1,275 @@
+package mqtt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// recordExtraBytes is the room for what a record has beyond its packet, mostly the client id and the subject.
+	recordExtraBytes = 4 << 10
+	// usualReplicas is what our brokers give a topic by default, if there are that many of them.
+	usualReplicas = 3
+	// endsTimeout is how long a subscription waits for a partition without a leader.
+	endsTimeout = 3 * time.Second
+)
+
+// logName names a topic in a session.Position.
+func logName(info mq.TopicInfo) string { return fmt.Sprintf("%s@%x", info.Name, info.ID[:6]) }
+
+// openTopics creates the topics that are missing, and starts to write and read them.
+func (b *backend) openTopics() (err error) {
+	ctx, cancel := context.WithTimeout(b.ctx, 3*stepTimeout)
+	defer cancel()
+	batchBytesMax := b.cfg.PacketBytesMax + recordExtraBytes
+	var infos []mq.TopicInfo
+	for _, topic := range append([]string{b.cfg.retainedTopic()}, b.g.topics...) {
+		info, bytesMax, err := b.ensureTopic(ctx, topic)
+		if err != nil {
+			return err
+		}
+		infos, batchBytesMax = append(infos, info), min(batchBytesMax, bytesMax)
+	}
+	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
+	// A record that timed out while a later one was written would break the order when its client sends both again.
+	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, DisableHooks: true})
+	if err != nil {
+		return err
+	}
+	if b.feed, err = startFeed(ctx, b, infos[1:]); err != nil {
+		return err
+	}
+	b.retained, err = loadRetained(ctx, b, infos[0])
+	return err
+}
+
+// ensureTopic returns a topic with its max.message.bytes, and creates it if it is missing.
+func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicInfo, bytesMax int, err error) {
+	var configs []mq.ConfigEntry
+	for attempts := 1; ; attempts++ { // not every broker knows a new topic at once
+		if info, err = b.kafka.DescribeTopic(ctx, topic); err == nil {
+			if configs, err = b.kafka.DescribeTopicConfigs(ctx, topic); errors.Is(err, mq.ErrTopicAuthorizationFailed) {
+				err = nil // reading and writing need no right to describe the configuration
+			}
+		}
+		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			break
+		}
+		if attempts == 1 {
+			err = b.createTopic(ctx, topic)
+		} else {
+			err = retry.Sleep(ctx, backoff.Delay(attempts))
+		}
+		if err != nil {
+			break
+		}
+	}
+	bytesMax = 1_000_000
+	for _, c := range configs {
+		if n, bad := strconv.Atoi(c.Value); c.Name == "max.message.bytes" && bad == nil {
+			bytesMax = n
+		}
+		if c.Name == "cleanup.policy" && c.Value != "compact" && topic == b.cfg.retainedTopic() {
+			err = fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\": %w", topic, c.Value, mq.ErrInvalidConfig)
+		}
+	}
+	if len(info.Partitions) > 1 && topic == b.cfg.retainedTopic() {
+		err = fmt.Errorf("topic %s has %d partitions, want 1: %w", topic, len(info.Partitions), mq.ErrInvalidConfig)
+	}
+	return info, bytesMax, err
+}
+
+func (b *backend) createTopic(ctx context.Context, topic string) error {
+	spec := mq.TopicSpec{Name: topic, Configs: map[string]string{
+		"max.message.bytes": strconv.Itoa(max(b.cfg.PacketBytesMax, 1<<20) + recordExtraBytes),
+	}}
+	if topic == b.cfg.retainedTopic() {
+		spec.Partitions = 1
+		spec.Configs["cleanup.policy"], spec.Configs["segment.bytes"] = "compact", strconv.Itoa(16<<20)
+	}
+	cluster, err := b.kafka.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	if len(cluster.Brokers) < usualReplicas { // the others may not have started yet: see widenTopics
+		_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl...)
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return err
+		}
+	}
+	if err := b.kafka.CreateTopic(ctx, spec); !errors.Is(err, mq.ErrTopicAlreadyExists) {
+		return err
+	}
+	return nil
+}
+
+// widenTopics adds replicas to the topics that a gateway created while the cluster was short of brokers.
+func (b *backend) widenTopics(ctx context.Context) error {
+	topics, err := b.store.children(ctx, narrowDir)
+	if err != nil || len(topics) == 0 {
+		return err
+	}
+	cluster, err := b.kafka.Cluster(ctx)
+	if err != nil || len(cluster.Brokers) < 2 {
+		return err
+	}
+	configs, err := b.kafka.DescribeBrokerConfigs(ctx, cluster.Brokers[0].ID)
+	if err != nil {
+		return err
+	}
+	chosen := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool { return c.Name == "default.replication.factor" && !c.Default })
+	if moving, err := b.kafka.Reassignments(ctx); err != nil || len(moving) > 0 {
+		return err
+	}
+	for _, topic := range topics {
+		info, err := b.kafka.DescribeTopic(ctx, topic)
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		if chosen || !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas }) {
+			err = ignore(b.store.zk.Delete(ctx, b.store.path(narrowDir, topic), zk.AnyVersion), zk.ErrNoNode)
+		} else if moves := widened(info, cluster.Brokers); len(moves) > 0 {
+			err = b.kafka.Reassign(ctx, moves)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// widened returns the new replicas of the partitions that can have more.
+func widened(info mq.TopicInfo, brokers []mq.BrokerInfo) map[mq.TopicPartition][]int32 {
+	moves := map[mq.TopicPartition][]int32{}
+	for _, p := range info.Partitions {
+		replicas := slices.Clone(p.Replicas)
+		for i := range brokers {
+			if id := brokers[(i+int(p.Partition))%len(brokers)].ID; len(replicas) < usualReplicas && !slices.Contains(replicas, id) {
+				replicas = append(replicas, id)
+				moves[mq.TopicPartition{Topic: info.Name, Partition: p.Partition}] = replicas
+			}
+		}
+	}
+	return moves
+}
+
+// watchTopics follows new partitions, and ends the backend when one of its topics has been deleted.
+func (b *backend) watchTopics() {
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+		trouble := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
+		for topic, log := range b.feed.logs {
+			trouble = cmp.Or(trouble, b.checkTopic(ctx, topic, log))
+		}
+		cancel()
+		b.mu.Lock()
+		b.mu.trouble = trouble
+		b.mu.Unlock()
+	}
+}
+
+func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
+	info, err := b.kafka.DescribeTopic(ctx, topic)
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) && retry.Sleep(ctx, time.Second) == nil { // the broker may be behind
+		info, err = b.kafka.DescribeTopic(ctx, topic)
+	}
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) || err == nil && logName(info) != log {
+		b.cancel(fmt.Errorf("topic %s was deleted", topic))
+	}
+	if err != nil {
+		return err
+	}
+	b.feed.grow(log, len(info.Partitions))
+	for _, p := range info.Partitions {
+		if p.Leader < 0 {
+			return fmt.Errorf("partition %d of topic %s has no leader", p.Partition, topic)
+		}
+	}
+	return nil
+}
+
+// ends finds where logs end. Callers that come while it asks the brokers share the next request.
+type ends struct {
+	b     *backend
+	logs  map[string]string // by topic
+	begun atomic.Int64      // counts the requests
+
+	mu     wake.Mutex
+	latest session.Offsets
+	number int64 // of the request that gave latest
+}
+
+// find returns the ends as of the call or later, with 0 for a partition that does not respond in time. The caller must
+// not change them.
+func (e *ends) find() session.Offsets {
+	before := e.begun.Load()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.number > before {
+		return e.latest
+	}
+	e.number, e.latest = e.begun.Add(1), session.Offsets{}
+	for topic, log := range e.logs {
+		ctx, cancel := context.WithTimeout(e.b.ctx, endsTimeout)
+		listed, err := e.b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+		if cancel(); err != nil && e.b.ctx.Err() == nil {
+			e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
+		}
+		e.latest[log] = offsetList(listed)
+	}
+	return e.latest
+}
+
+func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
+	for p, at := range listed {
+		list = append(list, make([]int64, max(int(p)+1-len(list), 0))...)
+		list[p] = at.Offset
+	}
+	return list
+}
+
+// consumer returns a consumer of committed records that starts at the given offsets.
+func (b *backend) consumer(starts map[mq.TopicPartition]int64) (*mq.Consumer, error) {
+	return b.kafka.NewConsumer(mq.ConsumerConfig{
+		Partitions: starts, Isolation: mq.ReadCommitted, FetchBytesMax: 4 << 20, PrefetchBytesMax: 4 << 20, DisableHooks: true,
+	})
+}
+
+// readFor passes records to take until that returns false, ctx ends or the time is over. The consumer passes over
+// markers and gaps without yielding anything, so between two calls its Position may tell more than its records did.
+func (b *backend) readFor(ctx context.Context, d time.Duration, c *mq.Consumer, take func(*mq.Record) bool) {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	for r, err := range c.Records(ctx) {
+		switch {
+		case errors.Is(err, mq.ErrClosed):
+			b.cancel(fmt.Errorf("the Kafka client is closed: %w", err))
+		case err != nil:
+			b.log.Warn("the MQTT gateway cannot read a topic, and keeps trying", "err", err)
+		case !take(r):
+			return
+		}
+	}
+}
+
+// ignore returns err unless it is one of the harmless ones.
+func ignore(err error, harmless ...error) error {
+	if slices.ContainsFunc(harmless, func(h error) bool { return errors.Is(err, h) }) {
+		return nil
+	}
+	return err
+}
