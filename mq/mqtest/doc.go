@@ -22,6 +22,7 @@
 //
 // A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
 // process, needs [RealPorts]. Inside a testing/synctest bubble franz-go and kafka-go work; sarama does not.
+// [Cluster.MQTT] adds a gateway for MQTT clients, on the same terms.
 //
 // # Time
 //

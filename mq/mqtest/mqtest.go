@@ -3,6 +3,7 @@ package mqtest
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strconv"
@@ -31,10 +32,12 @@ type Cluster struct {
 	Patience time.Duration
 
 	t      testing.TB
+	log    *slog.Logger
 	faults inject.Set[*Request, Fault]
 	client atomic.Pointer[mq.Client] // see own
 	// fetchEnders has what intercept.Hook.Started was given, by broker.
 	fetchEnders sync.Map
+	gateways    atomic.Int32 // how many MQTT has started
 }
 
 // realPorts marks the configuration of RealPorts.
@@ -85,6 +88,7 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	log, mute := testwatch.Logger(t)
 	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
 	c.Logger = cmp.Or(c.Logger, log)
+	tc.log = c.Logger
 	ctx, cancel := tc.context()
 	defer cancel()
 	var err error

@@ -1,0 +1,43 @@
+package mqtest_test
+
+import (
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+)
+
+func TestMQTTInABubble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		routed := mqtt.Config{Routes: []mqtt.Route{{Filter: "rooms/#", Topic: "rooms"}}}
+		var devices []*testmqtt.Client
+		for _, gateway := range []*mqtt.Gateway{c.MQTT(routed), c.MQTT(routed)} {
+			conn, err := c.Network.DialContext(t.Context(), "tcp", gateway.Addr())
+			require.NoError(t, err)
+			devices = append(devices, testmqtt.Connect(t, conn, gateway.Addr(), "", ""))
+		}
+		devices[0].Subscribe("rooms/+")
+		time.Sleep(10 * time.Minute) // the cluster dozes
+		require.Zero(t, devices[1].Publish("rooms/attic", "31"))
+		require.Equal(t, "rooms/attic 31", devices[0].Receive())
+		require.Equal(t, []string{"31"}, mqtest.Values(c.Records("rooms")))
+	})
+}
+
+func TestMQTTOnARealPort(t *testing.T) {
+	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: mq.Config{ZookeeperSessionTimeout: 30 * time.Second}}, mqtest.RealPorts())
+	conn, err := net.Dial("tcp", c.MQTT().Addr())
+	require.NoError(t, err)
+	device := testmqtt.Connect(t, conn, "fan", "", "")
+	device.Subscribe("fans/#")
+	c.ProduceRecords(&mq.Record{Topic: "mqtt.messages", Key: []byte("fans/attic"), Value: []byte("on")})
+	require.Equal(t, "fans/attic on", device.Receive())
+}
