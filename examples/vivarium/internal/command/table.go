@@ -4,6 +4,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/daemon"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/mqttcli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/nodecli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/queuecli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
@@ -59,6 +60,7 @@ func sections() []section {
 			script("cluster", "print the cluster's id and brokers", "list-endpoints "+local),
 			script("configs", "configure topics, brokers and groups; set quotas and passwords", local+"--describe --topic orders"),
 			script("acls", "add, list and remove ACLs", local+"--list"),
+			{"mqtt-user", mqttcli.User, "hash a password, and print the user's line for the file of -mqtt-config", "ann >> mqtt.conf"},
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),
 			{"remove-node", nodecli.Remove, "move a node's partitions to the others, and take its vote", local + "-id 4"},

@@ -22,18 +22,23 @@ type monitor struct {
 // newMonitor adds the flag -metrics.
 func newMonitor(set *flag.FlagSet) *monitor {
 	m := new(monitor)
-	set.Func("metrics", "serve /metrics, /health, /ready and /live at `[HOST:]PORT`, without a password; a port alone is on 127.0.0.1", func(at string) error {
-		host, port, err := net.SplitHostPort(at)
-		if err != nil {
-			host, port = "127.0.0.1", at
-		}
-		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			return errors.New("want PORT or HOST:PORT")
-		}
-		m.address = net.JoinHostPort(host, port)
-		return nil
+	set.Func("metrics", "serve /metrics, /health, /ready and /live at `[HOST:]PORT`, without a password; a port alone is on 127.0.0.1", func(at string) (err error) {
+		m.address, err = hostAndPort(at)
+		return err
 	})
 	return m
+}
+
+// hostAndPort returns the address that a flag's value [HOST:]PORT means.
+func hostAndPort(at string) (string, error) {
+	host, port, err := net.SplitHostPort(at)
+	if err != nil {
+		host, port = "127.0.0.1", at
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return "", errors.New("want PORT or HOST:PORT")
+	}
+	return net.JoinHostPort(host, port), nil
 }
 
 // listen serves until stop is called.

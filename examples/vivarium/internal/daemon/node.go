@@ -32,6 +32,7 @@ type nodeFlags struct {
 type nodeOnlyFlags struct {
 	listen, cert, key, ca string
 	isNew, survivor       bool
+	mqtt                  mqttFlags
 }
 
 func newNodeFlags(set *flag.FlagSet) *nodeFlags {
@@ -45,6 +46,7 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
 	set.BoolVar(&n.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
 	set.BoolVar(&n.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
+	n.mqtt.addFlags(set)
 	return f
 }
 
@@ -115,6 +117,10 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err := f.apply(&cfg, log); err != nil {
 		return err
 	}
+	gateway, err := f.nodeOnly.mqtt.load(log)
+	if err != nil {
+		return err
+	}
 	if len(cfg.Voters) > 0 {
 		warnOfTemporaryDir(cmp.Or(cfg.Broker.DataDir, cfg.DataDir), log)
 	}
@@ -139,15 +145,18 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	f.monitor.attach(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
-	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",")
+	if err := gateway.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
+		return errors.Join(unlessStopped(ctx, err, log), n.Close())
+	}
+	gateway.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateway.addr()
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
 	}
 	err = serve(ctx, service{
-		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
+		stoppable: nodeWithGateway{n, gateway}, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },
-		state: func() string { return statusLine(n.Health(), "serves "+addrs) },
+		state: func() string { return statusLine(cmp.Or(n.Health(), gateway.health()), "serves "+addrs) },
 	}, stdout, log)
 	if errors.Is(err, mq.ErrNodeRemoved) {
 		return nil

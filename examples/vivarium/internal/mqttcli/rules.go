@@ -1,0 +1,118 @@
+package mqttcli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+)
+
+// The placeholders of a rule's filter. Each is a whole level, so that no two clients get the same level from different
+// values.
+const (
+	userLevel   = "{user}"
+	clientLevel = "{client}"
+)
+
+// right is a set of things that a rule allows.
+type right uint8
+
+const (
+	mayPublish right = 1 << iota
+	maySubscribe
+	mayConnect // with a client id that the filter matches
+)
+
+var rightNames = map[string]right{"publish": mayPublish, "subscribe": maySubscribe, "both": mayPublish | maySubscribe, "connect": mayConnect}
+
+// rule allows something on all that a filter matches.
+type rule struct {
+	rights right
+	levels []string
+}
+
+func parseRule(rights, text string) (rule, error) {
+	r := rule{rightNames[strings.ToLower(rights)], strings.Split(text, "/")}
+	if r.rights == 0 {
+		return r, fmt.Errorf("%q is none of publish, subscribe, both and connect", rights)
+	}
+	if r.levels[0] == "$share" {
+		return r, errors.New("leave out $share/GROUP/: the rule for a filter also covers its shared subscriptions")
+	}
+	for _, level := range r.levels {
+		switch {
+		case level == userLevel, level == clientLevel:
+		case strings.ContainsAny(level, "{}"), level == "%u", level == "%c":
+			return r, fmt.Errorf("%q: the placeholders are %s and %s, each as a whole level", level, userLevel, clientLevel)
+		case level == "*", level == ">":
+			return r, fmt.Errorf("%q: the wildcards are + for one level and # for the rest", level)
+		}
+	}
+	if err := filter.Check(text); err != nil {
+		return r, fmt.Errorf("%q: %w", text, err)
+	}
+	return r, nil
+}
+
+// subject is who asks.
+type subject struct{ user, client string }
+
+// covers reports whether the rule matches every name that asked does, which is a name or a filter.
+//
+// A placeholder is never substituted into text. It matches the one level that equals its value, so a value with a slash
+// matches nothing; nor does one that is empty or a wildcard, or would lead into the names that begin with $.
+func (r rule) covers(asked string, who subject) bool {
+	reserved, more := strings.HasPrefix(asked, "$"), true
+	for i, want := range r.levels {
+		if i == 0 && reserved && !strings.HasPrefix(want, "$") {
+			return false
+		}
+		if want == "#" {
+			return true
+		}
+		if !more {
+			return false
+		}
+		var level string
+		level, asked, more = strings.Cut(asked, "/")
+		literal := level != "" && level != "+" && level != "#"
+		var ok bool
+		switch want {
+		case "+":
+			ok = level != "#"
+		case userLevel:
+			ok = literal && level == who.user
+		case clientLevel:
+			ok = literal && level == who.client
+		default:
+			ok = level == want
+		}
+		if !ok {
+			return false
+		}
+	}
+	return !more
+}
+
+// everybody is the name in a rule for all clients.
+const everybody = "*"
+
+// rules are by user.
+type rules map[string][]rule
+
+func (all rules) allow(who subject, wanted right, asked string) bool {
+	allows := func(r rule) bool { return r.rights&wanted != 0 && r.covers(asked, who) }
+	return slices.ContainsFunc(all[everybody], allows) || slices.ContainsFunc(all[who.user], allows)
+}
+
+// have reports whether any rule is about one of these rights.
+func (all rules) have(rights right) bool {
+	for _, list := range all {
+		if slices.ContainsFunc(list, func(r rule) bool { return r.rights&rights != 0 }) {
+			return true
+		}
+	}
+	return false
+}
