@@ -114,6 +114,7 @@ func TestConsole(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)
 		s.run(t, "first topic", s.url, s.testFirstTopic)
 		s.run(t, "managing a queue", s.url, s.testManagingAQueue)
+		s.run(t, "MQTT", s.url, s.testMQTT)
 	})
 	t.Run("one broker", func(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)

@@ -1,0 +1,112 @@
+package console
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The console reads the znodes that package mqtt documents. It does not import that package, so that a program without
+// MQTT links no gateway.
+
+// mqttClient is a connected client, as its znode /NAME/clients/ID describes it.
+type mqttClient struct {
+	Name    string    `json:"name"` // the gateways' Config.Name
+	ID      string    `json:"id"`
+	User    string    `json:"user"`
+	Address string    `json:"address"`
+	Version int       `json:"version"` // 0: a lock, and no client
+	Gateway string    `json:"gateway"`
+	Since   time.Time `json:"since"`
+}
+
+type mqttClients struct {
+	Names    []string     `json:"names,omitempty"` // under which gateways have run
+	Clients  []mqttClient `json:"clients,omitempty"`
+	Count    int          `json:"count"` // of the clients that pass the filter
+	Problems []string     `json:"problems,omitempty"`
+}
+
+func (v *visit) mqttClients(ctx context.Context, query url.Values) (any, error) {
+	client, err := v.zookeeper.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var out mqttClients
+	for _, name := range v.mqttNames() {
+		switch err := out.read(ctx, client, name, strings.ToLower(query.Get("filter"))); {
+		case client.Err() != nil:
+			v.zookeeper.discard()
+			return nil, client.Err()
+		case errors.Is(err, zk.ErrNoAuth):
+			out.Problems = append(out.Problems, fmt.Sprintf("The ACL of /%s does not let the console list the clients: it needs the gateways' login at ZooKeeper.", name))
+		case err != nil && !errors.Is(err, zk.ErrNoNode):
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// mqttNames returns the default name of gateways, and others by their two topics.
+func (v *visit) mqttNames() []string {
+	names := []string{"mqtt"}
+	if s, _ := v.samples.latest(); s != nil {
+		for topic := range s.topics {
+			if name, ok := strings.CutSuffix(topic, ".retained"); ok && s.topics[name+".messages"] != nil && strings.Trim(name, ".") != "" {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// read adds the clients whose ids contain filter, as far as the list has space.
+func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filter string) error {
+	parent := "/" + name + "/clients"
+	children, _, err := client.Children(ctx, parent)
+	if err != nil {
+		return err
+	}
+	passes := func(id string) bool { return strings.Contains(strings.ToLower(id), filter) }
+	var named, hashed []string // the znode of a long id has a checksum in its name, so only its data tells the id
+	for _, child := range slices.Sorted(slices.Values(children)) {
+		if id, _ := url.QueryUnescape(child); strings.Contains(child, "=") {
+			hashed = append(hashed, child)
+		} else if passes(id) {
+			named = append(named, child)
+		}
+	}
+	children = append(named, hashed...)
+	out.Names, out.Count = append(out.Names, name), out.Count+len(children)
+	var reads []zk.Op
+	for _, child := range firstOf(children, listMax-len(out.Clients)) {
+		reads = append(reads, zk.GetOp(parent+"/"+child))
+	}
+	for some := range slices.Chunk(reads, 100) {
+		results, err := client.MultiRead(ctx, some...)
+		if err != nil {
+			return err
+		}
+		for _, result := range results {
+			var c mqttClient
+			if errors.Is(result.Err, zk.ErrNoAuth) {
+				return result.Err
+			}
+			if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // also one that has just left
+				out.Count--
+				continue
+			}
+			c.Name = name
+			out.Clients = append(out.Clients, c)
+		}
+	}
+	return nil
+}
