@@ -178,10 +178,16 @@ newer_findings() {
     awk -F: -v dir="${PWD#"$root"/}/" 'NR == FNR { older[$0]; next } !/^\t/ && !((dir $1) in older)' "$older" -
 }
 
-# examples/bus is a module of its own, since it needs OpenTelemetry and a driver for PostgreSQL.
+# These examples are modules of their own: they need OpenTelemetry, a driver for PostgreSQL, and WebSockets.
 part_examples() {
   install_packages postgresql
   cd examples/bus || exit
+  test_example
+  cd "$root" && cd examples/mqtt || exit
+  test_example
+}
+
+test_example() {
   go mod tidy -diff
   lint_nested
   gotest ./...
