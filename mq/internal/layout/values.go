@@ -337,6 +337,9 @@ func NewID(rng *rand.Rand) ID {
 // String returns the 22 characters that Kafka writes: URL-safe base64 without padding.
 func (id ID) String() string { return base64.RawURLEncoding.EncodeToString(id[:]) }
 
+// AppendTo appends String's form.
+func (id ID) AppendTo(b []byte) []byte { return base64.RawURLEncoding.AppendEncode(b, id[:]) }
+
 // IsZero reports whether id stands for none.
 func (id ID) IsZero() bool { return id == ID{} }
 

@@ -1,9 +1,9 @@
 package logdir
 
 import (
+	"bytes"
 	"errors"
 	"io/fs"
-	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -24,15 +24,44 @@ const relaxedBytesMax = 64 << 20
 type relaxedTopics struct {
 	fs   vfs.FS
 	name string
-	ids  atomic.Pointer[map[layout.ID]bool] // replaced with each change
-	lock chan struct{}                      // held while the file is written
-	lost error                              // why the start could not read it
+	ids  atomic.Pointer[idSet] // replaced with each change
+	lock chan struct{}         // held while the file is written
+	lost error                 // why the start could not read it
+}
+
+// idSet is a set of topics in the order of the file. Every new relaxed topic copies and writes it, which must be cheap.
+type idSet []layout.ID
+
+func compareIDs(a, b layout.ID) int { return bytes.Compare(a[:], b[:]) }
+
+func (s idSet) has(id layout.ID) bool {
+	_, ok := slices.BinarySearchFunc(s, id, compareIDs)
+	return ok
+}
+
+// with returns a new set that also has ids.
+func (s idSet) with(ids []layout.ID) idSet {
+	next := make(idSet, 0, len(s)+len(ids))
+	for _, id := range slices.Compact(slices.SortedFunc(slices.Values(ids), compareIDs)) {
+		at, listed := slices.BinarySearchFunc(s, id, compareIDs)
+		if next, s = append(next, s[:at]...), s[at:]; !listed {
+			next = append(next, id)
+		}
+	}
+	return append(next, s...)
+}
+
+func (s idSet) encode() []byte {
+	text := make([]byte, 0, len(s)*len(layout.ID{}.String()+"\n"))
+	for _, id := range s {
+		text = append(id.AppendTo(text), '\n')
+	}
+	return text
 }
 
 // load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
 func (r *relaxedTopics) load(clean bool) error {
-	ids := map[layout.ID]bool{}
-	r.ids.Store(&ids)
+	r.ids.Store(new(idSet))
 	r.lock = make(chan struct{}, 1)
 	if clean {
 		return r.remove()
@@ -46,14 +75,16 @@ func (r *relaxedTopics) load(clean bool) error {
 	} else if err != nil {
 		return err
 	}
+	var ids []layout.ID
 	for line := range strings.Lines(string(data)) {
 		id, err := layout.ParseID(strings.TrimSuffix(line, "\n"))
 		if err != nil {
 			r.lost = err
 			break
 		}
-		ids[id] = true
+		ids = append(ids, id)
 	}
+	r.ids.Store(new(idSet{}.with(ids)))
 	return nil
 }
 
@@ -63,19 +94,20 @@ func (d *Dir) assumeRelaxed() error {
 		return nil
 	}
 	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.lost)
-	all := maps.Clone(*d.relaxed.ids.Load())
+	var found []layout.ID
 	for key := range d.found {
-		all[key.Topic] = true
+		found = append(found, key.Topic)
 	}
+	all := d.relaxed.ids.Load().with(found)
 	d.relaxed.ids.Store(&all)
-	return vfs.WriteFile(d.fs, d.relaxed.name, encodeRelaxed(all))
+	return vfs.WriteFile(d.fs, d.relaxed.name, all.encode())
 }
 
 // mendRelaxed writes the file anew if it differs from the list in memory.
 func (d *Dir) mendRelaxed() error {
 	d.relaxed.lock <- struct{}{}
 	defer func() { <-d.relaxed.lock }()
-	return d.mendFile(relaxedFile, encodeRelaxed(*d.relaxed.ids.Load()), nil)
+	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), nil)
 }
 
 // remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
@@ -88,44 +120,27 @@ func (r *relaxedTopics) remove() error {
 }
 
 // add and forget change the list durably, or not at all.
-func (r *relaxedTopics) add(topics []layout.ID) error {
-	next := maps.Clone(*r.ids.Load())
-	for _, id := range topics {
-		next[id] = true
-	}
-	return r.write(next)
-}
+func (r *relaxedTopics) add(topics []layout.ID) error { return r.write(r.ids.Load().with(topics)) }
 
 func (r *relaxedTopics) forget(topics []layout.ID) error {
-	next := maps.Clone(*r.ids.Load())
-	for _, id := range topics {
-		delete(next, id)
-	}
-	return r.write(next)
+	return r.write(slices.DeleteFunc(slices.Clone(*r.ids.Load()), idSet{}.with(topics).has))
 }
 
-func (r *relaxedTopics) write(next map[layout.ID]bool) error {
-	if maps.Equal(next, *r.ids.Load()) {
+func (r *relaxedTopics) write(next idSet) error {
+	if slices.Equal(next, *r.ids.Load()) {
 		return nil
 	}
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	if err := vfs.WriteFile(r.fs, r.name, encodeRelaxed(next)); err != nil {
+	if err := vfs.WriteFile(r.fs, r.name, next.encode()); err != nil {
 		return err
 	}
 	r.ids.Store(&next)
 	return nil
 }
 
-func encodeRelaxed(ids map[layout.ID]bool) (text []byte) {
-	for _, id := range slices.SortedFunc(maps.Keys(ids), func(a, b layout.ID) int { return slices.Compare(a[:], b[:]) }) {
-		text = append(text, id.String()+"\n"...)
-	}
-	return text
-}
-
 // Relaxes reports whether the directory has noted that the topic relaxes flush.
-func (d *Dir) Relaxes(topic layout.ID) bool { return (*d.relaxed.ids.Load())[topic] }
+func (d *Dir) Relaxes(topic layout.ID) bool { return d.relaxed.ids.Load().has(topic) }
 
 // Relaxes reports whether every online directory has noted that a topic relaxes flush.
 func (set *Set) Relaxes(topic layout.ID) bool {
@@ -136,7 +151,9 @@ func (set *Set) Relaxes(topic layout.ID) bool {
 func (set *Set) RelaxedTopics() map[layout.ID]bool {
 	noted := map[layout.ID]bool{}
 	for _, d := range set.Online() {
-		maps.Copy(noted, *d.relaxed.ids.Load())
+		for _, id := range *d.relaxed.ids.Load() {
+			noted[id] = true
+		}
 	}
 	return noted
 }
@@ -158,6 +175,6 @@ func (set *Set) ForgetLostRelaxed() error {
 		if d.survived {
 			return nil
 		}
-		return d.relaxed.write(map[layout.ID]bool{})
+		return d.relaxed.write(nil)
 	})
 }
