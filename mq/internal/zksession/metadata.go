@@ -22,6 +22,7 @@ const (
 	ReadChunk = 100
 	// Building an image copies each changed topic. If that took longer than imageCheap, the reader lets changes gather
 	// for imageRest times as long. Otherwise an election in a large topic would cost a copy for every few partitions.
+	// The quicker of the last two images counts: a single slow one has usually only waited for a processor.
 	imageCheap = 300 * time.Microsecond
 	imageRest  = 10
 	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
@@ -134,7 +135,7 @@ func (r *metadataReader) run(ctx context.Context) {
 }
 
 func (r *metadataLoop) run(ctx context.Context) {
-	for {
+	for tookBefore := time.Duration(0); ; {
 		r.mu.Lock()
 		marked, rescan := r.mu.marked, r.mu.rescan
 		r.mu.marked, r.mu.rescan = map[string]struct{}{}, false
@@ -176,7 +177,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 		took := time.Since(began)
 		r.publish(img, changed)
 		r.once.Do(func() { close(r.scanned) })
-		if !rescan && took > imageCheap {
+		if took, tookBefore = min(took, tookBefore), took; !rescan && took > imageCheap {
 			_ = retry.Sleep(ctx, min(imageRest*took, RetryPause))
 		}
 	}
