@@ -392,7 +392,8 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 			return nil, err
 		}
 	}
-	if _, err := configs.changes(q.settings(configs)); err != nil {
+	missing, err := configs.changes(q.settings(configs))
+	if err != nil {
 		return nil, err
 	}
 	if err := q.createTopics(ctx); err != nil {
@@ -401,46 +402,69 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
+	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
+		missing = nil // the other brokers may not know these keys, so they are asked first
+	}
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
-	var missing []ConfigChange
 	err = q.c.retry(ctx, func() (err error) {
-		if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
-			return err
+		defer func() { missing = nil }()
+		if len(missing) == 0 {
+			if configs, missing, err = q.missingSettings(ctx, 1); err != nil || len(missing) == 0 {
+				return err
+			}
 		}
 		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
 			return err
 		}
-		for range 2 { // the other brokers are seldom behind for longer than it takes to ask them
-			if configs, missing, err = q.missingSettings(ctx); err != nil || len(missing) == 0 {
-				return err
-			}
+		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax); err != nil || len(missing) == 0 {
+			return err
 		}
 		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
 	})
 	return configs, err
 }
 
-// missingSettings returns the group's configuration, and the changes that one of the brokers lacks.
-func (q *Queue) missingSettings(ctx context.Context) (configs configsByName, missing []ConfigChange, err error) {
+// everyQueueSets reports whether a key is one of the three that a new queue needs whatever its configuration.
+func everyQueueSets(key string) bool {
+	return key == share.KeyIsolation || key == share.KeyRenew || key == share.KeyReset
+}
+
+// A broker that lacks a change is asked up to settingsAsksMax times, at pauses that double from settingsPause, before
+// the change is sent again. It is seldom behind for longer than the first pause.
+const (
+	settingsAsksMax = 6
+	settingsPause   = 100 * time.Microsecond
+)
+
+// missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
+// broker up to asks times.
+func (q *Queue) missingSettings(ctx context.Context, asks int) (configs configsByName, missing []ConfigChange, err error) {
 	brokers := slices.Collect(maps.Keys(q.c.cluster.View().Brokers))
-	all := make([]configsByName, len(brokers))
+	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
-			all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			return err
+			for n := range asks {
+				if n > 0 {
+					_ = q.c.sleep(ctx, settingsPause<<(n-1)) // the request reports the error
+				}
+				if all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
+					return err
+				}
+				if lacks[i], err = all[i].changes(q.settings(all[i])); len(lacks[i]) == 0 {
+					return final(err) // after an error, this broker runs an earlier release
+				}
+			}
+			return nil
 		})
 	}
 	if err := asking.Wait(); err != nil {
 		return nil, nil, err
 	}
 	listKnown := true // a broker of an earlier release would refuse the key
-	for _, configs = range all {
-		changes, err := configs.changes(q.settings(configs))
-		if err != nil { // this broker runs an earlier release
-			return nil, nil, final(err)
-		} else if len(changes) > 0 {
-			missing = changes
+	for i := range all {
+		if configs = all[i]; len(lacks[i]) > 0 {
+			missing = lacks[i]
 		}
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
 	}

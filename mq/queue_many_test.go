@@ -2,9 +2,12 @@ package mq
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"math"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,13 +16,17 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // watchedNetwork counts the traffic of one client, and can freeze it.
 type watchedNetwork struct {
 	Network
 	open, writes, bytes atomic.Int64
-	frozen              atomic.Bool // writes are lost
+	metadata            atomic.Int64 // the bytes of Metadata requests
+	frozen              atomic.Bool  // writes are lost
 }
 
 type watchedConn struct {
@@ -39,6 +46,9 @@ func (n *watchedNetwork) DialContext(ctx context.Context, network, address strin
 
 func (c *watchedConn) Write(b []byte) (int, error) {
 	c.n.writes.Add(1)
+	if len(b) >= 6 && kmsg.Key(binary.BigEndian.Uint16(b[4:])) == kmsg.Metadata {
+		c.n.metadata.Add(int64(len(b)))
+	}
 	if c.n.bytes.Add(int64(len(b))); c.n.frozen.Load() {
 		return len(b), nil
 	}
@@ -342,5 +352,138 @@ func TestSharedConnectionUnderLoginsQuotasAndACLs(t *testing.T) {
 		require.Empty(t, all[1].after(time.Second))
 		require.ErrorIs(t, <-all[1].done, ErrGroupAuthorizationFailed)
 		require.Equal(t, []string{"allowed/1"}, all[2].after(0))
+	})
+}
+
+// blockAll opens queues whose handlers keep running, and returns a check that none has lost its lock since. The other
+// client sends the messages, and waits for them too.
+func (t *queueTest) blockAll(other *queueTest, n int) (check func()) {
+	var all, rivals []*listener
+	for i := range n {
+		cfg := QueueConfig{Name: fmt.Sprint("quiet", i), Topic: fmt.Sprint("quiet", i), LockDuration: testLock, Concurrency: 1 + i%2}
+		all = append(all, t.listenOn(cfg))
+		other.sendValue(&listener{Queue: other.queue(cfg)}, "block")
+		require.Equal(t, []string{"block/1"}, all[i].after(300*time.Millisecond))
+		rivals = append(rivals, other.listenOn(cfg))
+	}
+	return func() {
+		for i, l := range all {
+			require.Empty(t, append(l.after(0), rivals[i].after(0)...), i)
+		}
+	}
+}
+
+func TestThrottledQueueCostsNoLocks(t *testing.T) {
+	for name, c := range map[string]struct {
+		login           time.Duration
+		messages, bytes int
+	}{
+		"pauses within a short login": {4 * time.Second, 16, 2000},
+		"pauses beyond a lock":        {0, 4, 12_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSecured(t, 1, SASLConfig{SessionMax: c.login}, func(ctx context.Context, t *testing.T, s *secured) {
+				s.allow("alice", ACLAll, ACLTopic, "*")
+				s.allow("alice", ACLAll, ACLGroup, "*")
+				admin, alice := &queueTest{t, ctx, s.Cluster, s.admin}, &queueTest{t, ctx, s.Cluster, s.as("alice")}
+				check := alice.blockAll(admin, 8)
+				busy, sender := alice.listenOn(QueueConfig{LockDuration: testLock, InFlightMax: 1}), &listener{Queue: admin.queue(QueueConfig{})}
+				require.NoError(t, s.admin.AlterQuotas(ctx, QuotaEntity{User: "alice"}, ConfigChange{Name: "consumer_byte_rate", Value: "1000"}))
+				time.Sleep(2 * time.Second) // the waiting fetches have begun without a quota
+				value := strings.Repeat("x", c.bytes)
+				for range c.messages {
+					admin.sendValue(sender, value)
+				}
+				got := busy.after(5 * time.Second)
+				require.Less(t, len(got), c.messages, "the quota holds")
+				got = append(got, busy.after(50*time.Second)...)
+				check()
+				require.Len(t, got, c.messages)
+				require.Equal(t, []string{value + "/1"}, slices.Compact(got))
+			})
+		})
+	}
+}
+
+// slowServers makes each response take some time, which the request time quota counts.
+type slowServers struct{ Network }
+
+type slowListener struct{ net.Listener }
+
+func (n slowServers) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	l, err := n.Network.Listen(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return slowListener{l}, nil
+}
+
+func (l slowListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return slowConn{c}, nil
+}
+
+func TestRequestQuotaCostsQueuesNoLocks(t *testing.T) {
+	withQueuesOn(t, 1, slowServers{zk.NewMemoryNetwork()}, func(t *queueTest) {
+		other, _ := t.watched(ClientConfig{ClientID: "metered"})
+		check := other.blockAll(t, 16)
+		busy := other.listenOn(QueueConfig{InFlightMax: 1})
+		require.NoError(t, t.c.AlterQuotas(t.ctx, QuotaEntity{ClientID: "metered"}, ConfigChange{Name: "request_percentage", Value: "0.001"}))
+		time.Sleep(2 * time.Second)
+		_, err := other.c.Cluster(t.ctx) // this uses up the quota of the whole test
+		require.NoError(t, err)
+		require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(50)...))
+		got := busy.after(10500 * time.Millisecond)
+		check()
+		require.InDelta(t, 11, len(got), 3, "a fetch a second")
+	})
+}
+
+// requests returns how many requests of each kind the brokers have responded to.
+func (t *queueTest) requests() map[string]int64 {
+	synctest.Wait()
+	counts := map[string]int64{}
+	for _, id := range t.cluster.IDs() {
+		for kind, stats := range t.cluster.Broker(id).Stats().Requests {
+			counts[kind] += stats.Count
+		}
+	}
+	return counts
+}
+
+func TestNewQueueAsksForSettingsSeldom(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		least := int64(math.MaxInt64) // a broker that is behind is asked again
+		for i := range 20 {
+			before := t.requests()
+			t.listenOn(QueueConfig{Name: fmt.Sprint("q", i)})
+			after := t.requests()
+			least = min(least, after["DescribeConfigs"]-before["DescribeConfigs"])
+			require.Equal(t, int64(1), after["IncrementalAlterConfigs"]-before["IncrementalAlterConfigs"])
+		}
+		require.Less(t, least, int64(7), "one before the change, and one for each broker after it")
+	})
+}
+
+func TestIdleQueuesDoNotRepeatTheirMetadata(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		other, network := t.watched(ClientConfig{})
+		var name string
+		for i := range 20 {
+			name = fmt.Sprintf("%0240d", i)
+			other.listenOn(QueueConfig{Name: fmt.Sprint("q", i), Topic: name})
+		}
+		time.Sleep(10 * time.Second)
+		before, asked := network.metadata.Load(), t.requests()["Metadata"]
+		time.Sleep(20 * time.Second)
+		require.GreaterOrEqual(t, t.requests()["Metadata"]-asked, int64(5), "it still asks other brokers")
+		require.Less(t, network.metadata.Load()-before, int64(20*len(name)))
+
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, name, ConfigChange{Name: "retention.ms", Value: "100000000"}))
+		time.Sleep(4 * time.Second)
+		require.Greater(t, network.metadata.Load()-before, int64(20*len(name)), "after any change it asks for all topics")
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -78,6 +79,11 @@ func idleCost(ctx context.Context, f *fleet, n int) (float64, error) {
 	if err := f.open(ctx, n); err != nil {
 		return 0, err
 	}
+	// The brokers' first scrub and checkpoints, and the garbage of the opening, are no cost of idling.
+	if err := retry.Sleep(ctx, time.Duration(n)*7*time.Millisecond); err != nil {
+		return 0, err
+	}
+	runtime.GC()
 	began, before := time.Now(), ownSeconds()
 	err := retry.Sleep(ctx, time.Duration(n)*10*time.Millisecond)
 	return max(ownSeconds()-before, 1e-6) * 100 / time.Since(began).Seconds(), err

@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
@@ -59,6 +60,8 @@ type conn struct {
 	// latest call.arrived.
 	shared bool
 	heard  atomic.Int64
+	// overQuota counts for sharedRequestRate. The reader owns it.
+	overQuota quota.Bucket
 	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
 	// backup is set by the first request of a backup. Only the reader sets it.

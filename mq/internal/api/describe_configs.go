@@ -15,11 +15,16 @@ import (
 
 // describeConfigs handles DescribeConfigs for topics, for groups, for this broker and for all brokers.
 func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
-	cl.backgroundFor(settingsWait, func(ctx context.Context) {
+	describe := func(ctx context.Context) {
 		resp := response[*kmsg.DescribeConfigsResponse](cl)
 		s.describeResources(ctx, req, resp)
 		cl.reply(resp)
-	})
+	}
+	if len(req.Resources) == 1 && req.Resources[0].ResourceType == kmsg.ConfigResourceTypeGroupConfig { // it awaits nothing
+		describe(s.ctx)
+		return
+	}
+	cl.backgroundFor(settingsWait, describe)
 }
 
 func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {

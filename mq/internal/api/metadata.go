@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/binary"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -10,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
@@ -19,6 +21,9 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	}
 	img := cl.clientImage()
 	resp.ControllerID = img.Controller
+	if wire.Tagged(&req.UnknownTags, wire.DigestTag) != nil && img == s.backend.Metadata.Image() {
+		resp.UnknownTags.Set(wire.DigestTag, binary.BigEndian.AppendUint64(nil, img.Digest))
+	}
 	if img.ClusterID != "" {
 		resp.ClusterID = &img.ClusterID
 	}

@@ -31,7 +31,7 @@ type shareOp struct {
 	fetching bool
 	notice   bool // the request has share.NoticeTag
 	cutShort atomic.Bool
-	waited   time.Duration // before the last pass over the partitions; only on a shared connection
+	waited   time.Duration // before the last pass over the partitions; see wire.WaitedTag
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
@@ -157,14 +157,17 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(code, "")
 		return
 	}
-	parked := cl.decoded
-	if op.advance(wait <= 0) || !s.parked.all(parked) {
+	parked, pause := cl.decoded, op.pause()
+	if pause <= 0 && op.advance(wait <= 0) || !s.parked.all(parked) {
 		op.respond()
 		return
 	}
 	cl.waiting, cl.inline = op, false
 	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
+		if pause > 0 {
+			op.sitOut(pause)
+		}
 		op.wait(wait)
 		cl.inline = true // this goroutine has nothing else to do
 		op.respond()
@@ -220,6 +223,33 @@ func (op *shareOp) cut() {
 	op.Waiter.Wake()
 }
 
+// pause returns how long a quota still withholds records from the fetch. Under a millisecond stays owed, as in mute.
+func (op *shareOp) pause() time.Duration {
+	if !op.fetching || op.cl.metered == nil {
+		return 0
+	}
+	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.c.s.meter.began)).Truncate(time.Millisecond)
+}
+
+// sitOut returns after a quota's pause, or when the fetch is cut. The client's wait time begins only then.
+func (op *shareOp) sitOut(pause time.Duration) {
+	defer op.Waiter.Wake() // for the first pass of wait
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	for !op.cutShort.Load() {
+		select {
+		case <-op.Waiter.Woken():
+		case <-timer.C:
+			if op.Mode != share.Plain { // only our client sets a mode, and reads wire.WaitedTag
+				op.waited = pause
+			}
+			return
+		case <-op.cl.c.s.ctx.Done():
+			return
+		}
+	}
+}
+
 func (op *shareOp) wait(wait time.Duration) {
 	over := wait <= 0
 	if over {
@@ -253,6 +283,11 @@ func (op *shareOp) wait(wait time.Duration) {
 
 func (op *shareOp) respond() {
 	results, lock := op.End()
+	// An empty response starts no pause, or a session could wait forever for what others have fetched.
+	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
+	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
+		m.session = op.Paused
+	}
 	if op.Adds {
 		op.cl.reply(op.delivered(results, lock))
 		for i := range op.fetched.Topics {

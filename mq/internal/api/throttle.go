@@ -8,6 +8,7 @@ import (
 	"math"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,6 +21,9 @@ import (
 
 // A client over its quota gets its response at once, with a throttle time during which the server does not read its
 // connection (KIP-219).
+//
+// A share session is paused instead of its connection: it gets no records for that time. Its acknowledgements are still
+// read, or locks would run out under running handlers, also those of the other sessions on a shared connection.
 
 const (
 	// bucketsMax bounds the quota buckets, since clients choose their own ids. Further clients share a bucket.
@@ -27,6 +31,9 @@ const (
 	// briefPause is the longest pause for the request time quota, and before a new connection is served.
 	briefPause = time.Second
 	pauseMax   = math.MaxInt32 * time.Millisecond
+	// sharedRequestRate is how many requests of sessions a shared connection may send in a second while its client is
+	// over the request time quota.
+	sharedRequestRate = 256
 )
 
 // meter has a bucket for each quota that is in use.
@@ -118,6 +125,8 @@ type metered struct {
 	user, client string
 	began        time.Time
 	pause        time.Duration // as of the request's arrival
+	// session is the backend.ShareRequest.Paused that the response sets, as a time of the meter; nil if it sets none.
+	session *atomic.Int64
 }
 
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
@@ -130,7 +139,11 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	if cl.key == kmsg.Produce || cl.key == keyRelay {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
-	cl.c.mute(m.pause)
+	if c := cl.c; cl.session != nil && m.pause > 0 {
+		c.mute(min(m.pause, time.Duration(c.overQuota.Use(c.s.meter.now(), 1, sharedRequestRate, 1)*float64(time.Second))))
+	} else {
+		c.mute(m.pause)
+	}
 	return m
 }
 
@@ -232,7 +245,11 @@ func (m *metered) fetched(cl *call, frame []byte) {
 	if cl.flexible {
 		at++
 	}
-	m.c.mute(pause)
+	if cl.key != kmsg.ShareFetch {
+		m.c.mute(pause)
+	} else if m.session != nil {
+		m.session.Store(int64(time.Since(m.c.s.meter.began) + max(pause, m.pause)))
+	}
 	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
 }
 

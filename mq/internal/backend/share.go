@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -103,6 +104,9 @@ type ShareRequest struct {
 	Mode share.Mode
 	// Notice is set by the exchange.
 	Notice share.Notice
+	// Paused is set by Begin. The caller keeps in it, for as long as the session lasts, until when a quota withholds
+	// records from the session.
+	Paused *atomic.Int64
 }
 
 // ShareAcks is a partition that a request names, with its acknowledgements.

@@ -1,6 +1,8 @@
 package meta
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"maps"
 	"slices"
 
@@ -25,6 +27,7 @@ type Node struct {
 type Builder struct {
 	// seen holds the mzxid of every znode of interest.
 	seen   map[string]int64
+	digest uint64 // of seen; see Image.Digest
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
@@ -85,7 +88,7 @@ func (b *Builder) Set(n Node) error {
 	if old, ok := b.seen[n.Path]; ok && old >= n.Mzxid {
 		return nil
 	}
-	b.seen[n.Path] = n.Mzxid
+	b.see(n.Path, n.Mzxid)
 	if ref.Kind == layout.KindACL || ref.Kind == layout.KindClientConfig {
 		return b.putSecurity(ref, n)
 	}
@@ -96,11 +99,27 @@ func (b *Builder) Set(n Node) error {
 	return err
 }
 
+// see records the version of a znode. 0 stands for none that is known.
+func (b *Builder) see(path string, mzxid int64) {
+	b.digest ^= digestOf(path, b.seen[path]) ^ digestOf(path, mzxid)
+	b.seen[path] = mzxid
+}
+
+// digestOf returns a znode's part of Image.Digest. It must be the same in every process.
+func digestOf(path string, mzxid int64) uint64 {
+	if mzxid == 0 {
+		return 0
+	}
+	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(make([]byte, 0, 128), uint64(mzxid)), path...))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
 // Remove records that a znode does not exist.
 func (b *Builder) Remove(path string) {
 	if _, ok := b.seen[path]; !ok {
 		return
 	}
+	b.see(path, 0)
 	delete(b.seen, path)
 	b.drop(layout.ParsePath(path))
 }
@@ -367,6 +386,9 @@ func (b *Builder) Image() (img *Image, changed []string) {
 	}
 	if b.brokersDirty || b.featuresDirty || b.configsDirty {
 		b.image.brokersMark = new(byte)
+	}
+	if b.digest != b.image.Digest {
+		b.other().Digest = b.digest
 	}
 	b.diagnose()
 	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false

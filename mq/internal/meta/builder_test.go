@@ -113,3 +113,26 @@ func TestOneMoreEntityCopiesLittle(t *testing.T) {
 		require.Less(t, add(900), 20*first, parent)
 	}
 }
+
+func TestDigestDependsOnlyOnTheZnodes(t *testing.T) {
+	t.Parallel()
+	state := func(topic string, mzxid int64) meta.Node {
+		return node(layout.StatePath(topic, 0), layout.EncodeState(layout.PartitionState{Leader: 1, ISR: []int32{1}}), mzxid, 0)
+	}
+	digest := func(removed string, nodes ...meta.Node) uint64 {
+		b := meta.NewBuilder()
+		for _, n := range nodes {
+			require.NoError(t, b.Set(n))
+			b.Image()
+		}
+		b.Remove(layout.StatePath(removed, 0))
+		img, _ := b.Image()
+		return img.Digest
+	}
+	want := digest("none", state("a", 7), state("b", 7))
+	require.NotZero(t, want)
+	require.Equal(t, want, digest("c", state("b", 5), state("c", 6), state("b", 7), state("a", 7), state("a", 6)))
+	require.NotEqual(t, want, digest("none", state("a", 7), state("b", 8)))
+	require.NotEqual(t, want, digest("none", state("a", 7), state("c", 7)))
+	require.NotEqual(t, want, digest("b", state("a", 7), state("b", 7)))
+}

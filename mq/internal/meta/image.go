@@ -29,6 +29,8 @@ type Image struct {
 	BrokerConfigs map[string]map[string]string
 	// Diagnosis says which brokers are sick.
 	Diagnosis layout.Diagnosis
+	// Digest is the same on all brokers whose images are made of the same versions of the same znodes. 0: not known.
+	Digest uint64
 	Security
 
 	byID hashtrie.Map[layout.ID, *Topic]

@@ -56,7 +56,8 @@ func (b *Builder) Hide(path string) {
 	if b.security.hidden == nil {
 		b.security.hidden = map[string]bool{}
 	}
-	b.security.hidden[path], b.seen[path] = true, 0
+	b.security.hidden[path] = true
+	b.see(path, 0)
 	b.acls()
 }
 

@@ -47,7 +47,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
 		m.mode.Store(int32(r.Mode))
 	}
-	r.Mode = share.Mode(m.mode.Load())
+	r.Mode, r.Paused = share.Mode(m.mode.Load()), &m.paused
 	x, _ := r.Ended.(*exchange)
 	if x == nil {
 		x = new(exchange)

@@ -29,6 +29,7 @@ type session struct {
 	heldBack   atomic.Pointer[backend.Waiter]
 	// mode is a share.Mode, and told the last Notice.DeliveriesMax.
 	mode, told atomic.Int32
+	paused     atomic.Int64 // see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -33,6 +34,7 @@ type Cluster struct {
 	first  chan struct{} // capacity 1: the refresh should not wait at all; see scope.first
 	lost   atomic.Bool   // a connection has broken since the last pause began
 	rotate atomic.Bool   // the next refresh goes to the broker whose turn it is
+	digest atomic.Uint64 // the wire.DigestTag that holds for all topics of the view; 0 if none does
 
 	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
 	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
@@ -44,7 +46,8 @@ type Cluster struct {
 		wanted    scope                // of the next refresh
 		suspected map[string]time.Time // by address
 		listed    map[string]bool      // the addresses that any view has had
-		turns     map[string]uint64    // by address: the last attempt that asked it
+		turns     map[string]uint64    // by address: the last turn that it had
+		turn      uint64               // the newest of those
 		updated   chan struct{}        // closed and replaced when finished or rejected changes
 		started   uint64               // the number of the newest attempt
 		finished  uint64               // the number of the last attempt that succeeded
@@ -248,15 +251,19 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	if rotate {
 		candidates = c.rotated
 	}
-	resp, from, err := c.requestFirst(ctx, candidates(), func() kmsg.Request { return metadataRequest(topics) })
+	resp, from, digest, err := c.requestMetadata(ctx, candidates(), topics)
 	if err != nil {
 		return w, c.failed(err)
 	}
 	c.mu.Lock()
-	users, stale := c.publishLocked(w, topics, resp.(*kmsg.MetadataResponse))
-	if c.mu.turns[from] = number; stale {
+	users, stale := c.publishLocked(w, topics, resp)
+	if c.takeTurnLocked(from); stale {
 		c.mu.suspected[from] = time.Now()
 	}
+	if stale || !w.all && !w.periodic && digest != c.digest.Load() {
+		digest = 0
+	}
+	c.digest.Store(digest)
 	c.mu.Unlock()
 	for user := range users {
 		if user.changed != nil {
@@ -269,6 +276,23 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	close(c.mu.updated)
 	c.mu.updated = make(chan struct{})
 	return w, nil
+}
+
+// requestMetadata is requestFirst for Metadata. It also returns the response's wire.DigestTag, or 0.
+func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (resp *kmsg.MetadataResponse, from string, digest uint64, err error) {
+	r, from, err := c.requestFirst(ctx, addrs, func() kmsg.Request {
+		req := metadataRequest(topics)
+		req.UnknownTags.Set(wire.DigestTag, []byte{0})
+		return req
+	})
+	if err != nil {
+		return nil, "", 0, err
+	}
+	resp = r.(*kmsg.MetadataResponse)
+	if b := wire.Tagged(&resp.UnknownTags, wire.DigestTag); len(b) == 8 {
+		digest = binary.BigEndian.Uint64(b)
+	}
+	return resp, from, digest, nil
 }
 
 // failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.

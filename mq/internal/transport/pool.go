@@ -207,14 +207,12 @@ func (p *Pool) watch() {
 			return
 		case now := <-tick.C:
 			tick.Again()
-			check := now.Sub(checked) >= crossCheckPeriod
+			check, starved := now.Sub(checked) >= crossCheckPeriod, false
 			if check {
 				checked = now
 			}
 			for _, c := range p.conns() {
-				if check && c.starved() {
-					p.cluster.crossCheck()
-				}
+				starved = check && c.starved() || starved
 				if c.age(period) >= silentAfter {
 					p.startProbe(c.key.addr)
 				}
@@ -226,6 +224,9 @@ func (p *Pool) watch() {
 				if overdue {
 					c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
 				}
+			}
+			if starved {
+				p.cluster.crossCheck()
 			}
 		}
 	}

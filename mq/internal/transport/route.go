@@ -68,8 +68,13 @@ func (c *Cluster) rotated() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	slices.SortStableFunc(addrs[:c.best(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
-	c.mu.turns[addrs[0]] = c.mu.started // also if it does not respond
+	c.takeTurnLocked(addrs[0]) // also if it does not respond
 	return addrs
+}
+
+func (c *Cluster) takeTurnLocked(addr string) {
+	c.mu.turn++
+	c.mu.turns[addr] = c.mu.turn
 }
 
 // requestFirst is RequestAny with the given order of addresses. It also returns the one that has responded.
@@ -134,10 +139,26 @@ func (c *Cluster) Suspect(addr string, topics ...string) {
 }
 
 // crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
+//
+// If the view has a digest, crossCheck first compares only that, which costs the same however many topics there are.
 func (c *Cluster) crossCheck() {
-	if len(c.View().Brokers) > 1 {
+	refresh := func() {
 		c.rotate.Store(true)
 		c.refreshPeriodically()
+	}
+	switch known := c.digest.Load(); {
+	case len(c.View().Brokers) <= 1:
+	case known == 0:
+		refresh()
+	default:
+		c.pool.Go(func() {
+			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotated(), nil); digest != known {
+				c.mu.Lock()
+				delete(c.mu.turns, from) // its turn is not over
+				c.mu.Unlock()
+				refresh()
+			}
+		})
 	}
 }
 

@@ -7,13 +7,18 @@ const (
 	// SharedTag is a tagged field of ApiVersions with one byte. The client sends SharedAsk or SharedBegin, and a broker
 	// that can share connections repeats it.
 	SharedTag = 10_120
-	// WaitedTag is a tagged field of a ShareFetch response on a shared connection: for how many milliseconds the
-	// request had waited before it locked anything, as a uint32. It is left out below WaitedMinMillis.
+	// WaitedTag is a tagged field of a ShareFetch response on a shared connection, or after a quota's pause: for how
+	// many milliseconds the request had waited before it locked anything, as a uint32. It is left out below
+	// WaitedMinMillis.
 	WaitedTag = 10_121
 	// DropTag marks a ShareAcknowledge request on a shared connection that ends its session as the end of the
 	// connection would.
 	DropTag = 10_121
 )
+
+// DigestTag is a tagged field of Metadata, with one byte in the request. The response has meta.Image.Digest as a
+// uint64, if the broker responds from that image. With the same digest, any broker would give the same response.
+const DigestTag = 10_123
 
 // The values of SharedTag.
 const (
