@@ -14,6 +14,7 @@
 //	kafkajs                node and npm
 //	kafka-go, old sarama   the Go module proxy
 //	Apache Curator         maven and a JVM
+//	Mosquitto              Debian packages mosquitto and mosquitto-clients
 //	Burrow                 Debian package burrow
 //	kazoo                  python3 with venv, pip
 //	the C client           Debian package libzookeeper-mt-dev, gcc
@@ -24,6 +25,7 @@
 //	zkdiff         differences to Apache ZooKeeper
 //	kafkaclients   Kafka clients and their test suites
 //	kafkadiff      differences to Apache Kafka
+//	mqtt           MQTT clients, and differences to Mosquitto
 //	tools          the command, copies and exports, monitoring
 //	security       TLS, SASL, ACLs, limits
 //	faults         kills, rolling restarts and upgrades under load
