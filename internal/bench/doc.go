@@ -69,6 +69,10 @@
 //
 // The rows kafka/ are explained in mq/docs/speed.md.
 //
+// In the rows mqtt/ each server is a process, started anew for each repetition: Mosquitto without persistence, and the
+// gateway with one broker and one ZooKeeper server in memory. The same clients drive both, in version 3.1.1, with clean
+// sessions and payloads of 100 bytes. With a -dur below one second there are fewer clients than the titles say.
+//
 // Everything is on loopback, in this process but for these and Apache ZooKeeper, and load
 // and servers share the same cores. A peer that is not installed is left out and
 // its place says so.

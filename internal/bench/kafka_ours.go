@@ -21,18 +21,27 @@ type commandOf struct {
 	nodes       bool // likewise, and each process has a ZooKeeper server too
 }
 
+// buildCommand builds the command vivarium, unless e names one.
+func (e *Env) buildCommand(ctx context.Context) error {
+	if e.Command != "" {
+		return nil
+	}
+	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "github.com/vivarium-go/vivarium").Output()
+	if err != nil {
+		return fmt.Errorf("looking for the source of the command vivarium: %w", err)
+	}
+	built := filepath.Join(e.Dir, "vivarium")
+	if out, err := exec.CommandContext(ctx, "go", "build", "-C", strings.TrimSpace(string(root)), "-o", built, "./examples/vivarium").CombinedOutput(); err != nil {
+		return fmt.Errorf("building the command vivarium: %w: %s", err, out)
+	}
+	e.Command = built
+	return nil
+}
+
 func startCommand(of commandOf) func(context.Context, *Env) (messageLog, error) {
 	return func(ctx context.Context, env *Env) (messageLog, error) {
-		if env.Command == "" {
-			root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "github.com/vivarium-go/vivarium").Output()
-			if err != nil {
-				return nil, fmt.Errorf("looking for the source of the command vivarium: %w", err)
-			}
-			built := filepath.Join(env.Dir, "vivarium")
-			if out, err := exec.CommandContext(ctx, "go", "build", "-C", strings.TrimSpace(string(root)), "-o", built, "./examples/vivarium").CombinedOutput(); err != nil {
-				return nil, fmt.Errorf("building the command vivarium: %w: %s", err, out)
-			}
-			env.Command = built
+		if err := env.buildCommand(ctx); err != nil {
+			return nil, err
 		}
 		ps, err := newProcesses(env)
 		if err != nil {

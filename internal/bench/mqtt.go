@@ -1,0 +1,147 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// An mqttLoad measures a server. Its numbers of clients are those of the row's title from a Dur of 1 s on.
+type mqttLoad func(ctx context.Context, env *Env, s *mqttServer) (float64, error)
+
+// mqttRows compares the MQTT gateway with Mosquitto.
+func mqttRows() []Row {
+	subject := func(name string, role Role, t Target, start mqttStarter, load mqttLoad) Subject {
+		return Subject{Name: name, Role: role, Target: t, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+			s, err := startMQTT(ctx, env, start)
+			if err != nil {
+				return nil, err
+			}
+			return &Bench{Close: s.Close, Run: func(ctx context.Context) (float64, error) { return load(ctx, env, s) }}, nil
+		}}
+	}
+	both := func(t Target, load mqttLoad) []Subject {
+		return []Subject{subject("gateway", Ours, t, startGateway, load), subject("Mosquitto", Peer, Target{}, startMosquitto, load)}
+	}
+	return []Row{
+		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: both(Target{Ratio: 1}, publishRate(1))},
+		{Name: "mqtt/publish-16", Title: "QoS 1 from 100 publishers, 16 in flight each", Unit: "messages/s", Subjects: both(Target{Ratio: 1}, publishRate(16))},
+		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(1))},
+		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(0))},
+		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: both(Target{Value: 30}, idleMemory)},
+		{Name: "mqtt/subscriptions", Title: "the server's processor time for a message", Unit: "µs", Lower: true, Subjects: []Subject{
+			subject("gateway, 100,000 subscriptions", Ours, Target{Ratio: 1, Versus: []string{"gateway"}}, startGateway, matchingCost(100)),
+			subject("gateway, 10,000", Peer, Target{}, startGateway, matchingCost(10)),
+			subject("Mosquitto, 100,000", Peer, Target{}, startMosquitto, matchingCost(100)),
+			subject("Mosquitto, 10,000", Peer, Target{}, startMosquitto, matchingCost(10)),
+		}},
+	}
+}
+
+// clientsFor scales a number of clients down for repetitions shorter than a second.
+func clientsFor(env *Env, n int) int {
+	return max(2, int(float64(n)*min(env.Dur.Seconds(), 1)))
+}
+
+// publishRate has each publisher send inFlight messages, and wait for their acknowledgements. Nobody subscribes:
+// Mosquitto discards the messages, and the gateway appends them to its log.
+func publishRate(inFlight int) mqttLoad {
+	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+		if err := s.connect(ctx, clientsFor(env, 100), func(int) []string { return nil }, 0); err != nil {
+			return 0, err
+		}
+		rounds, err := together(ctx, env, len(s.clients), func(_ context.Context, i, _ int) error {
+			c := s.clients[i]
+			if err := c.publish(c.id, 1, inFlight); err != nil {
+				return err
+			}
+			return c.await(inFlight, 0)
+		})
+		return rounds * float64(inFlight), err
+	}
+}
+
+// fanoutTime is the median time from sending a message until the last subscriber has it.
+func fanoutTime(qos byte) mqttLoad {
+	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+		n := clientsFor(env, 1000)
+		if err := s.connect(ctx, n, func(int) []string { return []string{"news"} }, qos); err != nil {
+			return 0, err
+		}
+		var received atomic.Int64
+		done := make(chan error, n+1) // nil when all have a message, and one error from each subscriber at its end
+		for _, c := range s.clients {
+			s.readers.Go(func() {
+				for {
+					if err := c.await(0, 1); err != nil {
+						done <- err
+						return
+					}
+					if received.Add(1)%int64(n) == 0 {
+						done <- nil
+					}
+				}
+			})
+		}
+		if err := s.connect(ctx, 1, func(int) []string { return nil }, 0); err != nil {
+			return 0, err
+		}
+		publisher := s.clients[n]
+		return latency(env.Dur, func(int) error {
+			if err := publisher.publish("news", qos, 1); err != nil {
+				return err
+			}
+			return errors.Join(<-done, publisher.await(int(qos), 0))
+		})
+	}
+}
+
+// idleMemory is the growth of the server's process, garbage included, for devices with one subscription each.
+func idleMemory(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+	before, err := s.process.residentMB()
+	if err != nil {
+		return 0, err
+	}
+	n := clientsFor(env, 10_000)
+	if err := s.connect(ctx, n, func(i int) []string { return []string{fmt.Sprint("devices/", i, "/commands/#")} }, 1); err != nil {
+		return 0, err
+	}
+	if err := retry.Sleep(ctx, env.Dur); err != nil {
+		return 0, err
+	}
+	after, err := s.process.residentMB()
+	return max(after-before, 1e-3) * 1000 / float64(n), err
+}
+
+// matchingCost gives each of 1,000 clients so many filters with a wildcard. A tenth of the clients publish at QoS 1,
+// each message for one of their own filters.
+func matchingCost(filters int) mqttLoad {
+	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+		err := s.connect(ctx, clientsFor(env, 1000), func(i int) (list []string) {
+			for f := range filters {
+				list = append(list, fmt.Sprint("devices/", i, "/+/", f))
+			}
+			return list
+		}, 1)
+		if err != nil {
+			return 0, err
+		}
+		before, err := s.process.processorTime()
+		if err != nil {
+			return 0, err
+		}
+		var messages atomic.Int64
+		_, err = together(ctx, env, max(len(s.clients)/10, 1), func(_ context.Context, i, call int) error {
+			messages.Add(1)
+			if err := s.clients[i].publish(fmt.Sprint("devices/", i, "/sensor/", call%filters), 1, 1); err != nil {
+				return err
+			}
+			return s.clients[i].await(1, 1)
+		})
+		after, clockErr := s.process.processorTime()
+		return micros(after-before) / float64(messages.Load()), errors.Join(err, clockErr)
+	}
+}

@@ -1,0 +1,205 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+)
+
+// An mqttServer is a process on loopback, with the clients that a load has connected to it.
+type mqttServer struct {
+	processes *processes
+	process   *process
+	addr      string
+	clients   []*mqttClient
+	readers   sync.WaitGroup // goroutines that end with their client's connection
+}
+
+// An mqttStarter sets the server's process and address.
+type mqttStarter func(ctx context.Context, env *Env, s *mqttServer) error
+
+// startMQTT returns when the server has delivered a message, so that no load pays for its first.
+func startMQTT(ctx context.Context, env *Env, start mqttStarter) (*mqttServer, error) {
+	ps, err := newProcesses(env)
+	if err != nil {
+		return nil, err
+	}
+	s := &mqttServer{processes: ps}
+	if err = start(ctx, env, s); err == nil {
+		err = await(ctx, func() error {
+			c, err := dialMQTT(ctx, s.addr, "first", []string{"first"}, 1)
+			if err != nil {
+				return err
+			}
+			return errors.Join(c.publish("first", 1, 1), c.await(1, 1), c.conn.Close())
+		})
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// startGateway starts one node in memory, with its gateway.
+func startGateway(ctx context.Context, env *Env, s *mqttServer) (err error) {
+	if err := env.buildCommand(ctx); err != nil {
+		return err
+	}
+	s.process, err = s.processes.start(env.Command, "up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-mqtt", "127.0.0.1:0")
+	if err == nil {
+		s.addr, err = s.process.awaitOutput(ctx, `(?m)^ready .*mqtt=(\S+)\s`)
+	}
+	return err
+}
+
+// startMosquitto starts Mosquitto without persistence or logging. Like the gateway, it gets TCP_NODELAY and as many
+// descriptors as the system allows.
+func startMosquitto(_ context.Context, _ *Env, s *mqttServer) error {
+	program, err := exec.LookPath("mosquitto")
+	if err != nil {
+		if program, err = exec.LookPath("/usr/sbin/mosquitto"); err != nil {
+			return ErrMissing
+		}
+	}
+	addrs, err := freePorts(1)
+	if err != nil {
+		return err
+	}
+	s.addr = addrs[0]
+	host, port, err := net.SplitHostPort(s.addr)
+	if err != nil {
+		return err
+	}
+	config := filepath.Join(s.processes.dir, "mosquitto.conf")
+	text := fmt.Appendf(nil, "listener %s %s\nallow_anonymous true\nset_tcp_nodelay true\nlog_dest none\nuser root\n", port, host)
+	if err := os.WriteFile(config, text, 0o600); err != nil {
+		return err
+	}
+	s.process, err = s.processes.start("sh", "-c", `ulimit -n "$(ulimit -Hn)"; exec "$0" -c "$1"`, program, config)
+	return err
+}
+
+// connect adds n clients, 50 at a time. Each subscribes to the filters for its index.
+func (s *mqttServer) connect(ctx context.Context, n int, filters func(i int) []string, qos byte) error {
+	first, errs := len(s.clients), make([]error, 50)
+	s.clients = append(s.clients, make([]*mqttClient, n)...)
+	var wg sync.WaitGroup
+	for w := range errs {
+		wg.Go(func() {
+			for i := first + w; i < first+n && errs[w] == nil; i += len(errs) {
+				s.clients[i], errs[w] = dialMQTT(ctx, s.addr, fmt.Sprint("device-", i), filters(i), qos)
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// Close kills the server, and closes the clients.
+func (s *mqttServer) Close() error {
+	err := s.processes.Close()
+	for _, c := range s.clients {
+		if c != nil {
+			err = errors.Join(err, c.conn.Close())
+		}
+	}
+	s.readers.Wait()
+	return err
+}
+
+// An mqttClient speaks version 3.1.1 with a clean session. It has no goroutine and no queue of its own, so that the
+// load takes little of the processor, and the same for every server.
+type mqttClient struct {
+	id     string
+	conn   net.Conn
+	reader packet.Reader
+	out    []byte
+	lastID uint16
+}
+
+var mqttPayload = payload(100)
+
+// dialMQTT returns a client whose connection fails at the deadline of ctx.
+func dialMQTT(ctx context.Context, addr, id string, filters []string, qos byte) (*mqttClient, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	c := &mqttClient{id: id, conn: conn, reader: packet.Reader{Source: conn, Version: packet.V311, FromServer: true}}
+	deadline, _ := ctx.Deadline()
+	err = errors.Join(conn.SetDeadline(deadline), c.request(&packet.Connect{ClientID: id, CleanStart: true, KeepAlive: 600}))
+	if err == nil && len(filters) > 0 {
+		subscribe := &packet.Subscribe{ID: 1}
+		for _, filter := range filters {
+			subscribe.Subscriptions = append(subscribe.Subscriptions, packet.Subscription{Filter: filter, QoS: qos})
+		}
+		err = c.request(subscribe)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", id, err), conn.Close())
+	}
+	return c, nil
+}
+
+// request sends a CONNECT or a SUBSCRIBE, and fails unless all of it is granted.
+func (c *mqttClient) request(p packet.Packet) error {
+	if _, err := c.conn.Write(packet.Append(nil, packet.V311, p)); err != nil {
+		return err
+	}
+	response, err := c.reader.Read()
+	switch r := response.(type) {
+	case nil:
+		return err
+	case *packet.Connack:
+		if !r.Code.Failed() {
+			return nil
+		}
+	case *packet.Suback:
+		if !slices.ContainsFunc(r.Codes, packet.ReasonCode.Failed) {
+			return nil
+		}
+	}
+	return fmt.Errorf("the response to %v is %+v", p.Type(), response)
+}
+
+// publish sends n messages in one write.
+func (c *mqttClient) publish(topic string, qos byte, n int) error {
+	c.out = c.out[:0]
+	for range n {
+		c.lastID = c.lastID%60_000 + 1
+		c.out = packet.Append(c.out, packet.V311, &packet.Publish{Topic: topic, Payload: mqttPayload, QoS: qos, ID: c.lastID})
+	}
+	_, err := c.conn.Write(c.out)
+	return err
+}
+
+// await reads so many acknowledgements and messages, in any order, and acknowledges the messages.
+func (c *mqttClient) await(acks, messages int) error {
+	for acks > 0 || messages > 0 {
+		p, err := c.reader.Read()
+		switch p := p.(type) {
+		case *packet.Puback:
+			acks--
+		case *packet.Publish:
+			if messages--; p.QoS > 0 {
+				c.out = packet.Append(c.out[:0], packet.V311, &packet.Puback{ID: p.ID})
+				_, err = c.conn.Write(c.out)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if acks < 0 || messages < 0 {
+		return fmt.Errorf("%s has received a packet twice", c.id)
+	}
+	return nil
+}
