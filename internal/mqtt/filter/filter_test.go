@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,11 +58,11 @@ func TestTriesAgreeWithModel(t *testing.T) {
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		draw := func(levels ...string) string {
-			topic := strings.Repeat("p/", int(seed%2)*(depthMax-2))
+			topic := slices.Repeat([]string{"p/"}, int(seed%2)*(depthMax-2))
 			for range rng.IntN(4) {
-				topic += levels[rng.IntN(len(levels))] + "/"
+				topic = append(topic, levels[rng.IntN(len(levels))], "/")
 			}
-			return topic
+			return strings.Join(topic, "")
 		}
 		var filters Filters[int]
 		var names Names[int]
