@@ -19,5 +19,9 @@
 //
 // The seed chooses the faults, their victims and the damaged bytes. It does not replay the kernel's scheduling.
 //
+// TestMQTTUnderFaults gives each node a gateway, and takes devices through six faults, or those of -faults. It fails if
+// an acknowledged message or a will is lost, a message of QoS 2 is doubled, or a topic's order is broken. It judges no
+// pauses.
+//
 // TestStatefulSet uses the same namespaces to run the arguments and probes of the manual's StatefulSet.
 package sicknode

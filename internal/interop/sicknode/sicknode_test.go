@@ -58,11 +58,22 @@ func TestSickNode(t *testing.T) {
 	families, err := selectFaults(*flagFaults)
 	require.NoError(t, err)
 	require.True(t, *flagVictim == "" || slices.Contains(victims, *flagVictim), "-victim %q is none of %v", *flagVictim, victims)
+	inSandbox(t, families, runFaults)
+}
+
+// inSandbox calls test with the families of faults that the machine allows, in namespaces if it offers those.
+func inSandbox(t *testing.T, families [][]fault, test func(*run, [][]fault)) {
+	begin := func(program, dir string, have privilege) {
+		r := newRun(t, program, dir, have)
+		defer r.report() // before any cleanup, while the nodes are still as sick as they were
+		r.logf("seed %d", *flagSeed)
+		test(r, possible(families, have))
+	}
 	if program := os.Getenv(envProgram); program != "" {
 		have, err := strconv.Atoi(os.Getenv(envPrivileges))
 		require.NoError(t, err)
 		enterSandbox(t, os.Getenv(envDir))
-		runFaults(t, program, os.Getenv(envDir), privilege(have), families)
+		begin(program, os.Getenv(envDir), privilege(have))
 		return
 	}
 	if deadline, ok := t.Deadline(); ok {
@@ -76,7 +87,7 @@ func TestSickNode(t *testing.T) {
 		t.Skipf("this machine allows none of the faults %s", *flagFaults)
 	}
 	if program := harness.BuildCommand(t, harness.Root); have == 0 {
-		runFaults(t, program, t.TempDir(), have, families)
+		begin(program, t.TempDir(), have)
 	} else {
 		runInNamespaces(t, program, have)
 	}
@@ -114,16 +125,16 @@ type run struct {
 	steps []string // those so far, for the report
 }
 
-func runFaults(t *testing.T, program, dir string, have privilege, families [][]fault) {
-	families = possible(families, have)
+func newRun(t *testing.T, program, dir string, have privilege) *run {
 	r := &run{t: t, ctx: t.Context(), dir: dir, nodes: newNodes(t, program, dir, have), began: time.Now()}
 	r.meter.clock = &r.clock
 	var ticking sync.WaitGroup
 	ticking.Go(func() { r.clock.run(r.ctx) })
 	t.Cleanup(ticking.Wait)
-	defer r.report() // before any cleanup, while the nodes are still as sick as they were
-	r.logf("seed %d", *flagSeed)
+	return r
+}
 
+func runFaults(r *run, families [][]fault) {
 	r.startNodes()
 	r.await("the nodes' first start", patience, r.notReady)
 	r.admin = r.connect()
@@ -157,16 +168,7 @@ func (r *run) inject(s step, load *load) {
 		healMax = networkHealMax
 	}
 	r.awaitService(patience)
-	victim, roles := r.resolve(s.victim)
-	title := fmt.Sprintf("%s of node %d%s", f.name, victim.id, roles)
-	r.steps = append(r.steps, fmt.Sprintf("%4.0f s  %s", time.Since(r.began).Seconds(), title))
-	r.logf("%s", title)
-	for _, n := range r.nodes {
-		n.log.beginFault(title)
-	}
-	r.rand = rand.New(rand.NewPCG(s.seed, 0))
-	r.meter.reset()
-
+	victim, title := r.announce(s)
 	if end := f.inject(r, victim); end != nil {
 		r.pass(max(f.hold, *flagHold))
 		r.awaitService(2 * limit) // more than the limit, to tell slow from stuck
@@ -182,6 +184,20 @@ func (r *run) inject(s step, load *load) {
 	r.awaitService(2 * limit)
 	r.judgePauses(limit)
 	r.logf("%s: paused %v; whole %.1f s after its end", title, r.meter.pauses(), healed.Seconds())
+}
+
+// announce finds a step's victim, and notes the step in the logs and in the meter.
+func (r *run) announce(s step) (victim *node, title string) {
+	victim, roles := r.resolve(s.victim)
+	title = fmt.Sprintf("%s of node %d%s", s.fault.name, victim.id, roles)
+	r.steps = append(r.steps, fmt.Sprintf("%4.0f s  %s", time.Since(r.began).Seconds(), title))
+	r.logf("%s", title)
+	for _, n := range r.nodes {
+		n.log.beginFault(title)
+	}
+	r.rand = rand.New(rand.NewPCG(s.seed, 0))
+	r.meter.reset()
+	return victim, title
 }
 
 func (r *run) judgePauses(limit time.Duration) {
