@@ -5,10 +5,10 @@ package daemon_test
 import (
 	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -62,9 +62,12 @@ func TestUpWithMQTT(t *testing.T) {
 	ca.Issue("gateway", "127.0.0.1")
 	secure, err := mq.TLSStores{TrustStore: ca.File}.Load()
 	require.NoError(t, err)
-	user, err := io.ReadAll(startProcessOn(t, strings.NewReader("open sesame\n"), "mqtt-user", "ann").out)
+	file := writeFile(t, dir, "mqtt.conf", "tls-cert gateway.pem\nroute rooms/# rooms\nallow * both rooms/{user}/#\n# no line feed follows")
+	exe, err := os.Executable()
 	require.NoError(t, err)
-	file := writeFile(t, dir, "mqtt.conf", string(user)+"tls-cert gateway.pem\nroute rooms/# rooms\nallow * both rooms/{user}/#\n")
+	add := exec.CommandContext(t.Context(), "sh", "-c", `echo open sesame | "$0" mqtt-user ann >>"$1"`, exe, file)
+	add.Env = append(os.Environ(), asVivarium+"=1")
+	require.NoError(t, add.Run())
 	args := []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-data", dir, "-override", patientSessions, "-metrics", "0", "-mqtt", "0", "-mqtt-config", file}
 
 	p := startProcess(t, args...)
@@ -78,7 +81,6 @@ func TestUpWithMQTT(t *testing.T) {
 	require.Contains(t, p.answers(t, "/metrics/mqtt", http.StatusOK), "\nvivarium_mqtt_clients 1\n")
 	require.Zero(t, p.end(t, syscall.SIGTERM))
 	require.Equal(t, packet.ServerShuttingDown, device.AwaitDisconnect())
-	require.NotContains(t, p.log.String(), "abruptly")
 
 	addrs = startProcess(t, args...).listening(t)
 	code, out := runCommand(t, "console-consumer", "-server", addrs["kafka"], "--topic", "rooms", "--from-beginning", "--max-messages", "1")

@@ -146,7 +146,9 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return unlessStopped(ctx, err, log)
 	}
 	if err := gateway.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
-		return errors.Join(unlessStopped(ctx, err, log), n.Close())
+		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerShutdownTimeout)
+		defer cancel()
+		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
 	}
 	gateway.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
 	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateway.addr()

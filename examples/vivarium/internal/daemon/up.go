@@ -112,7 +112,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return unlessStopped(ctx, err, log)
 	}
 	if err := gateway.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
-		return errors.Join(unlessStopped(ctx, err, log), cluster.Close(), ensemble.Close())
+		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
 	}
 	gateway.monitored(f.monitor, cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
@@ -129,6 +129,11 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	log.Info("stopping")
 	f.console.close()
 	gateway.shutdown(context.WithoutCancel(ctx))
+	return stopBoth(ctx, ensemble, cluster)
+}
+
+// stopBoth shuts the cluster and its ensemble down, also if ctx has ended.
+func stopBoth(ctx context.Context, ensemble *zk.Ensemble, cluster *mq.Cluster) error {
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))

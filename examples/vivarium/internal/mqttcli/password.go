@@ -97,9 +97,19 @@ func User(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	h, err := newHash(password, iterationsDefault)
 	if err == nil {
-		_, err = fmt.Fprintln(stdout, "user", name, h)
+		_, err = fmt.Fprintf(stdout, "%suser %s %s\n", separator(stdout), name, h)
 	}
 	return err
+}
+
+// separator returns a line feed if out is a file with text, whose last line may be a comment that lacks one.
+func separator(out io.Writer) string {
+	if file, ok := out.(*os.File); ok {
+		if info, err := file.Stat(); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
+			return "\n"
+		}
+	}
+	return ""
 }
 
 // quoteName returns a user's name as a word of the file.
