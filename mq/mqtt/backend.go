@@ -74,7 +74,7 @@ func (b *backend) open() error {
 	if err != nil {
 		return err
 	}
-	b.store = store{zk: client, root: "/" + b.cfg.Name, acl: b.cfg.ACL}
+	b.store.zk, b.store.root, b.store.wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(b.watchSession)
 	if err := b.store.prepare(ctx); err != nil {
 		return err
@@ -91,6 +91,7 @@ func (b *backend) open() error {
 	b.wg.Go(b.watchTopics)
 	b.wg.Go(b.saveSessions)
 	b.wg.Go(b.checkFences)
+	b.wg.Go(b.guardZnodes)
 	return startSweeper(b)
 }
 
@@ -114,11 +115,10 @@ func (b *backend) watchSession() {
 		case <-client.WhileConnected().Done():
 		case <-b.ctx.Done():
 		}
-		for lost := time.Now(); client.State() != zk.StateConnected && b.ctx.Err() == nil; {
+		for lost := time.Now(); retry.Sleep(b.ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected; {
 			if client.State().Final() || time.Since(lost) > client.SessionTimeout() {
 				b.cancel(errors.New("the ZooKeeper session is lost"))
 			}
-			_ = retry.Sleep(b.ctx, 50*time.Millisecond)
 		}
 	}
 }

@@ -31,7 +31,7 @@ type Config struct {
 	// long the wills of a dead gateway's clients wait.
 	Zookeeper zk.ClientConfig
 	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
-	// everybody.
+	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.
 	ACL []zk.ACL
 	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "mqtt".
 	Name string
@@ -69,7 +69,8 @@ type Config struct {
 	// KeepAliveMax bounds the keep alive of a client of version 5, which is told so, in whole seconds up to 65,535.
 	// Earlier versions cannot be told. 0: no bound.
 	KeepAliveMax time.Duration
-	// SubscriptionsMax bounds the subscriptions of one session. 0: 1,000.
+	// SubscriptionsMax bounds the subscriptions of one session. One that outlasts its connection also has at most 384
+	// KiB of filters, each of which counts 66 bytes more than its length. 0: 1,000.
 	SubscriptionsMax int
 	// SharedSubscriptionsMax bounds the distinct shared subscriptions of all gateways. 0: 100.
 	SharedSubscriptionsMax int
@@ -138,7 +139,7 @@ func (c Config) withDefaults() (Config, error) {
 		{"PacketBytesMax", &c.PacketBytesMax, 1 << 20, 1024, 8_000_000},
 		{"ConnectionsMax", &c.ConnectionsMax, min(100_000, descriptors.Limit()/2), 1, math.MaxInt32},
 		{"SessionsMax", &c.SessionsMax, 100_000, 1, math.MaxInt32},
-		{"SubscriptionsMax", &c.SubscriptionsMax, 1000, 1, 1 << 24},
+		{"SubscriptionsMax", &c.SubscriptionsMax, 1000, 1, 1 << 23},
 		{"SharedSubscriptionsMax", &c.SharedSubscriptionsMax, 100, 1, math.MaxInt32},
 		{"InFlightMax", &c.InFlightMax, 100, 1, 1000},
 		{"RetainedBytesMax", &c.RetainedBytesMax, 256 << 20, 1, math.MaxInt / 4},

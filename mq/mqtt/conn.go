@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 const (
@@ -61,7 +62,7 @@ type conn struct {
 		pending      int            // records that the producer has
 		pendingBytes int
 
-		changed  bool // since the last save
+		changed  bool // acknowledgements have come since the last save
 		saved    time.Time
 		progress int64 // of the feed, at the last save
 
@@ -382,7 +383,6 @@ func (c *conn) collectLocked(out []byte) []byte {
 		}
 	}
 	if sent+skipped > 0 && !c.mu.stopped {
-		c.mu.changed = true
 		c.countLocked()
 		c.wakeSharesLocked()
 	}
@@ -473,7 +473,8 @@ func (c *conn) leave() {
 	if err == nil {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
-	if err = errors.Join(ignore(err, errTakenOver), c.lock.release(b.ctx)); err != nil && b.ctx.Err() == nil {
+	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
+	if ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
 		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
 	}
 }

@@ -20,8 +20,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
-const shareCredit = 256
+const (
+	// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
+	shareCredit = 512
+	// When a gateway has waited for its members for sharePatience in all, it gives back the messages that it has
+	// fetched ahead, since another gateway's members may be idle. It does so for shareYield at most.
+	sharePatience, shareYield = time.Second, 100 * time.Millisecond
+)
 
 func isShared(subscription string) bool {
 	group, _ := filter.SplitShared(subscription)
@@ -54,7 +59,7 @@ func (b *backend) readShare(ctx context.Context, name string) (data shareData, v
 func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (id string, _ error) {
 	name := znodeName(subscription)
 	for {
-		err := l.do(ctx, zk.CreateOp(b.store.path(sharesDir, name, l.name), nil, zk.Persistent, b.store.acl...))
+		err := l.do(ctx, zk.CreateOp(b.store.path(sharesDir, name, l.name), nil, zk.Persistent, b.store.acl()...))
 		if ignore(err, zk.ErrNodeExists) == nil {
 			break
 		}
@@ -92,7 +97,7 @@ func (b *backend) createShare(ctx context.Context, name, subscription string) er
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
 	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), b.feed.start()}) // cannot fail for these types
-	_, err = b.store.do(ctx, zk.CreateOp(b.store.path(sharesDir, name), encoded, zk.Persistent, b.store.acl...))
+	_, err = b.store.do(ctx, zk.CreateOp(b.store.path(sharesDir, name), encoded, zk.Persistent, b.store.acl()...))
 	return ignore(err, zk.ErrNodeExists)
 }
 
@@ -225,6 +230,9 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	// With a context that has ended, Settle does not wait. If the verdict is lost, the message comes again.
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
+	patience := sharePatience
+	var yielded *mq.Message // the first message that was given back
+	var yieldEnd time.Time
 	for m, err := range q.Messages(ctx) {
 		if errors.Is(err, mq.ErrLockLost) {
 			continue
@@ -239,27 +247,38 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			}
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
-		if name := nameOf(r); filter.Match(s.filter, name) {
-			s.deal(ctx, messageOf("", name, r), settle)
-		} else {
+		if yielded != nil && (m.Partition == yielded.Partition && m.Offset <= yielded.Offset || time.Now().After(yieldEnd)) {
+			yielded = nil
+		}
+		switch name := nameOf(r); {
+		case !filter.Match(s.filter, name):
 			settle(true)
+		case yielded != nil:
+			settle(false)
+		case !s.deal(ctx, messageOf("", name, r), settle, &patience):
+			settle(false)
+			patience, yielded, yieldEnd = sharePatience, m, time.Now().Add(shareYield)
 		}
 	}
 	return nil
 }
 
-// deal gives a message to the next member that wants one. If none does for a while, other gateways get their chance.
-func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool)) {
+// deal gives a message to the next member that wants one. It takes the time that it waits from patience, and returns
+// false when that is used up.
+func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool), patience *time.Duration) bool {
 	for !s.offer(m, settle) {
+		if *patience <= 0 || ctx.Err() != nil {
+			return false
+		}
+		began := time.Now()
 		select {
 		case <-s.room:
-			continue
-		case <-time.After(time.Second):
+		case <-time.After(*patience):
 		case <-ctx.Done():
 		}
-		settle(false)
-		return
+		*patience -= time.Since(began)
 	}
+	return true
 }
 
 func (s *share) offer(m *session.Message, settle func(finished bool)) bool {

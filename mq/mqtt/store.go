@@ -21,11 +21,12 @@ import (
 
 // The directories under the root znode. DESIGN.md has their formats.
 const (
-	clientsDir  = "clients"
-	fencesDir   = "fences"
-	sessionsDir = "sessions"
-	sharesDir   = "shares"
-	narrowDir   = "narrow"
+	clientsDir   = "clients"
+	fencesDir    = "fences"
+	sessionsDir  = "sessions"
+	sharesDir    = "shares"
+	narrowDir    = "narrow"
+	unguardedDir = "unguarded"
 )
 
 // handoverWait is how long a connection waits for the one with its client id to save the session and leave.
@@ -36,9 +37,10 @@ var errUnreadable = errors.New("the stored session cannot be read")
 
 // store is the gateways' znodes.
 type store struct {
-	zk   *zk.Client
-	root string
-	acl  []zk.ACL
+	zk     *zk.Client
+	root   string
+	wanted []zk.ACL    // Config.ACL
+	open   atomic.Bool // new znodes are open to all, whatever is wanted
 }
 
 // znodeName returns the name of the znodes for a client id or a shared subscription. It differs for different ids.
@@ -51,15 +53,6 @@ func znodeName(id string) string {
 }
 
 func (s *store) path(names ...string) string { return s.root + "/" + strings.Join(names, "/") }
-
-func (s *store) prepare(ctx context.Context) error {
-	for _, dir := range []string{clientsDir, fencesDir, sessionsDir, sharesDir, narrowDir} {
-		if err := s.zk.EnsurePath(ctx, s.path(dir), s.acl...); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // again repeats an idempotent operation until the ensemble has responded to it, or ctx ends.
 func again(ctx context.Context, op func() error) error {
@@ -132,8 +125,8 @@ func (l *lock) try(ctx context.Context, info ClientInfo) (bool, error) {
 	data, _ := json.Marshal(holder{info, l.fence, l.owner}) // fails only beyond the year 9999
 	err := again(ctx, func() error {
 		results, err := l.s.zk.Multi(ctx,
-			zk.CreateOp(l.s.path(fencesDir, l.fence), nil, zk.Ephemeral, l.s.acl...),
-			zk.CreateOp(l.s.path(clientsDir, l.name), data, zk.Ephemeral, l.s.acl...))
+			zk.CreateOp(l.s.path(fencesDir, l.fence), nil, zk.Ephemeral, l.s.acl()...),
+			zk.CreateOp(l.s.path(clientsDir, l.name), data, zk.Ephemeral, l.s.acl()...))
 		if len(results) > 0 && errors.Is(results[0].Err, zk.ErrNodeExists) { // an earlier attempt has succeeded
 			return nil
 		}
@@ -234,7 +227,7 @@ func (l *lock) save(ctx context.Context, state *session.State) error {
 	for {
 		op := zk.SetOp(path, data, zk.AnyVersion)
 		if !l.stored {
-			op = zk.CreateOp(path, data, zk.Persistent, l.s.acl...)
+			op = zk.CreateOp(path, data, zk.Persistent, l.s.acl()...)
 		}
 		switch err := l.do(ctx, op); {
 		case l.stored && errors.Is(err, zk.ErrNoNode):

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// storedFilterBytesMax bounds the subscriptions of a stored session, which must fit a znode with the rest.
+const storedFilterBytesMax = 384 << 10
+
 // subscribe holds the client's messages back until it has replied, so that retained messages come before newer ones.
 func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
@@ -66,7 +69,11 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.mu.s.Fits(sub.Filter, c.b.cfg.SubscriptionsMax) {
+	bytesMax := storedFilterBytesMax
+	if !c.durable && !isShared(sub.Filter) {
+		bytesMax = max(bytesMax, 128*c.b.cfg.SubscriptionsMax)
+	}
+	if !c.mu.s.Fits(sub.Filter, c.b.cfg.SubscriptionsMax, bytesMax) {
 		return refusal(packet.QuotaExceeded, "the session's filters are too long, or reach SubscriptionsMax")
 	}
 	old := c.mu.s.Subscription(sub.Filter)

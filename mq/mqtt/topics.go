@@ -22,6 +22,8 @@ const (
 	recordExtraBytes = 4 << 10
 	// usualReplicas is what our brokers give a topic by default, if there are that many of them.
 	usualReplicas = 3
+	// outageMax is how long a gateway keeps its clients while it reaches no broker. Another gateway may serve them.
+	outageMax = 30 * time.Second
 	// endsTimeout is how long a subscription waits for a partition without a leader.
 	endsTimeout = 3 * time.Second
 )
@@ -104,7 +106,7 @@ func (b *backend) createTopic(ctx context.Context, topic string) error {
 		return err
 	}
 	if len(cluster.Brokers) < usualReplicas { // the others may not have started yet: see widenTopics
-		_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl...)
+		_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl()...)
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return err
 		}
@@ -167,13 +169,18 @@ func widened(info mq.TopicInfo, brokers []mq.BrokerInfo) map[mq.TopicPartition][
 	return moves
 }
 
-// watchTopics follows new partitions, and ends the backend when one of its topics has been deleted.
+// watchTopics follows new partitions, and ends the backend when a topic has been deleted or no broker responds.
 func (b *backend) watchTopics() {
-	for retry.Sleep(b.ctx, checkPeriod) == nil {
+	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		trouble := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
 		for topic, log := range b.feed.logs {
 			trouble = cmp.Or(trouble, b.checkTopic(ctx, topic, log))
+		}
+		if ctx.Err() == nil {
+			reached = time.Now()
+		} else if time.Since(reached) >= outageMax {
+			b.cancel(fmt.Errorf("no broker has responded for %v: %w", outageMax, trouble))
 		}
 		cancel()
 		b.mu.Lock()

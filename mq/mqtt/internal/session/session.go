@@ -17,12 +17,10 @@ import (
 )
 
 const (
-	// filterBytesMax bounds the stored form of a session's subscriptions, which must fit a znode with the rest.
-	filterBytesMax = 256 << 10
 	// sentBytesMax bounds the messages in flight, which a resumption reads into memory.
 	sentBytesMax = 4 << 20
 	// sharedMax bounds the messages of shared subscriptions that one client holds, since others could handle them.
-	sharedMax = 32
+	sharedMax = 16
 	// aliasesMax and aliasBytesMax bound the topics that get an alias.
 	aliasesMax, aliasBytesMax = 32, 256
 )
@@ -159,14 +157,14 @@ func (s *Session) Subscriptions() []*Subscription {
 // Subscription returns the subscription with a filter, or nil.
 func (s *Session) Subscription(filter string) *Subscription { return s.subs[filter] }
 
-// Fits reports whether the session can take a filter, and have at most countMax subscriptions.
-func (s *Session) Fits(filter string, countMax int) bool {
-	return s.subs[filter] != nil || len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= max(filterBytesMax, 64*countMax)
+// Fits reports whether the session can take a filter, within a number of subscriptions and their stored size.
+func (s *Session) Fits(filter string, countMax, bytesMax int) bool {
+	return s.subs[filter] != nil || len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= bytesMax
 }
 
 func storedSize(filter string) int {
 	quoted, _ := json.Marshal(filter) // cannot fail for a string
-	return len(quoted)
+	return len(quoted) + 64
 }
 
 // Subscribe adds a subscription, or replaces the one with its filter.
