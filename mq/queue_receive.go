@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -161,11 +162,16 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
-	r.stop = sync.OnceValue(func() error {
-		defer q.wg.Done()
-		unhook()
-		return r.end()
-	})
+	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
+	var ended error
+	r.stop = func() error {
+		once.Do(func() {
+			defer q.wg.Done()
+			unhook()
+			ended = r.end()
+		})
+		return ended
+	}
 	unhookDrain := context.AfterFunc(q.open, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)
 	if unhookDrain(); err != nil {
