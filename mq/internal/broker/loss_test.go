@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -129,6 +130,9 @@ func (s lossStage) setAside(id int32) map[int64]string {
 	names, _ := disk.ReadDir("broker/" + aside.DirName)
 	for _, name := range names {
 		data, err := vfs.ReadFile(disk, "broker/"+aside.DirName+"/"+name, 1<<20)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // the broker has removed it meanwhile
+		}
 		require.NoError(s.t, err)
 		_, err = codec.EachRecord(data, 0, func(at int64, _, value []byte) { values[at] = string(value) })
 		require.NoError(s.t, err)
