@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"math"
 	"net"
 	"runtime"
@@ -403,6 +404,29 @@ func TestThrottledQueueCostsNoLocks(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A broker responds to a new session of a client that is over its quota without looking for messages.
+func TestThrottledQueueIsNotTakenForEmpty(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		other, _ := t.watched(ClientConfig{ClientID: "metered"})
+		require.NoError(t, t.c.AlterQuotas(t.ctx, QuotaEntity{ClientID: "metered"}, ConfigChange{Name: "consumer_byte_rate", Value: "1000"}))
+		for _, name := range []string{"exhausts", "waits"} {
+			cfg := QueueConfig{Name: name, Topic: name, WaitMax: -1}
+			require.NoError(t, t.queue(cfg).Send(t.ctx, &Message{Value: make([]byte, 15_000)}))
+			began := time.Now()
+			next, stop := iter.Pull2(other.queue(cfg).Messages(t.ctx))
+			defer stop()
+			m, err, _ := next()
+			require.NoError(t, err, name)
+			require.Equal(t, name == "waits", time.Since(began) > 3*time.Second, name)
+			require.NoError(t, m.Settle(t.ctx, nil))
+			if name == "waits" {
+				_, err, _ = next()
+				require.ErrorIs(t, err, ErrNoMessage)
+			}
+		}
+	})
 }
 
 // slowServers makes each response take some time, which the request time quota counts.

@@ -77,6 +77,7 @@ type shareCall struct {
 	verdicts     []verdict
 	records      int
 	wait         time.Duration // that a fetch asks for
+	opens        bool          // the session's first fetch
 	cut          bool          // a fetch that an acknowledgement has followed
 	sent         time.Time
 }
@@ -320,6 +321,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 	s := call.s
 	fetched, _ := resp.(*kmsg.ShareFetchResponse)
 	if fetched != nil {
+		h.withheld = call.opens && fetched.ThrottleMillis > 0
 		err = s.unpackAll(&h, fetched)
 	}
 	s.r.mu.Lock()

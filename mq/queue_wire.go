@@ -119,7 +119,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	}
 	s.r.fetches++
 	s.turn = s.r.fetches
-	if s.fetch = (&shareCall{req: req, records: records, wait: wait}); piggyback {
+	if s.fetch = (&shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0}); piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := namePartition(&req.Topics, part)
@@ -157,6 +157,8 @@ type fetchResult struct {
 	refused, failed partErrors
 	notice          []byte        // the value of share.NoticeTag
 	waited          time.Duration // see wire.WaitedTag
+	// withheld reports that the broker may not have looked for messages, since the session began over its quota.
+	withheld bool
 }
 
 func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) error {
@@ -216,7 +218,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	}
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
-	} else if len(h.failed) == 0 && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
+	} else if len(h.failed) == 0 && !h.withheld && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
 		if s.emptyIn = s.turn; s.r.poll.from > 0 {
 			s.r.changed.Broadcast()
 		}
