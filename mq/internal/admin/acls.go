@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -34,9 +35,20 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Chang
 		}
 		removed = append(removed, z.List().Removed(change)...)
 		series := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
-		return a.writeACLs(ctx, session, z, change, series && img.ACLJournals())
+		if series && img.ACLJournals() {
+			if out, err := a.writeACLs(ctx, session, z, change, true); !refusesJournal(err) {
+				return out, err
+			}
+		}
+		return a.writeACLs(ctx, session, z, change, false)
 	}, func(img *meta.Image) bool { return img.ACLs.List(r).Shows(change) })
 	return removed, out
+}
+
+// refusesJournal reports whether ZooKeeper may accept a write without its journal: for that, the path may be too long,
+// or the broker may lack the right or the space.
+func refusesJournal(err error) bool {
+	return errors.Is(err, zk.ErrBadArguments) || errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded)
 }
 
 // KeepFoldingACLs brings Kafka's znodes up to date, for the programs that know no journals, until ctx ends. Every
@@ -58,7 +70,11 @@ func (a *Admin) KeepFoldingACLs(ctx context.Context) {
 
 // FoldACLs folds the journals that the image has. It returns false if one is left.
 func (a *Admin) FoldACLs(ctx context.Context) bool {
-	bounded, cancel := context.WithTimeout(ctx, foldTimeout)
+	most := foldTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		most = min(most, time.Until(deadline)/4) // a shutdown needs the rest for closing the logs
+	}
+	bounded, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	all := true
 	for r := range a.Image().Journaled.Keys() {

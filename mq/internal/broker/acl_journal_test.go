@@ -201,6 +201,28 @@ func TestACLJournalIsFolded(t *testing.T) {
 	})
 }
 
+// Escaping makes the journal's path three times as long as that of the list, and too long for ZooKeeper.
+func TestACLsChangeWhereAJournalIsRefused(t *testing.T) {
+	withLongList(t, 1, func(t *testing.T, l *longList) {
+		b, r := l.c.Broker(1), acl.Resource{Type: acl.Group, Pattern: acl.Literal, Name: strings.Repeat("ж", 800)}
+		for _, c := range []acl.Change{denying(strings.Repeat("x", acl.ShortBytesMax)), denying("eve"), denying("bob"), forgetting("eve")} {
+			_, out := b.admin.UpdateACLs(l.ctx, r, c)
+			require.Zero(t, out.Code, "%.100s", out.Text)
+			require.True(t, b.view.Image().ACLs.List(r).Shows(c))
+		}
+	})
+}
+
+func TestACLJournalLeavesAShutdownItsTime(t *testing.T) {
+	withLongList(t, 1, func(t *testing.T, l *longList) {
+		l.c.memory.Delay(hostName(1), "zk-1", time.Minute)
+		ctx, cancel := context.WithTimeout(l.ctx, 400*time.Millisecond)
+		defer cancel()
+		require.False(t, l.c.Broker(1).admin.FoldACLs(ctx))
+		require.NoError(t, ctx.Err())
+	})
+}
+
 func TestDamagedACLJournalClosesItsResource(t *testing.T) {
 	withLongList(t, 1, func(t *testing.T, l *longList) {
 		_, err := l.zk.Set(l.ctx, longResource.JournalPath(), []byte("-{"), zk.AnyVersion)
