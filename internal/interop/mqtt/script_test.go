@@ -41,7 +41,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// differences lists where the gateway may depart from Mosquitto. The specification allows both sides of each.
+// differences lists where the gateway may depart from Mosquitto. The gateway's side follows the specification.
 // remove turns Mosquitto's outcome into the gateway's, without looking at that. TestDifferences has those that scripts
 // avoid.
 var differences = []struct {
@@ -62,20 +62,32 @@ var differences = []struct {
 			mosquitto.received[client] = slices.DeleteFunc(mosquitto.received[client], func(m *packet.Publish) bool { return m.QoS == 0 })
 		}
 	}},
+	// Section 3.3.1.1. Mosquitto 2.0.20, unlike 2.0.11, sets DUP on messages that have waited for an absent client. The
+	// gateway sets it on those that it may have sent.
+	{"DUP on a first attempt", func(mosquitto *outcome) {
+		for _, m := range mosquitto.received[mosquitto.client] {
+			m.Dup = m.Dup && indexOf(mosquitto.unacknowledged, m) >= 0
+		}
+	}},
 	// This follows from the first. Mosquitto does not repeat its copies of QoS 0, so what their subscriptions add is
 	// missing: an identifier, or the retain flag. The gateway repeats its one message as it was.
 	{"repeating for overlapping subscriptions", func(mosquitto *outcome) {
 		for _, m := range mosquitto.received[mosquitto.client] {
-			if first := mosquitto.unacknowledged[string(m.Payload)]; m.Dup && first != nil {
+			if i := indexOf(mosquitto.unacknowledged, m); m.Dup && i >= 0 {
+				first := mosquitto.unacknowledged[i]
 				m.Retain, m.Properties.SubscriptionIDs = first.Retain, first.Properties.SubscriptionIDs
 			}
 		}
 	}},
 }
 
+func indexOf(messages []*packet.Publish, c *packet.Publish) int {
+	return slices.IndexFunc(messages, func(m *packet.Publish) bool { return m.Topic == c.Topic && slices.Equal(m.Payload, c.Payload) })
+}
+
 func merged(copies []*packet.Publish) (messages []*packet.Publish) {
 	for _, c := range copies {
-		i := slices.IndexFunc(messages, func(m *packet.Publish) bool { return m.Topic == c.Topic && slices.Equal(m.Payload, c.Payload) })
+		i := indexOf(messages, c)
 		if i < 0 {
 			messages = append(messages, new(*c))
 			continue
@@ -169,7 +181,8 @@ func (a *author) connect(client int) {
 	}
 	if a.IntN(3) == 0 {
 		m := a.publish()
-		p.Will = &packet.Will{Topic: m.Topic, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Properties: m.Properties}
+		// Only one filter matches the topic, since Mosquitto 2.0.20 drops the copies of QoS 0 of a client's own will.
+		p.Will = &packet.Will{Topic: "$x/a", Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Properties: m.Properties}
 	}
 	a.connected[client] = p
 	a.add(step{client: client, packet: p})
@@ -214,7 +227,7 @@ func (a *author) topic() string {
 }
 
 func (a *author) filter() string {
-	return choose(a.Rand, "#", "+", "a", "a/#", "a/+", "+/+", "+/b/#", "/+", "b.c", "$x/#")
+	return choose(a.Rand, "#", "+", "a", "a/#", "a/+", "+/+", "+/b/#", "/+", "b.c", "$x/#", "$x/#")
 }
 
 func (a *author) id() uint16 { return uint16(1 + len(a.steps)) }

@@ -26,14 +26,14 @@ type stage struct {
 	clients  [len(clientVersions)]*rawClient
 	observer *rawClient // sees every message, and sends the marker for a client that has left
 	markers  int
-	// unacknowledged has, by payload, the messages that clients received while they were deaf.
-	unacknowledged map[string]*packet.Publish
+	// unacknowledged has the messages that each client received while it was deaf.
+	unacknowledged [len(clientVersions)][]*packet.Publish
 }
 
 // An outcome is what a step caused: the response, and the messages that each client received.
 type outcome struct {
-	client         int                        // that took the step
-	unacknowledged map[string]*packet.Publish // the stage's
+	client         int               // that took the step
+	unacknowledged []*packet.Publish // by that client, in earlier steps
 	response       string
 	received       [len(clientVersions)][]*packet.Publish
 }
@@ -57,7 +57,7 @@ func describe(m *packet.Publish) string {
 }
 
 func newStage(t *testing.T, addr string) *stage {
-	s := &stage{t: t, addr: addr, unacknowledged: map[string]*packet.Publish{}, observer: dialRaw(t, addr, packet.V5)}
+	s := &stage{t: t, addr: addr, observer: dialRaw(t, addr, packet.V5)}
 	s.observer.request(&packet.Connect{ClientID: "observer", CleanStart: true})
 	s.observer.request(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "#"}, {Filter: "$x/#"}, {Filter: markerTopic}}})
 	return s
@@ -65,7 +65,7 @@ func newStage(t *testing.T, addr string) *stage {
 
 func (s *stage) play(st step) (o outcome) {
 	c := s.clients[st.client]
-	o.client, o.unacknowledged = st.client, s.unacknowledged
+	o.client, o.unacknowledged = st.client, s.unacknowledged[st.client]
 	s.observer.received = nil
 	switch p := st.packet.(type) {
 	case *packet.Connect:
@@ -107,9 +107,7 @@ func (s *stage) play(st step) (o outcome) {
 		}
 	}
 	if st.deaf {
-		for _, m := range merged(o.received[st.client]) {
-			s.unacknowledged[string(m.Payload)] = m
-		}
+		s.unacknowledged[st.client] = append(o.unacknowledged, merged(o.received[st.client])...)
 	}
 	return o
 }
