@@ -3,6 +3,7 @@ package mqtt
 import (
 	"context"
 	"errors"
+	"io"
 	"math"
 	"net"
 	"os"
@@ -69,6 +70,7 @@ type conn struct {
 		writing  bool
 		broken   bool // a write or a save has failed, so later output must not follow
 		stopped  bool
+		unread   bool   // reading ended first, so input may be left
 		farewell []byte // the DISCONNECT to send
 	}
 }
@@ -89,7 +91,10 @@ func (c *conn) run() {
 	if e, ok := errors.AsType[*packet.Error](err); ok && c.ctx.Err() == nil && e != errTakenOver {
 		c.b.log.Info("the MQTT gateway disconnects a client", "client", c.info.ID, "address", c.info.Address, "reason", e)
 	}
-	c.stop(err)
+	c.mu.Lock()
+	c.mu.unread = !c.mu.stopped
+	c.stopLocked(err)
+	c.mu.Unlock()
 	c.leave()
 	c.writing.Wait()
 	c.b.remove(c)
@@ -329,15 +334,26 @@ func (c *conn) write() {
 		c.mu.Lock()
 		c.mu.broken = broken
 	}
-	stopped, farewell := c.mu.stopped, c.mu.farewell
+	stopped, unread, farewell := c.mu.stopped, c.mu.unread, c.mu.farewell
 	c.mu.writing = stopped // no writer follows the last
 	c.mu.Unlock()
 	buffers.Put(buffer)
 	if stopped {
-		if farewell != nil {
-			_, _ = c.socket.Write(farewell) // the client may have gone
-		}
-		_ = c.socket.Close()
+		c.close(farewell, unread)
+	}
+}
+
+// close sends the farewell, if there is one, and closes the socket. Closing a TCP connection with unread input resets
+// it, and a client that is still writing would fail before it reads why. So that input is discarded for a moment.
+func (c *conn) close(farewell []byte, unread bool) {
+	defer c.socket.Close()
+	if farewell == nil {
+		return
+	}
+	_, err := c.socket.Write(farewell)
+	if half, ok := c.socket.(interface{ CloseWrite() error }); ok && unread && err == nil && half.CloseWrite() == nil {
+		_ = c.socket.SetReadDeadline(time.Now().Add(farewellTimeout)) // if it fails, so does the read
+		_, _ = io.Copy(io.Discard, c.socket)
 	}
 }
 

@@ -232,6 +232,28 @@ func TestSlowSubscriberLosesNothingAndDelaysNobody(t *testing.T) {
 	})
 }
 
+func TestGatewayWithoutSubscribersFetchesNoPublications(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		c := g.connect(durable("c"))
+		c.subscribe("t", 1)
+		c.disconnect()
+		time.Sleep(2500 * time.Millisecond)
+		before := s.cluster.Broker(1).Stats().BytesOut
+		publisher := g.connect(clean("p"))
+		for i := range 3 {
+			publisher.publish("t", fmt.Sprint(i), 1)
+			time.Sleep(700 * time.Millisecond)
+		}
+		require.Equal(s, before, s.cluster.Broker(1).Stats().BytesOut)
+		c = g.connect(durable("c"))
+		for i := range 3 {
+			c.receive("t", fmt.Sprint(i))
+		}
+		c.quiet(2 * time.Second)
+	})
+}
+
 func TestNewPartitionsAndNewTopics(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{})

@@ -42,8 +42,9 @@
 // gateway died while writing it. A retained message that is published during a SUBSCRIBE may arrive both as retained
 // and as new.
 //
-// A shared subscription is an [mq.Queue], so it is granted QoS 1 at most, and keeps no order. Each gateway reads every
-// record, and so does each shared subscription: more gateways serve more clients, not more messages.
+// A shared subscription is an [mq.Queue], so it is granted QoS 1 at most, and keeps no order. Each gateway that has
+// subscribers reads every record, and so does each shared subscription: more gateways serve more subscribers, not more
+// messages.
 //
 // Before version 5 a refusal has no code, so the gateway disconnects a client whose publication of QoS 1 or 2 it
 // refuses. There is no enhanced authentication, and there are no $SYS topics.

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -35,6 +36,7 @@ type feed struct {
 	b           *backend
 	logs        map[string]string // by topic
 	ends        ends
+	subscribed  chan struct{} // capacity 1: a subscription has been added
 	queuedBytes atomic.Int64
 	progress    atomic.Int64 // counts the tail's records
 
@@ -66,7 +68,7 @@ type place struct {
 }
 
 func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, error) {
-	f := &feed{b: b, logs: map[string]string{}}
+	f := &feed{b: b, logs: map[string]string{}, subscribed: make(chan struct{}, 1)}
 	f.ends.b, f.ends.logs = b, f.logs
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
@@ -81,25 +83,52 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, e
 	return f, nil
 }
 
-// follow runs the tail, with a new consumer whenever partitions have been added.
+// follow runs the tail, with a new consumer whenever partitions have been added or subscriptions have returned.
 func (f *feed) follow() {
 	for ctx := f.b.ctx; ctx.Err() == nil; {
 		f.mu.Lock()
-		starts := f.startsOf(f.mu.tail.next)
+		starts, needed := f.startsOf(f.mu.tail.next), f.mu.subs > 0
 		f.mu.grown = false
 		f.mu.Unlock()
+		if !needed {
+			f.skip()
+			continue
+		}
 		consumer, err := f.b.consumer(starts)
 		if err != nil {
 			f.b.cancel(err)
 			return
 		}
-		for grown := false; !grown && ctx.Err() == nil; {
+		for needed && ctx.Err() == nil {
 			f.b.readFor(ctx, time.Second, consumer, f.takeTail)
 			f.mu.Lock()
-			grown = f.mu.grown
+			needed = f.mu.subs > 0 && !f.mu.grown
 			f.mu.Unlock()
 		}
 		_ = consumer.Close() // it has nothing to commit
+	}
+}
+
+// skip waits a second for a subscription. If none comes, it moves the tail to the ends of the logs without reading,
+// since no record would match. A gateway whose clients only publish thus fetches nothing.
+func (f *feed) skip() {
+	select {
+	case <-f.subscribed:
+		return
+	case <-f.b.ctx.Done():
+	case <-time.After(time.Second):
+	}
+	ctx, cancel := context.WithTimeout(f.b.ctx, time.Second)
+	defer cancel()
+	for topic, log := range f.logs {
+		listed, _ := f.b.kafka.ListStableOffsets(ctx, topic, mq.OffsetLatest) // the other partitions stay where they are
+		f.mu.Lock()
+		for p, next := range f.mu.tail.next[log] {
+			if f.mu.subs == 0 {
+				f.mu.tail.next[log][p] = max(next, listed[int32(p)].Offset)
+			}
+		}
+		f.mu.Unlock()
 	}
 }
 
@@ -260,6 +289,7 @@ func (f *feed) subscribeLocked(c *conn, sub *session.Subscription) {
 	}
 	if subscribers[c] == nil {
 		f.mu.subs++
+		wake.Up(f.subscribed)
 	}
 	subscribers[c] = sub
 }

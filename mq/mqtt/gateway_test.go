@@ -179,6 +179,30 @@ func TestBadPacketEndsOnlyItsConnection(t *testing.T) {
 	})
 }
 
+// halfCloser has the method of a TCP connection by which the gateway knows that closing may reset it.
+type halfCloser struct{ net.Conn }
+
+func (halfCloser) CloseWrite() error { return nil }
+
+func TestClientFinishesWritingAndReadsTheReason(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{PacketBytesMax: 2000})
+		l, err := s.cluster.Network.Listen(s.ctx, "tcp", "other:1883")
+		require.NoError(s, err)
+		defer l.Close()
+		near, err := s.cluster.Network.DialContext(s.ctx, "tcp", "other:1883")
+		require.NoError(s, err)
+		far, err := l.Accept()
+		require.NoError(s, err)
+		go g.ServeConn(halfCloser{far})
+		c := s.over(near, packet.V5)
+		c.send(clean("c"))
+		expect[*packet.Connack](c)
+		c.send(&packet.Publish{Topic: "t", Payload: make([]byte, 4<<20)})
+		c.closed(packet.PacketTooLarge)
+	})
+}
+
 func TestLimits(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{ConnectionsMax: 1, SubscriptionsMax: 2, SharedSubscriptionsMax: 1, RetainedBytesMax: 1000, KeepAliveMax: time.Minute})
