@@ -171,6 +171,7 @@ func (c *conn) open(p *packet.Connect) error {
 		if from, err = b.feed.locate(ctx, state); err != nil {
 			return err
 		}
+		c.place.absent = b.feed.start()
 	}
 	s := session.Resume(state, messages, c.limits)
 	subs, shareIDs := s.Subscriptions(), map[*session.Subscription]string{}

@@ -239,13 +239,15 @@ func TestGatewayWithoutSubscribersFetchesNoPublications(t *testing.T) {
 		c.subscribe("t", 1)
 		c.disconnect()
 		time.Sleep(2500 * time.Millisecond)
-		before := s.cluster.Broker(1).Stats().BytesOut
+		before := s.cluster.Broker(1).Stats().Topics["mqtt.messages"].BytesOut
 		publisher := g.connect(clean("p"))
 		for i := range 3 {
 			publisher.publish("t", fmt.Sprint(i), 1)
 			time.Sleep(700 * time.Millisecond)
 		}
-		require.Equal(s, before, s.cluster.Broker(1).Stats().BytesOut)
+		publisher.publish("t", "missed", 0)
+		synctest.Wait()
+		require.Equal(s, before, s.cluster.Broker(1).Stats().Topics["mqtt.messages"].BytesOut)
 		c = g.connect(durable("c"))
 		for i := range 3 {
 			c.receive("t", fmt.Sprint(i))

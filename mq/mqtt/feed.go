@@ -260,7 +260,6 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 		f.moveLocked(c, &f.mu.tail)
 		return
 	}
-	c.place.absent = f.mu.tail.next.Clone()
 	f.waitLocked(c)
 }
 

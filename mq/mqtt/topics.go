@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -230,14 +231,22 @@ func (e *ends) find() session.Offsets {
 		return e.latest
 	}
 	e.number, e.latest = e.begun.Add(1), session.Offsets{}
+	ctx, cancel := context.WithTimeout(e.b.ctx, endsTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	var noting sync.Mutex
 	for topic, log := range e.logs {
-		ctx, cancel := context.WithTimeout(e.b.ctx, endsTimeout)
-		listed, err := e.b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
-		if cancel(); err != nil && e.b.ctx.Err() == nil {
-			e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
-		}
-		e.latest[log] = offsetList(listed)
+		asking.Go(func() {
+			listed, err := e.b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+			if err != nil && e.b.ctx.Err() == nil {
+				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
+			}
+			noting.Lock()
+			defer noting.Unlock()
+			e.latest[log] = offsetList(listed)
+		})
 	}
+	asking.Wait()
 	return e.latest
 }
 
