@@ -232,6 +232,14 @@ func sequencedBatch(r *Record, producerID int64, sequence int32) ([]byte, error)
 
 // produceBatch sends a batch to its partition's leader, once. maybe reports that it may be written despite an error.
 func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []byte) (maybe bool, _ error) {
+	if c.cluster.View().Topics.Get(tp.Topic) == nil {
+		tracked, untrack := context.WithCancel(c.ctx)
+		time.AfterFunc(time.Minute, untrack) // the next calls need the leader too
+		c.cluster.Track(tracked, false, nil, tp.Topic)
+		if err := c.cluster.Refresh(ctx, tp.Topic); err != nil {
+			return false, err
+		}
+	}
 	view := c.cluster.View()
 	leader, _, ok := view.Leader(tp.Topic, tp.Partition)
 	if !ok {
