@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -32,6 +33,7 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 type conn struct {
 	b         *backend
 	socket    net.Conn
+	nowait    nowait.Conn // the socket, or nil if it can only block
 	info      ClientInfo
 	sender    []byte // info.ID
 	limits    session.Limits

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -31,6 +32,7 @@ func (c *Config) limitExpiry(seconds uint32) uint32 {
 // nil if the socket tells its origin.
 func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
 	c := &conn{socket: socket, changed: make(chan struct{}, 1)}
+	c.nowait, _ = nowait.New(socket)
 	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
 	p, err := g.login(c, guest, from)

@@ -235,5 +235,14 @@ func (c *conn) acknowledgeLocked() {
 		clear(c.mu.acks[:n])
 		c.mu.acks = c.mu.acks[n:]
 	}
+	// The client probably waits for its last acknowledgement. Writing that costs less than starting a goroutine.
+	if len(c.mu.acks) == 0 && c.nowait != nil && !c.mu.writing && !c.mu.stopped && !c.mu.broken {
+		if replies := c.mu.s.FreeReplies(); len(replies) > 0 {
+			written, _ := c.nowait.WriteNow(replies) // the writer meets the error again
+			if c.mu.s.DropReplies(written); written == len(replies) {
+				return
+			}
+		}
+	}
 	c.flushLocked()
 }

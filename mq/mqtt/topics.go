@@ -47,7 +47,8 @@ func (b *backend) openTopics() (err error) {
 	}
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
 	// A record that timed out while a later one was written would break the order when its client sends both again.
-	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, DisableHooks: true})
+	// Fewer requests in flight make larger batches of the single messages that devices send.
+	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, InFlightMax: 2, DisableHooks: true})
 	if err != nil {
 		return err
 	}

@@ -498,6 +498,17 @@ func (s *Session) ReplySaved(p packet.Packet) {
 // ReplyBytes returns the size of the queued replies.
 func (s *Session) ReplyBytes() int { return len(s.replies) }
 
+// FreeReplies returns the queued replies, unless they must wait for a save.
+func (s *Session) FreeReplies() []byte {
+	if s.unsaved {
+		return nil
+	}
+	return s.replies
+}
+
+// DropReplies removes the first n bytes of FreeReplies, which the caller has written.
+func (s *Session) DropReplies(n int) { s.replies = slices.Delete(s.replies, 0, n) }
+
 // Drain appends the queued replies to dst, and the PUBREL packets of an earlier connection whose turn has come.
 func (s *Session) Drain(dst []byte) []byte {
 	for f := s.firstStale(); f != nil && f.Released; f = s.firstStale() {
