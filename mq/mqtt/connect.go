@@ -219,6 +219,13 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 
 // takeSession takes the lock, and returns the session to resume, or a new one. stored says whether the new one will be.
 func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.State, present bool, _ error) {
+	if c.lock.owner != "" { // another user must not hold the lock even briefly, which would keep the owner out
+		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again below
+			if err := c.lock.checkOwner(state.Owner); err != nil {
+				return nil, false, err
+			}
+		}
+	}
 	if err := c.lock.take(ctx, c.info); err != nil {
 		return nil, false, err
 	}

@@ -54,12 +54,12 @@ func TestPublicationIsPlainRecord(t *testing.T) {
 		require.Equal(s, properties, subscriber.receive("plant/v1.2/heat", "21").Properties)
 
 		r := s.cluster.WaitRecords("plant", 1)[0]
-		text := fmt.Sprintf("%s=%s", r.Key, r.Value)
+		text := fmt.Appendf(nil, "%s=%s", r.Key, r.Value)
 		for _, h := range r.Headers {
-			text += fmt.Sprintf(" %s=%s", h.Key, h.Value)
+			text = fmt.Appendf(text, " %s=%s", h.Key, h.Value)
 		}
 		require.Equal(s, "plant/v1.2/heat=21 mqtt.qos=1 mqtt.client=p vivarium.subject=plant.v1/2.heat mqtt.expiry=60 mqtt.utf8=1 "+
-			"mqtt.content-type=text/plain mqtt.response-topic=re mqtt.correlation-data=\x00\xff k=1 mqtt.user.mqtt.client=boss k=2 mqtt.user.vivarium.id=7", text)
+			"mqtt.content-type=text/plain mqtt.response-topic=re mqtt.correlation-data=\x00\xff k=1 mqtt.user.mqtt.client=boss k=2 mqtt.user.vivarium.id=7", string(text))
 
 		publisher.publish("other", "", 1)
 		require.NotNil(s, s.cluster.WaitRecords("mqtt.messages", 1)[0].Value, "an empty payload is no tombstone")

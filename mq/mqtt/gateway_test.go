@@ -19,6 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -281,11 +282,11 @@ func TestLostZookeeperSession(t *testing.T) {
 }
 
 // Its clients are better off with another gateway.
-func TestGatewayWithoutBrokersDisconnectsItsClients(t *testing.T) {
-	withStage(t, 1, func(s *stage) {
+func TestGatewayCutOffFromALeaderDisconnectsItsClients(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
 		g := s.start(1, mqtt.Config{})
 		c := g.connect(withWill(clean("c"), 0))
-		s.cluster.Network.Partition(g.host, "mq-1")
+		s.cluster.Network.Partition(g.host, mqtest.Host(s.cluster.WaitLeader("mqtt.messages", 0)))
 		c.quiet(16 * time.Second)
 		require.Error(s, g.Health())
 		c.closed(packet.ServerShuttingDown)

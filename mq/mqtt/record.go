@@ -135,7 +135,7 @@ func messageOf(log, name string, r *mq.Record) *session.Message {
 			m.Retain = string(h.Value) == "1"
 		case headerExpiry:
 			if seconds, err := strconv.ParseUint(string(h.Value), 10, 32); err == nil {
-				m.Expires = max(r.Timestamp.UnixMilli()+1000*int64(seconds), 1)
+				m.Expires = max(r.Timestamp.UnixMilli()+1000*int64(max(seconds, 1)), 1) // 0 would expire on its way through the log
 			}
 		case headerSubject:
 		default:

@@ -23,7 +23,8 @@ const (
 	recordExtraBytes = 4 << 10
 	// usualReplicas is what our brokers give a topic by default, if there are that many of them.
 	usualReplicas = 3
-	// outageMax is how long a gateway keeps its clients while it reaches no broker. Another gateway may serve them.
+	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
+	// serve them.
 	outageMax = 30 * time.Second
 	// endsTimeout is how long a subscription waits for a partition without a leader.
 	endsTimeout = 3 * time.Second
@@ -171,7 +172,7 @@ func widened(info mq.TopicInfo, brokers []mq.BrokerInfo) map[mq.TopicPartition][
 	return moves
 }
 
-// watchTopics follows new partitions, and ends the backend when a topic has been deleted or no broker responds.
+// watchTopics follows new partitions, and ends the backend when a topic has been deleted or a leader is out of reach.
 func (b *backend) watchTopics() {
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
@@ -182,7 +183,7 @@ func (b *backend) watchTopics() {
 		if ctx.Err() == nil {
 			reached = time.Now()
 		} else if time.Since(reached) >= outageMax {
-			b.cancel(fmt.Errorf("no broker has responded for %v: %w", outageMax, trouble))
+			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, trouble))
 		}
 		cancel()
 		b.mu.Lock()
@@ -208,7 +209,8 @@ func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 			return fmt.Errorf("partition %d of topic %s has no leader", p.Partition, topic)
 		}
 	}
-	return nil
+	_, err = b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest) // only to hear from each leader
+	return err
 }
 
 // ends finds where logs end. Callers that come while it asks the brokers share the next request.
