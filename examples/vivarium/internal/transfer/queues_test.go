@@ -180,7 +180,8 @@ func TestPrioritiesThatAreNotChosen(t *testing.T) {
 func TestCopyKeepsTheTimesOfSending(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		cfg := mq.QueueConfig{DeadLetters: "t.dead", DuplicateWindow: 2 * time.Second}
-		q, pass := p.queue(p.Source, cfg), func() { <-time.After(3 * time.Second) } // of virtual time
+		// Not whole seconds, or the copy would begin just as the source's sweep gives the queue its first state.
+		q, pass := p.queue(p.Source, cfg), func() { <-time.After(3200 * time.Millisecond) } // of virtual time
 		require.NoError(t, q.Declare(t.Context()))
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("first")}, &mq.Message{Value: []byte("expires"), TTL: 8 * time.Second}))
 		pass()
