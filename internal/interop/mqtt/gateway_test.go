@@ -43,7 +43,7 @@ func TestVersion5AcrossGateways(t *testing.T) {
 	third.expect("kept")
 }
 
-// TestDifferences has the gateway's side of those differences to Mosquitto 2.0 that the scripts avoid.
+// TestDifferences has the gateway's side of those differences to Mosquitto 2.0.11 that the scripts avoid.
 func TestDifferences(t *testing.T) {
 	t.Parallel()
 	d := connect(t, startGateway(t, mqtt.Config{}).Addr(), "d")
