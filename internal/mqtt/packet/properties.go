@@ -2,6 +2,10 @@ package packet
 
 import "github.com/vivarium-go/vivarium/internal/mqtt/filter"
 
+// connectUserPropertiesMax bounds those of a CONNECT and of its will. They come before any login, and an empty one
+// takes six times more memory than it takes in the packet.
+const connectUserPropertiesMax = 1024
+
 // Optional is a value whose absence means something other than its zero.
 type Optional[T any] struct {
 	Value   T
@@ -151,6 +155,9 @@ func (d *decoder) properties(t Type, p *Properties) {
 		}
 		seen |= 1 << id
 		d.property(id, rule.name, p)
+		if d.packetType == TypeConnect && len(p.User) > connectUserPropertiesMax {
+			d.fail(PacketTooLarge, "more than %d user properties", connectUserPropertiesMax)
+		}
 	}
 	d.rest = after
 	if p.AuthMethod == "" && (p.AuthData != nil || t == TypeAuth && seen != 0) {
