@@ -109,17 +109,14 @@ func (g *gateway) monitored(m *monitor, s healthChecker, metrics http.Handler) *
 	return routes
 }
 
-// withGateway is healthy and ready only if its gateway is healthy too.
+// withGateway is healthy only if its gateway is too. It is ready without it: a fault of the gateway's topics shows on
+// all nodes at once, and must neither take their brokers out of a load balancer nor block a rolling restart.
 type withGateway struct {
 	healthChecker
 	gateway *gateway
 }
 
 func (w withGateway) Health() error { return cmp.Or(w.healthChecker.Health(), w.gateway.health()) }
-
-func (w withGateway) Ready(ctx context.Context) error {
-	return cmp.Or(w.healthChecker.Ready(ctx), w.gateway.health())
-}
 
 // shutdown lets the gateway save its sessions, for which it needs the brokers.
 func (g *gateway) shutdown(ctx context.Context) {

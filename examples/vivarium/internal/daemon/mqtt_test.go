@@ -36,6 +36,7 @@ func (p *process) listening(t *testing.T) map[string]string {
 		addrs[m[1]] = m[2]
 	}
 	p.answers(t, "/ready", http.StatusOK)
+	p.answers(t, "/health", http.StatusOK)
 	return addrs
 }
 

@@ -27,7 +27,7 @@ type logins struct {
 }
 
 func newLogins(users map[string]hash, all rules) *logins {
-	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, max(1, runtime.NumCPU()/2))}
+	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
 	for _, h := range users {
 		if h.iterations > l.decoy.iterations {
 			l.decoy = hash{iterations: h.iterations, salt: h.salt}
