@@ -95,13 +95,13 @@ func (b *backend) open() error {
 	return startSweeper(b)
 }
 
+// close does not wait for the goroutines in b.wg.
 func (b *backend) close() {
 	b.cancel(mq.ErrClosed)
 	b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway has left its cluster"})
 	if b.kafka != nil {
 		_ = b.kafka.Close() // also closes the producer, whose records were not acknowledged
 	}
-	b.wg.Wait()
 	if b.store.zk != nil {
 		_ = b.store.zk.Close() // otherwise the session expires
 	}

@@ -53,6 +53,8 @@ type Config struct {
 	Authenticate func(ctx context.Context, login *Login) error
 	// Authorize decides whether a client may do something with a topic. It is called concurrently and for every
 	// message, and delays only that client. It must not change the ClientInfo. Nil: clients may do everything.
+	//
+	// A panic in either hook is logged, and counts as a refusal.
 	Authorize func(client *ClientInfo, action Action, topic string) bool
 
 	// PacketBytesMax bounds a packet from a client, from 1,024 to 8,000,000. The gateway lowers it to what its topics
@@ -79,7 +81,7 @@ type Config struct {
 	// RetainedBytesMax bounds the memory for retained messages, all of which each gateway holds. 0: 256 MiB.
 	RetainedBytesMax int
 
-	// Logger receives what an operator should know. Nil: nothing is logged.
+	// Logger receives what an operator should know. Nil: only the panics of hooks are logged, by slog.Default.
 	Logger *slog.Logger
 }
 
@@ -112,7 +114,8 @@ const (
 	// Publish is asked with the topic of each publication, and with that of a will when the client connects.
 	Publish Action = iota + 1
 	// Subscribe is asked with each filter, without the prefix of a shared subscription, and with the topic of each
-	// message before it is sent to the client.
+	// message before it is sent to the client. A resumed session is asked again for its shared subscriptions, and takes
+	// no messages from those that are refused.
 	Subscribe
 )
 
@@ -188,7 +191,7 @@ func (c *Config) checkListener() (errs []error) {
 	}
 	if host, _, err := net.SplitHostPort(c.Address); err != nil {
 		errs = append(errs, fmt.Errorf("mqtt: Config.Address: %w", err))
-	} else if !c.admits(host == "localhost" || isLoopback(net.JoinHostPort(host, "0")), c.TLS != nil) {
+	} else if !c.admits(isLoopbackHost(host), c.TLS != nil) {
 		errs = append(errs, c.insecure())
 	}
 	return errs

@@ -240,7 +240,7 @@ func (c *conn) stopLocked(reason error) {
 		p := &packet.Disconnect{Code: e.Code}
 		c.mu.farewell = appendExplained(p, &p.Properties, e.Text, c.limits)
 	}
-	_ = c.socket.SetWriteDeadline(time.Now().Add(farewellTimeout)) // if it fails, so does the write
+	_ = c.socket.SetDeadline(time.Now().Add(farewellTimeout)) // reading ends even if the writer is stuck in a hook
 	c.startWriterLocked()
 }
 
@@ -348,7 +348,7 @@ func (c *conn) write() {
 // close sends the farewell, if there is one, and closes the socket. Closing a TCP connection with unread input resets
 // it, and a client that is still writing would fail before it reads why. So that input is discarded for a moment.
 func (c *conn) close(farewell []byte, unread bool) {
-	defer c.socket.Close()
+	defer hangUp(c.socket)
 	if farewell == nil {
 		return
 	}

@@ -5,12 +5,14 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"math"
 	"net"
 	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -36,7 +38,7 @@ func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
 	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
 	p, err := g.login(c, guest, from)
-	if !guest.leave() && err == nil {
+	if !guest.finish() && err == nil {
 		err = net.ErrClosed
 	}
 	ctx, cancel := context.WithTimeout(g.open, stepTimeout)
@@ -47,9 +49,11 @@ func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
 		}
 	}
 	if err != nil {
+		defer guest.leave()
 		g.refuse(c, err)
 		return nil
 	}
+	guest.leave()
 	c.lock = c.b.store.newLock(znodeName(c.info.ID))
 	if g.cfg.Authenticate != nil {
 		c.lock.owner = znodeName(c.info.User)
@@ -73,14 +77,14 @@ func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
 
 // refuse closes a connection that has no session, after a CONNACK if the error is one for the client.
 func (g *Gateway) refuse(c *conn, err error) {
-	defer c.socket.Close()
+	defer hangUp(c.socket)
 	e, ok := errors.AsType[*packet.Error](err)
 	if !ok {
 		g.log.Debug("an MQTT connection has ended before its login", "address", c.info.Address, "err", err)
 		return
 	}
 	g.counts.refusedConnections.Add(1)
-	g.log.Info("the MQTT gateway refuses a client", "client", c.info.ID, "user", c.info.User, "address", c.info.Address, "reason", err)
+	g.log.Info("the MQTT gateway refuses a client", "client", c.info.ID, "user", fmt.Sprintf("%.256s", c.info.User), "address", c.info.Address, "reason", err)
 	p := &packet.Connack{Code: e.Code}
 	switch e.Code {
 	case packet.ServerBusy, packet.ServerShuttingDown, packet.SessionTakenOver:
@@ -195,7 +199,9 @@ func (c *conn) open(p *packet.Connect) error {
 		return err
 	}
 	for sub, id := range shareIDs {
-		c.attach(id, sub)
+		if _, plain := filter.SplitShared(sub.Filter); c.may(Subscribe, plain) { // or it would drop the others' messages
+			c.attach(id, sub)
+		}
 	}
 	return nil
 }

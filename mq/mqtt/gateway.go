@@ -37,6 +37,7 @@ type Gateway struct {
 	log     *slog.Logger
 	stopLog func()
 	lobby   *lobby
+	hooks   hooks
 	counts  counts
 
 	ctx         context.Context // ends with the gateway
@@ -60,6 +61,7 @@ type Gateway struct {
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
+	alerts := cmp.Or(cfg.Logger, slog.Default())
 	cfg, err := cfg.withDefaults()
 	if err = errors.Join(err, cfg.checkCluster()); err != nil {
 		return nil, err
@@ -70,6 +72,8 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	}
 	g := &Gateway{cfg: cfg, topics: cfg.topics(), lobby: newLobby(), supervised: make(chan struct{})}
 	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
+	g.hooks.log, g.hooks.stopLog = loglimit.Wrap(alerts)
+	g.hooks.wrap(&g.cfg)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.open, g.stopServing = context.WithCancel(g.ctx)
 	g.mu.err, g.mu.changed = errors.New("connecting to the cluster"), make(chan struct{})
@@ -108,7 +112,8 @@ func listen(ctx context.Context, cfg *Config) (net.Listener, error) {
 	return l, nil
 }
 
-// isPermanent reports whether a failure to open a backend comes from the configuration.
+// isPermanent reports whether a failure to open a backend comes from the configuration. What a Kafka client can do to
+// the topics does not count: the program that has the brokers must start, or nobody could undo it.
 func isPermanent(err error) bool {
 	return slices.ContainsFunc([]error{
 		zk.ErrAuthFailed, zk.ErrNoAuth, zk.ErrInvalidACL, zk.ErrSessionRequiresSASL, zk.ErrUnimplemented,
@@ -120,6 +125,8 @@ func isPermanent(err error) bool {
 // supervise keeps a backend open until the gateway ends.
 func (g *Gateway) supervise() {
 	defer close(g.supervised)
+	var closed sync.WaitGroup // a hook that blocks in a closed backend must not delay the next one
+	defer closed.Wait()
 	for failures := 1; g.ctx.Err() == nil; failures++ {
 		b := newBackend(g)
 		err := b.open()
@@ -134,6 +141,7 @@ func (g *Gateway) supervise() {
 			g.log.Warn("the MQTT gateway cannot serve clients, and connects to the cluster again", "err", err)
 		}
 		b.close()
+		closed.Go(b.wg.Wait)
 		_ = retry.Sleep(g.ctx, backoff.Delay(failures))
 	}
 }
@@ -200,11 +208,13 @@ func (g *Gateway) serve(l net.Listener) error {
 }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
-// is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
+// is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket. Any web
+// page can make a browser on this machine connect to loopback, so give a WebSocket to ServeUpgraded.
 func (g *Gateway) ServeConn(conn net.Conn) { g.serveConn(conn, nil) }
 
 // ServeUpgraded is ServeConn for a connection that an HTTP request has opened, such as a WebSocket. The request tells
-// the client's address and its TLS state. One with a header of a proxy, such as X-Forwarded-For, is not local.
+// the client's address and its TLS state. It is not local if it has a header of a proxy, such as X-Forwarded-For, or
+// comes from a web page whose Origin is not localhost or a loopback address.
 func (g *Gateway) ServeUpgraded(conn net.Conn, r *http.Request) {
 	g.serveConn(conn, new(originOfRequest(r)))
 }
@@ -265,6 +275,20 @@ func (g *Gateway) Health() error {
 // If ctx ends first, it goes on as Close does and returns ctx's error. It is idempotent. A hook must not call it.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.cancel)()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		g.end()
+	}()
+	<-g.ctx.Done()
+	if err := g.hooks.await(ended); err != nil {
+		return errors.Join(ctx.Err(), err)
+	}
+	return ctx.Err()
+}
+
+// end stops serving, waits for the clients to leave, cancels g.ctx, and waits for all goroutines.
+func (g *Gateway) end() {
 	g.mu.Lock()
 	g.stopServing()
 	b := g.mu.backend
@@ -274,16 +298,19 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	}
 	g.serving.Wait()
 	if b != nil {
-		_ = b.producer.Flush(b.ctx) // what remains was never acknowledged
+		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+		defer cancel()
+		_ = b.producer.Flush(ctx) // what remains was never acknowledged
 	}
 	g.cancel()
 	<-g.supervised
 	g.stopLog()
-	return ctx.Err()
+	g.hooks.stopLog()
 }
 
 // Close ends the gateway without saving anything. Other gateways, or the next one, send its clients' wills, and those
-// clients may get messages of QoS 1 again. It is idempotent. A hook must not call it.
+// clients may get messages of QoS 1 again. It is idempotent. If a hook has not returned after 3 s, Close leaves that
+// client's goroutines behind and returns an error. So a hook must not call it.
 func (g *Gateway) Close() error {
 	g.cancel()
 	return g.Shutdown(context.Background())

@@ -56,6 +56,9 @@ func TestEachConnectionIsJudged(t *testing.T) {
 		careless := s.start(3, mqtt.Config{AllowInsecure: true})
 		secure := &http.Request{RemoteAddr: "192.0.2.1:1", TLS: &tls.ConnectionState{}}
 		proxied := &http.Request{RemoteAddr: "127.0.0.1:1", Header: http.Header{"X-Forwarded-For": {"192.0.2.1"}}}
+		fromPage := func(origin string) *http.Request {
+			return &http.Request{RemoteAddr: "127.0.0.1:1", Host: "example.org:8083", Header: http.Header{"Origin": {origin}}}
+		}
 		for i, tt := range []struct {
 			serve    func(net.Conn)
 			admitted bool
@@ -66,6 +69,10 @@ func TestEachConnectionIsJudged(t *testing.T) {
 			{func(c net.Conn) { careless.ServeConn(foreign{c}) }, true},
 			{func(c net.Conn) { open.ServeUpgraded(c, &http.Request{RemoteAddr: "[::1]:1"}) }, true},
 			{func(c net.Conn) { open.ServeUpgraded(c, proxied) }, false},
+			{func(c net.Conn) { open.ServeUpgraded(c, fromPage("http://example.org:8083")) }, false},
+			{func(c net.Conn) { open.ServeUpgraded(c, fromPage("null")) }, false},
+			{func(c net.Conn) { open.ServeUpgraded(c, fromPage("http://localhost:3000")) }, true},
+			{func(c net.Conn) { open.ServeUpgraded(c, fromPage("http://[::1]")) }, true},
 			{func(c net.Conn) { open.ServeUpgraded(c, secure) }, false},
 			{func(c net.Conn) { guarded.ServeUpgraded(c, secure) }, true},
 		} {

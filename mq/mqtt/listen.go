@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"sync"
 	"time"
 
@@ -48,9 +49,14 @@ func originOf(ctx context.Context, c net.Conn) (origin, error) {
 }
 
 // originOfRequest returns the origin of a connection that an HTTP request has opened. A request that a proxy has
-// forwarded is not from this machine, even if the proxy is.
+// forwarded is not from this machine, even if the proxy is. Nor is one that a browser makes for a page from elsewhere.
+// Comparing Origin with Host would not tell that, since any site can point its own name at loopback.
 func originOfRequest(r *http.Request) origin {
 	forwarded := r.Header.Get("Forwarded") != "" || r.Header.Get("X-Forwarded-For") != "" || r.Header.Get("X-Real-Ip") != ""
+	if page := r.Header.Get("Origin"); page != "" {
+		u, err := url.Parse(page)
+		forwarded = forwarded || err != nil || !isLoopbackHost(u.Hostname())
+	}
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return origin{address: r.RemoteAddr, local: !forwarded && (isLoopback(r.RemoteAddr) || isPrivate(own)), tls: r.TLS}
 }
@@ -76,6 +82,18 @@ func isLoopback(hostPort string) bool {
 	return err == nil && addr.Addr().IsLoopback()
 }
 
+func isLoopbackHost(host string) bool {
+	return host == "localhost" || isLoopback(net.JoinHostPort(host, "0"))
+}
+
+// hangUp closes a connection. TLS first writes an alert, which a peer that does not read would delay by 5 s.
+func hangUp(c net.Conn) {
+	if secure, ok := c.(*tls.Conn); ok {
+		defer time.AfterFunc(farewellTimeout, func() { _ = secure.NetConn().Close() }).Stop()
+	}
+	_ = c.Close()
+}
+
 // accept passes the listener's connections to serve, until the listener is closed or ctx ends. It outlasts other
 // errors, such as a lack of descriptors.
 func accept(ctx context.Context, l net.Listener, serve func(net.Conn), report func(error)) error {
@@ -95,8 +113,8 @@ func accept(ctx context.Context, l net.Listener, serve func(net.Conn), report fu
 	}
 }
 
-// lobby bounds the connections that have not logged in. When it is full, the one that has been silent for longest makes
-// room, so idle connections cannot keep clients out.
+// lobby bounds the connections that ConnectionsMax does not count yet: those that have not logged in, or wait for the
+// cluster. When it is full, the one that has been silent for longest makes room, so idle ones cannot keep clients out.
 type lobby struct {
 	places chan struct{}
 	mu     sync.Mutex
@@ -105,7 +123,7 @@ type lobby struct {
 
 // guest is a connection in the lobby.
 type guest struct {
-	ctx    context.Context // when it ends the connection is closed, unless the guest has left
+	ctx    context.Context // when it ends the connection is closed, unless the login has finished
 	lobby  *lobby
 	since  time.Time
 	evict  context.CancelFunc
@@ -117,17 +135,9 @@ func newLobby() *lobby {
 	return &lobby{places: make(chan struct{}, min(max(descriptors.Limit()/16, 16), 1024))}
 }
 
-// enter waits for a place. If ctx ends first, it closes the connection and returns nil.
+// enter waits for a place. If ctx ends first or none comes in time, it closes the connection and returns nil.
 func (l *lobby) enter(ctx context.Context, c net.Conn) *guest {
-	for len(l.places) == cap(l.places) {
-		l.evictOldest()
-		if retry.Sleep(ctx, time.Millisecond) != nil {
-			break
-		}
-	}
-	select {
-	case l.places <- struct{}{}:
-	case <-ctx.Done():
+	if !l.takePlace(ctx) {
 		_ = c.Close()
 		return nil
 	}
@@ -138,6 +148,21 @@ func (l *lobby) enter(ctx context.Context, c net.Conn) *guest {
 	defer l.mu.Unlock()
 	g.silent = l.silent.PushBack(g)
 	return g
+}
+
+func (l *lobby) takePlace(ctx context.Context) bool {
+	for began := time.Now(); ctx.Err() == nil && time.Since(began) < loginTimeout; {
+		if len(l.places) == cap(l.places) {
+			l.evictOldest()
+		}
+		select {
+		case l.places <- struct{}{}:
+			return true
+		case <-time.After(silenceMax / 4):
+		case <-ctx.Done():
+		}
+	}
+	return false
 }
 
 func (l *lobby) evictOldest() {
@@ -155,11 +180,13 @@ func (g *guest) spoke() {
 	g.lobby.silent.Remove(g.silent)
 }
 
-// leave frees the place, and reports whether the connection is still open.
-func (g *guest) leave() bool {
+// finish ends the time for the login, and reports whether the connection is still open. The guest keeps its place.
+func (g *guest) finish() bool {
 	g.spoke()
 	open := g.spare()
 	g.evict()
-	<-g.lobby.places
 	return open
 }
+
+// leave frees the place.
+func (g *guest) leave() { <-g.lobby.places }

@@ -48,14 +48,14 @@ func (c *conn) publish(p *packet.Publish) error {
 	switch {
 	case err != nil:
 		return err
+	case repeated && ticket == nil:
+		pub.finish(errRepeated)
+		return nil
+	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
+		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case ticket != nil:
 		pub.finish(c.writeOnce(pub, ticket))
 		return nil
-	case repeated:
-		pub.finish(errRepeated)
-		return nil
-	case !c.may(Publish, p.Topic):
-		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case p.Retain: // first, so that a new subscription gets either the retained message or the publication
 		if err = c.b.retained.checkRoom(&pub.record); err == nil {
 			err = c.b.retained.write(c.ctx, &pub.record)

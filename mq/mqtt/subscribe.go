@@ -144,7 +144,7 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
 	ack := &packet.Unsuback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Filters))}
 	for i, topicFilter := range p.Filters {
 		c.mu.Lock()
-		member := c.mu.shares[topicFilter] != nil
+		member := isShared(topicFilter) && c.mu.s.Subscription(topicFilter) != nil
 		c.mu.Unlock()
 		if member {
 			if err := c.b.leaveShare(ctx, c.lock, topicFilter); err != nil {

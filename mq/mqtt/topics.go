@@ -87,11 +87,11 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 			bytesMax = n
 		}
 		if c.Name == "cleanup.policy" && c.Value != "compact" && topic == b.cfg.retainedTopic() {
-			err = fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\": %w", topic, c.Value, mq.ErrInvalidConfig)
+			err = fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\"", topic, c.Value)
 		}
 	}
 	if len(info.Partitions) > 1 && topic == b.cfg.retainedTopic() {
-		err = fmt.Errorf("topic %s has %d partitions, want 1: %w", topic, len(info.Partitions), mq.ErrInvalidConfig)
+		err = fmt.Errorf("topic %s has %d partitions, want 1", topic, len(info.Partitions))
 	}
 	return info, bytesMax, err
 }
