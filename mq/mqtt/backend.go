@@ -26,6 +26,8 @@ const (
 	checkPeriod = 5 * time.Second
 	// idleSavePeriod is how often it saves the others, so that they need not read far back after a crash.
 	idleSavePeriod = time.Minute
+	// drainTimeout is how long Shutdown waits for the acknowledgements under way.
+	drainTimeout = time.Second
 	// workers is how many sessions the background work handles at a time.
 	workers = 32
 )
@@ -60,7 +62,7 @@ type backend struct {
 }
 
 func newBackend(g *Gateway) *backend {
-	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, 8), resync: make(chan struct{}, 1)}
+	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, workers), resync: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
 	return b
@@ -173,6 +175,33 @@ func (b *backend) disconnectAll(reason error) {
 	}
 }
 
+// drain is disconnectAll after the exchanges under way have ended, so that the next gateway need not repeat them.
+func (b *backend) drain(reason error) {
+	defer b.disconnectAll(reason)
+	ctx, cancel := context.WithTimeout(b.ctx, drainTimeout)
+	defer cancel()
+	for conns := b.conns(); ; {
+		conns = slices.DeleteFunc(conns, func(c *conn) bool { return c.drain(reason) })
+		if len(conns) == 0 || retry.Sleep(ctx, 5*time.Millisecond) != nil {
+			return
+		}
+	}
+}
+
+// drain lets no exchange begin, and stops the connection if none is under way. It reports whether that is stopped.
+func (c *conn) drain(reason error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.mu.s
+	if c.mu.draining = true; s != nil {
+		s.Held = true
+	}
+	if s == nil || len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging() {
+		c.stopLocked(reason)
+	}
+	return c.mu.stopped
+}
+
 var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
 
 // fenceChanged stops the connection whose client id another one has asked for, or has taken.
@@ -184,8 +213,10 @@ func (b *backend) fenceChanged(e zk.Event) {
 		b.mu.Lock()
 		c := b.mu.conns[zk.BaseName(e.Path)]
 		b.mu.Unlock()
-		if c != nil {
+		if c != nil && e.Type == zk.EventDeleted {
 			c.stop(errTakenOver)
+		} else if c != nil { // its last publications and its DISCONNECT may be waiting to be read
+			time.AfterFunc(handoverWait/10, func() { c.stop(errTakenOver) })
 		}
 	}
 }

@@ -71,6 +71,7 @@ type conn struct {
 
 		writing  bool
 		broken   bool // a write or a save has failed, so later output must not follow
+		draining bool // the gateway is shutting down, and takes no more publications
 		stopped  bool
 		unread   bool   // reading ended first, so input may be left
 		farewell []byte // the DISCONNECT to send

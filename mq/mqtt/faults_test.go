@@ -65,7 +65,7 @@ func (d *device) talk(conn net.Conn, will string) {
 	reader := packet.Reader{Source: conn, Version: d.version, FromServer: true}
 	send := func(p packet.Packet) { _, _ = conn.Write(packet.Append(nil, d.version, p)) } // a failure shows in reading
 	hello := durable(d.id)
-	hello.KeepAlive, hello.Will = 5, &packet.Will{Topic: "wills", Payload: []byte(will), QoS: d.qos}
+	hello.KeepAlive, hello.Will = 5, &packet.Will{Topic: "wills", Payload: []byte(will), QoS: d.qos, Retain: d.qos == 2}
 	send(hello)
 	_ = conn.SetDeadline(time.Now().Add(4 * time.Second))
 	p, _ := reader.Read()
@@ -286,7 +286,7 @@ func (f *faults) strike() {
 	f.pause(time.Second)
 	n := f.random.IntN(3)
 	g, id := f.gateways[n], int32(n+1)
-	switch f.random.IntN(9) {
+	switch f.random.IntN(11) {
 	case 0:
 		g.kill()
 		f.pause(2 * time.Second)
@@ -328,6 +328,22 @@ func (f *faults) strike() {
 		f.gateways[n] = s.start(n+1, mqtt.Config{})
 	case 8:
 		f.killAll()
+	case 9: // the servers write, and their responses are lost
+		for range 5 {
+			for id := 1; id <= 3; id++ {
+				network.PartitionOneWay(fmt.Sprint("zk-", id), g.host)
+			}
+			f.pause(300 * time.Millisecond)
+			for id := 1; id <= 3; id++ {
+				network.Reset(g.host, fmt.Sprint("zk-", id))
+				network.Join(g.host, fmt.Sprint("zk-", id))
+			}
+			f.pause(300 * time.Millisecond)
+		}
+	case 10:
+		s.cluster.FillDisk(id)
+		f.pause(15 * time.Second)
+		s.cluster.HealDisk(id)
 	}
 	network.Heal()
 }

@@ -271,8 +271,9 @@ func (g *Gateway) Health() error {
 	return nil
 }
 
-// Shutdown closes the listeners, disconnects the clients, saves their sessions and sends the wills that have no delay.
-// If ctx ends first, it goes on as Close does and returns ctx's error. It is idempotent. A hook must not call it.
+// Shutdown closes the listeners, waits up to a second for the acknowledgements under way, disconnects the clients,
+// saves their sessions and sends the wills that have no delay. If ctx ends first, it goes on as Close does and returns
+// ctx's error. It is idempotent. A hook must not call it.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.cancel)()
 	ended := make(chan struct{})
@@ -294,7 +295,7 @@ func (g *Gateway) end() {
 	b := g.mu.backend
 	g.mu.Unlock()
 	if b != nil {
-		b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway is shutting down"})
+		b.drain(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway is shutting down"})
 	}
 	g.serving.Wait()
 	if b != nil {

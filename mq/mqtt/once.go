@@ -41,9 +41,18 @@ func (s *sequences) of(tp mq.TopicPartition) chan *session.Ticket {
 var errVoidTicket = errors.New("the partition has lost the records before this one")
 
 // writeOnce writes a record so that no gateway writes it again. save must store the record's ticket where the next
-// owner of the session finds it. That owner calls writeAgain.
-func (b *backend) writeOnce(ctx context.Context, r *mq.Record, save func(*session.Ticket) error) error {
-	r.Partition = mq.DefaultPartitioner(r, b.feed.partitions(r.Topic), 0)
+// owner of the session finds it. That owner passes it as stored, which is otherwise nil.
+func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.Ticket, save func(*session.Ticket) error) error {
+	if stored != nil {
+		again := *r
+		again.Topic, again.Partition = stored.Topic, stored.Partition
+		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
+		// A deleted partition has taken the record with it. One that the gateway reads is missing only for the moment.
+		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || ctx.Err() != nil || stored.Partition < b.partitions(stored.Topic) {
+			return ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
+		}
+	}
+	r.Partition = mq.DefaultPartitioner(r, b.partitions(r.Topic), 0)
 	idle := b.sequences.of(mq.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 	var ticket, next *session.Ticket
 	select {
@@ -73,9 +82,10 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, save func(*sessio
 	return err
 }
 
-// writeAgain writes a record with a stored ticket, unless it has been written.
-func (b *backend) writeAgain(ctx context.Context, r *mq.Record, ticket *session.Ticket) error {
-	r.Topic, r.Partition = ticket.Topic, ticket.Partition
-	err := b.kafka.SendSequenced(ctx, r, ticket.Producer, ticket.Sequence)
-	return ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
+// partitions returns the number of a topic's partitions, or 0 if it is none of the gateway's.
+func (b *backend) partitions(topic string) int32 {
+	if topic == b.cfg.retainedTopic() {
+		return 1
+	}
+	return b.feed.partitions(topic)
 }

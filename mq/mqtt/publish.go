@@ -47,22 +47,19 @@ func (c *conn) publish(p *packet.Publish) error {
 	ticket, repeated, err := c.admit(pub)
 	switch {
 	case err != nil:
-		return err
+		return ignore(err, errDraining)
 	case repeated && ticket == nil:
 		pub.finish(errRepeated)
 		return nil
 	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
-	case ticket != nil:
-		pub.finish(c.writeOnce(pub, ticket))
-		return nil
-	case p.Retain: // first, so that a new subscription gets either the retained message or the publication
+	case p.Retain && !repeated: // first, so that a new subscription gets either the retained message or the publication
 		if err = c.b.retained.checkRoom(&pub.record); err == nil {
 			err = c.b.retained.write(c.ctx, &pub.record)
 		}
 	}
-	if err == nil && p.QoS == 2 && c.durable {
-		err = c.writeOnce(pub, nil)
+	if err == nil && p.QoS == 2 && (c.durable || repeated) {
+		err = c.writeOnce(pub, ticket)
 	} else if err == nil {
 		if err = c.send(pub); err == nil {
 			return nil
@@ -72,8 +69,12 @@ func (c *conn) publish(p *packet.Publish) error {
 	return nil
 }
 
-// errRepeated is the outcome of a publication of QoS 2 that the session has taken before.
-var errRepeated = errors.New("repeated")
+var (
+	// errRepeated is the outcome of a publication of QoS 2 that the session has taken before.
+	errRepeated = errors.New("repeated")
+	// errDraining means that a publication is left to the client's next gateway.
+	errDraining = errors.New("draining")
+)
 
 func (c *conn) resolveAlias(p *packet.Publish) error {
 	switch alias := p.Properties.TopicAlias; {
@@ -101,6 +102,9 @@ func (c *conn) admit(pub *publication) (_ *session.Ticket, repeated bool, _ erro
 	err := c.awaitLocked(c.ctx, func() bool {
 		return max(c.mu.pending, len(c.mu.acks)) < receiveMax && c.mu.pendingBytes < pendingBytesMax
 	})
+	if err == nil && c.mu.draining {
+		err = errDraining
+	}
 	if err != nil || pub.qos == 0 {
 		return nil, false, err
 	}
@@ -147,11 +151,10 @@ func (c *conn) writeOnce(pub *publication, ticket *session.Ticket) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.mu.s.Receive(pub.id, ticket)
+		c.mu.changed = true // a stored ticket should not outlast the brokers' memory of its producer
 	}
-	if err == nil && ticket != nil {
-		err = c.b.writeAgain(c.ctx, &pub.record, ticket)
-	} else if err == nil {
-		err = c.b.writeOnce(c.ctx, &pub.record, func(ticket *session.Ticket) error {
+	if err == nil {
+		err = c.b.writeOnce(c.ctx, &pub.record, ticket, func(ticket *session.Ticket) error {
 			note(ticket)
 			return c.save(c.ctx)
 		})

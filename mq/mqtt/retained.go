@@ -186,18 +186,23 @@ func (t *retained) checkRoom(r *mq.Record) error {
 
 // write makes a publication its topic's retained message, or deletes that if the payload is empty.
 func (t *retained) write(ctx context.Context, publication *mq.Record) error {
+	return t.b.producer.SendSync(ctx, t.records(publication)...)
+}
+
+// records returns what write writes, in order.
+func (t *retained) records(publication *mq.Record) []*mq.Record {
 	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
 	if len(publication.Value) == 0 {
-		return t.b.producer.SendSync(ctx, r)
+		return []*mq.Record{r}
 	}
 	tombstone := *r
 	r.Value, r.Headers = publication.Value, publication.Headers
 	if _, expires := r.Header(headerExpiry); expires {
 		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
 		// The older message must not come back when this one has gone.
-		return t.b.producer.SendSync(ctx, &tombstone, r)
+		return []*mq.Record{&tombstone, r}
 	}
-	return t.b.producer.SendSync(ctx, r)
+	return []*mq.Record{r}
 }
 
 // sweep writes the tombstones of messages with a key of their own that have expired or been replaced.

@@ -119,14 +119,20 @@ type lock struct {
 
 func (s *store) newLock(name string) *lock { return &lock{s: s, name: name, fence: rand.Text()} }
 
-// try takes the lock if it is free. After an error the caller must release it.
-func (l *lock) try(ctx context.Context, info ClientInfo) (bool, error) {
+// creation returns the operations that create the lock's znodes.
+func (l *lock) creation(info ClientInfo) []zk.Op {
 	info.User = fmt.Sprintf("%.256s", info.User)
 	data, _ := json.Marshal(holder{info, l.fence, l.owner}) // fails only beyond the year 9999
+	return []zk.Op{
+		zk.CreateOp(l.s.path(fencesDir, l.fence), nil, zk.Ephemeral, l.s.acl()...),
+		zk.CreateOp(l.s.path(clientsDir, l.name), data, zk.Ephemeral, l.s.acl()...),
+	}
+}
+
+// try takes the lock if it is free. After an error the caller must release it.
+func (l *lock) try(ctx context.Context, info ClientInfo) (bool, error) {
 	err := again(ctx, func() error {
-		results, err := l.s.zk.Multi(ctx,
-			zk.CreateOp(l.s.path(fencesDir, l.fence), nil, zk.Ephemeral, l.s.acl()...),
-			zk.CreateOp(l.s.path(clientsDir, l.name), data, zk.Ephemeral, l.s.acl()...))
+		results, err := l.s.zk.Multi(ctx, l.creation(info)...)
 		if len(results) > 0 && errors.Is(results[0].Err, zk.ErrNodeExists) { // an earlier attempt has succeeded
 			return nil
 		}
@@ -142,7 +148,7 @@ func (l *lock) take(ctx context.Context, info ClientInfo) error {
 		if taken, err := l.try(ctx, info); taken || err != nil {
 			return err
 		}
-		if err := again(ctx, func() error { return l.dislodge(ctx) }); ignore(err, zk.ErrNoNode) != nil {
+		if err := again(ctx, func() error { return l.dislodge(ctx, info) }); ignore(err, zk.ErrNoNode) != nil {
 			return err
 		}
 	}
@@ -156,8 +162,9 @@ func (l *lock) checkOwner(owner string) error {
 	return nil
 }
 
-// dislodge asks the holder to leave, and removes it if it does not.
-func (l *lock) dislodge(ctx context.Context) error {
+// dislodge asks the holder to leave, and replaces it if it does not. That is one step, or the sweeper of a gateway that
+// cannot reach the brokers could get in between again and again.
+func (l *lock) dislodge(ctx context.Context, info ClientInfo) error {
 	path, gone := l.s.path(clientsDir, l.name), make(chan struct{}, 1)
 	data, stat, err := l.s.zk.Get(ctx, path, zk.Watch(func(zk.Event) { wake.Up(gone) }))
 	if err != nil {
@@ -167,7 +174,7 @@ func (l *lock) dislodge(ctx context.Context) error {
 	if json.Unmarshal(data, &other) != nil || other.Fence == "" {
 		return fmt.Errorf("znode %s names no fence", path)
 	}
-	if err := l.checkOwner(other.Owner); err != nil {
+	if err := l.checkOwner(other.Owner); err != nil || other.Fence == l.fence { // an earlier attempt has succeeded
 		return err
 	}
 	fence := l.s.path(fencesDir, other.Fence)
@@ -188,7 +195,8 @@ func (l *lock) dislodge(ctx context.Context) error {
 		return ctx.Err()
 	case <-timer.C:
 	}
-	_, err = l.s.zk.Multi(ctx, zk.DeleteOp(fence, zk.AnyVersion), zk.DeleteOp(path, zk.AnyVersion))
+	removal := []zk.Op{zk.DeleteOp(fence, zk.AnyVersion), zk.DeleteOp(path, zk.AnyVersion)}
+	_, err = l.s.zk.Multi(ctx, append(removal, l.creation(info)...)...)
 	return err
 }
 

@@ -224,22 +224,17 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 	will := state.Will
 	r, retain, err := b.willRecord(will, state.ClientID)
 	hopeless := err != nil
-	switch {
-	case hopeless:
-	case will.Ticket != nil:
-		err = b.writeAgain(ctx, r, will.Ticket)
-		hopeless = errors.Is(err, mq.ErrUnknownTopicOrPartition) && b.feed.logs[r.Topic] == ""
-	default:
-		if retain { // the save shows that no later connection has the client id, whose message this would replace
-			if err = l.save(ctx, state); err == nil {
-				err = b.retained.write(ctx, r)
-			}
-		}
+	records := []*mq.Record{r}
+	if retain { // these need tickets too, or a late one could replace what the client has retained since
+		records = append(b.retained.records(r), r)
+	}
+	for err == nil && will.Written < len(records) {
+		err = b.writeOnce(ctx, records[will.Written], will.Ticket, func(ticket *session.Ticket) error {
+			will.Ticket = ticket
+			return l.save(ctx, state)
+		})
 		if err == nil {
-			err = b.writeOnce(ctx, r, func(ticket *session.Ticket) error {
-				will.Ticket = ticket
-				return l.save(ctx, state)
-			})
+			will.Written, will.Ticket = will.Written+1, nil
 		}
 	}
 	switch {

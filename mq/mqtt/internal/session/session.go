@@ -529,6 +529,9 @@ func (s *Session) TakeUnsaved() bool {
 	return unsaved
 }
 
+// Exchanging reports whether the session awaits a packet from the client: PUBACK, PUBREC, PUBREL or PUBCOMP.
+func (s *Session) Exchanging() bool { return len(s.flights)+len(s.received) > 0 }
+
 // Idle reports whether there is nothing to send at the moment.
 func (s *Session) Idle() bool {
 	return len(s.replies) == 0 && s.stale == 0 && s.Owed() == nil && s.Next() == nil

@@ -62,9 +62,11 @@ type Ticket struct {
 
 // Will is the PUBLISH packet of version 5 that is sent for a client that has gone.
 type Will struct {
-	Packet []byte  `json:"packet"`
-	Delay  uint32  `json:"delay,omitempty"`  // seconds
-	Ticket *Ticket `json:"ticket,omitempty"` // set before the first attempt to send it
+	Packet []byte `json:"packet"`
+	Delay  uint32 `json:"delay,omitempty"` // seconds
+	// A retained will is several records. Written counts those that are in their logs, and Ticket is that of the next.
+	Written int     `json:"written,omitempty"`
+	Ticket  *Ticket `json:"ticket,omitempty"` // set before the first attempt to write it
 }
 
 // Subscription is a filter with its options. Once it is part of a Session only Owed changes.
@@ -142,15 +144,23 @@ func (s *State) Orphan(now int64) {
 }
 
 // Ends returns when the session of a client that has left expires.
-func (s *State) Ends() int64 { return s.Left + 1000*int64(s.Expiry) }
+func (s *State) Ends() int64 { return s.after(s.Expiry) }
+
+// after returns the time some seconds after the client has left. What is due at once is due by every gateway's clock.
+func (s *State) after(seconds uint32) int64 {
+	if seconds == 0 {
+		return 0
+	}
+	return s.Left + 1000*int64(seconds)
+}
 
 // Due returns when the will of a client that has left is to be sent or, without a will, when its session expires.
 func (s *State) Due() int64 {
 	switch {
-	case s.Left == 0:
+	case s.Left == 0, s.Will != nil && (s.Will.Ticket != nil || s.Will.Written > 0):
 		return 0
 	case s.Will != nil:
-		return min(s.Left+1000*int64(s.Will.Delay), s.Ends())
+		return min(s.after(s.Will.Delay), s.Ends())
 	}
 	return s.Ends()
 }

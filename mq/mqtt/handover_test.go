@@ -1,0 +1,122 @@
+package mqtt_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// plant stores a session, as another gateway would have left it.
+func (s *stage) plant(state session.State) {
+	synctest.Wait() // the sweepers have had their first look
+	_, err := s.zookeeper().Create(s.ctx, "/mqtt/sessions/"+state.ClientID, state.Encode(), zk.Persistent)
+	require.NoError(s, err)
+}
+
+func storedWill(payload string) *session.Will {
+	return &session.Will{Packet: packet.Append(nil, packet.V5, &packet.Publish{Topic: "wills", Payload: []byte(payload)})}
+}
+
+func (s *stage) values() []string { return mqtest.Values(s.cluster.Records("mqtt.messages")) }
+
+// The topic of a ticket has been deleted, or created anew with fewer partitions.
+func TestTicketOfALostPartitionLocksNobodyOut(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g, will := s.start(1, mqtt.Config{}), storedWill("will")
+		will.Ticket = &session.Ticket{Topic: "mqtt.messages", Partition: 7, Producer: 1 << 40}
+		s.plant(session.State{ClientID: "c", Expiry: 60, Will: will, Received: map[uint16]*session.Ticket{1: {Topic: "gone", Producer: 1 << 40}}})
+		g.connect(durable("c")).publish("t", "again", 2)
+		require.Equal(s, []string{"will", "again"}, s.values())
+	})
+}
+
+// The gateway that saw the clients leave has a clock that is ahead, and could not finish.
+func TestWhatIsDueAtOnceNeedsNoClock(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g, left, begun := s.start(1, mqtt.Config{}), time.Now().Add(time.Hour).UnixMilli(), storedWill("begun")
+		begun.Delay, begun.Ticket = 5, &session.Ticket{Topic: "mqtt.messages", Producer: 1 << 40}
+		s.plant(session.State{ClientID: "a", Left: left, Will: storedWill("no delay"), Expiry: 60})
+		s.plant(session.State{ClientID: "b", Left: left, Will: begun, Expiry: 60})
+		s.plant(session.State{ClientID: "c", Left: left})
+		g.connect(durable("a"))
+		g.connect(durable("b"))
+		require.False(s, g.connect(durable("c")).ack.SessionPresent)
+		require.Equal(s, []string{"no delay", "begun"}, s.values())
+	})
+}
+
+// The first gateway's attempt to send the will reaches the broker after the client has returned elsewhere.
+func TestLateWillReplacesNoRetainedMessage(t *testing.T) {
+	for _, expiry := range []packet.Properties{{}, {MessageExpiry: packet.Some[uint32](600)}} {
+		withStage(t, 1, func(s *stage) {
+			a, b, hello := s.start(1, mqtt.Config{}), s.start(2, mqtt.Config{}), clean("c")
+			hello.Will = &packet.Will{Topic: "status", Payload: []byte("offline"), QoS: 1, Retain: true, Properties: expiry}
+			online := &packet.Publish{Topic: "status", Payload: []byte("online"), QoS: 1, Retain: true}
+			c := a.connect(hello)
+			c.publishWith(online)
+			s.cluster.Network.Partition(a.host, mqtest.Host(1))
+			require.NoError(s, c.conn.Close())
+			time.Sleep(time.Second)
+			c = b.connect(hello)
+			c.publishWith(online)
+			s.cluster.Heal()
+			time.Sleep(15 * time.Second)
+			c.subscribe("status", 1)
+			c.receive("status", "online")
+			require.Equal(s, []string{"online", "offline", "online"}, s.values())
+		})
+	}
+}
+
+// A client says its last words and returns at once, while its first gateway is still writing them.
+func TestTakeoverLetsADisconnectArrive(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		old := g.connect(withWill(clean("c"), 0))
+		old.publishWith(&packet.Publish{Topic: "t", Payload: []byte("first"), QoS: 1, Retain: true})
+		s.cluster.Network.Delay(g.host, mqtest.Host(1), 5*time.Millisecond)
+		old.publishWith(&packet.Publish{Topic: "t", Payload: []byte("last"), Retain: true})
+		old.send(&packet.Disconnect{})
+		g.connect(clean("c"))
+		time.Sleep(time.Second)
+		require.Equal(s, []string{"first", "last"}, s.values())
+	})
+}
+
+// An orderly Shutdown leaves nothing half acknowledged, so the next gateway repeats nothing.
+func TestShutdownDoublesNothing(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		a, b := s.start(1, mqtt.Config{}), s.start(2, mqtt.Config{})
+		publisher, subscriber := a.connect(withWill(durable("p"), 10)), a.connect(withWill(durable("s"), 0))
+		subscriber.subscribe("t", 1)
+		publisher.publish("t", "0", 1)
+		unacknowledged := expect[*packet.Publish](subscriber)
+		s.cluster.Network.Delay(a.host, mqtest.Host(1), 50*time.Millisecond)
+		publisher.send(&packet.Publish{Topic: "t", Payload: []byte("1"), QoS: 1, ID: 9})
+		time.Sleep(10 * time.Millisecond)
+		done := make(chan error, 1)
+		go func() { done <- a.Shutdown(s.ctx) }()
+		synctest.Wait()
+		publisher.send(&packet.Publish{Topic: "t", Payload: []byte("2"), QoS: 1, ID: 10})
+		require.EqualValues(s, 9, expect[*packet.Puback](publisher).ID)
+		publisher.closed(packet.ServerShuttingDown)
+		subscriber.send(&packet.Puback{ID: unacknowledged.ID})
+		subscriber.closed(packet.ServerShuttingDown)
+		require.NoError(s, <-done)
+
+		b.connect(durable("p")).publish("t", "2", 1)
+		subscriber = b.connect(durable("s"))
+		subscriber.receive("t", "1")
+		subscriber.receive("t", "2")
+		subscriber.quiet(15 * time.Second)
+		require.Equal(s, []string{"0", "1", "s", "2"}, s.values(), "the will with a delay is spared")
+	})
+}
