@@ -88,6 +88,9 @@ type QueueConfig struct {
 	// WaitMax makes Messages yield ErrNoMessage when the loop has waited this long, and each broker, asked after that,
 	// has none. Negative: the brokers are asked at once. Receive refuses it. 0: the loop waits without limit.
 	WaitMax time.Duration
+	// IgnoreSuspects makes a receiver take the messages that were in flight during a crash like any others, not one at
+	// a time, and count each delivery that a crash cuts short. It suits a receiver that only passes messages on.
+	IgnoreSuspects bool
 }
 
 // Filter selects the messages that match both Subjects and Headers. Brokers send a receiver no others. When the last

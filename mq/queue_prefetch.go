@@ -360,6 +360,8 @@ func (s *shareSession) asksAloneLocked() bool {
 // modeLocked returns the mode of the fetch that the session is about to send.
 func (s *shareSession) modeLocked() share.Mode {
 	switch {
+	case s.r.q.cfg.IgnoreSuspects:
+		return share.Plain
 	case s.r.alone.on:
 		s.r.alone.asked = s
 		return share.Alone

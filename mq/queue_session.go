@@ -382,7 +382,7 @@ func (s *shareSession) noticeLocked(value []byte) {
 		return
 	}
 	n := share.ParseNotice(value)
-	s.notices, s.suspects = true, s.suspects || n.Suspects
+	s.notices, s.suspects = true, s.suspects || n.Suspects && !s.r.q.cfg.IgnoreSuspects
 	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
 	if n.NoLetterTopic {
 		s.r.declareLettersAgain()
