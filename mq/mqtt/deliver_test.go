@@ -82,10 +82,15 @@ func TestKafkaRecordsReachSubscribers(t *testing.T) {
 				return outcome
 			}), outcome)
 		}
-		keys := [][]byte{nil, {}, []byte("a/#"), {0xff}, {'a', 0}, []byte(strings.Repeat("x", 70_000))}
+		keys := [][]byte{nil, {}, []byte("a/#"), {0xff}, {'a', 0}, {1, 2}, []byte("\uffff"), []byte(strings.Repeat("x", 70_000))}
 		for i, key := range keys {
 			s.cluster.ProduceRecords(&mq.Record{Topic: "mqtt.messages", Key: key, Value: fmt.Append(nil, i), Headers: []mq.Header{
-				{Key: "binary", Value: []byte{0xff}}, {Key: "mqtt.qos", Value: []byte("9")}, {Key: "mqtt.response-topic", Value: []byte("#")}, {Key: "text", Value: []byte("t")},
+				{Key: "binary", Value: []byte{0xff}},
+				{Key: "mqtt.qos", Value: []byte("9")},
+				{Key: "mqtt.response-topic", Value: []byte("#")},
+				{Key: "text", Value: []byte("t")},
+				{Key: "lines", Value: []byte("a\nb")},
+				{Key: "\u0085", Value: []byte("t")},
 			}})
 		}
 		transact("aborted", errors.New("no"))

@@ -19,7 +19,8 @@
 //
 // Subscribers also get the committed records that Kafka clients write to these topics. A record whose key is missing or
 // is no valid topic name has the name of its Kafka topic as its MQTT topic. Without mqtt.qos it has QoS 2, and so comes
-// with the QoS of the subscription. Its other headers become user properties, if they are text.
+// with the QoS of the subscription. Its other headers become user properties, if they are text without control
+// characters.
 //
 // Retained messages are in the compacted topic mqtt.retained. The gateway creates missing topics with the brokers'
 // defaults. Create them first for more partitions or another retention.

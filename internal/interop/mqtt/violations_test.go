@@ -28,6 +28,7 @@ func TestViolations(t *testing.T) {
 				{"packet identifier 0", "3206 000161 0000 00", packet.ProtocolError},
 				{"wildcard in a name", "3004 000123 00", packet.TopicNameInvalid},
 				{"NUL in a name", "3004 000100 00", packet.MalformedPacket},
+				{"control character in a name", "3004 000101 00", packet.MalformedPacket},
 				{"topic alias 0", "3007 000161 03 230000", packet.TopicAliasInvalid},
 				{"unknown topic alias", "3006 0000 03 230001", packet.ProtocolError},
 				{"repeated property", "3008 000161 04 0100 0100", packet.ProtocolError},

@@ -334,7 +334,7 @@ func (d *decoder) binary(field string) []byte { return clone(d.take(int(d.uint16
 func (d *decoder) string(field string) string {
 	s := string(d.take(int(d.uint16(field)), field))
 	if !ValidString(s) {
-		d.fail(MalformedPacket, "%s is not UTF-8 without NUL", field)
+		d.fail(MalformedPacket, "%s is not UTF-8 without control characters", field)
 	}
 	return s
 }

@@ -8,9 +8,15 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
-// ValidString reports whether a packet may carry s as a string: at most 65,535 bytes of UTF-8 without NUL.
+// ValidString reports whether a packet may carry s as a string: at most 65,535 bytes of UTF-8 without control
+// characters and noncharacters. The protocol forbids only NUL, but lets a receiver refuse the others. A subscriber that
+// does so would lose its connection to the same message each time that it returns (MQTT 5, section 5.4.9).
 func ValidString(s string) bool {
-	return len(s) <= stringMax && utf8.ValidString(s) && !strings.Contains(s, "\x00")
+	return len(s) <= stringMax && utf8.ValidString(s) && !strings.ContainsFunc(s, isDisallowed)
+}
+
+func isDisallowed(r rune) bool {
+	return r < 0x20 || r >= 0x7f && (r <= 0x9f || r >= 0xfdd0 && r <= 0xfdef || r&0xfffe == 0xfffe)
 }
 
 // Size returns the number of bytes that [Append] writes for p. It returns SizeMax+1 if p, or one of its fields, is too
