@@ -268,11 +268,11 @@ func (c *conn) offer(d session.Delivery, bytesMax int) bool {
 	return true
 }
 
-// offerShared queues a message of a shared subscription, if the client keeps up.
-func (c *conn) offerShared(d session.Delivery) bool {
+// offerShared queues a message of a shared subscription, if fewer than credit messages await the client.
+func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.stopped || c.mu.broken || c.mu.s.QueuedBytes() > queueBytesMax || !c.mu.s.WantsShared() {
+	if c.mu.stopped || c.mu.broken || c.mu.s.QueuedBytes() > queueBytesMax || !c.mu.s.WantsShared(credit) {
 		return false
 	}
 	c.mu.s.Offer(d, math.MaxInt)

@@ -174,10 +174,7 @@ func (c *conn) open(p *packet.Connect) error {
 	}
 	var from session.Offsets
 	if slices.ContainsFunc(state.Subscriptions, func(sub session.Subscription) bool { return !isShared(sub.Filter) }) {
-		if from, err = b.feed.locate(ctx, state); err != nil {
-			return err
-		}
-		c.place.absent = b.feed.start()
+		from, c.place.absent = b.feed.locate(state.Next)
 	}
 	s := session.Resume(state, messages, c.limits)
 	subs, shareIDs := s.Subscriptions(), map[*session.Subscription]string{}
@@ -308,6 +305,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	if len(wanted) == 0 {
 		return nil, nil
 	}
+	feedEnds := b.feed.ends.find()
 	select {
 	case b.resuming <- struct{}{}:
 		defer func() { <-b.resuming }()
@@ -316,6 +314,11 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	}
 	found := map[session.Position]*session.Message{}
 	for at, offsets := range wanted {
+		ends := feedEnds
+		if at.Log == b.retained.log {
+			ends = b.retained.ends.find()
+		}
+		offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= endIn(ends, at.Log, at.Partition) })
 		slices.Sort(offsets)
 		err := b.readAt(ctx, mq.TopicPartition{Topic: topics[at.Log], Partition: at.Partition}, slices.Compact(offsets), func(r *mq.Record) {
 			name := nameOf(r)
@@ -334,11 +337,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 
 // readAt passes the records at the sorted offsets to take, except those that the partition no longer has.
 func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []int64, take func(*mq.Record)) error {
-	listed, err := b.kafka.ListOffsets(ctx, tp.Topic, mq.OffsetLatest)
-	end, ok := listed[tp.Partition]
-	if offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end.Offset }); !ok {
-		return err
-	} else if len(offsets) == 0 {
+	if len(offsets) == 0 {
 		return nil
 	}
 	consumer, err := b.consumer(map[mq.TopicPartition]int64{tp: offsets[0]})

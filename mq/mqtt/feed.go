@@ -2,9 +2,11 @@ package mqtt
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 const (
@@ -35,6 +38,7 @@ const (
 type feed struct {
 	b           *backend
 	logs        map[string]string // by topic
+	origin      session.Offsets   // where the logs ended when a gateway first read them
 	ends        ends
 	subscribed  chan struct{} // capacity 1: a subscription has been added
 	queuedBytes atomic.Int64
@@ -68,7 +72,7 @@ type place struct {
 }
 
 func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, error) {
-	f := &feed{b: b, logs: map[string]string{}, subscribed: make(chan struct{}, 1)}
+	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, subscribed: make(chan struct{}, 1)}
 	f.ends.b, f.ends.logs = b, f.logs
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
@@ -76,11 +80,34 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, e
 		if err != nil {
 			return nil, err
 		}
-		f.logs[info.Name] = logName(info)
-		f.mu.tail.next[logName(info)] = offsetList(listed)
+		log := logName(info)
+		f.logs[info.Name], f.mu.tail.next[log] = log, offsetList(listed)
+		origin, err := b.agreeOnOrigin(ctx, info.Name, session.Offsets{log: f.mu.tail.next[log]})
+		if err != nil {
+			return nil, err
+		}
+		f.origin[log] = origin[log] // nil, and so the start, if the topic was created anew
 	}
 	b.wg.Go(f.follow)
 	return f, nil
+}
+
+// agreeOnOrigin stores a topic's ends unless a gateway has done so before, and returns what is stored. That is where
+// subscriptions begin that are older than the topic's route, or were last served by a gateway without it.
+func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.Offsets) (origin session.Offsets, _ error) {
+	path := b.store.path(routesDir, topic)
+	data, _ := json.Marshal(ends) // cannot fail for this type
+	if _, err := b.store.do(ctx, zk.CreateOp(path, data, zk.Persistent, b.store.acl()...)); ignore(err, zk.ErrNodeExists) != nil {
+		return nil, err
+	}
+	stored, err := b.store.do(ctx, zk.GetOp(path))
+	if err == nil {
+		err = json.Unmarshal(stored.Data, &origin)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("znode %s: %w", path, err)
+	}
+	return origin, nil
 }
 
 // follow runs the tail, with a new consumer whenever partitions have been added or subscriptions have returned.
@@ -224,12 +251,11 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 
 // offeredLocked returns the offsets below which a client has been offered all that it needs.
 func (f *feed) offeredLocked(c *conn) session.Offsets {
-	offered := f.mu.tail.next.Clone()
+	offered := c.place.floor.Clone() // with the logs that only other gateways read
 	for topic, log := range f.logs {
 		// Another gateway may have seen partitions that this one has not.
-		list := append(offered[log], make([]int64, max(len(c.place.floor[log])-len(offered[log]), 0))...)
+		list := append(offered[log], make([]int64, max(len(f.mu.tail.next[log])-len(offered[log]), 0))...)
 		for p := range int32(len(list)) {
-			list[p] = c.place.floor.At(log, p)
 			if r := f.sourceLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
 				list[p] = max(list[p], r.next.At(log, p))
 			}
@@ -304,8 +330,10 @@ func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 
 // start returns where a subscription that is made now begins: at the ends of the logs, which the tail may not have
 // reached. The caller must not change the result.
-func (f *feed) start() session.Offsets {
-	found := f.ends.find()
+func (f *feed) start() session.Offsets { return f.startAt(f.ends.find()) }
+
+// startAt is start for a caller that has just found the ends.
+func (f *feed) startAt(found session.Offsets) session.Offsets {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if found.Reaches(f.mu.tail.next) {
@@ -442,35 +470,22 @@ func (f *feed) endReplay(r *reader) {
 	}
 }
 
-// locate returns the offsets from which a stored session goes on in today's logs.
-func (f *feed) locate(ctx context.Context, state *session.State) (session.Offsets, error) {
-	f.mu.Lock()
-	ends := f.mu.tail.next.Clone()
-	f.mu.Unlock()
-	from := session.Offsets{}
-	for topic, log := range f.logs {
-		saved, known := state.Next[log]
-		at := mq.OffsetLatest // the session is ahead of the tail: has the log lost records?
-		if !known {
-			at = state.Saved // the topic or its route is new
-		} else if from[log] = saved; ends.Reaches(session.Offsets{log: saved}) {
-			continue
+// locate returns the offsets from which a stored session goes on in today's logs, and those of start.
+func (f *feed) locate(saved session.Offsets) (from, start session.Offsets) {
+	from, found := saved.Clone(), f.ends.find()
+	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew
+		topic, _, _ := strings.Cut(log, "@")
+		return f.logs[topic] != "" && f.logs[topic] != log
+	})
+	for _, log := range f.logs {
+		if _, known := from[log]; !known { // the topic or its route is new
+			from[log] = slices.Clone(f.origin[log])
 		}
-		listed, err := f.b.kafka.ListOffsets(ctx, topic, at)
-		if err != nil {
-			return nil, err
+		for p, offset := range from[log] {
+			from[log][p] = min(offset, endIn(found, log, int32(p))) // the log may have lost records
 		}
-		list := offsetList(listed)
-		for p, offset := range list {
-			if known {
-				list[p] = min(offset, from.At(log, int32(p)))
-			} else if offset < 0 {
-				list[p] = ends.At(log, int32(p))
-			}
-		}
-		from[log] = list
 	}
-	return from, nil
+	return from, f.startAt(found)
 }
 
 func (f *feed) counts() (clients, subscriptions, behind int64) {

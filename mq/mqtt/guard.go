@@ -30,7 +30,7 @@ func (s *store) prepare(ctx context.Context) error {
 		return err
 	}
 	s.open.Store(slices.Contains(acl, zk.WorldACL(zk.PermAll)) && !slices.Contains(s.wanted, zk.WorldACL(zk.PermAll)))
-	for _, dir := range []string{clientsDir, fencesDir, sessionsDir, sharesDir, narrowDir, unguardedDir} {
+	for _, dir := range []string{clientsDir, fencesDir, sessionsDir, sharesDir, routesDir, narrowDir, unguardedDir} {
 		if err := s.zk.EnsurePath(ctx, s.path(dir), s.acl()...); err != nil {
 			return err
 		}

@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -23,6 +25,9 @@ import (
 const (
 	// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
 	shareCredit = 512
+	// memberCredit is how many of them one member holds, since others could handle them. While the members hold half of
+	// shareCredit it is 1, so that those which are stuck do not take the rest.
+	memberCredit = 16
 	// When a gateway has waited for its members for sharePatience in all, it gives back the messages that it has
 	// fetched ahead, since another gateway's members may be idle. It does so for shareYield at most.
 	sharePatience, shareYield = time.Second, 100 * time.Millisecond
@@ -71,18 +76,29 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 		}
 	}
 	data, version, err := b.readShare(ctx, name)
-	if err != nil || version > 0 {
-		return data.ID, err
+	if err != nil {
+		return "", err
 	}
+	start, changed := session.Offsets{}, false
+	maps.Copy(start, data.Start)
 	for topic, log := range b.feed.logs {
+		if _, known := start[log]; !known { // the topic or its route is newer than the subscription
+			start[log] = b.feed.origin[log]
+		} else if version > 0 {
+			continue
+		}
+		changed = true
 		states := map[mq.TopicPartition]mq.ShareState{}
-		for p, start := range data.Start[log] {
-			states[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = mq.ShareState{Start: start}
+		for p, offset := range start[log] {
+			states[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = mq.ShareState{Start: max(offset, 0)}
 		}
 		// A queue has receivers only after another gateway has done the same.
 		if _, err := b.kafka.SetShareStates(ctx, b.queueName(data.ID, topic), states); ignore(err, mq.ErrNonEmptyGroup) != nil {
 			return "", err
 		}
+	}
+	if data.Start = start; !changed {
+		return data.ID, nil
 	}
 	encoded, _ := json.Marshal(data) // cannot fail for these types
 	return data.ID, l.do(ctx, zk.SetOp(b.store.path(sharesDir, name), encoded, zk.AnyVersion))
@@ -144,10 +160,29 @@ func (b *backend) sweepShares(ctx context.Context) error {
 	for _, group := range groups {
 		rest, ours := strings.CutPrefix(group.Group, b.queuePrefix())
 		if id, _, _ := strings.Cut(rest, "."); ours && !used[id] {
-			errs = append(errs, ignore(b.kafka.DeleteGroups(ctx, group.Group), mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound))
+			errs = append(errs, b.deleteQueue(ctx, group.Group))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// deleteQueue deletes a queue's configuration, and then the group by which a later sweep would find it. Queue.Delete
+// might delete the topic too.
+func (b *backend) deleteQueue(ctx context.Context, name string) error {
+	configs, err := b.kafka.DescribeGroupConfigs(ctx, name)
+	var changes []mq.ConfigChange
+	for _, c := range configs {
+		if !c.Default {
+			changes = append(changes, mq.ConfigChange{Name: c.Name, Delete: true})
+		}
+	}
+	if len(changes) > 0 {
+		err = b.kafka.AlterGroupConfigs(ctx, name, changes...)
+	}
+	if err == nil {
+		err = b.kafka.DeleteGroups(ctx, name)
+	}
+	return ignore(err, mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound)
 }
 
 // shares holds the shared subscriptions that have clients at this gateway.
@@ -163,6 +198,7 @@ type share struct {
 	filter string // without the prefix
 	cancel context.CancelFunc
 	room   chan struct{} // capacity 1: a member may want a message
+	held   atomic.Int64  // the messages that members have not settled
 
 	mu struct { // taken before a conn's mutex
 		sync.Mutex
@@ -222,7 +258,10 @@ func (s *share) run(ctx context.Context, topic string) {
 }
 
 func (s *share) receive(ctx context.Context, topic string) error {
-	q, err := s.b.kafka.NewQueue(mq.QueueConfig{Name: s.b.queueName(s.id, topic), Topic: topic, DeliveriesMax: -1, Credit: shareCredit})
+	q, err := s.b.kafka.NewQueue(mq.QueueConfig{
+		Name: s.b.queueName(s.id, topic), Topic: topic, DeliveriesMax: -1, Credit: shareCredit,
+		IgnoreSuspects: true, // otherwise all members would wait for the slowest after a crash
+	})
 	if err != nil {
 		return err
 	}
@@ -284,12 +323,21 @@ func (s *share) deal(ctx context.Context, m *session.Message, settle func(finish
 func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	credit := memberCredit
+	if s.held.Add(1) > shareCredit/2 {
+		credit = 1
+	}
+	release := func(finished bool) {
+		s.held.Add(-1)
+		settle(finished)
+	}
 	for range s.mu.members {
 		s.mu.turn = (s.mu.turn + 1) % len(s.mu.members)
-		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: settle}
-		if d.Add(next.sub); next.c.offerShared(d) {
+		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: release}
+		if d.Add(next.sub); next.c.offerShared(d, credit) {
 			return true
 		}
 	}
+	s.held.Add(-1)
 	return false
 }

@@ -25,6 +25,7 @@ const (
 	fencesDir    = "fences"
 	sessionsDir  = "sessions"
 	sharesDir    = "shares"
+	routesDir    = "routes"
 	narrowDir    = "narrow"
 	unguardedDir = "unguarded"
 )

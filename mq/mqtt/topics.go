@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -26,8 +27,9 @@ const (
 	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
 	// serve them.
 	outageMax = 30 * time.Second
-	// endsTimeout is how long a subscription waits for a partition without a leader.
-	endsTimeout = 3 * time.Second
+	// endsTimeout is how long a subscription waits for a partition without a leader, and endsTimeoutBrief how long
+	// once the gateway has noticed that trouble.
+	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
 )
 
 // logName names a topic in a session.Position.
@@ -224,8 +226,8 @@ type ends struct {
 	number int64 // of the request that gave latest
 }
 
-// find returns the ends as of the call or later, with 0 for a partition that does not respond in time. The caller must
-// not change them.
+// find returns the ends as of the call or later. That of a partition that does not respond in time is missing or -1.
+// The caller must not change them.
 func (e *ends) find() session.Offsets {
 	before := e.begun.Load()
 	e.mu.Lock()
@@ -234,7 +236,11 @@ func (e *ends) find() session.Offsets {
 		return e.latest
 	}
 	e.number, e.latest = e.begun.Add(1), session.Offsets{}
-	ctx, cancel := context.WithTimeout(e.b.ctx, endsTimeout)
+	timeout := endsTimeout
+	if e.b.health() != nil {
+		timeout = endsTimeoutBrief
+	}
+	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
 	defer cancel()
 	var asking sync.WaitGroup
 	var noting sync.Mutex
@@ -253,9 +259,19 @@ func (e *ends) find() session.Offsets {
 	return e.latest
 }
 
+// endIn returns a partition's end in a result of find, or the highest offset if that has none.
+func endIn(found session.Offsets, log string, partition int32) int64 {
+	if list := found[log]; int(partition) < len(list) && list[partition] >= 0 {
+		return list[partition]
+	}
+	return math.MaxInt64
+}
+
 func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
 	for p, at := range listed {
-		list = append(list, make([]int64, max(int(p)+1-len(list), 0))...)
+		for len(list) <= int(p) {
+			list = append(list, -1)
+		}
 		list[p] = at.Offset
 	}
 	return list

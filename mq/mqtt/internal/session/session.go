@@ -19,8 +19,6 @@ import (
 const (
 	// sentBytesMax bounds the messages in flight, which a resumption reads into memory.
 	sentBytesMax = 4 << 20
-	// sharedMax bounds the messages of shared subscriptions that one client holds, since others could handle them.
-	sharedMax = 16
 	// aliasesMax and aliasBytesMax bound the topics that get an alias.
 	aliasesMax, aliasBytesMax = 32, 256
 )
@@ -237,9 +235,10 @@ func (s *Session) Offer(d Delivery, bytesMax int) bool {
 // QueuedBytes returns the size of the messages that wait.
 func (s *Session) QueuedBytes() int { return s.queuedBytes }
 
-// WantsShared reports whether the client keeps up well enough to get a message of a shared subscription.
-func (s *Session) WantsShared() bool {
-	return !s.Held && len(s.queue)-s.head+len(s.flights) < min(s.limits.Window, sharedMax)
+// WantsShared reports whether the client keeps up well enough to get a message of a shared subscription: fewer
+// than credit messages wait or are in flight.
+func (s *Session) WantsShared(credit int) bool {
+	return !s.Held && len(s.queue)-s.head+len(s.flights) < min(s.limits.Window, credit)
 }
 
 // ReturnShared gives back the messages of shared subscriptions that the client has not acknowledged.
