@@ -43,9 +43,10 @@
 // SUBSCRIBE may arrive both as retained and as new.
 //
 // Brokers recognize a repeated publication of QoS 2 for producer.id.expiration.ms, a day by default. That matters only
-// if a client's connection or gateway failed during the write, and the client returns later than that. A gateway that
-// was cut off from the brokers may write a publication after its client has repeated it elsewhere; if that is retained,
-// it replaces a newer one. Will delays and expiry go by the gateways' clocks, so one that is ahead shortens them.
+// if a client's connection or gateway failed during the write, and the client returns later than that. The publication
+// may then be doubled, or lost if a second such client has returned before. A gateway that was cut off from the brokers
+// may write a publication after its client has repeated it elsewhere; if that is retained, it replaces a newer one.
+// Will delays and expiry go by the gateways' clocks, so one that is ahead shortens them.
 //
 // A shared subscription is an [mq.Queue], so it is granted QoS 1 at most, and keeps no order. Each gateway that has
 // subscribers reads every record, and so does each shared subscription: more gateways serve more subscribers, not more
