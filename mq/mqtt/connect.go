@@ -297,6 +297,16 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	}
 	wanted := map[session.Position][]int64{} // by the position of offset 0
 	for _, s := range sent {
+		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
+			topic := topicOf(s.Log)
+			info, err := b.kafka.DescribeTopic(ctx, topic)
+			if ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
+				return nil, err
+			}
+			if topics[s.Log] = ""; err == nil && logName(info) == s.Log {
+				topics[s.Log] = topic
+			}
+		}
 		if !s.Released && topics[s.Log] != "" {
 			partition := session.Position{Log: s.Log, Partition: s.Partition}
 			wanted[partition] = append(wanted[partition], s.Offset)

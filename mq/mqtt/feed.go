@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -474,8 +473,8 @@ func (f *feed) endReplay(r *reader) {
 func (f *feed) locate(saved session.Offsets) (from, start session.Offsets) {
 	from, found := saved.Clone(), f.ends.find()
 	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew
-		topic, _, _ := strings.Cut(log, "@")
-		return f.logs[topic] != "" && f.logs[topic] != log
+		current, known := f.logs[topicOf(log)]
+		return known && current != log
 	})
 	for _, log := range f.logs {
 		if _, known := from[log]; !known { // the topic or its route is new

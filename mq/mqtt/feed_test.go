@@ -89,6 +89,12 @@ func TestRouteAddedByRollingDeploy(t *testing.T) {
 			}
 			plain, member = old.connect(durable("plain")), old.connect(durable("member"))
 		}
+		plain.disconnect()
+		plain = upgraded.connect(durable("plain"))
+		publisher.publish("t", "in flight", 1)
+		expect[*packet.Publish](plain)
+		plain.disconnect()
+		require.True(s, old.connect(durable("plain")).receive("t", "in flight").Dup)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,6 +35,12 @@ const (
 
 // logName names a topic in a session.Position.
 func logName(info mq.TopicInfo) string { return fmt.Sprintf("%s@%x", info.Name, info.ID[:6]) }
+
+// topicOf returns the topic in a result of logName.
+func topicOf(log string) string {
+	topic, _, _ := strings.Cut(log, "@")
+	return topic
+}
 
 // openTopics creates the topics that are missing, and starts to write and read them.
 func (b *backend) openTopics() (err error) {
