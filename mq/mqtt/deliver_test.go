@@ -261,6 +261,31 @@ func TestGatewayWithoutSubscribersFetchesNoPublications(t *testing.T) {
 	})
 }
 
+// The fetches that are under way when the last subscriber leaves are the last.
+func TestGatewayStopsFetchingWithItsLastSubscriber(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		c, publisher := g.connect(clean("c")), g.connect(clean("p"))
+		c.subscribe("t", 1)
+		publisher.publish("t", "read", 1)
+		c.receive("t", "read")
+		c.disconnect()
+		fetchedAfter := func(messages int) int64 {
+			for range messages {
+				synctest.Wait()
+				publisher.publish("t", "unread", 1)
+			}
+			synctest.Wait()
+			return s.cluster.Broker(1).Stats().Topics["mqtt.messages"].BytesOut
+		}
+		require.Equal(s, fetchedAfter(3), fetchedAfter(3))
+		c = g.connect(clean("c"))
+		c.subscribe("t", 1)
+		publisher.publish("t", "read again", 1)
+		c.receive("t", "read again")
+	})
+}
+
 func TestNewPartitionsAndNewTopics(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{})

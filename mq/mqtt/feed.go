@@ -195,7 +195,7 @@ func (f *feed) takeTail(r *mq.Record) bool {
 	f.offerLocked(&f.mu.tail, log, r)
 	*next = r.Offset + 1
 	f.progress.Add(1)
-	return true
+	return f.mu.subs > 0
 }
 
 // sourceLocked returns the reader that offers a client the records of a partition, or nil.
