@@ -41,6 +41,9 @@ type ProducerConfig struct {
 	BufferBytesMax int
 	// InFlightMax bounds the requests in flight to each broker. 0: 5, which is also the most that brokers deduplicate.
 	InFlightMax int
+	// AwaitCallbacks makes a request count toward InFlightMax until the callbacks of its records have returned. Where
+	// callbacks take longer than requests, batches then grow, instead of many small ones queueing for their callbacks.
+	AwaitCallbacks bool
 	// DeliveryTimeout is how long after Send the producer keeps trying to write a record. 0: 2 minutes.
 	DeliveryTimeout time.Duration
 	// UnknownTopicTimeout is how long Send waits for an unknown topic or partition, since a new one takes a moment to

@@ -318,6 +318,19 @@ func (s *producerSink) finished() {
 	s.startLocked()
 }
 
+// settled frees the slot of a request whose batches have their results: at once, or after their callbacks.
+func (s *producerSink) settled() {
+	if !s.p.cfg.AwaitCallbacks {
+		s.finished()
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.mu.closed {
+		s.p.finisher.push(finished{barrier: s.finished})
+	}
+}
+
 func (s *producerSink) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -501,7 +514,7 @@ func (s *producerSink) settle(items []sinkItem, r producerResult) {
 	for _, it := range items {
 		it.pp.handleResult(it.b, it.attempt, r)
 	}
-	s.finished()
+	s.settled()
 }
 
 // handleResponse passes each batch its part of the response. It runs on the connection's reading goroutine.
@@ -542,7 +555,7 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 			it.pp.handleResult(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
 		}
 	}
-	s.finished()
+	s.settled()
 }
 
 func resultOf(part *kmsg.ProduceResponseTopicPartition) producerResult {

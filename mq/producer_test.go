@@ -405,6 +405,51 @@ func TestProducerCallbackEnds(t *testing.T) {
 	})
 }
 
+// TestProducerAwaitCallbacks sends three records, one by one, while the callback of an earlier one runs.
+func TestProducerAwaitCallbacks(t *testing.T) {
+	for await, want := range map[bool]struct{ during, after int }{false: {4, 4}, true: {1, 2}} {
+		bubble(t, func(t *testing.T) {
+			f := newFakeCluster(t, 1)
+			f.topic("t", 1)
+			p, err := f.connect().NewProducer(ProducerConfig{InFlightMax: 1, AwaitCallbacks: await})
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+			defer cancel()
+			running, release := context.WithCancel(ctx)
+			defer release()
+			for _, value := range []string{"a", "b", "c", "d"} {
+				require.NoError(t, p.Send(ctx, &Record{Topic: "t", Value: []byte(value)}, func(*Record, error) { <-running.Done() }))
+				synctest.Wait()
+			}
+			require.Equal(t, want.during, f.requests("Produce"))
+			release()
+			require.NoError(t, p.Flush(ctx))
+			require.Equal(t, want.after, f.requests("Produce"))
+			require.Equal(t, []string{"a", "b", "c", "d"}, f.values("t", 0))
+		})
+	}
+}
+
+// A request whose connection breaks gives its slot back too.
+func TestProducerAwaitCallbacksAfterLostResponse(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.topic("t", 1)
+		lost := false
+		f.hook = func(_ int32, req kmsg.Request) (act fakeAction) {
+			if _, ok := req.(*kmsg.ProduceRequest); ok && !lost {
+				lost, act.lose = true, true
+			}
+			return act
+		}
+		p, err := f.connect().NewProducer(ProducerConfig{InFlightMax: 1, AwaitCallbacks: true})
+		require.NoError(t, err)
+		require.NoError(t, p.SendSync(t.Context(), &Record{Topic: "t", Value: []byte("a")}))
+		require.Equal(t, 2, f.requests("Produce"))
+		require.Equal(t, []string{"a"}, f.values("t", 0))
+	})
+}
+
 // TestProducerDeliveryTimeout times out two records. Only the one that was sent has an unknown outcome.
 func TestProducerDeliveryTimeout(t *testing.T) {
 	bubble(t, func(t *testing.T) {

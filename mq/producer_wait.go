@@ -153,11 +153,11 @@ type producerFinisher struct {
 	}
 }
 
-// finished is a batch whose callbacks are due, or a barrier to close once all earlier callbacks have run.
+// finished is a batch whose callbacks are due, or a barrier to call once all earlier callbacks have run.
 type finished struct {
 	b       *producerBatch
 	next    int // index of the next entry
-	barrier chan struct{}
+	barrier func()
 }
 
 func (f *producerFinisher) init(p *Producer) {
@@ -216,7 +216,7 @@ func (f *producerFinisher) run() {
 		for ; len(queue) > 0; queue = queue[1:] {
 			item := &queue[0]
 			if item.barrier != nil {
-				close(item.barrier)
+				item.barrier()
 				continue
 			}
 			for item.next < len(item.b.entries) {
@@ -239,7 +239,7 @@ func (f *producerFinisher) barrier(ctx context.Context) error {
 		return nil
 	}
 	reached := make(chan struct{})
-	f.mu.queue = append(f.mu.queue, finished{barrier: reached})
+	f.mu.queue = append(f.mu.queue, finished{barrier: func() { close(reached) }})
 	f.mu.Unlock()
 	select {
 	case <-reached:

@@ -57,8 +57,10 @@ func (b *backend) openTopics() (err error) {
 	}
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
 	// A record that timed out while a later one was written would break the order when its client sends both again.
-	// Fewer requests in flight make larger batches of the single messages that devices send.
-	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, InFlightMax: 2, DisableHooks: true})
+	// Devices send single messages. What comes while a request and its acknowledgements are under way forms one batch.
+	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{
+		BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, InFlightMax: 1, AwaitCallbacks: true, DisableHooks: true,
+	})
 	if err != nil {
 		return err
 	}
