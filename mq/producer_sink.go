@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -303,6 +304,9 @@ func (s *producerSink) startLocked() {
 		s.p.wg.Go(func() {
 			var spare []*producerPartition
 			for range more {
+				if s.p.cfg.AwaitCallbacks { // what the callbacks have set off may join the batch
+					nowait.Gather()
+				}
 				spare = s.drain(spare)
 			}
 		})
