@@ -22,7 +22,7 @@ var layers = map[string][]string{
 	"zk":                          {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
 	"zk/recipes":                  {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                   {"internal/testtools/inject", "internal/base/memnet", "zk/internal/intercept", "zk/internal/jute", "internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/base/memnet", "internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
+	"mq":                          {"internal/base/memnet", "internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
 	"mq/mqtest":                   {"internal/testtools/inject", "internal/base/memnet", "mq/internal/backend", "mq/internal/group", "mq/internal/intercept", "mq/internal/kerr", "mq/internal/relay", "internal/testtools/testwatch", "mq", "mq/mqtt", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/cut", "mq/internal/manage", "mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
