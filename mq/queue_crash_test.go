@@ -161,6 +161,7 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 				s.breakConnection()
 			}
 			<-ctx.Done()
+			t.pass(time.Millisecond) // until the other sessions have ended too, as they do with a process
 			return nil
 		})
 		require.Equal(t, []int{1, 1, 2}, starts)
