@@ -103,6 +103,7 @@ func TestSnapshotToLearner(t *testing.T) {
 			away = e.IDs()[1]
 		}
 		e.Kill(away)
+		synctest.Wait() // until the client knows, if that was its server
 		const writes = 20_000
 		done := make(chan error, writes)
 		for i := range writes {
