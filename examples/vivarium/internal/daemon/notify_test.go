@@ -61,7 +61,8 @@ func TestNotify(t *testing.T) {
 		require.Regexp(t, `STATUS=.*serves .*127\.0\.0\.1:\d+`, strings.Join(hearUntil(t, l, "WATCHDOG=1"), "\n"))
 		hearUntil(t, l, "WATCHDOG=1")
 		stop()
-		require.Equal(t, "STOPPING=1\nSTATUS=stopping", hearUntil(t, l, "STOPPING=1")[0])
+		told := hearUntil(t, l, "STOPPING=1") // keep-alives may still be in the socket
+		require.Equal(t, "STOPPING=1\nSTATUS=stopping", told[len(told)-1])
 		require.Zero(t, <-ended)
 		require.Equal(t, 1, strings.Count(out.String(), "\n"), &out)
 	}
