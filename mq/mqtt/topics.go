@@ -115,15 +115,10 @@ func (b *backend) createTopic(ctx context.Context, topic string) error {
 		spec.Partitions = 1
 		spec.Configs["cleanup.policy"], spec.Configs["segment.bytes"] = "compact", strconv.Itoa(16<<20)
 	}
-	cluster, err := b.kafka.Cluster(ctx)
-	if err != nil {
+	// Brokers may be missing at the moment of the creation, whatever the gateway has seen before: see widenTopics.
+	_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl()...)
+	if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 		return err
-	}
-	if len(cluster.Brokers) < usualReplicas { // the others may not have started yet: see widenTopics
-		_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl()...)
-		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return err
-		}
 	}
 	if err := b.kafka.CreateTopic(ctx, spec); !errors.Is(err, mq.ErrTopicAlreadyExists) {
 		return err
