@@ -123,10 +123,11 @@ part_mutants() {
   done
 }
 
+# .ci/run fuzzes every other package. The seeds of all targets are among the tests.
 part_fuzz() {
-  local dir
+  local dir i=$pick
   for dir in $(git grep -l '^func Fuzz' -- '*_test.go' ':!internal/interop' ':!internal/bench' | xargs -n 1 dirname | sort -u); do
-    fuzz "$dir"
+    if $full || ((++i % 2)); then fuzz "$dir"; else echo "skip fuzzing $dir: left to other commits and .ci/full"; fi
   done
 }
 
