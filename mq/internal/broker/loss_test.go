@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -351,8 +352,10 @@ func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 		require.NoError(t, vfs.WriteFile(s.c.mu.brokers[bad].disk, dir+"/meta", []byte("damaged")))
 		s.start(s.order...)
 		eventually(t, s.ctx, "it is marked", func() bool {
-			return slices.Contains(s.c.Broker(s.c.Controller()).view.Image().Partition("t", 0).State.Offline, bad)
+			b := s.c.Broker(s.c.Controller())
+			return b != nil && slices.Contains(b.view.Image().Partition("t", 0).State.Offline, bad)
 		})
+		synctest.Wait() // until every broker has seen the mark and the others' registrations
 		require.Equal(t, 1, s.count("vivarium elect -type unclean t 0"))
 		s.electUnclean("t", 0)
 		s.stop(bad)
