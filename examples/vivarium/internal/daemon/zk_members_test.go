@@ -98,8 +98,8 @@ func TestServerAloneInItsFile(t *testing.T) {
 	require.NoError(t, os.Chmod(filepath.Dir(file), 0o777)) //nolint:gosec // as volumes are
 	p := startProcess(t, "zk", "-config", file)
 	p.ready(t)
-	require.Contains(t, p.log.String(), "everybody may replace what is in dataDir")
 	require.Zero(t, p.end(t, syscall.SIGTERM), p.log)
+	require.Contains(t, p.log.String(), "everybody may replace what is in dataDir")
 }
 
 // An empty dynamicConfigFile does not prove that the server was always alone.
