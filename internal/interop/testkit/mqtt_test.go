@@ -23,7 +23,8 @@ func awaitToken(t *testing.T, token paho.Token) {
 	require.NoError(t, token.Error())
 }
 
-// connectPaho connects Paho's client, with a session that lasts, and returns a function that waits for its next message.
+// connectPaho connects Paho's client, with a session that lasts, and returns a function that waits for its next
+// message.
 func connectPaho(t *testing.T, c *mqtest.Cluster, address string, options *paho.ClientOptions) (paho.Client, func() string) {
 	messages := make(chan string, 16)
 	client := paho.NewClient(options.AddBroker("tcp://" + address).SetCleanSession(false).SetAutoReconnect(false).
