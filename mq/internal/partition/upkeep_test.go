@@ -187,20 +187,25 @@ func TestRetentionOfOneSegment(t *testing.T) {
 
 // TestRetentionWithMicroseconds: one record whose time is in microseconds does not keep what follows for ever.
 func TestRetentionWithMicroseconds(t *testing.T) {
-	b := newBench(t, vfs.NewMem(), nil).lead(0)
-	now := time.Now().UnixMilli()
-	b.add(0, plain(1, 200, now*1000))
-	for range 30 {
-		b.add(0, plain(2, 200, now))
+	for _, earlierRelease := range []bool{false, true} {
+		b := newBench(t, vfs.NewMem(), nil).lead(0)
+		now := time.Now().UnixMilli()
+		b.add(0, plain(1, 200, now*1000))
+		for range 30 {
+			b.add(0, plain(2, 200, now))
+		}
+		if earlierRelease {
+			b.ages.Store(noAges()) // it noted no record from the future
+		}
+		require.Greater(t, len(b.log.Load().Segments()), 2)
+		b.Configure(Settings{RetentionMillis: 60_000})
+		start, err := b.ApplyRetention(now, math.MaxInt64)
+		require.NoError(t, err)
+		require.Zero(t, start)
+		start, err = b.ApplyRetention(now+3600_000, math.MaxInt64)
+		require.NoError(t, err)
+		require.Equal(t, b.LEO(), start)
 	}
-	require.Greater(t, len(b.log.Load().Segments()), 2)
-	b.Configure(Settings{RetentionMillis: 60_000})
-	start, err := b.ApplyRetention(now, math.MaxInt64)
-	require.NoError(t, err)
-	require.Zero(t, start)
-	start, err = b.ApplyRetention(now+3600_000, math.MaxInt64)
-	require.NoError(t, err)
-	require.Equal(t, b.LEO(), start)
 }
 
 // TestUnclean: only a run that changed the log and did not close it is unclean.
