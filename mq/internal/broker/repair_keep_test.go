@@ -152,3 +152,38 @@ func TestMarkThatCannotBeOpenedStillCounts(t *testing.T) {
 		require.ErrorContains(t, w.c.Broker(1).Health(), "is damaged")
 	})
 }
+
+// The write that ends a repair can commit late, when its replica is damaged again and heads the queue. It would take the
+// replica off the list in the midst of the next repair, and another one would begin. So no file is set aside under the
+// version of the state that such a write names.
+func TestTurnOfARepairFencesEarlierWrites(t *testing.T) {
+	withRot(t, 3, scrubOften, func(t *testing.T, w rot) {
+		bad := w.order[2]
+		version := func() int32 { return w.c.Broker(w.order[0]).view.Image().Partition("t", 0).Version }
+		var held atomic.Bool
+		w.stop(bad)
+		w.startOn(bad, func(op vfs.Op) error {
+			if op.Kind == vfs.OpRename && filepath.Base(op.Name) == "0" && held.CompareAndSwap(false, true) {
+				return syscall.EAGAIN
+			}
+			return nil
+		})
+		w.whole()
+		w.disk(bad).SetCapacity(1 << 40)
+		total, free, err := vfs.Space(w.disk(bad), "broker")
+		require.NoError(t, err)
+		w.disk(bad).SetCapacity(total - free + 1<<19) // the repair waits for space
+		w.flip(bad, 2)
+		eventually(t, w.ctx, "the replica is listed", func() bool { return slices.Equal(w.state().Damaged, []int32{bad}) })
+		pause(w.ctx, 3*time.Second)
+		listed := version()
+		require.False(t, held.Load())
+
+		w.disk(bad).SetCapacity(-1)
+		eventually(t, w.ctx, "the files are to be set aside", held.Load)
+		pause(w.ctx, 300*time.Millisecond)
+		require.Equal(t, []int32{bad}, w.state().Damaged)
+		require.Greater(t, version(), listed)
+		w.whole()
+	})
+}

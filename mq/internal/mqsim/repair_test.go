@@ -67,7 +67,7 @@ func (b *broker) repair(p *partition) {
 				b.c.check.failf("R19: partition %d: broker %d begins a repair without another leader: %+v", p.n, b.id, s)
 			}
 		}
-		return next, !next.Equal(s)
+		return next, changed || granted
 	}, func() {
 		if _, still := replica.BeginRepair(stateOf(p), b.id, b.repairers(p.n)); granted && still {
 			b.setAside(p, rival)

@@ -40,7 +40,8 @@ func HasTurn(s layout.PartitionState, broker int32, repairs func(broker int32) b
 
 // BeginRepair returns the state of step 2, in which the broker heads the queue: a broker that was skipped must not take
 // the turn away when it returns. False: the broker may not set its files aside, since it is not its turn or no other
-// replica serves the partition.
+// replica serves the partition. The broker writes the state even if it is unchanged: the new version fences a write of
+// step 3 that is still under way from its previous repair.
 func BeginRepair(s layout.PartitionState, broker int32, repairs func(broker int32) bool) (layout.PartitionState, bool) {
 	if s.Leader == layout.NoLeader || s.Pending != "" || !HasTurn(s, broker, repairs) {
 		return s, false

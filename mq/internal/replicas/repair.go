@@ -209,12 +209,11 @@ func (r *repairRound) awaitTurn(d *damage) {
 		d.claim, d.notBefore = 0, time.Now().Add(repairRetry)
 		return
 	}
-	granted := false // by the state as ZooKeeper has it: the image may be from before the replica last joined the ISR
-	_, err := r.session.AmendState(r.ctx, t, d.key.Index, func(s layout.PartitionState) (next layout.PartitionState, changed bool) {
-		next, granted = replica.BeginRepair(s, h.self, repairers(r.img, mp))
-		return next, !next.Equal(s)
-	})
-	if granted && err == nil {
+	// The state as ZooKeeper has it decides: the image may be from before the replica last joined the ISR.
+	granted, _ := r.session.AmendState(r.ctx, t, d.key.Index, func(s layout.PartitionState) (layout.PartitionState, bool) {
+		return replica.BeginRepair(s, h.self, repairers(r.img, mp))
+	}) // the next round tries again
+	if granted != nil {
 		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case run fails
 		h.repairs.mu.Lock()
 		h.repairs.mu.granted = append(h.repairs.mu.granted, d)
