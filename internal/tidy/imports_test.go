@@ -75,6 +75,8 @@ var layers = map[string][]string{
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
 	"mq/typed": {"mq"},
 
+	"mq/internal/field": {},
+
 	"mq/mqtt":                  {"mq", "zk", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/mqtt/internal/session": {"internal/mqtt"},
 
@@ -134,6 +136,7 @@ var pure = []string{
 	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/session",
+	"mq/internal/field",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}
