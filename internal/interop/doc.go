@@ -15,6 +15,7 @@
 //	kafka-go, old sarama   the Go module proxy
 //	Apache Curator         maven and a JVM
 //	Mosquitto              Debian packages mosquitto and mosquitto-clients
+//	RabbitMQ 4.2.5         micromamba, which fetches it from conda-forge
 //	Burrow                 Debian package burrow
 //	kazoo                  python3 with venv, pip
 //	the C client           Debian package libzookeeper-mt-dev, gcc

@@ -1,0 +1,95 @@
+package rabbitmq
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+)
+
+// release is the reference. Distributions have older ones, which behave differently.
+const release = "4.2.5"
+
+// installTimeout bounds one run of micromamba.
+const installTimeout = 5 * time.Minute
+
+// cookie is the secret with which the nodes of this process admit one another.
+var cookie = rand.Text()
+
+// ErrUnavailable is returned when this machine lacks micromamba, or micromamba cannot fetch RabbitMQ.
+var ErrUnavailable = errors.New("unavailable")
+
+// An Installation is the directory that holds RabbitMQ and Erlang.
+type Installation string
+
+// Install returns the installation in the cache. If there is none, micromamba makes it from conda-forge.
+func Install(ctx context.Context) (Installation, error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(cache, "vivarium-interop", "rabbitmq-"+release)
+	complete := filepath.Join(dir, "complete")
+	if _, err := os.Stat(complete); err == nil {
+		return Installation(dir), nil
+	}
+	if err := os.RemoveAll(dir); err != nil { // what an interrupted run has left
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, installTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "micromamba", "create", "-q", "-y", "-p", dir, "-c", "conda-forge", "rabbitmq-server="+release)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("RabbitMQ %s is %w: it needs micromamba and conda-forge: %w: %.500s", release, ErrUnavailable, err, out)
+	}
+	return Installation(dir), os.WriteFile(complete, nil, 0o644)
+}
+
+// A Node is one server. All its ports are on 127.0.0.1.
+type Node struct {
+	Dir              string // an empty directory, for its configuration and data
+	Port             int    // for AMQP
+	STOMPPort        int    // 0: no STOMP
+	DistributionPort int    // for other nodes
+	MapperPort       int    // where the process of [Installation.Mapper] listens; the same for the nodes of a cluster
+	Seed             *Node  // a running node whose cluster this one joins; nil: none
+}
+
+func (n *Node) name() string { return fmt.Sprintf("rabbit%d@localhost", n.DistributionPort) }
+
+// Mapper returns the command that runs epmd, Erlang's port mapper, in the foreground. It must listen before a node
+// starts.
+func (in Installation) Mapper(port int) []string {
+	return []string{filepath.Join(string(in), "bin", "epmd"), "-address", "127.0.0.1", "-port", fmt.Sprint(port)}
+}
+
+// Server writes a node's configuration, and returns the command that runs it. The process becomes Erlang's virtual
+// machine, so killing it leaves nothing behind. The user is guest, and so is the password.
+func (in Installation) Server(n Node) ([]string, error) {
+	config, plugins := fmt.Sprintf("listeners.tcp.1 = 127.0.0.1:%d\n", n.Port), "[].\n"
+	if n.STOMPPort != 0 {
+		config, plugins = config+fmt.Sprintf("stomp.listeners.tcp.1 = 127.0.0.1:%d\n", n.STOMPPort), "[rabbitmq_stomp].\n"
+	}
+	if n.Seed != nil {
+		config += fmt.Sprintf("cluster_formation.peer_discovery_backend = classic_config\n"+
+			"cluster_formation.classic_config.nodes.1 = %s\ncluster_formation.classic_config.nodes.2 = %s\n", n.Seed.name(), n.name())
+	}
+	file := func(name string) string { return filepath.Join(n.Dir, name) }
+	err := errors.Join(os.WriteFile(file("rabbitmq.conf"), []byte(config), 0o600), os.WriteFile(file("plugins"), []byte(plugins), 0o600))
+	return []string{
+		"env", "-i", "LANG=C.UTF-8", "HOME=" + n.Dir, "PATH=" + filepath.Join(string(in), "bin") + ":/usr/bin:/bin",
+		// These flags also reach the short-lived machines that RabbitMQ starts. Idle schedulers do not spin.
+		"ERL_AFLAGS=-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none",
+		fmt.Sprint("ERL_EPMD_PORT=", n.MapperPort), "ERL_EPMD_ADDRESS=127.0.0.1",
+		fmt.Sprint("RABBITMQ_DIST_PORT=", n.DistributionPort), "RABBITMQ_NODENAME=" + n.name(),
+		"RABBITMQ_ERLANG_COOKIE=" + cookie,
+		"RABBITMQ_CONFIG_FILE=" + file("rabbitmq.conf"), "RABBITMQ_ENABLED_PLUGINS_FILE=" + file("plugins"),
+		"RABBITMQ_MNESIA_BASE=" + file("data"), "RABBITMQ_LOG_BASE=" + file("log"), "RABBITMQ_LOGS=-",
+		"RUNNING_UNDER_SYSTEMD=true", // the script then replaces itself with the machine
+		"sh", "-c", `exec "$0" >&2`, filepath.Join(string(in), "lib", "rabbitmq", "sbin", "rabbitmq-server"),
+	}, err
+}
