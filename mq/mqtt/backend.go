@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -68,23 +69,23 @@ func newBackend(g *Gateway) *backend {
 	return b
 }
 
-// open connects and loads. The caller closes the backend, also after an error.
-func (b *backend) open() error {
+// Open connects and loads. The caller closes the backend, also after an error.
+func (b *backend) Open() error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
-	client, err := b.cfg.connectZookeeper(ctx)
+	client, err := b.cfg.cluster().ConnectZookeeper(ctx)
 	if err != nil {
 		return err
 	}
-	b.store.zk, b.store.root, b.store.wanted = client, "/"+b.cfg.Name, b.cfg.ACL
-	b.wg.Go(b.watchSession)
-	if err := b.store.prepare(ctx); err != nil {
+	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
+	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
+	if err := b.store.Prepare(ctx, clientsDir, fencesDir, sessionsDir, sharesDir, routesDir); err != nil {
 		return err
 	}
-	if err := client.AddWatch(ctx, b.store.path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
+	if err := client.AddWatch(ctx, b.store.Path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
 		return err
 	}
-	if b.kafka, err = b.cfg.connectKafka(ctx); err != nil {
+	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
 		return err
 	}
 	if err := b.openTopics(); err != nil {
@@ -93,35 +94,25 @@ func (b *backend) open() error {
 	b.wg.Go(b.watchTopics)
 	b.wg.Go(b.saveSessions)
 	b.wg.Go(b.checkFences)
-	b.wg.Go(b.guardZnodes)
+	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log) })
 	return startSweeper(b)
 }
 
-// close does not wait for the goroutines in b.wg.
-func (b *backend) close() {
+// Context ends when the backend has failed.
+func (b *backend) Context() context.Context { return b.ctx }
+
+// Wait returns when the goroutines of a closed backend have ended.
+func (b *backend) Wait() { b.wg.Wait() }
+
+// Close does not wait for the goroutines in b.wg.
+func (b *backend) Close() {
 	b.cancel(mq.ErrClosed)
 	b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway has left its cluster"})
 	if b.kafka != nil {
 		_ = b.kafka.Close() // also closes the producer, whose records were not acknowledged
 	}
-	if b.store.zk != nil {
-		_ = b.store.zk.Close() // otherwise the session expires
-	}
-}
-
-// watchSession ends the backend when its ZooKeeper session has ended, or must have for all that the gateway can tell.
-func (b *backend) watchSession() {
-	client := b.store.zk
-	for b.ctx.Err() == nil {
-		select {
-		case <-client.WhileConnected().Done():
-		case <-b.ctx.Done():
-		}
-		for lost := time.Now(); retry.Sleep(b.ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected; {
-			if client.State().Final() || time.Since(lost) > client.SessionTimeout() {
-				b.cancel(errors.New("the ZooKeeper session is lost"))
-			}
-		}
+	if b.store.Client != nil {
+		_ = b.store.Client.Close() // otherwise the session expires
 	}
 }
 
@@ -129,7 +120,7 @@ func (b *backend) health() error {
 	if b.ctx.Err() != nil {
 		return context.Cause(b.ctx)
 	}
-	if b.store.zk.State() != zk.StateConnected {
+	if b.store.Client.State() != zk.StateConnected {
 		return errors.New("the connection to ZooKeeper is lost")
 	}
 	b.mu.Lock()
@@ -142,7 +133,7 @@ func (b *backend) add(c *conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case b.mu.draining || b.g.open.Err() != nil:
+	case b.mu.draining || b.g.server.Open().Err() != nil:
 		return mq.ErrClosed
 	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
 		return refusal(packet.QuotaExceeded, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
@@ -230,7 +221,7 @@ func (b *backend) checkFences() {
 			return
 		}
 		holders := slices.DeleteFunc(b.conns(), func(c *conn) bool { return !c.lock.held.Load() })
-		fences, err := b.store.children(b.ctx, fencesDir)
+		fences, err := b.store.Children(b.ctx, fencesDir)
 		if err != nil {
 			b.cancel(err)
 			return

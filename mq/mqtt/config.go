@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"net"
 	"regexp"
 	"slices"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -119,10 +119,7 @@ const (
 	Subscribe
 )
 
-var (
-	validName  = regexp.MustCompile(`^[a-zA-Z0-9_-]{1,100}$`)
-	validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
-)
+var validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
 
 // Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
 // program can check its settings before it starts one.
@@ -133,99 +130,32 @@ func (c Config) Validate() error {
 
 // withDefaults fills in what is zero, and reports what Validate does.
 func (c Config) withDefaults() (Config, error) {
-	errs := c.checkListener()
-	for _, limit := range []struct {
-		name                  string
-		value                 *int
-		fallback, least, most int
-	}{
-		{"PacketBytesMax", &c.PacketBytesMax, 1 << 20, 1024, 8_000_000},
-		{"ConnectionsMax", &c.ConnectionsMax, min(100_000, descriptors.Limit()/2), 1, math.MaxInt32},
-		{"SessionsMax", &c.SessionsMax, 100_000, 1, math.MaxInt32},
-		{"SubscriptionsMax", &c.SubscriptionsMax, 1000, 1, 1 << 23},
-		{"SharedSubscriptionsMax", &c.SharedSubscriptionsMax, 100, 1, math.MaxInt32},
-		{"InFlightMax", &c.InFlightMax, 100, 1, 1000},
-		{"RetainedBytesMax", &c.RetainedBytesMax, 256 << 20, 1, math.MaxInt / 4},
-	} {
-		if *limit.value = cmp.Or(*limit.value, limit.fallback); *limit.value < limit.least || *limit.value > limit.most {
-			errs = append(errs, fmt.Errorf("mqtt: Config.%s is %d, want %d to %d", limit.name, *limit.value, limit.least, limit.most))
-		}
-	}
+	errs := []error{c.endpoint().Check(), gateway.FillLimits("mqtt", []gateway.Limit{
+		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: 1 << 20, Least: 1024, Most: 8_000_000},
+		{Name: "ConnectionsMax", Value: &c.ConnectionsMax, Default: min(100_000, descriptors.Limit()/2), Least: 1, Most: math.MaxInt32},
+		{Name: "SessionsMax", Value: &c.SessionsMax, Default: 100_000, Least: 1, Most: math.MaxInt32},
+		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 1000, Least: 1, Most: 1 << 23},
+		{Name: "SharedSubscriptionsMax", Value: &c.SharedSubscriptionsMax, Default: 100, Least: 1, Most: math.MaxInt32},
+		{Name: "InFlightMax", Value: &c.InFlightMax, Default: 100, Least: 1, Most: 1000},
+		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: 256 << 20, Least: 1, Most: math.MaxInt / 4},
+	})}
 	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
 		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
 	}
 	if c.KeepAliveMax != 0 && (c.KeepAliveMax < time.Second || c.KeepAliveMax > math.MaxUint16*time.Second) {
 		errs = append(errs, fmt.Errorf("mqtt: Config.KeepAliveMax is %v, want 1 to 65,535 seconds", c.KeepAliveMax))
 	}
-	if c.Name = cmp.Or(c.Name, "mqtt"); !validName.MatchString(c.Name) {
-		errs = append(errs, fmt.Errorf("mqtt: Config.Name is %q, want up to 100 letters, digits, - and _", c.Name))
-	}
+	c.Name = cmp.Or(c.Name, "mqtt")
+	errs = append(errs, gateway.CheckName("mqtt", c.Name))
 	c.Routes = slices.Clone(c.Routes)
 	for i, route := range c.Routes {
 		if err := c.checkRoute(route); err != nil {
 			errs = append(errs, fmt.Errorf("mqtt: Config.Routes[%d]: %w", i, err))
 		}
 	}
-	if c.Network == nil {
-		c.Network = &struct {
-			net.Dialer
-			net.ListenConfig
-		}{}
-	}
-	if len(c.ACL) == 0 && (len(c.Zookeeper.Auth) > 0 || c.Zookeeper.SASL != nil) {
-		c.ACL = []zk.ACL{zk.AuthACL(zk.PermAll)}
-	}
+	c.ACL = c.cluster().ACL(c.ACL)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c, errors.Join(errs...)
-}
-
-func (c *Config) checkListener() (errs []error) {
-	if c.Address == "" && (c.TLS != nil || c.Network != nil) {
-		errs = append(errs, errors.New("mqtt: Config.TLS and Config.Network need an Address"))
-	}
-	if t := c.TLS; t != nil && len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil {
-		errs = append(errs, errors.New("mqtt: Config.TLS has no certificate"))
-	}
-	if c.Address == "" || c.Network != nil { // only its listener tells where another network leads
-		return errs
-	}
-	if host, _, err := net.SplitHostPort(c.Address); err != nil {
-		errs = append(errs, fmt.Errorf("mqtt: Config.Address: %w", err))
-	} else if !c.admits(isLoopbackHost(host), c.TLS != nil) {
-		errs = append(errs, c.insecure())
-	}
-	return errs
-}
-
-// admits is the rule for addresses and connections beyond this machine.
-func (c *Config) admits(local, encrypted bool) bool {
-	return local || c.AllowInsecure || encrypted && c.Authenticate != nil
-}
-
-func (c *Config) insecure() error {
-	return fmt.Errorf("mqtt: Config.Address %q is reachable from other machines, which needs TLS and Authenticate, or AllowInsecure", c.Address)
-}
-
-func (c *Config) checkCluster() error {
-	var errs []error
-	if c.Cluster != nil && c.Node != nil {
-		errs = append(errs, errors.New("mqtt: Config has both Cluster and Node"))
-	}
-	if c.Cluster == nil && c.Node == nil && len(c.Kafka.Seeds) == 0 {
-		errs = append(errs, errors.New("mqtt: Config needs Cluster, Node or Kafka.Seeds"))
-	}
-	if len(c.Zookeeper.Servers) == 0 && c.Node == nil && (c.Cluster == nil || c.Cluster.Ensemble() == nil) {
-		errs = append(errs, errors.New("mqtt: Config needs Zookeeper.Servers, unless Node or Cluster has the ensemble"))
-	}
-	for _, entry := range c.Zookeeper.Servers {
-		if _, _, err := zk.ParseConnectString(entry); err != nil {
-			errs = append(errs, fmt.Errorf("mqtt: Config.Zookeeper.Servers: %w", err))
-		}
-	}
-	if c.Zookeeper.Session != nil || c.Zookeeper.ReadOnly {
-		errs = append(errs, errors.New("mqtt: Config.Zookeeper cannot have Session or ReadOnly"))
-	}
-	return errors.Join(errs...)
 }
 
 func (c *Config) checkRoute(route Route) error {
@@ -256,30 +186,13 @@ func (c *Config) topics() []string {
 	return topics
 }
 
-func (c *Config) connectKafka(ctx context.Context) (*mq.Client, error) {
-	cfg := c.Kafka
-	cfg.ClientID = cmp.Or(cfg.ClientID, c.Name+"-gateway")
-	switch {
-	case c.Cluster != nil:
-		return c.Cluster.ConnectWith(ctx, cfg)
-	case c.Node != nil:
-		return c.Node.ConnectWith(ctx, cfg)
+func (c *Config) endpoint() gateway.Endpoint {
+	return gateway.Endpoint{
+		Package: "mqtt", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
+		HasLogins: c.Authenticate != nil, Logins: "Authenticate",
 	}
-	return mq.Connect(ctx, cfg)
 }
 
-func (c *Config) connectZookeeper(ctx context.Context) (*zk.Client, error) {
-	cfg := c.Zookeeper
-	if len(cfg.Servers) == 0 {
-		var own zk.ClientConfig
-		if c.Node != nil {
-			own = c.Node.ZookeeperConfig()
-		} else {
-			own = c.Cluster.Ensemble().ClientConfig()
-		}
-		if cfg.Servers = own.Servers; cfg.Network == nil {
-			cfg.Network = own.Network
-		}
-	}
-	return zk.Connect(ctx, cfg)
+func (c *Config) cluster() gateway.Cluster {
+	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper}
 }

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"io"
 	"math"
 	"net"
 	"os"
@@ -13,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -20,8 +20,6 @@ import (
 const (
 	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
 	writeBytes = 32 << 10
-	// farewellTimeout is how long the last packets of a connection may take.
-	farewellTimeout = time.Second
 	// unreadTimeout is how long a client may send without reading the replies.
 	unreadTimeout = time.Minute
 )
@@ -241,7 +239,7 @@ func (c *conn) stopLocked(reason error) {
 		p := &packet.Disconnect{Code: e.Code}
 		c.mu.farewell = appendExplained(p, &p.Properties, e.Text, c.limits)
 	}
-	_ = c.socket.SetDeadline(time.Now().Add(farewellTimeout)) // reading ends even if the writer is stuck in a hook
+	_ = c.socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // reading ends even if the writer is stuck in a hook
 	c.startWriterLocked()
 }
 
@@ -331,7 +329,7 @@ func (c *conn) write() {
 		if !broken && len(out) > 0 {
 			_, err := c.socket.Write(out)
 			if broken = err != nil; broken { // reading goes on for a moment, since a DISCONNECT may have come
-				time.AfterFunc(farewellTimeout, func() { c.stop(err) })
+				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(err) })
 			}
 		}
 		c.mu.Lock()
@@ -346,17 +344,14 @@ func (c *conn) write() {
 	}
 }
 
-// close sends the farewell, if there is one, and closes the socket. Closing a TCP connection with unread input resets
-// it, and a client that is still writing would fail before it reads why. So that input is discarded for a moment.
+// close sends the farewell, if there is one, and closes the socket.
 func (c *conn) close(farewell []byte, unread bool) {
-	defer hangUp(c.socket)
+	defer gateway.HangUp(c.socket)
 	if farewell == nil {
 		return
 	}
-	_, err := c.socket.Write(farewell)
-	if half, ok := c.socket.(interface{ CloseWrite() error }); ok && unread && err == nil && half.CloseWrite() == nil {
-		_ = c.socket.SetReadDeadline(time.Now().Add(farewellTimeout)) // if it fails, so does the read
-		_, _ = io.Copy(io.Discard, c.socket)
+	if _, err := c.socket.Write(farewell); err == nil && unread {
+		gateway.Linger(c.socket)
 	}
 }
 
@@ -493,7 +488,7 @@ func (c *conn) leave() {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
 	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
-	if ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
+	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
 		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
 	}
 }

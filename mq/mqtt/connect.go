@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
@@ -30,30 +31,31 @@ func (c *Config) limitExpiry(seconds uint32) uint32 {
 	return uint32(min(int64(seconds), int64(c.SessionExpiryMax/time.Second)))
 }
 
-// connect reads a new connection's CONNECT, and responds to it. It returns nil if it has closed the connection. from is
-// nil if the socket tells its origin.
-func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
+// connect reads a new connection's CONNECT, and responds to it. It returns the function that serves the client, or nil
+// if it has closed the connection.
+func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
+	socket := guest.Socket
 	c := &conn{socket: socket, changed: make(chan struct{}, 1)}
 	c.nowait, _ = nowait.New(socket)
 	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
-	p, err := g.login(c, guest, from)
-	if !guest.finish() && err == nil {
+	p, err := g.login(c, guest)
+	if !guest.Finish() && err == nil {
 		err = net.ErrClosed
 	}
-	ctx, cancel := context.WithTimeout(g.open, stepTimeout)
+	ctx, cancel := context.WithTimeout(g.server.Open(), stepTimeout)
 	defer cancel()
 	if err == nil {
-		if c.b, err = g.awaitBackend(ctx); err != nil {
+		if c.b, err = g.backends.Await(ctx); err != nil {
 			err = refusal(packet.ServerUnavailable, "the gateway is not connected to its cluster")
 		}
 	}
 	if err != nil {
-		defer guest.leave()
+		defer guest.Leave()
 		g.refuse(c, err)
 		return nil
 	}
-	guest.leave()
+	guest.Leave()
 	c.lock = c.b.store.newLock(znodeName(c.info.ID))
 	if g.cfg.Authenticate != nil {
 		c.lock.owner = znodeName(c.info.User)
@@ -72,12 +74,12 @@ func (g *Gateway) connect(socket net.Conn, guest *guest, from *origin) *conn {
 		return nil
 	}
 	g.counts.connections.Add(1)
-	return c
+	return c.run
 }
 
 // refuse closes a connection that has no session, after a CONNACK if the error is one for the client.
 func (g *Gateway) refuse(c *conn, err error) {
-	defer hangUp(c.socket)
+	defer gateway.HangUp(c.socket)
 	e, ok := errors.AsType[*packet.Error](err)
 	if !ok {
 		g.log.Debug("an MQTT connection has ended before its login", "address", c.info.Address, "err", err)
@@ -95,25 +97,23 @@ func (g *Gateway) refuse(c *conn, err error) {
 		}
 	}
 	c.limits.Version = c.reader.Version
-	_ = c.socket.SetWriteDeadline(time.Now().Add(farewellTimeout))
+	_ = c.socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout))
 	_, _ = c.socket.Write(appendExplained(p, &p.Properties, e.Text, c.limits)) // the client may have gone
 }
 
 // login reads the CONNECT and decides whether the client may connect.
-func (g *Gateway) login(c *conn, guest *guest, from *origin) (*packet.Connect, error) {
-	if from == nil {
-		found, err := originOf(guest.ctx, c.socket)
-		if from = &found; err != nil {
-			g.log.Info("the TLS handshake of an MQTT client has failed", "address", found.address, "err", err)
-			return nil, err
-		}
+func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) {
+	from, err := guest.Origin()
+	if err != nil {
+		g.log.Info("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
+		return nil, err
 	}
-	c.info = ClientInfo{Address: from.address, Gateway: g.name, Since: time.Now()}
+	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}
 	first, err := c.reader.Read()
 	if err != nil {
 		return nil, err
 	}
-	guest.spoke()
+	guest.Spoke()
 	p := first.(*packet.Connect) // the reader takes no other
 	props := &p.Properties
 	c.keepAlive = time.Duration(p.KeepAlive) * time.Second
@@ -125,7 +125,7 @@ func (g *Gateway) login(c *conn, guest *guest, from *origin) (*packet.Connect, e
 		PacketBytesMax: int(min(cmp.Or(props.MaximumPacketSize, packet.SizeMax), packet.SizeMax)), AliasesMax: int(props.TopicAliasMaximum),
 	}
 	switch {
-	case !g.cfg.admits(from.local, from.tls != nil):
+	case !g.cfg.endpoint().Admits(from):
 		return nil, refusal(packet.NotAuthorized, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	case len(p.ClientID) > clientIDBytesMax:
 		return nil, refusal(packet.ClientIdentifierNotValid, "the client id has more than %d bytes", clientIDBytesMax)
@@ -138,8 +138,8 @@ func (g *Gateway) login(c *conn, guest *guest, from *origin) (*packet.Connect, e
 	}
 	c.sender = []byte(c.info.ID)
 	if g.cfg.Authenticate != nil {
-		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.tls, Address: from.address}
-		if err := g.cfg.Authenticate(guest.ctx, &login); err != nil {
+		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.TLS, Address: from.Address}
+		if err := g.cfg.Authenticate(guest.Context, &login); err != nil {
 			return nil, errors.Join(refusal(packet.NotAuthorized, "the login is refused"), err)
 		}
 		c.info.User = login.User
@@ -245,7 +245,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 		return state, present, err
 	}
 	if stored && !known {
-		count, err := c.b.store.count(ctx, sessionsDir)
+		count, err := c.b.store.Count(ctx, sessionsDir)
 		if err != nil {
 			return nil, false, err
 		}
@@ -300,7 +300,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
 			topic := topicOf(s.Log)
 			info, err := b.kafka.DescribeTopic(ctx, topic)
-			if ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
+			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
 				return nil, err
 			}
 			if topics[s.Log] = ""; err == nil && logName(info) == s.Log {

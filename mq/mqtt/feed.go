@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -94,12 +95,12 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, e
 // agreeOnOrigin stores a topic's ends unless a gateway has done so before, and returns what is stored. That is where
 // subscriptions begin that are older than the topic's route, or were last served by a gateway without it.
 func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.Offsets) (origin session.Offsets, _ error) {
-	path := b.store.path(routesDir, topic)
+	path := b.store.Path(routesDir, topic)
 	data, _ := json.Marshal(ends) // cannot fail for this type
-	if _, err := b.store.do(ctx, zk.CreateOp(path, data, zk.Persistent, b.store.acl()...)); ignore(err, zk.ErrNodeExists) != nil {
+	if _, err := b.store.Do(ctx, zk.CreateOp(path, data, zk.Persistent, b.store.ACL()...)); gateway.Ignore(err, zk.ErrNodeExists) != nil {
 		return nil, err
 	}
-	stored, err := b.store.do(ctx, zk.GetOp(path))
+	stored, err := b.store.Do(ctx, zk.GetOp(path))
 	if err == nil {
 		err = json.Unmarshal(stored.Data, &origin)
 	}

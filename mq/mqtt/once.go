@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
@@ -49,7 +50,7 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.T
 		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
 		// A deleted partition has taken the record with it. One that the gateway reads is missing only for the moment.
 		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || ctx.Err() != nil || stored.Partition < b.partitions(stored.Topic) {
-			return ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
+			return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
 		}
 	}
 	r.Partition = mq.DefaultPartitioner(r, b.partitions(r.Topic), 0)

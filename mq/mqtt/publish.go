@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
@@ -47,7 +48,7 @@ func (c *conn) publish(p *packet.Publish) error {
 	ticket, repeated, err := c.admit(pub)
 	switch {
 	case err != nil:
-		return ignore(err, errDraining)
+		return gateway.Ignore(err, errDraining)
 	case repeated && ticket == nil:
 		pub.finish(errRepeated)
 		return nil

@@ -18,6 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -53,7 +54,7 @@ func (b *backend) queueName(id, topic string) string { return b.queuePrefix() + 
 
 // readShare returns a shared subscription's data, and its znode's version.
 func (b *backend) readShare(ctx context.Context, name string) (data shareData, version int32, _ error) {
-	result, err := b.store.do(ctx, zk.GetOp(b.store.path(sharesDir, name)))
+	result, err := b.store.Do(ctx, zk.GetOp(b.store.Path(sharesDir, name)))
 	if err == nil {
 		err = json.Unmarshal(result.Data, &data)
 	}
@@ -64,8 +65,8 @@ func (b *backend) readShare(ctx context.Context, name string) (data shareData, v
 func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (id string, _ error) {
 	name := znodeName(subscription)
 	for {
-		err := l.do(ctx, zk.CreateOp(b.store.path(sharesDir, name, l.name), nil, zk.Persistent, b.store.acl()...))
-		if ignore(err, zk.ErrNodeExists) == nil {
+		err := l.do(ctx, zk.CreateOp(b.store.Path(sharesDir, name, l.name), nil, zk.Persistent, b.store.ACL()...))
+		if gateway.Ignore(err, zk.ErrNodeExists) == nil {
 			break
 		}
 		if errors.Is(err, zk.ErrNoNode) {
@@ -93,7 +94,7 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 			states[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = mq.ShareState{Start: max(offset, 0)}
 		}
 		// A queue has receivers only after another gateway has done the same.
-		if _, err := b.kafka.SetShareStates(ctx, b.queueName(data.ID, topic), states); ignore(err, mq.ErrNonEmptyGroup) != nil {
+		if _, err := b.kafka.SetShareStates(ctx, b.queueName(data.ID, topic), states); gateway.Ignore(err, mq.ErrNonEmptyGroup) != nil {
 			return "", err
 		}
 	}
@@ -101,11 +102,11 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 		return data.ID, nil
 	}
 	encoded, _ := json.Marshal(data) // cannot fail for these types
-	return data.ID, l.do(ctx, zk.SetOp(b.store.path(sharesDir, name), encoded, zk.AnyVersion))
+	return data.ID, l.do(ctx, zk.SetOp(b.store.Path(sharesDir, name), encoded, zk.AnyVersion))
 }
 
 func (b *backend) createShare(ctx context.Context, name, subscription string) error {
-	count, err := b.store.count(ctx, sharesDir)
+	count, err := b.store.Count(ctx, sharesDir)
 	if err != nil {
 		return err
 	}
@@ -113,23 +114,23 @@ func (b *backend) createShare(ctx context.Context, name, subscription string) er
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
 	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), b.feed.start()}) // cannot fail for these types
-	_, err = b.store.do(ctx, zk.CreateOp(b.store.path(sharesDir, name), encoded, zk.Persistent, b.store.acl()...))
-	return ignore(err, zk.ErrNodeExists)
+	_, err = b.store.Do(ctx, zk.CreateOp(b.store.Path(sharesDir, name), encoded, zk.Persistent, b.store.ACL()...))
+	return gateway.Ignore(err, zk.ErrNodeExists)
 }
 
 // leaveShare stores that a session no longer has a shared subscription, and ends that if no other session has it.
 func (b *backend) leaveShare(ctx context.Context, l *lock, subscription string) error {
-	path := b.store.path(sharesDir, znodeName(subscription))
-	if err := l.do(ctx, zk.DeleteOp(path+"/"+l.name, zk.AnyVersion)); ignore(err, zk.ErrNoNode) != nil {
+	path := b.store.Path(sharesDir, znodeName(subscription))
+	if err := l.do(ctx, zk.DeleteOp(path+"/"+l.name, zk.AnyVersion)); gateway.Ignore(err, zk.ErrNoNode) != nil {
 		return err
 	}
-	_, err := b.store.do(ctx, zk.DeleteOp(path, zk.AnyVersion))
-	return ignore(err, zk.ErrNoNode, zk.ErrNotEmpty)
+	_, err := b.store.Do(ctx, zk.DeleteOp(path, zk.AnyVersion))
+	return gateway.Ignore(err, zk.ErrNoNode, zk.ErrNotEmpty)
 }
 
 // sweepShares deletes the shared subscriptions without a session, and the queues without a shared subscription.
 func (b *backend) sweepShares(ctx context.Context) error {
-	dir, err := b.store.do(ctx, zk.ExistsOp(b.store.path(sharesDir)))
+	dir, err := b.store.Do(ctx, zk.ExistsOp(b.store.Path(sharesDir)))
 	if err != nil || dir.Stat.Cversion == 0 { // there has never been one
 		return err
 	}
@@ -137,22 +138,22 @@ func (b *backend) sweepShares(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := b.store.zk.Sync(ctx, b.store.root); err != nil {
+	if err := b.store.Client.Sync(ctx, b.store.Root); err != nil {
 		return err
 	}
-	names, err := b.store.children(ctx, sharesDir)
+	names, err := b.store.Children(ctx, sharesDir)
 	if err != nil {
 		return err
 	}
 	used := map[string]bool{}
 	for _, name := range names {
-		_, err := b.store.do(ctx, zk.DeleteOp(b.store.path(sharesDir, name), zk.AnyVersion))
+		_, err := b.store.Do(ctx, zk.DeleteOp(b.store.Path(sharesDir, name), zk.AnyVersion))
 		if errors.Is(err, zk.ErrNotEmpty) {
 			var data shareData
 			data, _, err = b.readShare(ctx, name)
 			used[data.ID] = true
 		}
-		if ignore(err, zk.ErrNoNode) != nil {
+		if gateway.Ignore(err, zk.ErrNoNode) != nil {
 			return err
 		}
 	}
@@ -182,7 +183,7 @@ func (b *backend) deleteQueue(ctx context.Context, name string) error {
 	if err == nil {
 		err = b.kafka.DeleteGroups(ctx, name)
 	}
-	return ignore(err, mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound)
+	return gateway.Ignore(err, mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound)
 }
 
 // shares holds the shared subscriptions that have clients at this gateway.
@@ -253,7 +254,7 @@ func (s *share) run(ctx context.Context, topic string) {
 		if err := s.receive(ctx, topic); err != nil && ctx.Err() == nil {
 			s.b.log.Warn("the MQTT gateway cannot receive for a shared subscription, and keeps trying", "filter", s.filter, "err", err)
 		}
-		_ = retry.Sleep(ctx, backoff.Delay(failures))
+		_ = retry.Sleep(ctx, gateway.Backoff.Delay(failures))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -43,7 +44,7 @@ type sweeper struct {
 func startSweeper(b *backend) error {
 	s := &sweeper{b: b, more: make(chan struct{}, 1)}
 	s.mu.scan, s.mu.left, s.mu.due = true, map[string]bool{}, map[string]int64{}
-	if err := b.store.zk.AddWatch(b.ctx, b.store.path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
+	if err := b.store.Client.AddWatch(b.ctx, b.store.Path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
 		return err
 	}
 	b.wg.Go(s.run)
@@ -72,7 +73,7 @@ func (s *sweeper) run() {
 	for ctx := s.b.ctx; ctx.Err() == nil; {
 		names, scan, wait := s.take(time.Now().UnixMilli())
 		if scan {
-			all, err := s.b.store.children(ctx, sessionsDir)
+			all, err := s.b.store.Children(ctx, sessionsDir)
 			if err != nil {
 				s.b.cancel(err)
 			}
@@ -139,7 +140,7 @@ func (s *sweeper) visit(name string) {
 	if state != nil && state.Due() > time.Now().UnixMilli() {
 		s.schedule(name, state.Due())
 	} else if state != nil {
-		if _, err = b.store.do(b.ctx, zk.ExistsOp(b.store.path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
+		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
 			err = b.settleAbsent(name, state.ClientID)
 		}
 	}
@@ -166,7 +167,7 @@ func (b *backend) settleAbsent(name, clientID string) error {
 	if state != nil {
 		_, err = b.settle(ctx, l, state, false)
 	}
-	if err = ignore(err, errTakenOver); err != nil {
+	if err = gateway.Ignore(err, errTakenOver); err != nil {
 		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
 	}
 	return errors.Join(err, l.release(b.ctx))

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,15 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
-	"github.com/vivarium-go/vivarium/zk"
 )
 
 const (
 	// recordExtraBytes is the room for what a record has beyond its packet, mostly the client id and the subject.
 	recordExtraBytes = 4 << 10
-	// usualReplicas is what our brokers give a topic by default, if there are that many of them.
-	usualReplicas = 3
 	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
 	// serve them.
 	outageMax = 30 * time.Second
@@ -86,7 +83,7 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 		if attempts == 1 {
 			err = b.createTopic(ctx, topic)
 		} else {
-			err = retry.Sleep(ctx, backoff.Delay(attempts))
+			err = retry.Sleep(ctx, gateway.Backoff.Delay(attempts))
 		}
 		if err != nil {
 			break
@@ -115,68 +112,10 @@ func (b *backend) createTopic(ctx context.Context, topic string) error {
 		spec.Partitions = 1
 		spec.Configs["cleanup.policy"], spec.Configs["segment.bytes"] = "compact", strconv.Itoa(16<<20)
 	}
-	// Brokers may be missing at the moment of the creation, whatever the gateway has seen before: see widenTopics.
-	_, err := b.store.zk.Create(ctx, b.store.path(narrowDir, topic), nil, zk.Persistent, b.store.acl()...)
-	if err != nil && !errors.Is(err, zk.ErrNodeExists) {
-		return err
-	}
-	if err := b.kafka.CreateTopic(ctx, spec); !errors.Is(err, mq.ErrTopicAlreadyExists) {
-		return err
-	}
-	return nil
+	return b.store.CreateTopic(ctx, b.kafka, spec)
 }
 
-// widenTopics adds replicas to the topics that a gateway created while the cluster was short of brokers.
-func (b *backend) widenTopics(ctx context.Context) error {
-	topics, err := b.store.children(ctx, narrowDir)
-	if err != nil || len(topics) == 0 {
-		return err
-	}
-	cluster, err := b.kafka.Cluster(ctx)
-	if err != nil || len(cluster.Brokers) < 2 {
-		return err
-	}
-	configs, err := b.kafka.DescribeBrokerConfigs(ctx, cluster.Brokers[0].ID)
-	if err != nil {
-		return err
-	}
-	chosen := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool { return c.Name == "default.replication.factor" && !c.Default })
-	if moving, err := b.kafka.Reassignments(ctx); err != nil || len(moving) > 0 {
-		return err
-	}
-	for _, topic := range topics {
-		info, err := b.kafka.DescribeTopic(ctx, topic)
-		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			continue
-		} else if err != nil {
-			return err
-		}
-		if chosen || !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas }) {
-			err = ignore(b.store.zk.Delete(ctx, b.store.path(narrowDir, topic), zk.AnyVersion), zk.ErrNoNode)
-		} else if moves := widened(info, cluster.Brokers); len(moves) > 0 {
-			err = b.kafka.Reassign(ctx, moves)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// widened returns the new replicas of the partitions that can have more.
-func widened(info mq.TopicInfo, brokers []mq.BrokerInfo) map[mq.TopicPartition][]int32 {
-	moves := map[mq.TopicPartition][]int32{}
-	for _, p := range info.Partitions {
-		replicas := slices.Clone(p.Replicas)
-		for i := range brokers {
-			if id := brokers[(i+int(p.Partition))%len(brokers)].ID; len(replicas) < usualReplicas && !slices.Contains(replicas, id) {
-				replicas = append(replicas, id)
-				moves[mq.TopicPartition{Topic: info.Name, Partition: p.Partition}] = replicas
-			}
-		}
-	}
-	return moves
-}
+func (b *backend) widenTopics(ctx context.Context) error { return b.store.WidenTopics(ctx, b.kafka) }
 
 // watchTopics follows new partitions, and ends the backend when a topic has been deleted or a leader is out of reach.
 func (b *backend) watchTopics() {
@@ -303,12 +242,4 @@ func (b *backend) readFor(ctx context.Context, d time.Duration, c *mq.Consumer, 
 			return
 		}
 	}
-}
-
-// ignore returns err unless it is one of the harmless ones.
-func ignore(err error, harmless ...error) error {
-	if slices.ContainsFunc(harmless, func(h error) bool { return errors.Is(err, h) }) {
-		return nil
-	}
-	return err
 }

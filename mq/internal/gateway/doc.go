@@ -1,0 +1,9 @@
+// Package gateway is what the gateways for MQTT, AMQP and STOMP have in common. It knows none of their protocols, and
+// stands on the exported API of mq and zk.
+//
+// Towards clients, an [Endpoint] opens the listener and has the rule for other machines, and a [Server] accepts
+// connections and bounds those that have not logged in.
+//
+// Towards the cluster, a [Cluster] connects, a [Supervisor] keeps a backend open from one ZooKeeper session to the
+// next, and [Znodes] guards the gateway's znodes and remembers the topics that lack replicas.
+package gateway

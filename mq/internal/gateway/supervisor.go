@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// startWait is how long the start of a gateway waits for the cluster.
+const startWait = 3 * time.Second
+
+// Backoff paces the attempts to reach the cluster.
+var Backoff = retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
+
+// Backend is all that a gateway has for the life of one ZooKeeper session.
+type Backend interface {
+	// Open connects and loads. Close follows, also after an error.
+	Open() error
+	// Context ends, with the reason as its cause, when the backend has failed or its gateway has ended.
+	Context() context.Context
+	// Close ends the backend's connections, and does not wait for its goroutines.
+	Close()
+	// Wait returns when those have ended.
+	Wait()
+}
+
+// Supervisor keeps a backend open. All methods are safe for concurrent use.
+type Supervisor[B Backend] struct {
+	protocol string
+	log      *slog.Logger
+	create   func() B
+	running  sync.WaitGroup
+
+	mu struct {
+		sync.Mutex
+		backend B
+		err     error         // why there is no backend
+		changed chan struct{} // closed when either changes
+	}
+}
+
+// NewSupervisor returns a supervisor of the backends that create returns. protocol is a name for the log.
+func NewSupervisor[B Backend](protocol string, log *slog.Logger, create func() B) *Supervisor[B] {
+	s := &Supervisor[B]{protocol: protocol, log: log, create: create}
+	s.mu.err, s.mu.changed = errors.New("connecting to the cluster"), make(chan struct{})
+	return s
+}
+
+// Start opens one backend after another in the background, until ctx ends. Their contexts must end with ctx.
+func (s *Supervisor[B]) Start(ctx context.Context) { s.running.Go(func() { s.run(ctx) }) }
+
+// Wait returns when the context of Start has ended, and so have the goroutines of all backends.
+func (s *Supervisor[B]) Wait() { s.running.Wait() }
+
+func (s *Supervisor[B]) run(ctx context.Context) {
+	var none B
+	for failures := 1; ctx.Err() == nil; failures++ {
+		b := s.create()
+		err := b.Open()
+		if err == nil {
+			failures = 1
+			s.set(b, nil)
+			s.log.Info("the " + s.protocol + " gateway serves clients")
+			<-b.Context().Done()
+			err = context.Cause(b.Context())
+		}
+		if s.set(none, err); ctx.Err() == nil {
+			s.log.Warn("the "+s.protocol+" gateway cannot serve clients, and connects to the cluster again", "err", err)
+		}
+		b.Close()
+		s.running.Go(b.Wait) // a hook that blocks in a closed backend must not delay the next one
+		_ = retry.Sleep(ctx, Backoff.Delay(failures))
+	}
+}
+
+func (s *Supervisor[B]) set(b B, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	close(s.mu.changed)
+	s.mu.backend, s.mu.err, s.mu.changed = b, err, make(chan struct{})
+}
+
+// Current returns the backend, or else the zero value and why there is none.
+func (s *Supervisor[B]) Current() (B, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.backend, s.mu.err
+}
+
+// Await returns the backend. If ctx ends first or waiting is of no use, it returns why there is none.
+func (s *Supervisor[B]) Await(ctx context.Context) (B, error) {
+	for {
+		s.mu.Lock()
+		b, err, changed := s.mu.backend, s.mu.err, s.mu.changed
+		s.mu.Unlock()
+		if err == nil || isPermanent(err) {
+			return b, err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return b, err
+		}
+	}
+}
+
+// AwaitStart waits up to 3 s for the first backend. It returns an error only if the start must fail: ctx has ended, or
+// the cluster refuses the configuration.
+func (s *Supervisor[B]) AwaitStart(ctx context.Context) error {
+	wait, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	if _, err := s.Await(wait); isPermanent(err) || ctx.Err() != nil {
+		return err
+	}
+	return nil
+}
+
+// isPermanent reports whether a failure to open a backend comes from the configuration. What a Kafka client can do to
+// the topics does not count: the program that has the brokers must start, or nobody could undo it.
+func isPermanent(err error) bool {
+	return slices.ContainsFunc([]error{
+		zk.ErrAuthFailed, zk.ErrNoAuth, zk.ErrInvalidACL, zk.ErrSessionRequiresSASL, zk.ErrUnimplemented,
+		mq.ErrSASLAuthenticationFailed, mq.ErrUnsupportedSASLMechanism, mq.ErrTopicAuthorizationFailed,
+		mq.ErrClusterAuthorizationFailed, mq.ErrInvalidConfig, mq.ErrInvalidTopicException,
+	}, func(known error) bool { return errors.Is(err, known) })
+}
+
+// WatchSession returns when a ZooKeeper session has ended, or must have for all that the gateway can tell, or when ctx
+// ends. The error says which.
+func WatchSession(ctx context.Context, client *zk.Client) error {
+	for ctx.Err() == nil {
+		select {
+		case <-client.WhileConnected().Done():
+		case <-ctx.Done():
+		}
+		for lost := time.Now(); retry.Sleep(ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected; {
+			if client.State().Final() || time.Since(lost) > client.SessionTimeout() {
+				return errors.New("the ZooKeeper session is lost")
+			}
+		}
+	}
+	return context.Cause(ctx)
+}
