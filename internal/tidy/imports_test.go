@@ -77,7 +77,6 @@ var layers = map[string][]string{
 
 	"mq/internal/field": {},
 
-	"mq/mqtt":             {"mq", "zk", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/internal/gateway": {"mq", "zk", "internal/base"},
 
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
