@@ -75,7 +75,9 @@ var layers = map[string][]string{
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
 	"mq/typed": {"mq"},
 
-	"mq/internal/field": {},
+	"mq/internal/field":           {},
+	"internal/amqp":               {},
+	"internal/testtools/testamqp": {"internal/amqp/frame"},
 
 	"mq/internal/gateway": {"mq", "zk", "internal/base"},
 
@@ -138,7 +140,7 @@ var pure = []string{
 	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/session",
-	"mq/internal/field",
+	"internal/amqp/frame", "mq/internal/field",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}

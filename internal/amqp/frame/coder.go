@@ -1,0 +1,104 @@
+package frame
+
+import "encoding/binary"
+
+// A Table is an encoded field table, which begins with its size. Nil stands for an empty one.
+type Table []byte
+
+// A coder either appends arguments to b or takes them from b. So each method lists its arguments once, and its encoding
+// and decoding cannot disagree.
+type coder struct {
+	b         []byte
+	decoding  bool
+	truncated bool // decoding has run past the end, and has given zeros since
+}
+
+func (c *coder) take(n uint64) []byte {
+	if n > uint64(len(c.b)) {
+		c.b, c.truncated = nil, true
+		return nil
+	}
+	taken := c.b[:n:n]
+	c.b = c.b[n:]
+	return taken
+}
+
+// number codes an integer of a width in bytes. It returns the integer.
+func (c *coder) number(width int, n uint64) uint64 {
+	if !c.decoding {
+		for i := width - 1; i >= 0; i-- {
+			c.b = append(c.b, byte(n>>(8*i)))
+		}
+		return n
+	}
+	n = 0
+	for _, octet := range c.take(uint64(width)) {
+		n = n<<8 | uint64(octet)
+	}
+	return n
+}
+
+func integer[T uint8 | uint16 | ID | uint32 | uint64](c *coder, width int, p *T) {
+	if n := c.number(width, uint64(*p)); c.decoding {
+		*p = T(n)
+	}
+}
+
+func (c *coder) octet(p *uint8)     { integer(c, 1, p) }
+func (c *coder) short(p *uint16)    { integer(c, 2, p) }
+func (c *coder) long(p *uint32)     { integer(c, 4, p) }
+func (c *coder) longLong(p *uint64) { integer(c, 8, p) }
+
+// bits codes up to eight consecutive bits.
+func (c *coder) bits(bits ...*bool) {
+	var octet uint8
+	for i, p := range bits {
+		if *p {
+			octet |= 1 << i
+		}
+	}
+	if c.octet(&octet); c.decoding {
+		for i, p := range bits {
+			*p = octet&(1<<i) != 0
+		}
+	}
+}
+
+// text codes a string behind a size of a width in bytes. It keeps a string that is right already, which spares an
+// allocation when a client publishes to the same place again.
+func (c *coder) text(width int, p *string) {
+	size := c.number(width, min(uint64(len(*p)), 1<<(8*width)-1))
+	if !c.decoding {
+		c.b = append(c.b, (*p)[:size]...)
+	} else if b := c.take(size); string(b) != *p {
+		*p = string(b)
+	}
+}
+
+func (c *coder) shortStrings(strings ...*string) {
+	for _, p := range strings {
+		c.text(1, p)
+	}
+}
+
+func (c *coder) longString(p *string) { c.text(4, p) }
+
+func (c *coder) table(p *Table) {
+	switch {
+	case !c.decoding && len(*p) == 0:
+		c.number(4, 0)
+	case !c.decoding:
+		c.b = append(c.b, *p...)
+	case len(c.b) < 4 || binary.BigEndian.Uint32(c.b) == 0:
+		c.take(4)
+		*p = nil
+	default:
+		*p = c.take(4 + uint64(binary.BigEndian.Uint32(c.b)))
+	}
+}
+
+// ticket codes the reserved integer with which many methods begin.
+func (c *coder) ticket() { c.number(2, 0) }
+
+// reserved codes a reserved string behind a size of a width in bytes.
+func (c *coder) reserved(width int) { c.text(width, new(string)) }

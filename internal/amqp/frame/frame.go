@@ -1,0 +1,222 @@
+package frame
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+)
+
+// Protocol is what a client sends first, and what a server answers to a protocol that it does not speak.
+const Protocol = "AMQP\x00\x00\x09\x01"
+
+const (
+	// Overhead is the number of bytes in a frame besides its payload.
+	Overhead = 8
+	// SizeMin is the size of the frames that every peer must take.
+	SizeMin = 4096
+
+	headBytes = 7
+	end       = 0xCE
+	// readBytesMax is how far a Reader's buffer grows merely because input is waiting.
+	readBytesMax = 64 << 10
+)
+
+// Type is the type of a frame.
+type Type uint8
+
+// The types of frames.
+const (
+	TypeMethod    Type = 1
+	TypeHeader    Type = 2
+	TypeBody      Type = 3
+	TypeHeartbeat Type = 8
+)
+
+// A Frame is a frame whose payload is not decoded.
+type Frame struct {
+	Type    Type
+	Channel uint16
+	Payload []byte
+}
+
+// Error is input that is not AMQP. Its reply code is 501, FRAME_ERROR.
+type Error struct {
+	Text   string
+	Method ID // zero if the input is not a method
+}
+
+func (e *Error) Error() string { return e.Text }
+
+func malformed(format string, args ...any) *Error { return &Error{Text: fmt.Sprintf(format, args...)} }
+
+// Fault returns the Error for a frame that cannot be, or cannot be here.
+func (f Frame) Fault(reason string) *Error {
+	return malformed("type %d, first %d octets = %x: %s", f.Type, min(len(f.Payload), 16), f.Payload[:min(len(f.Payload), 16)], reason)
+}
+
+// A Reader reads frames. What it returns is valid until its next call, except for strings.
+type Reader struct {
+	// Source is read in large pieces, and only when the buffer has no whole frame.
+	Source io.Reader
+	// SizeMax bounds a frame's payload. The specification counts the Overhead too, but some clients do not, and
+	// RabbitMQ allows that.
+	SizeMax int
+
+	buffer      []byte
+	start, stop int // the unread part of the buffer
+
+	// Busy connections send little but these, so each is decoded into the same place.
+	publish Publish
+	ack     Ack
+	coder   coder
+}
+
+// fill reads until n bytes are unread. After an error, such as a timeout, it can be called again.
+func (r *Reader) fill(n int) error {
+	if r.stop-r.start >= n {
+		return nil
+	}
+	unread, size := r.buffer[r.start:r.stop], max(len(r.buffer), n, SizeMin)
+	if r.stop == len(r.buffer) && r.stop > 0 { // the last read took all it could
+		size = max(size, min(2*len(r.buffer), readBytesMax))
+	}
+	if size > len(r.buffer) {
+		r.buffer = make([]byte, (size+SizeMin-1)/SizeMin*SizeMin)
+	}
+	r.start, r.stop = 0, copy(r.buffer, unread)
+	read, err := io.ReadAtLeast(r.Source, r.buffer[r.stop:], n-r.stop)
+	r.stop += read
+	return err
+}
+
+// Protocol reads the first eight bytes of a connection.
+func (r *Reader) Protocol() (string, error) {
+	if err := r.fill(len(Protocol)); err != nil {
+		return "", err
+	}
+	r.start += len(Protocol)
+	return string(r.buffer[r.start-len(Protocol) : r.start]), nil
+}
+
+// Buffered reports whether Read would return a frame without reading the Source.
+func (r *Reader) Buffered() bool {
+	unread := r.buffer[r.start:r.stop]
+	return len(unread) >= Overhead && uint64(len(unread)-Overhead) >= uint64(binary.BigEndian.Uint32(unread[3:]))
+}
+
+// Read returns the next frame, an *Error, or the Source's error. After an *Error the next frame cannot be found.
+func (r *Reader) Read() (Frame, error) {
+	if err := r.fill(headBytes); err != nil {
+		return Frame{}, err
+	}
+	head := r.buffer[r.start:]
+	f, size := Frame{Type: Type(head[0]), Channel: binary.BigEndian.Uint16(head[1:])}, binary.BigEndian.Uint32(head[3:])
+	if uint64(size) > uint64(r.SizeMax) {
+		return Frame{}, malformed("type %d, all octets = <<>>: {frame_too_large,%d,%d}", f.Type, size, r.SizeMax-Overhead)
+	}
+	if err := r.fill(int(size) + Overhead); err != nil {
+		return Frame{}, err
+	}
+	last := r.start + headBytes + int(size)
+	f.Payload, r.start = r.buffer[r.start+headBytes:last:last], last+1
+	switch {
+	case r.buffer[last] != end:
+		return Frame{}, f.Fault(fmt.Sprintf("{invalid_frame_end_marker,%d}", r.buffer[last]))
+	case f.Type != TypeMethod && f.Type != TypeHeader && f.Type != TypeBody && f.Type != TypeHeartbeat:
+		return Frame{}, f.Fault("unknown_frame")
+	}
+	return f, nil
+}
+
+// Method decodes a frame of TypeMethod. The result is an ID if the method has no arguments, and otherwise a pointer.
+// The error is an *Error.
+func (r *Reader) Method(f Frame) (Method, error) {
+	if len(f.Payload) < 4 {
+		return nil, f.Fault("unknown_frame")
+	}
+	id := ID(binary.BigEndian.Uint32(f.Payload))
+	var m Method
+	switch id {
+	case r.publish.id():
+		m = &r.publish
+	case r.ack.id():
+		m = &r.ack
+	default:
+		if m = newMethod(id); m == nil {
+			return nil, &Error{Text: fmt.Sprintf("unknown method %d of class %d", id.Index(), id.Class()), Method: id}
+		}
+	}
+	r.coder = coder{b: f.Payload[4:], decoding: true}
+	if m.code(&r.coder); r.coder.truncated || len(r.coder.b) > 0 {
+		return nil, &Error{Text: "cannot decode the arguments of " + id.String(), Method: id}
+	}
+	return m, nil
+}
+
+// A Header is the payload of a frame of TypeHeader.
+type Header struct {
+	Class      uint16
+	BodySize   uint64
+	Properties []byte // with their flags
+}
+
+// Header decodes a frame of TypeHeader. The error is an *Error.
+func (f Frame) Header() (Header, error) {
+	if len(f.Payload) < 14 {
+		return Header{}, f.Fault("unknown_frame")
+	}
+	return Header{binary.BigEndian.Uint16(f.Payload), binary.BigEndian.Uint64(f.Payload[4:]), f.Payload[12:]}, nil
+}
+
+// A Writer encodes frames into memory. The zero Writer is ready.
+type Writer struct{ coder coder }
+
+// Len returns the number of bytes written since the last Swap.
+func (w *Writer) Len() int { return len(w.coder.b) }
+
+// Swap returns what has been written, and goes on in the memory of spare, which may be nil.
+func (w *Writer) Swap(spare []byte) (written []byte) {
+	written, w.coder.b = w.coder.b, spare[:0]
+	return written
+}
+
+func (w *Writer) begin(t Type, channel uint16) (start int) {
+	w.coder.b = append(w.coder.b, byte(t), byte(channel>>8), byte(channel), 0, 0, 0, 0)
+	return w.Len()
+}
+
+func (w *Writer) finish(start int) {
+	binary.BigEndian.PutUint32(w.coder.b[start-4:], uint32(w.Len()-start))
+	w.coder.b = append(w.coder.b, end)
+}
+
+// Frame writes a frame as it is.
+func (w *Writer) Frame(f Frame) {
+	start := w.begin(f.Type, f.Channel)
+	w.coder.b = append(w.coder.b, f.Payload...)
+	w.finish(start)
+}
+
+// Method writes a method, which it neither keeps nor changes. It cuts a short string at 255 bytes.
+func (w *Writer) Method(channel uint16, m Method) {
+	start := w.begin(TypeMethod, channel)
+	w.coder.b = binary.BigEndian.AppendUint32(w.coder.b, uint32(m.id()))
+	m.code(&w.coder)
+	w.finish(start)
+}
+
+// Content writes the content header and the body of a message, the body in frames of at most sizeMax bytes with their
+// Overhead. The protocol has no way to split the properties. Nil stands for none.
+func (w *Writer) Content(channel uint16, properties, body []byte, sizeMax int) {
+	start := w.begin(TypeHeader, channel)
+	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(len(body)))
+	if w.coder.b = append(b, properties...); len(properties) == 0 {
+		w.coder.b = append(b, 0, 0)
+	}
+	w.finish(start)
+	for len(body) > 0 {
+		n := min(len(body), sizeMax-Overhead)
+		w.Frame(Frame{TypeBody, channel, body[:n]})
+		body = body[n:]
+	}
+}
