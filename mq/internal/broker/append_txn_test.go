@@ -120,17 +120,8 @@ func (x *txnBench) fetch(version int16, offset int64, wait time.Duration, commit
 
 func (x *txnBench) end(committed bool) int64 {
 	x.t.Helper()
-	part := kmsg.NewListOffsetsRequestTopicPartition()
-	part.Timestamp = -1
-	topic := kmsg.NewListOffsetsRequestTopic()
-	topic.Topic, topic.Partitions = "t", append(topic.Partitions, part)
-	req := kmsg.NewPtrListOffsetsRequest()
-	req.SetVersion(6)
-	req.ReplicaID, req.Topics = -1, append(req.Topics, topic)
-	if committed {
-		req.IsolationLevel = 1
-	}
-	out := x.r.do(x.c.Leader("t", 0), req).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+	out, err := x.r.latest(x.c.Leader("t", 0), "t", 0, committed)
+	require.NoError(x.t, err)
 	require.Zero(x.t, out.ErrorCode)
 	return out.Offset
 }

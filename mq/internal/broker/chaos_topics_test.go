@@ -317,16 +317,13 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 // recovers waits until every partition of the topic that has a name takes records, and returns the topic.
 func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 	healed := time.Now()
-	eventually(s.t, s.ctx, "a topic that was created and not deleted is there", func() bool {
-		t = s.c.Broker(1).view.Image().Topics.Get(name)
-		return t != nil
-	})
 	s.mu.Lock()
 	id := s.last[name]
 	s.mu.Unlock()
-	if !id.IsZero() {
-		require.Equal(s.t, id, t.ID, "topic %s is the last one that was created", name)
-	}
+	eventually(s.t, s.ctx, "the last topic that was created as "+name+" is there", func() bool {
+		t = s.c.Broker(1).view.Image().Topics.Get(name) // a broker that was cut off may still have an earlier one
+		return t != nil && (id.IsZero() || t.ID == id)
+	})
 	for i := range t.Partitions {
 		r.mustProduce(name, int32(i), -1, records(nil, "last"))
 		require.Less(s.t, time.Since(healed), recoveryMax, "%s-%d takes records again", name, i)

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,8 +41,9 @@ func isPacked(b *Broker, topic string, index int32) bool {
 }
 
 // On a real disk: a broker packs from its 200th replica on, and only then marks its directory.
-func TestPackedOnDisk(t *testing.T) {
-	ctx := t.Context()
+func TestPackedOnDisk(t *testing.T) { inBubble(t, time.Minute, packedOnDisk) }
+
+func packedOnDisk(ctx context.Context, t *testing.T) {
 	c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: t.TempDir()})
 	r := newRawClient(ctx, t, c)
 	defer r.close()
@@ -79,9 +81,11 @@ func TestPackedOnDisk(t *testing.T) {
 }
 
 // A broker whose disk was wiped opens all its replicas before it copies the first, and so packs every one.
-func TestWipedBrokerPacks(t *testing.T) {
+func TestWipedBrokerPacks(t *testing.T) { inBubble(t, time.Minute, wipedBrokerPacks) }
+
+func wipedBrokerPacks(ctx context.Context, t *testing.T) {
 	const partitions = 6
-	ctx, cfg := t.Context(), ClusterConfig{Brokers: 2, Servers: 1, DataDir: t.TempDir()}
+	cfg := ClusterConfig{Brokers: 2, Servers: 1, DataDir: t.TempDir()}
 	cfg.Broker.Properties = map[string]string{"log.pack.min.replicas": strconv.Itoa(partitions)}
 	c := startTestCluster(ctx, t, cfg)
 	r := newRawClient(ctx, t, c)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -122,6 +123,7 @@ func (s *shelf) write(n int32) bool {
 // led returns the partitions that have a leader, which must have all that was acknowledged.
 func (s *shelf) led() (all []int32) {
 	s.t.Helper()
+	synctest.Wait() // a broker that has stopped may have been the only one to know its successors
 	for n := range int32(len(s.c.Broker(1).view.Image().Topics.Get("t").Partitions)) {
 		if leader := s.c.Leader("t", n); leader >= 0 {
 			require.Subset(s.t, s.readAll(leader, "t", n), s.acked[n], "partition %d", n)

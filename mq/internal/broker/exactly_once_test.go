@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -56,6 +57,16 @@ func (r *rawClient) stableOffset(name, topic string) (offset int64) {
 	return offset
 }
 
+// lastInSync reports whether a running broker is the only in-sync replica of some partition.
+func lastInSync(c *Cluster, id int32) bool {
+	for _, p := range c.Broker(id).host.All() {
+		if slices.Equal(c.InSync(p.Topic(), p.Key().Index), []int32{id}) {
+			return true
+		}
+	}
+	return false
+}
+
 // What is consumed, processed and produced in transactions is in the output exactly once and in order: whatever is
 // aborted, whichever worker dies in the midst and has a successor, and whichever coordinator is killed.
 func TestExactlyOnce(t *testing.T) {
@@ -89,6 +100,7 @@ func TestExactlyOnce(t *testing.T) {
 					if down = r.coordinator("g"); rng.IntN(2) == 0 {
 						down = r.txnCoordinator("worker")
 					}
+					eventually(t, ctx, "every partition can do without it", func() bool { return !lastInSync(c, down) })
 					require.NoError(t, c.Kill(down))
 					deaths++
 				}

@@ -133,6 +133,7 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 		require.NotEqual(t, s.victim, coordinator(group), "the first answer names the successor")
 		s.produceToAll()
 		s.create("later", 3, 3, nil)
+		s.awaitTopic("later")
 		md := s.metadata()
 		require.Len(t, md.Brokers, 2)
 		require.NotContains(t, []int32{-1, s.victim}, md.ControllerID)

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
@@ -105,11 +106,14 @@ func (r *rawClient) create(name string, partitions int32, replicas int16, config
 	require.Equal(r.t, partitions, resp.Topics[0].NumPartitions)
 }
 
-// awaitTopic returns when every broker knows the topic.
+// awaitTopic returns when every running broker knows the topic.
 func (r *rawClient) awaitTopic(name string) {
 	r.t.Helper()
 	eventually(r.t, r.ctx, "every broker knows the topic", func() bool {
-		return !slices.ContainsFunc(r.c.IDs(), func(id int32) bool { return r.c.Broker(id).view.Image().Topics.Get(name) == nil })
+		return !slices.ContainsFunc(r.c.IDs(), func(id int32) bool {
+			b := r.c.Broker(id)
+			return b != nil && b.view.Image().Topics.Get(name) == nil
+		})
 	})
 }
 
@@ -201,9 +205,31 @@ func (r *rawClient) fetch(id int32, topic string, partition int32, offset int64,
 	return resp.(*kmsg.FetchResponse).Topics[0].Partitions[0], nil
 }
 
-// readAll reads a partition from its start to its high watermark: values by offset.
+// latest asks a broker for a partition's high watermark or, if committed is set, its last stable offset. As in Kafka
+// (KIP-207), a new leader responds OFFSET_NOT_AVAILABLE until its high watermark has caught up, and meanwhile serves
+// fetches that lack acknowledged records.
+func (r *rawClient) latest(id int32, topic string, partition int32, committed bool) (kmsg.ListOffsetsResponseTopicPartition, error) {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.SetVersion(6)
+	req.ReplicaID, req.IsolationLevel = -1, int8(oneIf(committed))
+	p := kmsg.NewListOffsetsRequestTopicPartition()
+	p.Partition, p.Timestamp = partition, -1
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
+	resp, err := r.try(id, req)
+	if err != nil {
+		return kmsg.ListOffsetsResponseTopicPartition{}, err
+	}
+	return resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0], nil
+}
+
+// readAll reads a partition from its start to its high watermark, once that has caught up: values by offset.
 func (r *rawClient) readAll(id int32, topic string, partition int32) map[int64]string {
 	r.t.Helper()
+	eventually(r.t, r.ctx, "the leader knows its high watermark", func() bool {
+		p, err := r.latest(id, topic, partition, false)
+		require.NoError(r.t, err)
+		return kerr.Code(p.ErrorCode) != kerr.OffsetNotAvailable
+	})
 	out := map[int64]string{}
 	for next := int64(0); ; {
 		p, err := r.fetch(id, topic, partition, next, 0)
@@ -218,11 +244,13 @@ func (r *rawClient) readAll(id int32, topic string, partition int32) map[int64]s
 	}
 }
 
-// eventually polls until ok holds, in the time of the test's bubble.
+// eventually polls until ok holds, in the time of the test's bubble. It polls only while the cluster is at rest, so
+// what ok sees on one broker has also reached that broker's replicas, and the others that are connected.
 func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
+	pause(ctx, 0)
 	for !ok() {
 		pause(ctx, 20*time.Millisecond)
 		require.NoError(t, ctx.Err(), what)
@@ -256,8 +284,9 @@ func withTopic(t *testing.T, cfg ClusterConfig, replicas int16, fn func(ctx cont
 	})
 }
 
-// pause lets the bubble's time pass.
-func pause(ctx context.Context, d time.Duration) { _ = retry.Sleep(ctx, d) }
+// pause lets d pass in the bubble, and one nanosecond more. The clock advances only when all goroutines are blocked, so
+// the brokers have then done everything that was due at d. Unlike synctest.Wait, several goroutines may call it.
+func pause(ctx context.Context, d time.Duration) { _ = retry.Sleep(ctx, d+time.Nanosecond) }
 
 // Names in a data directory, which are part of its format.
 const (

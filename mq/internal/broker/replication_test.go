@@ -299,6 +299,7 @@ func TestLargeBatchesAreReplicated(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 3, map[string]string{"max.message.bytes": "10000000"})
+		r.awaitTopic("t")
 		p, err := r.produce(c.Leader("t", 0), "t", 0, -1, records(nil, strings.Repeat("a", 8<<20)))
 		require.NoError(t, err)
 		require.Zero(t, p.ErrorCode)

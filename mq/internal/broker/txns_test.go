@@ -137,14 +137,24 @@ func (x *txnProducer) end(commit bool) kerr.Code {
 	return kerr.Code(resp.ErrorCode)
 }
 
-// readCommitted reads a partition as a reader of committed records does, up to its last stable offset.
-func (r *rawClient) readCommitted(topic string, partition int32) []string {
+// readCommitted reads a partition as a reader of committed records does, up to a last stable offset that its leader
+// has confirmed.
+func (r *rawClient) readCommitted(topic string, partition int32) (out []string) {
 	r.t.Helper()
-	out, _ := r.readCommittedFrom(topic, partition, 0)
+	eventually(r.t, r.ctx, "the partition is read up to its last stable offset", func() bool {
+		end, err := r.latest(r.c.Leader(topic, partition), topic, partition, true)
+		if err != nil || end.ErrorCode != 0 {
+			return false
+		}
+		var next int64
+		out, next = r.readCommittedFrom(topic, partition, 0)
+		return next >= end.Offset
+	})
 	return out
 }
 
-// readCommittedFrom is readCommitted from an offset on. It returns where to go on.
+// readCommittedFrom reads the committed records that the leader serves now, from an offset on. It returns where to go
+// on.
 func (r *rawClient) readCommittedFrom(topic string, partition int32, next int64) ([]string, int64) {
 	r.t.Helper()
 	out := []string{}
