@@ -209,6 +209,7 @@ func TestStalledDiskIsShown(t *testing.T) {
 			return page.Body.String()
 		}
 		time.Sleep(pauseMax) // virtual: the last checkpoints are written
+		synctest.Wait()
 		c.Disk(1).SetCapacity(1 << 30)
 		disk := c.Broker(1).Stats().Disks[0]
 		require.EqualValues(s, 1<<30, disk.TotalBytes)
