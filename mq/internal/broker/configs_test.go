@@ -4,6 +4,7 @@ import (
 	"context"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -177,4 +178,33 @@ func TestSettingsHoldOnceTheyAreShown(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The first partition of a new topic serves while the broker still opens the second.
+func TestSettingsHoldWhileATopicIsOpened(t *testing.T) {
+	var slow atomic.Bool
+	disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		if strings.HasSuffix(op.Name, "/1/meta") && slow.Swap(false) {
+			pause(context.Background(), time.Second)
+		}
+		return nil
+	})
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "d", FS: disk}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		slow.Store(true)
+		creator := newRawClient(ctx, t, c)
+		defer creator.close()
+		var creating sync.WaitGroup
+		defer creating.Wait()
+		creating.Go(func() { creator.create("new", 2, 1, nil) })
+		pause(ctx, 100*time.Millisecond)
+		require.False(t, slow.Load(), "the disk delays the second partition")
+		r.mustProduce("new", 0, 1, records(nil, "before"))
+		limit := kmsg.AlterConfigsRequestResourceConfig{Name: "max.message.bytes", Value: new("10")}
+		res := kmsg.AlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "new", Configs: []kmsg.AlterConfigsRequestResourceConfig{limit}}
+		resp := r.do(1, &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{res}})
+		require.Zero(t, resp.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode)
+		got, err := r.produce(1, "new", 0, 1, records(nil, "after"))
+		require.NoError(t, err)
+		require.Equal(t, kerr.MessageTooLarge, kerr.Code(got.ErrorCode))
+	})
 }

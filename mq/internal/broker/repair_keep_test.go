@@ -153,9 +153,9 @@ func TestMarkThatCannotBeOpenedStillCounts(t *testing.T) {
 	})
 }
 
-// The write that ends a repair can commit late, when its replica is damaged again and heads the queue. It would take the
-// replica off the list in the midst of the next repair, and another one would begin. So no file is set aside under the
-// version of the state that such a write names.
+// The write that ends a repair can commit late, when its replica is damaged again and heads the queue. It would take
+// the replica off the list in the midst of the next repair, and another one would begin. So no file is set aside under
+// the version of the state that such a write names.
 func TestTurnOfARepairFencesEarlierWrites(t *testing.T) {
 	withRot(t, 3, scrubOften, func(t *testing.T, w rot) {
 		bad := w.order[2]

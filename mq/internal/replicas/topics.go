@@ -16,9 +16,10 @@ import (
 // hostedTopic is a topic of which the broker has replicas.
 type hostedTopic struct {
 	replicas map[*Replica]struct{}
-	// applied is the topic as it was last applied to all its replicas, with these settings; nil if that failed for
-	// some. Partitions that have not changed since are skipped.
-	applied  *meta.Topic
+	// applied is the topic as it was last applied to all its replicas; nil if that failed for some. Partitions that
+	// have not changed since are skipped.
+	applied *meta.Topic
+	// settings are those of the replicas that serve; zero until run has been through all of them once.
 	settings brokercfg.TopicSettings
 	released Traffic // the counts of replicas that have been closed
 }
@@ -82,15 +83,22 @@ func (h *Host) AwaitSettings(ctx context.Context, topic string) {
 	}
 }
 
-// hasCurrentSettings reports whether run has no change of a topic's settings left to apply.
+// hasCurrentSettings reports whether run has no change of a topic's settings left to apply. The first replicas of a new
+// topic serve while run still opens the others.
 func (h *Host) hasCurrentSettings(name string) bool {
 	img := h.view.Image()
-	applied, settings := h.appliedTopic(name)
 	t := img.Topics.Get(name)
-	return t == nil || applied == nil || settings == h.settingsOf(img, t)
+	if t == nil {
+		return true
+	}
+	current := h.settingsOf(img, t)
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	hosted := h.mu.topics[name]
+	return hosted == nil || hosted.settings == current
 }
 
-// setApplied records the topic and the settings that all its replicas now have.
+// setApplied records what follow has applied to a topic's replicas.
 func (h *Host) setApplied(name string, applied *meta.Topic, s *brokercfg.TopicSettings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -159,8 +167,11 @@ func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
 		}
 	}
 	if done {
-		h.setApplied(name, t, &s)
+		applied = t
+	} else if applied != nil {
+		return // the next call goes by the same image, and the settings have not changed
 	}
+	h.setApplied(name, applied, &s)
 }
 
 // followPartition is follow for one partition. It returns false if the replica cannot be opened, or has to wait.
