@@ -370,8 +370,11 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, log *lines) {
 		t.sendKinds("mail1")
 		require.Len(t, t.receive(t.queue(QueueConfig{}), time.Second, func(_ context.Context, m *Message) error {
-			if m.Deliveries == 5 {
+			switch m.Deliveries {
+			case 5:
 				t.set(share.KeyDeliveriesMax, "7")
+			case 6: // as if the response that tells the new limit were still to come
+				m.lease.s.r.deliveriesMax.Store(5)
 			}
 			return RetryAfter(0, nil)
 		}), 7)

@@ -21,6 +21,9 @@ type exchange struct {
 	named    int // the first so many results, ascending, are for partitions that the request names
 	unsaved  []unsaved
 	refused  bool // an acknowledgement was, which the member should learn soon
+	// released is set if a delivery has failed. The member needs the limit to tell whether that was the last one, and
+	// the response that has told it may be one to a later request, which ended first.
+	released bool
 }
 
 // noResult is the unsaved.result of a change that the response waits for, and does not report on.
@@ -95,6 +98,7 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	if change > 0 {
 		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results), false})
 	}
+	x.released = x.released || slices.ContainsFunc(named.Acks, func(a share.Ack) bool { return !a.Untouched && slices.Contains(a.Verdicts, share.Release) })
 	return code, why
 }
 
@@ -187,7 +191,7 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	}
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
 	set := x.m.settings.of(x.s.cfg.Cluster, x.Group)
-	if x.Mode != share.Plain && x.m.told.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) {
+	if x.Mode != share.Plain && (x.m.told.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
 		x.Notice.DeliveriesMax = set.DeliveriesMax
 	}
 	return x.results, int32(set.LockDuration)

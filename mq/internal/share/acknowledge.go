@@ -49,7 +49,8 @@ type Notice struct {
 	NoLetterTopic bool
 	// Suspects reports that a suspect waits for a fetch in the mode Alone.
 	Suspects bool
-	// DeliveriesMax is the group's limit if the session has not been told it yet, and otherwise 0.
+	// DeliveriesMax is the group's limit if the session has not been told it yet, or the request reports a failed
+	// delivery. Otherwise it is 0.
 	DeliveriesMax int16
 }
 
