@@ -110,9 +110,11 @@ func (f *fakeCluster) start(id int32) {
 			if err != nil {
 				return
 			}
-			f.mu.Lock()
-			f.conns[id][conn] = true
-			f.mu.Unlock()
+			f.with(func() {
+				if f.conns[id][conn] = true; f.alive[id] != l { // it was killed meanwhile
+					conn.Close()
+				}
+			})
 			f.wg.Go(func() {
 				defer conn.Close()
 				f.serve(id, conn)
@@ -124,13 +126,12 @@ func (f *fakeCluster) start(id int32) {
 // kill closes a broker's listener and connections.
 func (f *fakeCluster) kill(id int32) {
 	f.mu.Lock()
-	l, conns := f.alive[id], f.conns[id]
-	delete(f.alive, id)
-	f.mu.Unlock()
-	if l != nil {
+	defer f.mu.Unlock()
+	if l := f.alive[id]; l != nil {
 		l.Close()
 	}
-	for conn := range conns {
+	delete(f.alive, id)
+	for conn := range f.conns[id] {
 		conn.Close()
 	}
 }

@@ -114,13 +114,14 @@ func TestProducerThrottled(t *testing.T) {
 		ctx := context.Background()
 		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Value: []byte("v000")}))
 		muted := make(chan struct{})
-		f.hook = onceEach(map[int]fakeAction{
+		hook := onceEach(map[int]fakeAction{
 			1: {edit: func(r kmsg.Response) {
 				r.(*kmsg.ProduceResponse).ThrottleMillis = 60_000
 				time.AfterFunc(time.Minute, func() { close(muted) })
 			}},
 			2: {hold: muted},
 		})
+		f.with(func() { f.hook = hook })
 		for i := 1; i < 3; i++ {
 			require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Value: fmt.Appendf(nil, "v%03d", i)}))
 		}

@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -98,7 +99,7 @@ func TestSaltsDoNotShowWhichUsersExist(t *testing.T) {
 	for range 2 { // another cluster has another secret
 		withSecured(t, 2, SASLConfig{SCRAMUsers: map[string]string{"configured": "c"}}, func(ctx context.Context, t *testing.T, s *secured) {
 			require.NoError(t, s.admin.SetSCRAMPassword(ctx, SCRAMUser{Name: "stored"}, "s"))
-			require.NoError(t, s.Settle(ctx))
+			synctest.Wait() // until the other broker has the password too
 			salts := map[string]string{}
 			for _, user := range []string{"stored", "configured", "unknown", "nobody"} {
 				salts[user] = s.saltOf(1, user)

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -39,6 +40,7 @@ func TestSecuringARunningCluster(t *testing.T) {
 			start(i, 0)
 			defer func() { _ = brokers[i].Close() }()
 		}
+		synctest.Wait() // the controller has seen all three
 		cfg := ClientConfig{Seeds: []string{"mq-1:9092"}, Network: ensemble.Network()}
 		var client *Client
 		for step := 1; step <= 3; step++ {

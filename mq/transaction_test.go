@@ -16,10 +16,12 @@ import (
 func bothProtocols(t *testing.T, test func(t *testing.T, f *fakeCluster)) {
 	for name, implicit := range map[string]bool{"explicit": false, "implicit": true} {
 		t.Run(name, func(t *testing.T) {
-			f := newFakeCluster(t, 1)
-			f.transactions(implicit)
-			f.topic("t", 1, 1)
-			test(t, f)
+			bubble(t, func(t *testing.T) {
+				f := newFakeCluster(t, 1)
+				f.transactions(implicit)
+				f.topic("t", 1, 1)
+				test(t, f)
+			})
 		})
 	}
 }
