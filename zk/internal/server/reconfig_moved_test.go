@@ -40,6 +40,7 @@ func TestReconfigurationsAtTheSameTime(t *testing.T) {
 			return errs
 		}
 		require.Equal(t, []error{nil, nil}, both(-1, 4, 5))
+		require.NoError(t, clients[0].Sync(t.Context(), "/")) // the other client's change may be the later one
 		m, _, err := clients[0].Config(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, public(specs(1, 2, 3, 4, 5)), m.Servers)
