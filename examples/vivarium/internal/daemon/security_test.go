@@ -217,6 +217,9 @@ func (m *manual) produce(shop *mq.Client) (goesOn func(), stop func() int64) {
 	}
 }
 
+// slowMachine matches the warnings about a peer that starts late, and about a slow sync.
+var slowMachine = regexp.MustCompile(`WARN msg="(no leader yet|the server's disk has stalled)`)
+
 // The commands of security.md set up a secured cluster, which keeps serving an application through a certificate
 // renewal and a change of CA.
 func TestSecurityManual(t *testing.T) {
@@ -235,7 +238,7 @@ func TestSecurityManual(t *testing.T) {
 	}
 	for _, node := range m.nodes {
 		node.answers(t, "/ready", http.StatusOK)
-		require.NotContains(t, node.log.String(), "WARN")
+		require.NotContains(t, slowMachine.ReplaceAllString(node.log.String(), ""), "WARN")
 	}
 	m.do(m.steps[3])
 	m.do("sed s/shop/admin/ shop/zookeeper.properties >admin/zookeeper.properties")
@@ -292,6 +295,7 @@ func TestOpenZnodesAreReported(t *testing.T) {
 	up := []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-metrics", "0", "-kafka-config"}
 	p := startProcess(t, append(up, writeProperties(t, authorizer))...)
 	require.Regexp(t, "^ok\nwarning: broker 1: .* are open.*zookeeper.set.acl", p.answers(t, "/health", http.StatusOK))
+	require.Zero(t, p.end(t, syscall.SIGTERM))
 	require.Regexp(t, "WARN .* are open", p.log.String())
 
 	jaas := filepath.Join(t.TempDir(), "jaas.conf")

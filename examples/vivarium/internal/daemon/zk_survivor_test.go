@@ -27,20 +27,19 @@ func TestSurvivor(t *testing.T) {
 			servers[i] = startProcess(t, "zk", "-config", f)
 		}
 	}
-	connect := func() *zk.Client {
+	connect := func(i int) *zk.Client {
 		var addrs []string
 		for _, p := range servers {
 			addrs = append(addrs, p.ready(t)...)
 		}
-		c, err := zk.Connect(t.Context(), zk.ClientConfig{Servers: addrs})
+		c, err := zk.Connect(t.Context(), zk.ClientConfig{Servers: addrs[i : i+1]})
 		require.NoError(t, err)
 		return c
 	}
 	start()
-	c := connect()
+	c := connect(0) // so that the survivor is not one that lags
 	_, err := c.Create(t.Context(), "/kept", nil, zk.Persistent)
 	require.NoError(t, err)
-	require.NoError(t, c.Sync(t.Context(), "/kept"))
 	require.NoError(t, c.Close())
 	for i, p := range servers {
 		require.Zero(t, p.end(t, syscall.SIGTERM), p.log)
@@ -57,7 +56,7 @@ func TestSurvivor(t *testing.T) {
 	require.Zero(t, command.Run(t.Context(), []string{"zk", "-config", files[0], "-survivor"}, &out, &errs), "%s", &errs)
 	require.Contains(t, out.String(), "recovered zxid=0x")
 	servers[0] = startProcess(t, "zk", "-config", files[0])
-	c = connect()
+	c = connect(1)
 	_, err = c.Exists(t.Context(), "/kept")
 	require.NoError(t, err)
 	require.NoError(t, c.Close())

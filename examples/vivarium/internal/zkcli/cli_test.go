@@ -42,6 +42,7 @@ func startThree(t *testing.T) string {
 		s, err := zk.StartServer(t.Context(), zk.Config{
 			ID: spec.ID, Servers: specs, Clients: []zk.Endpoint{{Address: spec.Client}}, Bootstrap: true, ExtendedTypes: true, ReconfigEnabled: true,
 			EnforceQuota: true, SuperDigest: zk.DigestACL(zk.PermAll, "super", "secret").ID.ID, TickTime: 100 * time.Millisecond,
+			SyncLimit: 100, MaxSessionTimeout: time.Minute, // a pause of the machine costs no connection
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, s.Close()) })
