@@ -243,3 +243,23 @@ func (c *cluster) drillKill(r *rand.Rand) error {
 	}
 	return nil
 }
+
+// A dead broker whose session lasts long is suspected once. The checker of accusations fails a second suspicion.
+func TestLongDead(t *testing.T) {
+	sim.Batch{Package: "./mq/internal/mqsim", Name: "TestLongDead", Seeds: "1-4", Run: func(e *sim.Engine) error {
+		c := startCalm(e)
+		if err := c.runFor(5 * time.Second); err != nil || c.brokers[0].released { // then nobody suspects
+			return err
+		}
+		b := c.pick(e.Rand("victim"), up)
+		b.conn.session.timeout = 10 * time.Second
+		b.crash(false)
+		err := c.runFor(8 * time.Second)
+		if err == nil && c.zk.store.children[layout.SuspicionsPath] != 1 {
+			err = fmt.Errorf("broker %d is dead and registered, but is not the one suspect", b.id)
+		}
+		e.Count("ops", uint64(c.clients[0].sent))
+		e.Count("faults", 1)
+		return err
+	}}.Test(t)
+}
