@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // ACL allows or denies a principal an operation on resources. Deny takes precedence over allow.
@@ -252,6 +253,35 @@ func queryController[T kmsg.Response](ctx context.Context, c *Client, op string,
 		return result, &OpError{Op: op, Err: err}
 	}
 	return result, nil
+}
+
+// AuthorizedOperations returns which of ACLRead, ACLWrite, ACLCreate, ACLDelete and ACLDescribe the ACLs allow on a
+// topic (KIP-430), which need not exist. An empty principal is the client's own. For another, such as
+// "User:ann", it returns what both that principal on the client's host and the client may do.
+//
+// Errors, for another principal: ErrClusterAuthorizationFailed without Describe on the cluster; errors.ErrUnsupported
+// on Apache Kafka and earlier releases.
+func (c *Client) AuthorizedOperations(ctx context.Context, principal, topic string) (allowed []ACLOperation, _ error) {
+	const op = "describe authorized operations"
+	req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}, IncludeTopicAuthorizedOperations: true}
+	if principal != "" {
+		req.UnknownTags.Set(wire.PrincipalTag, []byte(principal))
+	}
+	resp, err := queryController[*kmsg.MetadataResponse](ctx, c, op, req)
+	switch {
+	case err != nil:
+		return nil, err
+	case string(wire.Tagged(&resp.UnknownTags, wire.PrincipalTag)) != principal:
+		return nil, &OpError{Op: op, Subject: topic, Err: unsupported("the rights of another principal")}
+	case len(resp.Topics) != 1:
+		return nil, &OpError{Op: op, Subject: topic, Err: ErrClusterAuthorizationFailed}
+	}
+	for _, o := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationCreate, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribe} {
+		if max(resp.Topics[0].AuthorizedOperations, 0)&(1<<o) != 0 {
+			allowed = append(allowed, ACLOperation(o.String()))
+		}
+	}
+	return allowed, nil
 }
 
 // SCRAMUser is a user of one SCRAM mechanism. A user may have a password for each.

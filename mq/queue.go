@@ -42,6 +42,8 @@ type QueueConfig struct {
 	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. A
 	// receiver reads every level that has a topic, whatever this says. 0: 1.
 	Priorities int
+	// StrictPriorities makes a receiver leave no turn to a level while a higher one has messages.
+	StrictPriorities bool
 
 	// Filter selects the messages that the queue receives. The zero value selects all.
 	Filter Filter
@@ -198,10 +200,12 @@ type Queue struct {
 
 	sending     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
 	topicsAgain redeclarer
+	granted     atomic.Int64 // see Grant
 
 	mu struct {
 		sync.Mutex
-		closed bool
+		closed    bool
+		receivers []*receiver // replaced, never changed
 	}
 }
 
@@ -220,6 +224,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
 	q.open, q.drain = context.WithCancel(q.ctx)
+	q.granted.Store(math.MaxInt64)
 	if err := c.adopt(q); err != nil {
 		q.cancel()
 		return nil, err

@@ -39,18 +39,46 @@ func (r *receiver) aheadLocked() int {
 	return ahead
 }
 
+// Grant lets each receiver of this Queue hand out messages only until it has handed out total of them since its start,
+// and fetch no more than that. It is for a program that passes messages on, and learns only over time how many it can
+// place. The last call counts, also for later receivers; what was fetched beyond a lowered total goes back within
+// 200 ms, uncounted. Grant does not block. Its only error is that QueueConfig.Credit, which still applies, is not set.
+func (q *Queue) Grant(total int64) error {
+	if q.cfg.Credit == 0 {
+		return errors.New("mq: Grant needs QueueConfig.Credit")
+	}
+	total = max(total, 0)
+	lowered := q.granted.Swap(total) > total
+	q.mu.Lock()
+	receivers := q.mu.receivers
+	q.mu.Unlock()
+	for _, r := range receivers {
+		r.mu.Lock()
+		if r.changed.Broadcast(); lowered {
+			r.routeLocked() // wakes the sessions, which end their fetches
+		}
+		r.mu.Unlock()
+	}
+	return nil
+}
+
+// creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now.
+func (r *receiver) creditLocked() int {
+	return int(max(min(int64(r.q.cfg.Credit-r.handed), r.q.granted.Load()-r.handedEver), 0))
+}
+
 // fullLocked reports whether the loop of Messages must wait until one of the messages that it was given is settled.
 func (r *receiver) fullLocked() bool {
-	if credit := r.q.cfg.Credit; credit > 0 {
-		return r.handed >= credit
+	if r.q.cfg.Credit > 0 {
+		return r.creditLocked() == 0
 	}
 	return r.q.cfg.InFlightMax == 0 && r.handed >= 2*r.q.cfg.Concurrency*max(r.sessions, 1)
 }
 
 // spaceLocked returns how many more messages a receiver with slow handlers takes. It is negative for a surplus.
 func (m *shareMember) spaceLocked() int {
-	if credit := m.r.q.cfg.Credit; credit > 0 {
-		return credit - m.r.handed - m.fetched
+	if m.r.q.cfg.Credit > 0 {
+		return m.r.creditLocked() - m.fetched
 	}
 	return max(m.r.idle, m.r.q.cfg.InFlightMax-m.r.handed) - m.fetched
 }

@@ -137,15 +137,16 @@ type receiver struct {
 	turns     share.Turns
 	clock     brokerClock
 	// stalled is set when fetched messages were released because no handler took them. Fetching stops until one asks.
-	stalled  bool
-	idle     int // goroutines that wait for a message
-	handed   int // leases in leaseHanded
-	sessions int
-	fetches  int // numbers the sessions' turns
-	poll     poll
-	alone    isolation
-	pace     share.Pace
-	started  time.Time // the origin of pace's clock
+	stalled    bool
+	idle       int   // goroutines that wait for a message
+	handed     int   // leases in leaseHanded
+	handedEver int64 // see Queue.Grant
+	sessions   int
+	fetches    int // numbers the sessions' turns
+	poll       poll
+	alone      isolation
+	pace       share.Pace
+	started    time.Time // the origin of pace's clock
 }
 
 // receive starts a receiver from which so many goroutines take messages. It returns nil, nil if ctx has ended.
@@ -169,6 +170,9 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 			defer q.wg.Done()
 			unhook()
 			ended = r.end()
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			q.mu.receivers = slices.DeleteFunc(slices.Clone(q.mu.receivers), func(other *receiver) bool { return other == r })
 		})
 		return ended
 	}
@@ -184,6 +188,9 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
+	q.mu.Lock()
+	q.mu.receivers = append(slices.Clip(q.mu.receivers), r)
+	q.mu.Unlock()
 	q.c.cluster.Track(r.ctx, false, r.metadataChanged, q.topics...)
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
@@ -342,6 +349,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 		l := m.ready[0]
 		m.ready[0], m.ready = nil, m.ready[1:]
 		if l.beginLocked() {
+			r.handedEver++
 			return l, nil
 		}
 	}
@@ -384,6 +392,9 @@ func (r *receiver) turnLocked() *shareMember {
 		} else if ready != 0 && m.expectsLocked() {
 			expected |= 1 << level
 		}
+	}
+	if r.q.cfg.StrictPriorities {
+		r.turns = share.Turns{}
 	}
 	if level, ok := r.turns.Next(ready, expected); ok {
 		return r.members[level]

@@ -79,6 +79,9 @@ var layers = map[string][]string{
 	"internal/amqp":               {},
 	"internal/testtools/testamqp": {"internal/amqp/frame"},
 
+	"mq/internal/exchange":          {"mq", "zk", "mq/internal/exchange/topology", "mq/internal/field", "mq/internal/gateway", "internal/base"},
+	"mq/internal/exchange/topology": {"mq/internal/field"},
+
 	"mq/internal/gateway": {"mq", "zk", "internal/base"},
 
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -64,8 +65,30 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 				resp.Topics[i].AuthorizedOperations = topicOperations
 			}
 		}
+		if principal := wire.Tagged(&req.UnknownTags, wire.PrincipalTag); principal != nil {
+			s.narrowTo(string(principal), cl, resp)
+		}
 	}
 	cl.reply(resp)
+}
+
+// narrowTo reduces the authorized operations on topics to those of another principal on the client's host. A client
+// that may not see the ACLs gets no topics.
+func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataResponse) {
+	resp.UnknownTags.Set(wire.PrincipalTag, []byte(principal))
+	if s.cfg.Authorizer == nil {
+		return
+	}
+	var other *access
+	if !slices.Contains(s.cfg.Authorizer.SuperUsers, principal) {
+		other = &access{cl: cl, client: acl.Client{Principal: principal, Host: cl.c.client.Host}, img: s.backend.Metadata.Image()}
+	}
+	if !cl.access.canCluster(acl.Describe) {
+		resp.Topics = nil
+	}
+	for i := range resp.Topics {
+		other.narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, text(resp.Topics[i].Topic))
+	}
 }
 
 // clientImage returns the image for a response that tells the client where to go. If the client should rather ask

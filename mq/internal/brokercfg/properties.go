@@ -138,6 +138,14 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return c.listenerList(func(l *Listener) string { return l.Address }), true
 	case "advertised.listeners":
 		return c.listenerList(func(l *Listener) string { return cmp.Or(l.Advertised, l.Address) }), true
+	case "listener.security.protocol.map":
+		value = c.property(k)
+		for _, l := range c.Listeners { // a Config names listeners without this key
+			if !strings.Contains(","+strings.ToUpper(value), ","+strings.ToUpper(l.Name)+":") {
+				value += "," + l.Name + ":" + l.Protocol()
+			}
+		}
+		return value, true
 	case "log.dirs":
 		return strings.Join(append([]string{c.DataDir}, c.ExtraDataDirs...), ","), true
 	case "zookeeper.connect":

@@ -25,6 +25,15 @@ func (z *Znodes) CreateTopic(ctx context.Context, kafka *mq.Client, spec mq.Topi
 	return nil
 }
 
+// DeleteTopic deletes a topic if it exists, and the note of CreateTopic.
+func (z *Znodes) DeleteTopic(ctx context.Context, kafka *mq.Client, topic string) error {
+	if err := Ignore(kafka.DeleteTopics(ctx, topic), mq.ErrUnknownTopicOrPartition); err != nil {
+		return err
+	}
+	_, err := z.Do(ctx, zk.DeleteOp(z.Path(narrowDir, topic), zk.AnyVersion))
+	return Ignore(err, zk.ErrNoNode)
+}
+
 // WidenTopics adds replicas to the topics that a gateway created while the cluster was short of brokers.
 func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 	topics, err := z.Children(ctx, narrowDir)

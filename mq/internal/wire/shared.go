@@ -20,6 +20,10 @@ const (
 // uint64, if the broker responds from that image. With the same digest, any broker would give the same response.
 const DigestTag = 10_123
 
+// PrincipalTag is a tagged field of Metadata. In the request it names the principal whose authorized operations on
+// topics the client asks for. A broker that has heeded it repeats it in the response.
+const PrincipalTag = 10_130
+
 // The values of SharedTag.
 const (
 	SharedAsk   = 0 // whether the broker can share connections

@@ -1,0 +1,313 @@
+package exchange
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// peers is how a gateway talks to the others: by requests through a relay, whose subject is the other's id. The relay
+// is opened when there is another gateway.
+type peers struct {
+	opening bool
+	opened  chan struct{} // closed when relay is set
+	relay   *mq.Relay
+	links   map[string]*link  // by gateway
+	inboxes map[string]*inbox // by gateway
+}
+
+// request is what a gateway asks of another, as JSON. One without fields asks it to sync its catalog.
+type request struct {
+	// Probe asks whether there is a queue with this id.
+	Probe string `json:"probe,omitempty"`
+	// A batch of copies is the JSON of a []forwarded, and travels in parts. A request may be repeated.
+	From   string `json:"from,omitempty"`
+	Batch  int64  `json:"batch,omitempty"`
+	Offset int    `json:"offset,omitempty"`
+	Part   []byte `json:"part,omitempty"`
+	Last   bool   `json:"last,omitempty"`
+}
+
+type response struct {
+	Exists bool `json:"exists,omitempty"`
+	// Refusals has, after the last part, an entry for each copy: "", refusedOverflow or refusedMemory.
+	Refusals []string `json:"refusals,omitempty"`
+}
+
+const refusedOverflow, refusedMemory = "overflow", "memory"
+
+// forwarded is a copy of a message for an exclusive queue.
+type forwarded struct {
+	Queue   string      `json:"queue"`
+	Headers []mq.Header `json:"headers"`
+	Body    []byte      `json:"body"`
+}
+
+// link has the copies that wait for another gateway. Its goroutine runs while there are any.
+type link struct {
+	queues  []*queue
+	puts    []put
+	running bool
+	batch   int64
+}
+
+// inbox is the last batch from another gateway.
+type inbox struct {
+	batch    int64
+	data     []byte
+	response *response // set when the batch is complete
+}
+
+const (
+	// partBytesMax keeps a request within what a relay carries.
+	partBytesMax = 512 << 10
+	// callTimeout is how long a gateway waits for another's response before it asks again.
+	callTimeout = time.Second
+)
+
+var errPeerGone = errors.New("the gateway has ended")
+
+func (b *backend) peerChangedLocked(id string, present bool) {
+	if !present {
+		delete(b.peers.links, id)
+		delete(b.peers.inboxes, id)
+	} else if id != b.id && !b.peers.opening {
+		b.peers.opening = true
+		b.goLocked(b.openRelay)
+	}
+}
+
+func (b *backend) openRelay() {
+	for failures := 1; ; failures++ {
+		err := b.subscribe()
+		if err == nil {
+			close(b.peers.opened)
+			return
+		}
+		if b.warn("cannot reach the other gateways, and keeps trying", err); retry.Sleep(b.ctx, gateway.Backoff.Delay(failures)) != nil {
+			return
+		}
+	}
+}
+
+func (b *backend) subscribe() error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	topic := b.cfg.Name + "--relay"
+	exists, err := b.topicExists(ctx, topic)
+	if err == nil && !exists {
+		err = b.znodes.CreateTopic(ctx, b.own.kafka, mq.TopicSpec{Name: topic, Partitions: 1})
+	}
+	if err != nil {
+		return err
+	}
+	relay, err := b.own.kafka.OpenRelay(ctx, topic)
+	if err != nil {
+		return err
+	}
+	_, err = relay.Subscribe(ctx, mq.SubscriptionConfig{Filter: mq.Filter{Subjects: []string{b.id}}, OnError: func(err error) {
+		if !errors.Is(err, mq.ErrMessagesLost) { // the senders repeat those
+			b.cancel(err)
+		}
+	}}, b.serve)
+	if err != nil {
+		return errors.Join(err, relay.Close())
+	}
+	b.peers.relay = relay
+	return nil
+}
+
+func (b *backend) serve(ctx context.Context, m *mq.Message) error {
+	var req request
+	if err := json.Unmarshal(m.Value, &req); err != nil {
+		return err
+	}
+	resp := &response{}
+	switch {
+	case req.Probe != "":
+		b.mu.Lock()
+		resp.Exists = b.mu.queues[req.Probe] != nil
+		b.mu.Unlock()
+	case req.From != "":
+		if resp = b.receivePart(&req); resp == nil {
+			return nil
+		}
+	default:
+		ctx, cancel := context.WithTimeout(ctx, lease)
+		defer cancel()
+		if b.sync(ctx) != nil {
+			return nil // the lease has run out
+		}
+	}
+	value, _ := json.Marshal(resp) // no field can fail
+	return m.Reply(ctx, &mq.Message{Value: value})
+}
+
+// receivePart returns the response to a part of a batch, or nil if the gateway cannot take it.
+func (b *backend) receivePart(req *request) *response {
+	b.mu.Lock()
+	in := b.peers.inboxes[req.From]
+	if in == nil && b.mu.znodes[topology.GatewaysDir][req.From] != nil {
+		in = &inbox{}
+		b.peers.inboxes[req.From] = in
+	}
+	b.mu.Unlock()
+	if in == nil || req.Batch < in.batch {
+		return nil
+	} else if req.Batch > in.batch {
+		*in = inbox{batch: req.Batch}
+	}
+	if in.response != nil {
+		return in.response
+	}
+	if req.Offset == len(in.data) {
+		in.data = append(in.data, req.Part...)
+	}
+	if !req.Last {
+		return &response{}
+	}
+	var copies []forwarded
+	if json.Unmarshal(in.data, &copies) != nil {
+		return nil
+	}
+	in.data, in.response = nil, &response{Refusals: make([]string, len(copies))}
+	for i, f := range copies {
+		m := seal(messageOf("", f.Headers, f.Body))
+		b.mu.Lock()
+		var err error
+		if q := b.mu.queues[f.Queue]; q != nil {
+			err = q.keepLocked(m)
+		}
+		b.mu.Unlock()
+		if errors.Is(err, errOverflow) {
+			in.response.Refusals[i] = refusedOverflow
+		} else if err != nil {
+			in.response.Refusals[i] = refusedMemory
+		}
+	}
+	return in.response
+}
+
+// call repeats a request until another gateway responds or ends, or ctx does.
+func (b *backend) call(ctx context.Context, id string, req *request) (resp response, _ error) {
+	value, _ := json.Marshal(req) // no field can fail
+	for attempts := 1; b.entry(topology.GatewaysDir, id) != nil; attempts++ {
+		select {
+		case <-b.peers.opened:
+			asking, cancel := context.WithTimeout(ctx, callTimeout)
+			reply, err := b.peers.relay.Request(asking, &mq.Message{Subject: id, Value: value})
+			if cancel(); err == nil {
+				return resp, json.Unmarshal(reply.Value, &resp)
+			}
+		default:
+		}
+		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
+			return resp, err
+		}
+	}
+	return resp, errPeerGone
+}
+
+// announce returns when no gateway routes without the changes that were made before the call.
+func (b *backend) announce(ctx context.Context) error {
+	waiting, cancel := context.WithTimeout(ctx, lease)
+	defer cancel()
+	if err := b.sync(ctx); err != nil {
+		return err
+	}
+	var asking sync.WaitGroup
+	b.mu.Lock()
+	for id := range b.mu.znodes[topology.GatewaysDir] {
+		if id != b.id {
+			asking.Go(func() { _, _ = b.call(waiting, id, &request{}) }) // without a response, its lease has run out
+		}
+	}
+	b.mu.Unlock()
+	asking.Wait()
+	return ctx.Err()
+}
+
+// exists reports whether an exclusive queue's gateway has it.
+func (b *backend) exists(ctx context.Context, q *queue) bool {
+	if q.def.Gateway != b.id {
+		resp, _ := b.call(ctx, q.def.Gateway, &request{Probe: q.def.ID})
+		return resp.Exists
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.queues[q.def.ID] != nil
+}
+
+// forwardLocked sends a copy to the gateway of an exclusive queue.
+func (b *backend) forwardLocked(q *queue, p put) {
+	id := q.def.Gateway
+	if b.mu.znodes[topology.GatewaysDir][id] == nil {
+		p.done(nil)
+		return
+	}
+	l := b.peers.links[id]
+	if l == nil {
+		l = &link{}
+		b.peers.links[id] = l
+	}
+	if l.queues, l.puts = append(l.queues, q), append(l.puts, p); !l.running {
+		l.running = true
+		b.goLocked(func() {
+			for b.forward(id, l) {
+			}
+		})
+	}
+}
+
+// forward sends the next batch of a link, and returns false if there is none.
+func (b *backend) forward(id string, l *link) bool {
+	b.mu.Lock()
+	var copies []forwarded
+	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; {
+		p := l.puts[len(copies)]
+		copies, size = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body}), size+p.size
+	}
+	if l.running = len(copies) > 0; !l.running {
+		l.queues, l.puts = nil, nil
+	}
+	b.mu.Unlock()
+	if len(copies) == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+	defer cancel()
+	var resp response
+	data, err := json.Marshal(copies)
+	l.batch++
+	for rest := bytes.NewBuffer(data); err == nil && rest.Len() > 0; {
+		req := &request{From: b.id, Batch: l.batch, Offset: len(data) - rest.Len()}
+		req.Part = rest.Next(partBytesMax)
+		req.Last = rest.Len() == 0
+		resp, err = b.call(ctx, id, req)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for i, p := range l.puts[:len(copies)] {
+		switch {
+		case err != nil || i >= len(resp.Refusals):
+			p.done(gateway.Ignore(err, errPeerGone)) // its queues have ended with it
+		case resp.Refusals[i] == "":
+			p.done(nil)
+		case resp.Refusals[i] == refusedOverflow:
+			p.done(errOverflow)
+		default:
+			p.done(errMemory)
+		}
+	}
+	clear(l.puts[:len(copies)])
+	l.queues, l.puts = l.queues[len(copies):], l.puts[len(copies):]
+	return true
+}

@@ -1,0 +1,298 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// queue is what a gateway has of a queue. The messages of a shared one are in its topics, and those of an exclusive
+// one in the only source that it has, in its owner's gateway.
+type queue struct {
+	b *backend
+	// def is the queue as the gateway first saw it, so its State and Consumed mean nothing.
+	def      *topology.Queue
+	options  topology.Options
+	resource string // the topic by which ACLs name the queue
+
+	sources map[sourceKey]*source
+	owner   *Connection // of an exclusive queue in this gateway
+	gone    bool
+	broken  bool // a topic is missing, or too narrow for a message
+	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
+	used time.Time
+	// unsettledUntil is when the receivers will have given back what they have fetched and no consumer wants.
+	unsettledUntil time.Time
+	limiter        limiter
+}
+
+type sourceKey struct {
+	user  *user
+	polls bool
+}
+
+func (b *backend) newQueue(def *topology.Queue) *queue {
+	q := &queue{b: b, def: def, resource: def.Topic, used: time.Now()}
+	q.options, _ = def.Options() // its declaration has checked them
+	if q.exclusive() {
+		q.resource = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	}
+	return q
+}
+
+func (q *queue) String() string  { return describe("queue", q.def.Name, q.def.VirtualHost) }
+func (q *queue) exclusive() bool { return q.def.Topic == "" }
+func (q *queue) znode() string   { return topology.Key(q.def.VirtualHost, q.def.Name) }
+func (q *queue) missing() error  { return missing("queue", q.def.Name, q.def.VirtualHost) }
+
+// lockDuration is how long the messages of a gateway that hangs stay locked.
+const lockDuration = 15 * time.Second
+
+// config returns the mq.Queue of a shared queue. Gateways apply x-delivery-limit themselves, to give the reason.
+func (q *queue) config() mq.QueueConfig {
+	return mq.QueueConfig{Name: q.def.Topic, Topic: q.def.Topic, Priorities: q.options.Levels(), DeliveriesMax: -1, LockDuration: lockDuration}
+}
+
+// with calls fn with an mq.Queue that lasts for the call.
+func with(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
+	stored, err := u.kafka.NewQueue(cfg)
+	if err != nil {
+		return err
+	}
+	defer stored.Close()
+	return fn(stored)
+}
+
+// endLocked cancels the consumers of a queue that is deleted, and drops what the gateway has of its messages.
+func (q *queue) endLocked() {
+	q.gone = true
+	delete(q.b.mu.queues, q.def.ID)
+	for _, s := range q.sources {
+		s.endLocked(nil)
+	}
+	if q.owner != nil {
+		delete(q.owner.queues, q)
+	}
+}
+
+// consumersLocked counts the queue's consumers in all gateways.
+func (q *queue) consumersLocked() int {
+	if s := q.memoryLocked(); s != nil {
+		return len(s.consumers)
+	}
+	return len(q.b.mu.consumers[q.def.ID])
+}
+
+func (q *queue) consumers() int {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	return q.consumersLocked()
+}
+
+// memoryLocked returns the source of an exclusive queue in this gateway, and otherwise nil.
+func (q *queue) memoryLocked() *source { return q.sources[sourceKey{}] }
+
+// giveBackTime is a little more than a receiver takes to give back what it has fetched in vain.
+const giveBackTime = 300 * time.Millisecond
+
+// count returns the number of ready messages. With exact it waits for those that this gateway's receivers give back.
+func (q *queue) count(ctx context.Context, exact bool) (int, error) {
+	b := q.b
+	b.mu.Lock()
+	s, until := q.memoryLocked(), q.unsettledUntil
+	if q.exclusive() {
+		defer b.mu.Unlock()
+		if s == nil {
+			return 0, q.missing()
+		}
+		s.expireLocked()
+		return len(s.ready), nil
+	}
+	b.mu.Unlock()
+	for {
+		infos, err := b.own.kafka.Queues(ctx, q.def.Topic)
+		b.mu.Lock()
+		held, spare, gone := 0, 0, q.gone
+		for _, s := range q.sources {
+			held, spare = held+s.held, spare+len(s.ready)
+		}
+		b.mu.Unlock()
+		switch {
+		case gone:
+			return 0, q.missing()
+		case err != nil:
+			return 0, err
+		case !exact || int(infos[0].Locked) <= held || time.Until(until) <= 0:
+			return int(infos[0].Ready+infos[0].Retrying) + spare, nil
+		}
+		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
+func (b *backend) ensureTopic(ctx context.Context, u *user, topic string) error {
+	configs := map[string]string{"max.message.bytes": strconv.Itoa(b.recordBytesMax() + 4*textBytesMax), "queue.delete.finished": "true"}
+	if exists, err := b.topicExists(ctx, topic); err != nil {
+		return err
+	} else if !exists {
+		return b.znodes.CreateTopic(ctx, u.kafka, mq.TopicSpec{Name: topic, Partitions: 1, Configs: configs})
+	}
+	var changes []mq.ConfigChange
+	for name, value := range configs {
+		changes = append(changes, mq.ConfigChange{Name: name, Value: value})
+	}
+	return b.own.kafka.AlterTopicConfigs(ctx, topic, changes...)
+}
+
+func (b *backend) topicExists(ctx context.Context, topic string) (bool, error) {
+	_, err := b.own.kafka.DescribeTopic(ctx, topic)
+	return err == nil, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
+}
+
+// provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
+func (q *queue) provision(ctx context.Context, u *user) error {
+	b, cfg := q.b, q.config()
+	for level := range cfg.Priorities {
+		if err := b.ensureTopic(ctx, u, topology.LevelTopic(cfg.Topic, level)); err != nil {
+			return err
+		}
+	}
+	if q.options.DeadLetterExchange != nil {
+		cfg.DeadLetters = b.lettersTopic()
+		if err := b.ensureLetters(ctx); err != nil {
+			return err
+		}
+	}
+	return with(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
+}
+
+// setState writes a shared queue's znode, whose lock the caller holds.
+func (b *backend) setState(def topology.Queue, state topology.State) error {
+	def.State = state
+	return b.update(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name), topology.Znode{Queue: &def})
+}
+
+// createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
+// gateway ends halfway, a sweeper goes on.
+func (c *Connection) createShared(ctx context.Context, def topology.Queue, replaces bool) error {
+	b, key := c.b, topology.Key(def.VirtualHost, def.Name)
+	adopts, err := b.topicExists(ctx, def.Topic)
+	if err == nil && adopts { // it will lose what is acknowledged, and may be deleted with the queue
+		err = errors.Join(c.need(ctx, mq.ACLRead, "queue", def.Name, def.Topic), c.need(ctx, mq.ACLDelete, "queue", def.Name, def.Topic))
+	}
+	if def.State = topology.Creating; err == nil && replaces {
+		err = b.setState(def, topology.Creating)
+	} else if err == nil {
+		err = b.create(topology.QueuesDir, key, topology.Znode{Queue: &def}, zk.Persistent)
+	}
+	if err == nil {
+		err = b.sync(ctx)
+	}
+	if e := b.entry(topology.QueuesDir, key); err != nil || e == nil || e.Queue == nil || e.Queue.ID != def.ID {
+		return err // an exclusive queue has come first
+	}
+	switch err = b.newQueue(&def).provision(ctx, c.user); {
+	case err == nil:
+		return b.setState(def, topology.Ready)
+	case AsError(err).Code == InternalError:
+		return err
+	case adopts:
+		return errors.Join(err, b.remove(topology.QueuesDir, key))
+	}
+	return errors.Join(err, b.setState(def, topology.Deleting))
+}
+
+// retire deletes a queue. The caller holds the lock of a shared one's znode. What the brokers cannot do now is left to
+// a sweeper.
+func (b *backend) retire(ctx context.Context, q *queue) error {
+	var err error
+	if q.exclusive() {
+		err = b.removeExclusive(q)
+	} else {
+		err = b.setState(*q.def, topology.Deleting)
+	}
+	if err == nil {
+		err = b.announce(ctx)
+	}
+	if err == nil {
+		err = b.unbindAll(ctx, q.def.ID)
+	}
+	if err == nil && !q.exclusive() {
+		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel()
+		b.warn("cannot delete the topics of a queue yet", b.destroy(ctx, q.def), "queue", q.def.Name)
+	}
+	return err
+}
+
+// removeExclusive deletes the znode of an exclusive queue, but not that of a later queue with its name.
+func (b *backend) removeExclusive(q *queue) error {
+	q.b.mu.Lock()
+	again := q.gone
+	q.endLocked()
+	q.b.mu.Unlock()
+	if again {
+		return nil
+	}
+	return gateway.Again(b.ctx, func() error {
+		if again {
+			if err := b.sync(b.ctx); err != nil {
+				return err
+			}
+			if e := b.entry(topology.QueuesDir, q.znode()); e == nil || e.Queue == nil || e.Queue.ID != q.def.ID {
+				return nil
+			}
+		}
+		again = true
+		return gateway.Ignore(b.znodes.Client.Delete(b.ctx, b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion), zk.ErrNoNode)
+	})
+}
+
+// leaveTime is how long destroy waits for the members of a share group to leave.
+const leaveTime = 200 * time.Millisecond
+
+// destroy deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller holds
+// the lock of the znode.
+func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
+	q := b.newQueue(def)
+	cfg, letters := q.config(), q.options.DeadLetterExchange != nil
+	if def.State != topology.Deleted {
+		if letters {
+			if err := b.awaitLetters(ctx, cfg.Name); err != nil {
+				return err
+			}
+		}
+		for level := range cfg.Priorities {
+			if err := b.znodes.DeleteTopic(ctx, b.own.kafka, topology.LevelTopic(cfg.Topic, level)); err != nil {
+				return err
+			}
+		}
+	}
+	err := with(b.own, cfg, func(stored *mq.Queue) error {
+		for began, attempts := time.Now(), 1; ; attempts++ {
+			_, err := stored.Delete(ctx)
+			if !errors.Is(err, mq.ErrNonEmptyGroup) || time.Since(began) > leaveTime || retry.Sleep(ctx, lockBackoff.Delay(attempts)) != nil {
+				return err
+			}
+		}
+	})
+	switch {
+	case err == nil:
+		return b.remove(topology.QueuesDir, q.znode())
+	case !errors.Is(err, mq.ErrNonEmptyGroup):
+		return err
+	case def.State == topology.Deleted:
+		return nil
+	}
+	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
+	return b.setState(*def, topology.Deleted)
+}

@@ -1,0 +1,200 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+)
+
+// Name names an exchange or a queue.
+type Name struct{ VirtualHost, Name string }
+
+// index has sets of bindings.
+type index[K comparable] map[K]map[*Binding]struct{}
+
+func (x index[K]) set(key K, b *Binding, present bool) {
+	if !present {
+		if delete(x[key], b); len(x[key]) == 0 {
+			delete(x, key)
+		}
+		return
+	}
+	if x[key] == nil {
+		x[key] = map[*Binding]struct{}{}
+	}
+	x[key][b] = struct{}{}
+}
+
+type sourceKey struct{ sourceID, key string }
+
+// Table routes messages. Its owner keeps Exchanges and Queues up to date, the latter with those that are Ready.
+type Table struct {
+	Exchanges map[Name]*Exchange
+	Queues    map[Name]*Queue
+
+	from, to, patterns index[string] // by id; patterns has the bindings with a wildcard in their key
+	keyed              index[sourceKey]
+}
+
+// NewTable returns a table that has only the built-in exchanges of some virtual hosts.
+func NewTable(vhosts []string) *Table {
+	t := &Table{
+		Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
+		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
+	}
+	for _, vhost := range vhosts {
+		for _, name := range BuiltinNames {
+			t.Exchanges[Name{vhost, name}] = Builtin(vhost, name)
+		}
+	}
+	return t
+}
+
+// SetBinding adds a binding, or removes one that was added.
+func (t *Table) SetBinding(b *Binding, present bool) {
+	t.from.set(b.SourceID, b, present)
+	t.to.set(b.DestinationID, b, present)
+	if t.keyed.set(sourceKey{b.SourceID, b.Key}, b, present); strings.ContainsAny(b.Key, "*#") {
+		t.patterns.set(b.SourceID, b, present)
+	}
+}
+
+// Bindings returns the bindings from and to the exchange or queue with an id.
+func (t *Table) Bindings(id string) (all []*Binding) {
+	for b := range t.from[id] {
+		all = append(all, b)
+	}
+	for b := range t.to[id] {
+		all = append(all, b)
+	}
+	return all
+}
+
+// IsSource reports whether a binding leads from an exchange to something that exists.
+func (t *Table) IsSource(x *Exchange) bool {
+	for b := range t.from[x.ID] {
+		if next, q := t.destination(b); next != nil || q != nil {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *Table) destination(b *Binding) (*Exchange, *Queue) {
+	name := Name{b.VirtualHost, b.Destination}
+	if x := t.Exchanges[name]; b.ToExchange && x != nil && x.ID == b.DestinationID {
+		return x, nil
+	}
+	if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
+		return nil, q
+	}
+	return nil, nil
+}
+
+// Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
+// CC and BCC.
+func (t *Table) Route(from *Exchange, keys []string, headers field.Table) (queues []*Queue) {
+	exchanges, matches := []*Exchange{from}, 0
+	follow := func(next *Exchange, q *Queue) {
+		switch {
+		case q != nil:
+			queues = append(queues, q)
+		case next == nil:
+			return
+		case !slices.Contains(exchanges, next):
+			exchanges = append(exchanges, next)
+		}
+		matches++
+	}
+	for i := 0; i < len(exchanges); i++ {
+		x := exchanges[i]
+		matches = 0
+		t.match(x, keys, headers, follow)
+		if name, ok := x.Alternate(); ok && matches == 0 {
+			follow(t.Exchanges[Name{x.VirtualHost, name}], nil)
+		}
+	}
+	slices.SortFunc(queues, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
+	return slices.Compact(queues)
+}
+
+// match calls follow with the destination of each binding from x that a message matches.
+func (t *Table) match(x *Exchange, keys []string, headers field.Table, follow func(*Exchange, *Queue)) {
+	if x.Type == Fanout || x.Type == Headers {
+		for b := range t.from[x.ID] {
+			if x.Type == Fanout || matchHeaders(b.Arguments.Table, headers) {
+				follow(t.destination(b))
+			}
+		}
+		return
+	}
+	for _, key := range keys {
+		if x.Name == "" {
+			follow(nil, t.Queues[Name{x.VirtualHost, key}])
+			continue
+		}
+		for b := range t.keyed[sourceKey{x.ID, key}] {
+			follow(t.destination(b))
+		}
+		if x.Type != Topic {
+			continue
+		}
+		for b := range t.patterns[x.ID] {
+			if matchTopic(b.Key, key) {
+				follow(t.destination(b))
+			}
+		}
+	}
+}
+
+// words is what is left of a key. An empty key has no words, but a word may be empty.
+type words struct {
+	rest string
+	more bool
+}
+
+func (w words) next() (word string, after words) {
+	word, after.rest, after.more = strings.Cut(w.rest, ".")
+	return word, after
+}
+
+// matchTopic reports whether a key matches a pattern, in which * stands for one word and # for any number. After a
+// mismatch only the last # takes another word, so the time is at most the product of the two lengths.
+func matchTopic(pattern, key string) bool {
+	p, k := words{pattern, pattern != ""}, words{key, key != ""}
+	var backP, backK words
+	for p.more || k.more {
+		want, restP := p.next()
+		word, restK := k.next()
+		switch {
+		case p.more && want == "#":
+			p, backP, backK = restP, restP, k
+		case p.more && k.more && (want == "*" || want == word):
+			p, k = restP, restK
+		case backK.more:
+			_, backK = backK.next()
+			p, k = backP, backK
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+// matchHeaders applies a binding of a headers exchange. A void value asks only for the header's presence.
+func matchHeaders(arguments, headers field.Table) bool {
+	v, _ := arguments.Get("x-match")
+	mode, _ := v.Text()
+	mode, withX := strings.CutSuffix(mode, "-with-x")
+	for _, e := range arguments {
+		if e.Name == "x-match" || !withX && strings.HasPrefix(e.Name, "x-") {
+			continue
+		}
+		got, ok := headers.Get(e.Name)
+		if ok = ok && (e.Value.Kind() == field.KindVoid || got.Equal(e.Value)); ok == (mode == "any") {
+			return ok
+		}
+	}
+	return mode != "any"
+}

@@ -1,0 +1,301 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// user is a login at the brokers, which all connections with the same name and password share.
+type user struct {
+	key      userKey // zero for the gateway itself
+	kafka    *mq.Client
+	producer *mq.Producer
+
+	refs int // connections and sources
+	// producedUntil and consumedUntil say when the user has paid for what went through the gateway's memory.
+	producedUntil, consumedUntil time.Time
+}
+
+type userKey struct {
+	name     string
+	password [sha256.Size]byte
+}
+
+// recordBytesMax bounds a record, and a batch.
+func (b *backend) recordBytesMax() int {
+	return b.cfg.MessageBytesMax + field.SizeMax + 4*textBytesMax
+}
+
+func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, error) {
+	cluster := b.cfg.Cluster
+	cluster.Kafka = cfg
+	kafka, err := cluster.ConnectKafka(ctx, b.cfg.Name)
+	if err != nil {
+		return nil, err
+	}
+	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: b.recordBytesMax(), DisableHooks: true})
+	if err != nil {
+		return nil, errors.Join(err, kafka.Close())
+	}
+	return &user{kafka: kafka, producer: producer}, nil
+}
+
+// logins is how users reach the brokers. Without mechanisms the brokers take no passwords.
+type logins struct {
+	cfg        mq.ClientConfig
+	mechanisms []string
+}
+
+var passwordMechanisms = []string{"SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"}
+
+// findLogins asks the brokers whether and where they take passwords.
+func (b *backend) findLogins(ctx context.Context) error {
+	cluster, err := b.own.kafka.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	own, l := b.own.kafka.Config(), logins{cfg: b.cfg.Users}
+	l.cfg.Logger = cmp.Or(l.cfg.Logger, own.Logger)
+	if l.cfg.Network == nil {
+		l.cfg.Network = own.Network
+	}
+	switch {
+	case len(l.cfg.Seeds) > 0:
+	case own.SASL != nil:
+		l.cfg.Seeds, l.cfg.TLS = own.Seeds, cmp.Or(l.cfg.TLS, own.TLS)
+	default:
+		if err := b.findListeners(ctx, cluster.Brokers, &l.cfg); err != nil {
+			return err
+		}
+	}
+	if former := b.logins.Load(); former != nil && len(l.cfg.Seeds) == 0 {
+		return nil // the brokers that take passwords may be down, which must not let everybody in
+	}
+	if l.cfg.SASL != nil && l.cfg.SASL.Mechanism != "" {
+		l.mechanisms = []string{l.cfg.SASL.Mechanism}
+	} else if len(l.cfg.Seeds) > 0 {
+		l.mechanisms = passwordMechanisms
+	}
+	b.logins.Store(&l)
+	return nil
+}
+
+// findListeners adds each broker's first listener with SASL to cfg. It fails if no broker responds.
+func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
+	failure := errors.New("the cluster has no brokers")
+	for _, broker := range brokers {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		entries, err := b.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
+		cancel()
+		if err = gateway.Ignore(err, mq.ErrClusterAuthorizationFailed); err == nil || failure != nil {
+			failure = err
+		}
+		configs := map[string]string{}
+		for _, e := range entries {
+			configs[e.Name] = e.Value
+		}
+		for listener := range strings.SplitSeq(configs["advertised.listeners"], ",") {
+			name, address, _ := strings.Cut(listener, "://")
+			protocol := name
+			for pair := range strings.SplitSeq(configs["listener.security.protocol.map"], ",") {
+				if p, ok := strings.CutPrefix(pair, name+":"); ok {
+					protocol = p
+				}
+			}
+			host, port, _ := net.SplitHostPort(address)
+			if !strings.HasPrefix(protocol, "SASL_") {
+				continue
+			}
+			if host == "" || net.ParseIP(host).IsUnspecified() {
+				host = broker.Host
+			}
+			if cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(host, port)); protocol == "SASL_SSL" {
+				cfg.TLS = cmp.Or(cfg.TLS, b.own.kafka.Config().TLS, &tls.Config{})
+			}
+			break
+		}
+	}
+	return failure
+}
+
+// login checks a password with the brokers, and returns the user, whom the caller must release. principal is whose
+// rights apply, and is empty for the gateway's own.
+func (b *backend) login(ctx context.Context, who Credentials) (u *user, principal string, err error) {
+	l := b.logins.Load()
+	switch {
+	case len(l.mechanisms) > 0:
+	case who.Remote:
+		return nil, "", Refuse(AccessRefused, "the brokers take no passwords, so only clients on the gateway's machine may connect")
+	case b.own.kafka.Config().TLS != nil: // the gateway's certificate must not lend its rights
+		return b.own, "User:ANONYMOUS", nil
+	default:
+		return b.own, "", nil
+	}
+	err = mq.ErrSASLAuthenticationFailed
+	refused := func() bool {
+		return err != nil && gateway.Ignore(err, mq.ErrSASLAuthenticationFailed, mq.ErrUnsupportedSASLMechanism) == nil
+	}
+	for _, mechanism := range l.mechanisms {
+		if refused() && who.User != "" && who.Password != "" {
+			cfg := l.cfg
+			cfg.SASL = &mq.SASLLogin{Mechanism: mechanism, User: who.User, Password: who.Password}
+			u, err = b.connect(ctx, cfg)
+		}
+	}
+	if refused() {
+		return nil, "", Refuse(AccessRefused, "Login was refused for user '%s'", who.User)
+	} else if err != nil {
+		return nil, "", err
+	}
+	b.loadQuotas(ctx)
+	u.key = userKey{who.User, sha256.Sum256([]byte(who.Password))}
+	b.mu.Lock()
+	shared := cmp.Or(b.mu.users[u.key], u)
+	closed := b.mu.closed
+	b.mu.users[u.key] = shared
+	shared.refs++
+	b.mu.Unlock()
+	if shared != u || closed {
+		_ = u.kafka.Close() // it has sent nothing
+	}
+	return shared, "User:" + who.User, nil
+}
+
+func (b *backend) releaseLocked(u *user) {
+	if u.refs--; u.refs == 0 && u != b.own && !b.mu.closed {
+		delete(b.mu.users, u.key)
+		b.goLocked(func() { _ = u.kafka.Close() })
+	}
+}
+
+type rightsKey struct{ principal, topic string }
+
+type rights struct {
+	allowed []mq.ACLOperation
+	asked   time.Time
+}
+
+// rightsMax bounds the remembered rights.
+const rightsMax = 100_000
+
+// permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
+// remembered for checkPeriod, and for longer while the brokers do not respond.
+func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
+	key := rightsKey{principal, topic}
+	b.mu.Lock()
+	known := b.mu.rights[key]
+	b.mu.Unlock()
+	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
+	if permitted {
+		if timeout = time.Second; time.Since(known.asked) < checkPeriod {
+			return true, nil
+		}
+	}
+	if u != b.own {
+		principal = ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	allowed, err := u.kafka.AuthorizedOperations(ctx, principal, topic)
+	if permitted && errors.Is(err, context.DeadlineExceeded) {
+		allowed = known.allowed
+	} else if err != nil {
+		return false, err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.mu.rights) >= rightsMax {
+		clear(b.mu.rights)
+	}
+	b.mu.rights[key] = rights{allowed, time.Now()}
+	return slices.Contains(allowed, op), nil
+}
+
+// forgetRightsLocked drops what is too old to bridge an outage.
+func (b *backend) forgetRightsLocked() {
+	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
+}
+
+// need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
+func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
+	ok, err := c.b.permits(ctx, c.user, c.principal, op, topic)
+	if err != nil || ok {
+		return err
+	}
+	access := "configure"
+	if op == mq.ACLRead || op == mq.ACLWrite {
+		access = strings.ToLower(string(op))
+	}
+	return Refuse(AccessRefused, "%s access to %s refused for user '%s': it needs %s on the topic %s",
+		access, describe(kind, name, c.info.VirtualHost), c.info.User, op, topic)
+}
+
+// needExchange is need for an exchange. The default exchange needs no right: that to the queue decides.
+func (c *Connection) needExchange(ctx context.Context, op mq.ACLOperation, name string) error {
+	if name == "" {
+		return nil
+	}
+	return c.need(ctx, op, "exchange", name, topology.ExchangeTopic(c.b.cfg.Name, c.info.VirtualHost, name))
+}
+
+// needName is need for a queue that may not exist.
+func (c *Connection) needName(ctx context.Context, op mq.ACLOperation, name string) error {
+	return c.need(ctx, op, "queue", name, topology.QueueTopic(c.b.cfg.Name, c.info.VirtualHost, name, false))
+}
+
+func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue) error {
+	return c.need(ctx, op, "queue", q.def.Name, q.resource)
+}
+
+// Brokers count what goes through topics as a user. The gateway counts the rest against the same quotas: the messages
+// of exclusive queues, direct replies, and dead letters.
+
+// quotaBurst is how long a user can save up unused quota, as at the brokers.
+const quotaBurst = 10 * time.Second
+
+func (b *backend) loadQuotas(ctx context.Context) {
+	quotas, err := b.own.kafka.Quotas(ctx)
+	if err != nil {
+		b.warn("cannot read the quotas", gateway.Ignore(err, mq.ErrClusterAuthorizationFailed))
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.quotas = quotas
+}
+
+// chargeLocked adds bytes to what a user has used of the most specific quota with a key.
+func (b *backend) chargeLocked(u *user, until *time.Time, key string, bytes int) {
+	if len(b.mu.quotas) == 0 {
+		return
+	}
+	users := []string{cmp.Or(u.key.name, "ANONYMOUS"), mq.QuotaDefault, ""}
+	clients := []string{u.kafka.Config().ClientID, mq.QuotaDefault, ""}
+	rate, best := 0.0, len(users)*len(clients)
+	for _, q := range b.mu.quotas {
+		i, j := slices.Index(users, q.Entity.User), slices.Index(clients, q.Entity.ClientID)
+		if rank := i*len(clients) + j; i >= 0 && j >= 0 && rank < best && q.Limits[key] > 0 {
+			rate, best = q.Limits[key], rank
+		}
+	}
+	if rate > 0 {
+		*until = time.Now().Add(max(time.Until(*until), -quotaBurst) + time.Duration(min(float64(bytes)/rate, 3600)*float64(time.Second)))
+	}
+}
+
+func (b *backend) chargeProducedLocked(u *user, bytes int) {
+	b.chargeLocked(u, &u.producedUntil, "producer_byte_rate", bytes)
+}
