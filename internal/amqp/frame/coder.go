@@ -1,6 +1,11 @@
 package frame
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"math"
+	"strings"
+	"unicode/utf8"
+)
 
 // A Table is an encoded field table, which begins with its size. Nil stands for an empty one.
 type Table []byte
@@ -11,6 +16,7 @@ type coder struct {
 	b         []byte
 	decoding  bool
 	truncated bool // decoding has run past the end, and has given zeros since
+	notUTF8   bool // a short string was not
 }
 
 func (c *coder) take(n uint64) []byte {
@@ -67,17 +73,21 @@ func (c *coder) bits(bits ...*bool) {
 // text codes a string behind a size of a width in bytes. It keeps a string that is right already, which spares an
 // allocation when a client publishes to the same place again.
 func (c *coder) text(width int, p *string) {
-	size := c.number(width, min(uint64(len(*p)), 1<<(8*width)-1))
+	size := c.number(width, uint64(len(*p)))
 	if !c.decoding {
-		c.b = append(c.b, (*p)[:size]...)
+		c.b = append(c.b, *p...)
 	} else if b := c.take(size); string(b) != *p {
 		*p = string(b)
 	}
 }
 
-func (c *coder) shortStrings(strings ...*string) {
-	for _, p := range strings {
+func (c *coder) shortStrings(texts ...*string) {
+	for _, p := range texts {
+		if len(*p) > math.MaxUint8 {
+			p = new(strings.ToValidUTF8((*p)[:math.MaxUint8], ""))
+		}
 		c.text(1, p)
+		c.notUTF8 = c.notUTF8 || c.decoding && !utf8.ValidString(*p)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"strings"
 )
 
 // Protocol is what a client sends first, and what a server answers to a protocol that it does not speak.
@@ -47,11 +48,18 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-func malformed(format string, args ...any) *Error { return &Error{Text: fmt.Sprintf(format, args...)} }
+// String describes the frame as RabbitMQ's reply texts do.
+func (f Frame) String() string {
+	which, octets := "all", f.Payload
+	if len(octets) > 16 {
+		which, octets = "first 16", octets[:16]
+	}
+	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(octets), "[]"), " ", ",")
+	return fmt.Sprintf("type %d, %s octets = <<%s>>", f.Type, which, list)
+}
 
-// Fault returns the Error for a frame that cannot be, or cannot be here.
-func (f Frame) Fault(reason string) *Error {
-	return malformed("type %d, first %d octets = %x: %s", f.Type, min(len(f.Payload), 16), f.Payload[:min(len(f.Payload), 16)], reason)
+func (f Frame) fault(format string, args ...any) *Error {
+	return &Error{Text: f.String() + ": " + fmt.Sprintf(format, args...)}
 }
 
 // A Reader reads frames. What it returns is valid until its next call, except for strings.
@@ -98,12 +106,6 @@ func (r *Reader) Protocol() (string, error) {
 	return string(r.buffer[r.start-len(Protocol) : r.start]), nil
 }
 
-// Buffered reports whether Read would return a frame without reading the Source.
-func (r *Reader) Buffered() bool {
-	unread := r.buffer[r.start:r.stop]
-	return len(unread) >= Overhead && uint64(len(unread)-Overhead) >= uint64(binary.BigEndian.Uint32(unread[3:]))
-}
-
 // Read returns the next frame, an *Error, or the Source's error. After an *Error the next frame cannot be found.
 func (r *Reader) Read() (Frame, error) {
 	if err := r.fill(headBytes); err != nil {
@@ -112,7 +114,7 @@ func (r *Reader) Read() (Frame, error) {
 	head := r.buffer[r.start:]
 	f, size := Frame{Type: Type(head[0]), Channel: binary.BigEndian.Uint16(head[1:])}, binary.BigEndian.Uint32(head[3:])
 	if uint64(size) > uint64(r.SizeMax) {
-		return Frame{}, malformed("type %d, all octets = <<>>: {frame_too_large,%d,%d}", f.Type, size, r.SizeMax-Overhead)
+		return Frame{}, f.fault("{frame_too_large,%d,%d}", size, r.SizeMax-Overhead)
 	}
 	if err := r.fill(int(size) + Overhead); err != nil {
 		return Frame{}, err
@@ -121,9 +123,9 @@ func (r *Reader) Read() (Frame, error) {
 	f.Payload, r.start = r.buffer[r.start+headBytes:last:last], last+1
 	switch {
 	case r.buffer[last] != end:
-		return Frame{}, f.Fault(fmt.Sprintf("{invalid_frame_end_marker,%d}", r.buffer[last]))
+		return Frame{}, f.fault("{invalid_frame_end_marker,%d}", r.buffer[last])
 	case f.Type != TypeMethod && f.Type != TypeHeader && f.Type != TypeBody && f.Type != TypeHeartbeat:
-		return Frame{}, f.Fault("unknown_frame")
+		return Frame{}, f.fault("unknown_frame")
 	}
 	return f, nil
 }
@@ -132,7 +134,7 @@ func (r *Reader) Read() (Frame, error) {
 // The error is an *Error.
 func (r *Reader) Method(f Frame) (Method, error) {
 	if len(f.Payload) < 4 {
-		return nil, f.Fault("unknown_frame")
+		return nil, f.fault("unknown_frame")
 	}
 	id := ID(binary.BigEndian.Uint32(f.Payload))
 	var m Method
@@ -150,6 +152,9 @@ func (r *Reader) Method(f Frame) (Method, error) {
 	if m.code(&r.coder); r.coder.truncated || len(r.coder.b) > 0 {
 		return nil, &Error{Text: "cannot decode the arguments of " + id.String(), Method: id}
 	}
+	if r.coder.notUTF8 {
+		return nil, &Error{Text: "Malformed UTF-8 in shortstr", Method: id}
+	}
 	return m, nil
 }
 
@@ -163,7 +168,7 @@ type Header struct {
 // Header decodes a frame of TypeHeader. The error is an *Error.
 func (f Frame) Header() (Header, error) {
 	if len(f.Payload) < 14 {
-		return Header{}, f.Fault("unknown_frame")
+		return Header{}, f.fault("unknown_frame")
 	}
 	return Header{binary.BigEndian.Uint16(f.Payload), binary.BigEndian.Uint64(f.Payload[4:]), f.Payload[12:]}, nil
 }
@@ -197,7 +202,7 @@ func (w *Writer) Frame(f Frame) {
 	w.finish(start)
 }
 
-// Method writes a method, which it neither keeps nor changes. It cuts a short string at 255 bytes.
+// Method writes a method, which it neither keeps nor changes. It cuts a short string to 255 bytes, between runes.
 func (w *Writer) Method(channel uint16, m Method) {
 	start := w.begin(TypeMethod, channel)
 	w.coder.b = binary.BigEndian.AppendUint32(w.coder.b, uint32(m.id()))
@@ -205,18 +210,20 @@ func (w *Writer) Method(channel uint16, m Method) {
 	w.finish(start)
 }
 
-// Content writes the content header and the body of a message, the body in frames of at most sizeMax bytes with their
-// Overhead. The protocol has no way to split the properties. Nil stands for none.
-func (w *Writer) Content(channel uint16, properties, body []byte, sizeMax int) {
+// Header writes the content header of a message. The protocol has no way to split the properties. Nil stands for none.
+// Frames of TypeBody must follow, unless the body is empty.
+func (w *Writer) Header(channel uint16, bodySize int, properties []byte) {
 	start := w.begin(TypeHeader, channel)
-	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(len(body)))
+	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(bodySize))
 	if w.coder.b = append(b, properties...); len(properties) == 0 {
 		w.coder.b = append(b, 0, 0)
 	}
 	w.finish(start)
-	for len(body) > 0 {
-		n := min(len(body), sizeMax-Overhead)
-		w.Frame(Frame{TypeBody, channel, body[:n]})
-		body = body[n:]
-	}
+}
+
+// Body writes as much of a body as fits into a frame of sizeMax bytes with its Overhead, and returns the rest.
+func (w *Writer) Body(channel uint16, body []byte, sizeMax int) (rest []byte) {
+	n := min(len(body), sizeMax-Overhead)
+	w.Frame(Frame{TypeBody, channel, body[:n]})
+	return body[n:]
 }

@@ -114,7 +114,10 @@ func TestContentIsSplitIntoFrames(t *testing.T) {
 	for size, frames := range map[int]int{0: 0, 1: 1, full: 1, full + 1: 2, 40 * full: 40} {
 		var w Writer
 		body := bytes.Repeat([]byte("0123456"), size)[:size]
-		w.Content(1, nil, body, SizeMin)
+		w.Header(1, size, nil)
+		for rest := body; len(rest) > 0; {
+			rest = w.Body(1, rest, SizeMin)
+		}
 		r := Reader{Source: bytes.NewReader(w.Swap(nil)), SizeMax: full}
 		f, err := r.Read()
 		require.NoError(t, err)
@@ -128,7 +131,8 @@ func TestContentIsSplitIntoFrames(t *testing.T) {
 			got = append(got, f.Payload...)
 		}
 		require.Equal(t, body, got)
-		require.False(t, r.Buffered())
+		_, err = r.Read()
+		require.ErrorIs(t, err, io.EOF)
 	}
 }
 
@@ -141,6 +145,7 @@ func TestMalformedFrames(t *testing.T) {
 		"\x01\x00\x00\x00\x00\x00\x01\x00\xce":             "unknown_frame",
 		"\x01\x00\x00\x00\x00\x00\x04\x00\x3c\x00\x01\xce": "unknown method 1 of class 60",
 		"\x01\x00\x00\x00\x00\x00\x04\x00\x3c\x00\x50\xce": "basic.ack",
+		string(encode(1, &Get{Queue: "\xff"})):             "Malformed UTF-8",
 	} {
 		r := reader(input)
 		_, err := decode(r)
@@ -160,9 +165,9 @@ func TestReadGoesOnAfterATimeout(t *testing.T) {
 }
 
 func TestLongTextIsCut(t *testing.T) {
-	m, err := decode(reader(string(encode(0, &Close{Text: strings.Repeat("x", 300), Method: TxCommit}))))
+	m, err := decode(reader(string(encode(0, &Close{Text: strings.Repeat("é", 300), Method: TxCommit}))))
 	require.NoError(t, err)
-	require.Equal(t, &Close{Text: strings.Repeat("x", 255), Method: TxCommit}, m)
+	require.Equal(t, &Close{Text: strings.Repeat("é", 127), Method: TxCommit}, m)
 }
 
 func TestRepeatedPublishAllocatesNothing(t *testing.T) {

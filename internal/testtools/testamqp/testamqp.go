@@ -115,7 +115,10 @@ func (c *Client) SendMessage(m *frame.Publish, properties []byte, body string) {
 	c.t.Helper()
 	var w frame.Writer
 	w.Method(c.Channel, m)
-	w.Content(c.Channel, properties, []byte(body), c.FrameMax)
+	w.Header(c.Channel, len(body), properties)
+	for rest := []byte(body); len(rest) > 0; {
+		rest = w.Body(c.Channel, rest, c.FrameMax)
+	}
 	c.Write(w.Swap(nil))
 }
 
