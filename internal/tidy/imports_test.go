@@ -77,6 +77,7 @@ var layers = map[string][]string{
 
 	"mq/internal/field":           {},
 	"internal/amqp":               {},
+	"mq/amqp":                     {"mq", "zk", "mq/internal/exchange", "mq/internal/field", "mq/internal/gateway", "internal/amqp", "internal/base"},
 	"internal/testtools/testamqp": {"internal/amqp/frame"},
 
 	"mq/internal/exchange":          {"mq", "zk", "mq/internal/exchange/topology", "mq/internal/field", "mq/internal/gateway", "internal/base"},

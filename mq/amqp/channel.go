@@ -1,0 +1,234 @@
+package amqp
+
+import (
+	"context"
+	"math"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+)
+
+// channel translates between the methods of a channel and the model. The connection's turn guards it.
+type channel struct {
+	c       *conn
+	number  uint16
+	model   *exchange.Channel
+	closing bool // the model's channel is closed, and only the closing handshake is left
+	content content
+}
+
+// handle handles a method on an open channel.
+func (ch *channel) handle(m frame.Method) error {
+	ctx := ch.c.ctx
+	switch m := m.(type) {
+	case *frame.Publish:
+		return ch.begin(m)
+	case *frame.Ack:
+		return ch.model.Ack(ctx, m.Tag, m.Multiple)
+	case *frame.Nack:
+		return ch.model.Nack(ctx, m.Tag, m.Multiple, m.Requeue)
+	case *frame.Reject:
+		return ch.model.Nack(ctx, m.Tag, false, m.Requeue)
+	case *frame.Get:
+		return ch.get(m)
+	case *frame.Consume:
+		return ch.consume(m)
+	case *frame.Cancel:
+		return ch.respond(&frame.CancelOK{Consumer: m.Consumer}, m.NoWait, ch.model.Cancel(ctx, m.Consumer))
+	case *frame.Recover:
+		return ch.respond(frame.RecoverOK, false, ch.model.Recover(ctx, m.Requeue))
+	case *frame.RecoverAsync:
+		return ch.model.Recover(ctx, m.Requeue)
+	case *frame.Qos:
+		if m.PrefetchSize != 0 {
+			return exchange.Refuse(exchange.NotImplemented, "prefetch_size!=0 (%d)", m.PrefetchSize)
+		}
+		ch.model.Qos(int(m.PrefetchCount), m.Global)
+		return ch.respond(frame.QosOK, false, nil)
+	case *frame.ConfirmSelect:
+		return ch.respond(frame.ConfirmSelectOK, m.NoWait, ch.model.SelectConfirms())
+	case frame.ID:
+		return ch.handleTransaction(m)
+	case *frame.ChannelOpen:
+		return exchange.Refuse(exchange.ChannelError, "second 'channel.open' seen")
+	case *frame.ChannelClose:
+		ch.close(frame.ChannelCloseOK)
+		ch.forget()
+		return nil
+	case *frame.Flow:
+		if !m.Active {
+			return exchange.Refuse(exchange.NotImplemented, "active=false")
+		}
+		return ch.respond(&frame.FlowOK{Active: true}, false, nil)
+	case *frame.AccessRequest: // of AMQP 0-8, and without effect
+		return ch.respond(&frame.AccessRequestOK{Ticket: 1}, false, nil)
+	}
+	return ch.handleTopology(m)
+}
+
+var errUnimplemented = exchange.Refuse(exchange.CommandInvalid, "unimplemented method")
+
+func (ch *channel) handleTransaction(m frame.ID) error {
+	switch m {
+	case frame.TxSelect:
+		return ch.respond(frame.TxSelectOK, false, ch.model.SelectTransactions())
+	case frame.TxCommit:
+		return ch.respond(frame.TxCommitOK, false, ch.model.Commit(ch.c.ctx))
+	case frame.TxRollback:
+		return ch.respond(frame.TxRollbackOK, false, ch.model.Rollback())
+	}
+	return errUnimplemented
+}
+
+// handleTopology handles the methods of exchanges and queues.
+func (ch *channel) handleTopology(m frame.Method) error {
+	ctx := ch.c.ctx
+	switch m := m.(type) {
+	case *frame.ExchangeDeclare:
+		return ch.respond(frame.ExchangeDeclareOK, m.NoWait, ch.declareExchange(m))
+	case *frame.ExchangeDelete:
+		return ch.respond(frame.ExchangeDeleteOK, m.NoWait, ch.model.DeleteExchange(ctx, m.Exchange, m.IfUnused))
+	case *frame.ExchangeBind:
+		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
+		return ch.respond(frame.ExchangeBindOK, m.NoWait, ch.bind(ch.model.Bind, spec, m.Arguments))
+	case *frame.ExchangeUnbind:
+		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
+		return ch.respond(frame.ExchangeUnbindOK, m.NoWait, ch.bind(ch.model.Unbind, spec, m.Arguments))
+	case *frame.QueueDeclare:
+		return ch.declareQueue(m)
+	case *frame.QueueBind:
+		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
+		return ch.respond(frame.QueueBindOK, m.NoWait, ch.bind(ch.model.Bind, spec, m.Arguments))
+	case *frame.QueueUnbind:
+		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
+		return ch.respond(frame.QueueUnbindOK, false, ch.bind(ch.model.Unbind, spec, m.Arguments))
+	case *frame.QueuePurge:
+		n, err := ch.model.Purge(ctx, m.Queue)
+		return ch.respond(&frame.QueuePurgeOK{Messages: count(n)}, m.NoWait, err)
+	case *frame.QueueDelete:
+		n, err := ch.model.DeleteQueue(ctx, m.Queue, m.IfUnused, m.IfEmpty)
+		return ch.respond(&frame.QueueDeleteOK{Messages: count(n)}, m.NoWait, err)
+	}
+	return errUnimplemented
+}
+
+// count returns a number for the wire, where some clients take it for signed.
+func count(n int) uint32 { return uint32(min(max(n, 0), math.MaxInt32)) }
+
+// respond sends the response to a request that has succeeded, unless the client wants none. It returns err.
+func (ch *channel) respond(response frame.Method, noWait bool, err error) error {
+	if err == nil && !noWait {
+		ch.c.out.reply(ch.number, response)
+	}
+	return err
+}
+
+func (ch *channel) declareExchange(m *frame.ExchangeDeclare) error {
+	arguments, err := decodeTable(m.Arguments)
+	if err != nil {
+		return err
+	}
+	return ch.model.DeclareExchange(ch.c.ctx, exchange.ExchangeSpec{
+		Name: m.Exchange, Type: m.Type, Passive: m.Passive, Durable: m.Durable, AutoDelete: m.AutoDelete,
+		Internal: m.Internal, Arguments: arguments,
+	})
+}
+
+func (ch *channel) declareQueue(m *frame.QueueDeclare) error {
+	arguments, err := decodeTable(m.Arguments)
+	if err != nil {
+		return err
+	}
+	q, err := ch.model.DeclareQueue(ch.c.ctx, exchange.QueueSpec{
+		Name: m.Queue, Passive: m.Passive, Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete,
+		Arguments: arguments,
+	})
+	return ch.respond(&frame.QueueDeclareOK{Queue: q.Name, Messages: count(q.Messages), Consumers: count(q.Consumers)}, m.NoWait, err)
+}
+
+// bind makes or removes a binding.
+func (ch *channel) bind(change func(context.Context, exchange.BindingSpec) error, spec exchange.BindingSpec, arguments frame.Table) (err error) {
+	if spec.Arguments, err = decodeTable(arguments); err != nil {
+		return err
+	}
+	return change(ch.c.ctx, spec)
+}
+
+// consume starts a consumer. Like RabbitMQ it pays no heed to no-local.
+func (ch *channel) consume(m *frame.Consume) error {
+	arguments, err := decodeTable(m.Arguments)
+	if err != nil {
+		return err
+	}
+	spec := exchange.ConsumerSpec{Queue: m.Queue, Tag: m.Consumer, NoAck: m.NoAck, Exclusive: m.Exclusive, Arguments: arguments}
+	return ch.model.Consume(ch.c.ctx, spec, func(tag string) { _ = ch.respond(&frame.ConsumeOK{Consumer: tag}, m.NoWait, nil) })
+}
+
+func (ch *channel) get(m *frame.Get) error {
+	found, err := ch.model.Get(ch.c.ctx, m.Queue, m.NoAck, func(d exchange.Delivery, left int) {
+		ok := &frame.GetOK{Tag: d.Tag, Redelivered: d.Redelivered, Exchange: d.Exchange, Key: d.RoutingKey, Messages: count(left)}
+		ch.c.out.replyWith(ch.number, ok, d.Message)
+	})
+	return ch.respond(&frame.GetEmpty{}, found, err)
+}
+
+// fail begins to close the channel for an error.
+func (ch *channel) fail(e *exchange.Error, cause frame.ID) {
+	if !ch.closing {
+		ch.close((*frame.ChannelClose)(closing(e, cause)))
+	}
+}
+
+// close ends the channel's work, and then sends the last method, which so follows all confirms.
+func (ch *channel) close(last frame.Method) {
+	ch.closing = true
+	ch.takeContent()
+	ch.c.g.release(ch.model)
+	ch.c.out.reply(ch.number, last)
+}
+
+// handleClosing handles a method that the client may have sent before it knew of the error.
+func (ch *channel) handleClosing(m frame.Method) {
+	if _, crossed := m.(*frame.ChannelClose); crossed {
+		ch.c.out.reply(ch.number, frame.ChannelCloseOK)
+	} else if m == frame.ChannelCloseOK {
+		ch.forget()
+	}
+}
+
+// forget frees the number of a channel that is closed in the model.
+func (ch *channel) forget() {
+	ch.closing = true
+	delete(ch.c.channels, ch.number)
+	ch.c.g.channels.Add(-1)
+}
+
+// The methods of exchange.Handler do not have the turn.
+
+func (ch *channel) Deliver(d exchange.Delivery) (more bool) { return ch.c.out.deliver(ch.number, d) }
+
+func (ch *channel) Confirm(number uint64, multiple, ok bool) {
+	if ok {
+		ch.c.out.confirm(ch.number, number, multiple)
+	} else {
+		ch.c.out.reply(ch.number, &frame.Nack{Tag: number, Multiple: multiple})
+	}
+}
+
+func (ch *channel) Return(m *exchange.Message) {
+	ch.c.out.replyWith(ch.number, &frame.Return{Code: uint16(exchange.NoRoute), Text: exchange.NoRoute.String(), Exchange: m.Exchange, Key: m.RoutingKey}, m)
+}
+
+func (ch *channel) Cancel(consumer string) {
+	if ch.c.takesCancel {
+		ch.c.out.reply(ch.number, &frame.Cancel{Consumer: consumer, NoWait: true})
+	}
+}
+
+func (ch *channel) Fail(e *exchange.Error) {
+	go ch.c.inTurn(func() {
+		if !ch.closing {
+			ch.c.refuse(ch.number, e, 0)
+		}
+	})
+}

@@ -1,0 +1,287 @@
+package amqp
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// leaveTimeout is how long the end of a connection or channel waits for the cluster.
+const leaveTimeout = 30 * time.Second
+
+var (
+	errClosed = errors.New("the connection is closed")
+	errLost   = exchange.Refuse(exchange.ConnectionForced, "the gateway has lost its connection to the cluster")
+)
+
+// conn is a client's connection after its handshake. One goroutine reads and handles its frames, and another empties
+// its outbox.
+type conn struct {
+	peer
+	g      *Gateway
+	socket net.Conn
+	model  *exchange.Connection
+	out    *outbox
+	ctx    context.Context // of what the client asks for
+	cancel context.CancelCauseFunc
+
+	// turn is the right to call the model, and guards what follows. The reading goroutine has it except while it waits
+	// for input. That is when others can close a channel or the connection. Unlike a mutex it is fair to them.
+	turn       chan struct{}
+	reader     frame.Reader
+	channels   map[uint16]*channel
+	closing    bool // only the closing handshake is left
+	assembling int  // bytes in the channels' incomplete messages
+	blocking   blocking
+}
+
+func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
+	c := &conn{peer: h.peer, g: g, socket: socket, model: h.model, reader: h.reader, channels: map[uint16]*channel{}}
+	c.turn = make(chan struct{}, 1)
+	c.reader.Source, c.reader.SizeMax = c, c.frameMax
+	c.ctx, c.cancel = context.WithCancelCause(g.waiting)
+	c.out = newOutbox(socket, c.frameMax, c.model.Resume)
+	c.out.reply(0, &frame.OpenOK{})
+	return c
+}
+
+// run serves the client until the connection has ended.
+func (c *conn) run() {
+	c.takeTurn()
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		c.write()
+	}()
+	defer context.AfterFunc(c.g.ctx, func() { gateway.HangUp(c.socket) })()
+	defer context.AfterFunc(c.g.server.Open(), func() { c.inTurn(func() { c.fail(errShutdown, 0) }) })()
+	defer context.AfterFunc(c.model.Context(), func() {
+		c.cancel(errLost)
+		c.inTurn(func() { c.fail(errLost, 0) })
+	})()
+
+	err := c.read()
+	told := c.closing
+	if !told {
+		c.noteTimeout(err, "missed heartbeats")
+		gateway.HangUp(c.socket)
+		c.leave()
+	}
+	c.yieldTurn()
+	c.out.end()
+	<-written
+	if told && err != nil {
+		gateway.Linger(c.socket)
+	}
+	gateway.HangUp(c.socket)
+}
+
+func (c *conn) takeTurn()  { c.turn <- struct{}{} }
+func (c *conn) yieldTurn() { <-c.turn }
+
+func (c *conn) inTurn(fn func()) {
+	c.takeTurn()
+	defer c.yieldTurn()
+	fn()
+}
+
+// write empties the outbox until it ends. After a failure reading goes on for a moment, for the client's last
+// publications and acknowledgements.
+func (c *conn) write() {
+	err := c.out.run(c.heartbeat / 2)
+	if err == nil {
+		return
+	}
+	c.noteTimeout(err, "it does not read")
+	select {
+	case <-c.ctx.Done():
+	case <-time.After(gateway.FarewellTimeout):
+	}
+	c.cancel(errClosed)
+	gateway.HangUp(c.socket)
+}
+
+func (c *conn) noteTimeout(err error, reason string) {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		c.g.timeouts.Add(1)
+		c.g.log.Info("the AMQP gateway disconnects a client", "address", c.address, "user", c.user, "reason", reason)
+	}
+}
+
+// Read reads the socket for the frame reader, and gives up the turn meanwhile. The time that the gateway spends on
+// other things does not count against the client's heartbeats.
+func (c *conn) Read(p []byte) (int, error) {
+	if c.heartbeat > 0 && !c.closing {
+		_ = c.socket.SetReadDeadline(time.Now().Add(2 * c.heartbeat)) // if it fails, so does the read
+	}
+	c.yieldTurn()
+	defer c.takeTurn()
+	return c.socket.Read(p)
+}
+
+// read handles frames until the closing handshake is over, or no further frame can be read.
+func (c *conn) read() error {
+	for {
+		f, err := c.reader.Read()
+		if err != nil {
+			if _, ok := errors.AsType[*frame.Error](err); ok {
+				c.fail(refusal(err), 0)
+			}
+			return err
+		}
+		if c.closing {
+			if c.handleClosing(f) {
+				return nil
+			}
+			continue
+		}
+		cause, err := c.handle(f)
+		if err == nil {
+			err = c.out.awaitRoom(c.ctx)
+		}
+		if err != nil {
+			c.refuse(f.Channel, err, cause)
+		}
+	}
+}
+
+// handle handles a frame. With an error it returns the method that has caused it, or zero.
+func (c *conn) handle(f frame.Frame) (frame.ID, error) {
+	ch := c.channels[f.Channel]
+	switch {
+	case f.Type == frame.TypeHeartbeat && f.Channel == 0:
+		return 0, nil
+	case f.Type == frame.TypeHeartbeat || f.Channel == 0 && f.Type != frame.TypeMethod:
+		return 0, unexpectedFrame("%v", f)
+	case ch != nil && ch.closing && f.Type != frame.TypeMethod:
+		return 0, nil
+	case ch != nil && ch.content.message != nil:
+		return frame.IDOf(&frame.Publish{}), ch.assemble(f)
+	case f.Type != frame.TypeMethod:
+		return 0, unexpectedFrame("expected method frame, got non method frame instead")
+	}
+	m, err := c.reader.Method(f)
+	if e, ok := errors.AsType[*frame.Error](err); ok {
+		return e.Method, e
+	}
+	switch {
+	case f.Channel == 0:
+		err = c.handleOwn(m)
+	case ch == nil:
+		err = c.openChannel(f.Channel, m)
+	case ch.closing:
+		ch.handleClosing(m)
+	default:
+		err = ch.handle(m)
+	}
+	return frame.IDOf(m), err
+}
+
+// handleOwn handles a method on channel 0.
+func (c *conn) handleOwn(m frame.Method) error {
+	switch m.(type) {
+	case *frame.Close:
+		c.close(frame.CloseOK)
+	case *frame.UpdateSecret: // it renews a token; a password does not expire
+		c.out.reply(0, frame.UpdateSecretOK)
+	default:
+		return unexpectedMethod("running")
+	}
+	return nil
+}
+
+// handleClosing reports whether a frame ends the closing handshake.
+func (c *conn) handleClosing(f frame.Frame) bool {
+	if f.Type != frame.TypeMethod || f.Channel != 0 {
+		return false
+	}
+	m, _ := c.reader.Method(f)
+	if _, crossed := m.(*frame.Close); crossed {
+		c.out.reply(0, frame.CloseOK)
+		return c.out.overfull()
+	}
+	return m == frame.CloseOK
+}
+
+func (c *conn) openChannel(number uint16, m frame.Method) error {
+	switch _, opens := m.(*frame.ChannelOpen); {
+	case m == frame.ChannelCloseOK: // a client's answer to a close that has crossed its own
+		return nil
+	case !opens:
+		return exchange.Refuse(exchange.ChannelError, "expected 'channel.open'")
+	case len(c.channels) >= c.channelsMax:
+		return exchange.Refuse(exchange.NotAllowed, "number of channels opened (%d) has reached the negotiated channel_max (%d)", len(c.channels), c.channelsMax)
+	}
+	ch := &channel{c: c, number: number}
+	ch.model = c.model.Channel(ch)
+	c.channels[number] = ch
+	c.g.channels.Add(1)
+	c.out.reply(number, &frame.ChannelOpenOK{})
+	return nil
+}
+
+// refuse closes the channel on which an error has happened, or the connection if the error is one of those.
+func (c *conn) refuse(number uint16, err error, cause frame.ID) {
+	if c.ctx.Err() != nil {
+		err, cause = context.Cause(c.ctx), 0
+	}
+	if e, ch := refusal(err), c.channels[number]; e.Fatal() || ch == nil {
+		c.fail(e, cause)
+	} else {
+		ch.fail(e, cause)
+	}
+}
+
+// fail begins to close the connection for an error.
+func (c *conn) fail(e *exchange.Error, cause frame.ID) {
+	if c.closing {
+		return
+	}
+	if context.Cause(c.ctx) != errClosed {
+		c.g.report(&c.peer, e)
+	}
+	c.close(closing(e, cause))
+}
+
+// close ends the client's work, and then sends the last method, which so follows all confirms. The client has a moment
+// to respond or to hang up. Some would report an error if the gateway hung up first.
+func (c *conn) close(last frame.Method) {
+	c.leave()
+	c.out.reply(0, last)
+	_ = c.socket.SetReadDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the read
+}
+
+// leave gives back all that the connection has in the model.
+func (c *conn) leave() {
+	c.closing = true
+	c.g.release(c.model)
+	c.cancel(errClosed)
+	for _, ch := range c.channels {
+		ch.forget()
+	}
+}
+
+// release closes a connection or a channel of the model. That is worth waiting for although the client may be gone: its last
+// publications and acknowledgements are under way.
+func (g *Gateway) release(model interface{ Close(context.Context) }) {
+	ctx, cancel := context.WithTimeout(g.waiting, leaveTimeout)
+	defer cancel()
+	model.Close(ctx)
+}
+
+// report counts and logs an error that ends a connection.
+func (g *Gateway) report(client *peer, e *exchange.Error) {
+	switch e.Code {
+	case exchange.FrameError, exchange.CommandInvalid, exchange.ChannelError, exchange.UnexpectedFrame:
+		g.violations.Add(1)
+	}
+	if g.server.Open().Err() == nil {
+		g.log.Info("the AMQP gateway disconnects a client", "address", client.address, "user", client.user, "reason", e.Text)
+	}
+}

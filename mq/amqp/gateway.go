@@ -1,0 +1,157 @@
+package amqp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// drainTimeout is how long Shutdown waits for the cluster to finish what clients have begun.
+const drainTimeout = 5 * time.Second
+
+// Gateway serves AMQP clients. All methods are safe for concurrent use.
+type Gateway struct {
+	cfg     Config
+	addr    string
+	log     *slog.Logger
+	stopLog func()
+	server  *gateway.Server
+	broker  *exchange.Broker
+
+	ctx         context.Context // when it ends, so do all sockets
+	cancel      context.CancelFunc
+	waiting     context.Context // when it ends, connections no longer wait for the cluster
+	stopWaiting context.CancelCauseFunc
+
+	channels, blocked, violations, timeouts atomic.Int64
+}
+
+// ClientInfo describes a connected client.
+type ClientInfo struct {
+	ID          string // the gateway's choice
+	Name        string // the client's property connection_name, if it has one
+	User        string
+	VirtualHost string
+	Address     string
+	Since       time.Time
+}
+
+// Start listens, and connects to the cluster. If the cluster does not serve within 3 s, as while it is short of nodes,
+// Start returns all the same: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
+//
+// Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
+// cluster refuses, and ctx's.
+func Start(ctx context.Context, cfg Config) (*Gateway, error) {
+	model, err := cfg.fill()
+	if err = errors.Join(err, model.Cluster.Check("amqp")); err != nil {
+		return nil, err
+	}
+	l, err := cfg.endpoint(true).Listen(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g := &Gateway{cfg: cfg}
+	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
+	g.ctx, g.cancel = context.WithCancel(context.Background())
+	g.waiting, g.stopWaiting = context.WithCancelCause(g.ctx)
+	g.addr, model.Gateway = gateway.Names(l)
+	model.Logger = g.log
+	g.broker = exchange.New(model)
+	g.server = gateway.NewServer(g.ctx, "AMQP", g.log, g.admit)
+	g.server.Start(l)
+	if err := g.broker.AwaitStart(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("amqp: %w", err), ctx.Err(), g.Close())
+	}
+	if has, known := g.broker.HasLogins(); known && !has {
+		if err := cfg.endpoint(false).Check(); err != nil {
+			return nil, errors.Join(err, g.Close())
+		}
+	}
+	return g, nil
+}
+
+// Addr returns the address that the gateway listens on, with the port that it got. It is empty without Config.Address.
+func (g *Gateway) Addr() string { return g.addr }
+
+// Serve serves the clients of another listener until it or the gateway is closed, and closes it. Config.TLS does not
+// apply: use tls.NewListener. After Shutdown or Close it returns mq.ErrClosed.
+func (g *Gateway) Serve(l net.Listener) error { return g.server.Serve(l) }
+
+// ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
+// is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
+func (g *Gateway) ServeConn(conn net.Conn) { g.server.ServeConn(conn, nil) }
+
+// Clients returns the clients that are connected to this gateway, the oldest first.
+func (g *Gateway) Clients() (clients []ClientInfo) {
+	for _, c := range g.broker.Clients() {
+		clients = append(clients, ClientInfo{c.ID, c.Name, c.User, c.VirtualHost, c.Address, c.Since})
+	}
+	return clients
+}
+
+// Queue returns the configuration with which [mq.Client.NewQueue] reads and writes a queue that a client has declared.
+// It names the queue's topic. An exclusive queue has none, and is an error like one that does not exist.
+func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.QueueConfig, error) {
+	cfg, err := g.broker.Queue(ctx, virtualHost, name)
+	if err != nil {
+		return mq.QueueConfig{}, fmt.Errorf("amqp: %w", err)
+	}
+	return cfg, nil
+}
+
+// Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
+// does not block.
+func (g *Gateway) Health() error {
+	err := g.broker.Health()
+	if g.server.Open().Err() != nil {
+		err = mq.ErrClosed
+	}
+	if err != nil {
+		return fmt.Errorf("amqp: %w", err)
+	}
+	return nil
+}
+
+// MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_amqp_.
+func (g *Gateway) MetricsHandler() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		gateway.WriteMetrics(w, "vivarium_amqp_", append(g.broker.Metrics(),
+			gateway.Gauge("channels", g.channels.Load(), "Open channels."),
+			gateway.Gauge("connections_blocked", g.blocked.Load(), "Connections whose publication has waited for a second or more."),
+			gateway.Counter("protocol_errors_total", g.violations.Load(), "Connections ended for a malformed or misplaced frame."),
+			gateway.Counter("timeouts_total", g.timeouts.Load(), "Connections ended for missed heartbeats, or for not reading."),
+		))
+	})
+}
+
+// Shutdown closes the listeners, and reads no further from clients. It waits up to 5 s for the confirms and
+// acknowledgements under way, requeues the messages that clients hold, and closes each connection with the reply code
+// 320, CONNECTION_FORCED. If ctx ends first, it goes on as Close does and returns ctx's error. It is idempotent.
+func (g *Gateway) Shutdown(ctx context.Context) error {
+	defer context.AfterFunc(ctx, g.cancel)()
+	defer time.AfterFunc(drainTimeout, func() { g.stopWaiting(errShutdown) }).Stop()
+	defer time.AfterFunc(drainTimeout+2*gateway.FarewellTimeout, g.cancel).Stop()
+	g.server.Stop()
+	g.server.Wait()
+	g.cancel()
+	g.broker.Close()
+	g.stopLog()
+	return ctx.Err()
+}
+
+// Close ends the gateway without a word to its clients. A publication that is not confirmed may be lost, and a message
+// whose acknowledgement was under way may be delivered again. It is idempotent.
+func (g *Gateway) Close() error {
+	g.cancel()
+	return g.Shutdown(context.Background())
+}

@@ -1,0 +1,268 @@
+package amqp
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+const (
+	// loginFrameMax bounds the frames of a client that has not opened a virtual host, and frameMax those of any other.
+	loginFrameMax = 8 << 10
+	frameMax      = 128 << 10
+	// protocol09 is the header of AMQP 0-9, whose clients get along with 0-9-1.
+	protocol09 = "AMQP\x01\x01\x00\x09"
+)
+
+// start returns the gateway's first method. Clients choose features by the version, so it is that of the RabbitMQ whose
+// behaviour the gateway has.
+func start() *frame.Start {
+	var capabilities field.Table
+	for _, name := range []string{
+		"publisher_confirms", "exchange_exchange_bindings", "basic.nack", "consumer_cancel_notify", "connection.blocked",
+		"consumer_priorities", "authentication_failure_close", "per_consumer_qos", "direct_reply_to",
+	} {
+		capabilities = append(capabilities, field.Entry{Name: name, Value: field.Bool(true)})
+	}
+	properties := field.Table{
+		{Name: "capabilities", Value: field.Nested(capabilities)},
+		{Name: "product", Value: field.String("vivarium")},
+		{Name: "platform", Value: field.String("Go")},
+		{Name: "version", Value: field.String("4.2.0")},
+	}
+	return &frame.Start{Minor: 9, Properties: properties.Append(nil), Mechanisms: "PLAIN AMQPLAIN", Locales: "en_US"}
+}
+
+// A peer is what the handshake has found out about a client.
+type peer struct {
+	address, name, user string
+	// It has the capabilities authentication_failure_close, consumer_cancel_notify and connection.blocked.
+	takesRefusal, takesCancel, takesBlocked bool
+
+	channelsMax, frameMax int
+	heartbeat             time.Duration // zero for none
+}
+
+// A handshake leads a connection from its first byte to connection.open-ok.
+type handshake struct {
+	peer
+	g      *Gateway
+	guest  *gateway.Guest
+	reader frame.Reader
+	cause  frame.ID             // the client's latest method
+	model  *exchange.Connection // nil until the login has succeeded
+}
+
+// admit makes the handshake with a guest. It returns the function that serves the client, or nil after a refusal.
+func (g *Gateway) admit(guest *gateway.Guest) (run func()) {
+	defer guest.Leave()
+	h := &handshake{g: g, guest: guest, reader: frame.Reader{Source: guest.Socket, SizeMax: loginFrameMax}}
+	err := h.run()
+	if err != nil {
+		h.refuse(err)
+	}
+	if guest.Finish() && err == nil {
+		return newConn(g, guest.Socket, h).run
+	}
+	gateway.HangUp(guest.Socket)
+	if h.model != nil {
+		g.release(h.model)
+	}
+	return nil
+}
+
+func (h *handshake) run() error {
+	from, err := h.guest.Origin()
+	if err != nil {
+		return err
+	}
+	h.address = from.Address
+	if err := h.greet(); err != nil {
+		return err
+	}
+	credentials, err := h.credentials()
+	if err != nil {
+		return err
+	}
+	h.guest.Spoke()
+	if !h.g.cfg.endpoint(true).Admits(from) {
+		return exchange.Refuse(exchange.AccessRefused, "a client on another machine needs TLS")
+	}
+	credentials.Remote = !from.Local && !h.g.cfg.AllowInsecure
+	deadline, _ := h.guest.Context.Deadline()
+	ctx, cancel := context.WithDeadline(h.guest.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
+	defer cancel()
+	model, loginErr := h.g.broker.Login(ctx, credentials)
+	if loginErr == nil {
+		h.model = model
+	} else if refusal(loginErr).Code == exchange.AccessRefused {
+		return loginErr
+	}
+	// Clients take any failure before connection.tune for a wrong password, and then do not try again.
+	if err := h.tune(); err != nil {
+		return err
+	}
+	open, err := expect[*frame.Open](h, "opening")
+	if err != nil {
+		return err
+	}
+	if loginErr != nil {
+		return loginErr
+	}
+	return model.Open(ctx, open.VirtualHost, h.address, h.name)
+}
+
+// greet answers the protocol header.
+func (h *handshake) greet() error {
+	protocol, err := h.reader.Protocol()
+	if err != nil {
+		return err
+	}
+	if protocol == frame.Protocol || protocol == protocol09 {
+		return h.send(start())
+	}
+	h.g.violations.Add(1)
+	h.g.log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
+	if _, err := h.guest.Socket.Write([]byte(frame.Protocol)); err == nil {
+		gateway.Linger(h.guest.Socket)
+	}
+	return errors.ErrUnsupported
+}
+
+// credentials reads connection.start-ok.
+func (h *handshake) credentials() (c exchange.Credentials, _ error) {
+	m, err := expect[*frame.StartOK](h, "starting")
+	if err != nil {
+		return c, err
+	}
+	properties, err := decodeTable(m.Properties)
+	if err != nil {
+		return c, err
+	}
+	h.name, _ = lookUp(properties, "connection_name").Text()
+	capabilities, _ := lookUp(properties, "capabilities").Table()
+	h.takesRefusal, _ = lookUp(capabilities, "authentication_failure_close").Bool()
+	h.takesCancel, _ = lookUp(capabilities, "consumer_cancel_notify").Bool()
+	h.takesBlocked, _ = lookUp(capabilities, "connection.blocked").Bool()
+	c, err = parseLogin(m.Mechanism, m.Response)
+	h.user = c.User
+	return c, err
+}
+
+// lookUp returns void for a name that is missing.
+func lookUp(t field.Table, name string) field.Value {
+	v, _ := t.Get(name)
+	return v
+}
+
+// parseLogin returns the credentials in a response of SASL. Its errors do not quote the response.
+func parseLogin(mechanism, response string) (exchange.Credentials, error) {
+	switch mechanism {
+	case "PLAIN": // an identity to act as, which RabbitMQ ignores too; the user; the password
+		if parts := strings.Split(response, "\x00"); len(parts) == 3 {
+			return exchange.Credentials{User: parts[1], Password: parts[2]}, nil
+		}
+	case "AMQPLAIN": // a table without its size
+		t, _ := decodeTable(append(binary.BigEndian.AppendUint32(nil, uint32(len(response))), response...))
+		user, hasUser := lookUp(t, "LOGIN").Text()
+		if password, hasPassword := lookUp(t, "PASSWORD").Text(); hasUser && hasPassword {
+			return exchange.Credentials{User: user, Password: password}, nil
+		}
+	default:
+		return exchange.Credentials{}, exchange.Refuse(exchange.CommandInvalid, "unknown authentication mechanism '%s'", mechanism)
+	}
+	return exchange.Credentials{}, exchange.Refuse(exchange.AccessRefused, "the response of mechanism %s is malformed", mechanism)
+}
+
+// tune negotiates the limits.
+func (h *handshake) tune() error {
+	cfg := &h.g.cfg
+	if err := h.send(&frame.Tune{ChannelMax: uint16(cfg.ChannelsMax), FrameMax: frameMax, Heartbeat: uint16(cfg.Heartbeat / time.Second)}); err != nil {
+		return err
+	}
+	m, err := expect[*frame.TuneOK](h, "tuning")
+	if err != nil {
+		return err
+	}
+	if err := checkNegotiated("frame_max", m.FrameMax, frame.SizeMin, frameMax); err != nil {
+		return err
+	}
+	h.channelsMax, h.frameMax, h.heartbeat = int(m.ChannelMax), int(m.FrameMax), time.Duration(m.Heartbeat)*time.Second
+	return checkNegotiated("channel_max", uint32(m.ChannelMax), 1, uint32(cfg.ChannelsMax))
+}
+
+func checkNegotiated(name string, value, least, most uint32) error {
+	switch {
+	case value == 0:
+		return exchange.Refuse(exchange.NotAllowed, "negotiated %s = 0 (no limit) is higher than the maximum allowed value (%d)", name, most)
+	case value > most:
+		return exchange.Refuse(exchange.NotAllowed, "negotiated %s = %d is higher than the maximum allowed value (%d)", name, value, most)
+	case value < least:
+		return exchange.Refuse(exchange.NotAllowed, "negotiated %s = %d is lower than the minimum allowed value (%d)", name, value, least)
+	}
+	return nil
+}
+
+func (h *handshake) send(m frame.Method) error {
+	var w frame.Writer
+	w.Method(0, m)
+	_, err := h.guest.Socket.Write(w.Swap(nil))
+	return err
+}
+
+// next returns the client's next method.
+func (h *handshake) next() (frame.Method, error) {
+	for h.cause = 0; ; {
+		switch f, err := h.reader.Read(); {
+		case err != nil:
+			return nil, err
+		case f.Channel == 0 && f.Type == frame.TypeMethod:
+			return h.reader.Method(f)
+		case f.Channel != 0 || f.Type != frame.TypeHeartbeat:
+			return nil, unexpectedFrame("%v", f)
+		}
+	}
+}
+
+// expect returns the client's next method, which must be an M. state is what the reply text calls this step.
+func expect[M frame.Method](h *handshake, state string) (none M, _ error) {
+	m, err := h.next()
+	if err != nil {
+		return none, err
+	}
+	h.cause = frame.IDOf(m)
+	switch m := m.(type) {
+	case M:
+		return m, nil
+	case *frame.Close:
+		return none, errors.Join(errClosed, h.send(frame.CloseOK))
+	}
+	return none, unexpectedMethod(state)
+}
+
+// refuse tells the client why the handshake has failed, unless the connection itself has.
+func (h *handshake) refuse(err error) {
+	if !errors.As(err, new(*exchange.Error)) && !errors.As(err, new(*frame.Error)) {
+		return
+	}
+	e := refusal(err)
+	h.g.report(&h.peer, e)
+	if e.Code == exchange.AccessRefused && !h.takesRefusal {
+		return // the specification has the server hang up on a failed login
+	}
+	_ = h.guest.Socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
+	if h.send(closing(e, h.cause)) != nil {
+		return
+	}
+	if m, _ := h.next(); m != frame.CloseOK {
+		gateway.Linger(h.guest.Socket)
+	}
+}

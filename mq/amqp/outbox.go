@@ -1,0 +1,228 @@
+package amqp
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+)
+
+const (
+	// deliveryBytesMax is how much may wait before the model delivers no more. Reading goes on, since a client may
+	// finish writing before it reads.
+	deliveryBytesMax = 256 << 10
+	// replyBytesMax is how much of what the client has asked for may wait before reading pauses.
+	replyBytesMax = 4 << 20
+	// itemBytes is what an item counts besides its body, and each header of its message.
+	itemBytes = 128
+	// writeBytes is about how much one write takes, and writeTimeout how long it may wait for the client.
+	writeBytes   = 64 << 10
+	writeTimeout = time.Minute
+)
+
+// An item is a method that waits to be sent, with its message if it has one.
+type item struct {
+	channel  uint16
+	method   frame.Method // nil for basic.deliver
+	delivery exchange.Delivery
+}
+
+func (it *item) size() int {
+	if m := it.delivery.Message; m != nil {
+		return itemBytes*(1+len(m.Properties.Headers)) + len(m.Body)
+	}
+	return itemBytes
+}
+
+// outbox is what a connection has yet to send. Adding to it neither blocks nor copies a message, so the model can do
+// that under its mutex. One goroutine encodes all that has gathered, and writes it at once.
+type outbox struct {
+	socket   net.Conn
+	frameMax int
+	resume   func()        // lets the model deliver again
+	ready    chan struct{} // wakes the writer
+	room     chan struct{} // wakes the reader
+
+	replyBytes atomic.Int64 // changes only under the mutex
+	mu         struct {
+		sync.Mutex
+		items         []item
+		deliveryBytes int
+		ended         bool // nothing more is taken
+	}
+}
+
+func newOutbox(socket net.Conn, frameMax int, resume func()) *outbox {
+	return &outbox{socket: socket, frameMax: frameMax, resume: resume, ready: make(chan struct{}, 1), room: make(chan struct{}, 1)}
+}
+
+func (o *outbox) reply(channel uint16, m frame.Method) { o.replyWith(channel, m, nil) }
+
+func (o *outbox) replyWith(channel uint16, m frame.Method, content *exchange.Message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.addLocked(item{channel, m, exchange.Delivery{Message: content}})
+}
+
+// confirm acknowledges the publications up to number. It extends an acknowledgement that is last in line.
+func (o *outbox) confirm(channel uint16, number uint64, multiple bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if n := len(o.mu.items); n > 0 && o.mu.items[n-1].channel == channel {
+		if last, ok := o.mu.items[n-1].method.(*frame.Ack); ok {
+			last.Tag, last.Multiple = number, true
+			return
+		}
+	}
+	o.addLocked(item{channel: channel, method: &frame.Ack{Tag: number, Multiple: multiple}})
+}
+
+// deliver takes a delivery. If it returns false, a call of resume follows, unless the connection ends.
+func (o *outbox) deliver(channel uint16, d exchange.Delivery) (more bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.addLocked(item{channel: channel, delivery: d})
+	return o.mu.deliveryBytes < deliveryBytesMax && !o.mu.ended
+}
+
+func (o *outbox) addLocked(it item) {
+	if o.mu.ended {
+		return
+	}
+	if it.method == nil {
+		o.mu.deliveryBytes += it.size()
+	} else {
+		o.replyBytes.Add(int64(it.size()))
+	}
+	if o.mu.items = append(o.mu.items, it); len(o.mu.items) == 1 {
+		wake.Up(o.ready)
+	}
+}
+
+// overfull reports whether the client leaves too many replies unread.
+func (o *outbox) overfull() bool { return o.replyBytes.Load() >= replyBytesMax }
+
+// awaitRoom waits while the outbox is overfull.
+func (o *outbox) awaitRoom(ctx context.Context) error {
+	for o.overfull() {
+		select {
+		case <-o.room:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// end makes run return once it has written what is there.
+func (o *outbox) end() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.mu.ended = true
+	wake.Up(o.ready)
+}
+
+// take returns what has gathered, and goes on in the memory of spare.
+func (o *outbox) take(spare []item) (items []item, ended bool) {
+	o.mu.Lock()
+	items, o.mu.items, ended = o.mu.items, spare[:0], o.mu.ended
+	paused := o.mu.deliveryBytes >= deliveryBytesMax
+	o.mu.deliveryBytes = 0
+	if o.replyBytes.Swap(0) >= replyBytesMax {
+		wake.Up(o.room)
+	}
+	o.mu.Unlock()
+	if paused && !ended {
+		o.resume()
+	}
+	return items, ended
+}
+
+// run writes until the outbox has ended or a write fails. It sends a heartbeat in each period, unless that is zero.
+func (o *outbox) run(period time.Duration) error {
+	var beats <-chan time.Time
+	if period > 0 {
+		ticker := time.NewTicker(period)
+		defer ticker.Stop()
+		beats = ticker.C
+	}
+	var items []item
+	for ended := false; !ended; {
+		beat := false
+		select {
+		case <-o.ready:
+			nowait.Gather()
+		case <-beats:
+			beat = true
+		}
+		items, ended = o.take(items)
+		if err := o.write(items, beat); err != nil {
+			o.end()
+			o.take(nil) // frees a reader that waits for room
+			return err
+		}
+		clear(items)
+	}
+	return nil
+}
+
+// An encoder is the memory for writing, which an idle connection does not keep.
+type encoder struct {
+	frame.Writer
+	properties []byte
+	deliver    frame.Deliver
+}
+
+var encoders = sync.Pool{New: func() any { return new(encoder) }}
+
+func (o *outbox) write(items []item, beat bool) error {
+	e := encoders.Get().(*encoder)
+	defer encoders.Put(e) // it is empty after each flush, even one that fails
+	if beat {
+		e.Frame(frame.Frame{Type: frame.TypeHeartbeat})
+	}
+	for i := range items {
+		if err := o.encode(e, &items[i]); err != nil {
+			return err
+		}
+	}
+	return o.flush(e, 1)
+}
+
+// encode encodes an item, and writes whenever enough is encoded. So a large message is never copied as a whole.
+func (o *outbox) encode(e *encoder, it *item) error {
+	method, d := it.method, it.delivery
+	if method == nil {
+		e.deliver = frame.Deliver{Consumer: d.Consumer, Tag: d.Tag, Redelivered: d.Redelivered, Exchange: d.Exchange, Key: d.RoutingKey}
+		method = &e.deliver
+	}
+	if e.Method(it.channel, method); d.Message != nil {
+		e.properties = d.Properties.Append(e.properties[:0])
+		e.Header(it.channel, len(d.Body), e.properties)
+		for body := d.Body; len(body) > 0; {
+			body = e.Body(it.channel, body, o.frameMax)
+			if err := o.flush(e, writeBytes); err != nil {
+				return err
+			}
+		}
+	}
+	return o.flush(e, writeBytes)
+}
+
+// flush writes what is encoded, if that is at least so many bytes.
+func (o *outbox) flush(e *encoder, least int) error {
+	if e.Len() < least {
+		return nil
+	}
+	b := e.Swap(nil)
+	defer e.Swap(b)
+	_ = o.socket.SetWriteDeadline(time.Now().Add(writeTimeout)) // if it fails, so does the write
+	_, err := o.socket.Write(b)
+	return err
+}

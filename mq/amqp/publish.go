@@ -1,0 +1,142 @@
+package amqp
+
+import (
+	"fmt"
+	"time"
+	"unsafe"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+)
+
+const (
+	// assemblingBytesMax bounds a connection's incomplete messages. Only a client that interleaves the frames of several
+	// channels has more than one.
+	assemblingBytesMax = 64 << 20
+	// blockedAfter is how long a publication waits for the cluster before the connection counts as blocked.
+	blockedAfter = time.Second
+)
+
+// content is a publication whose frames are arriving.
+type content struct {
+	message   *exchange.Message // nil between publications
+	mandatory bool
+	hasHeader bool
+	bodySize  int
+	counted   int // its part of the connection's assembling
+}
+
+func (ch *channel) begin(m *frame.Publish) error {
+	if m.Immediate {
+		return exchange.Refuse(exchange.NotImplemented, "immediate=true")
+	}
+	ch.content = content{message: &exchange.Message{Exchange: m.Exchange, RoutingKey: m.Key}, mandatory: m.Mandatory}
+	return nil
+}
+
+// assemble takes a frame that follows basic.publish, and publishes the message when it is whole.
+func (ch *channel) assemble(f frame.Frame) (err error) {
+	in := &ch.content
+	if in.hasHeader {
+		err = ch.takeBody(f)
+	} else {
+		err = ch.takeHeader(f)
+	}
+	if err != nil || len(in.message.Body) < in.bodySize {
+		return err
+	}
+	whole := ch.takeContent()
+	ch.c.beginPublishing()
+	defer ch.c.endPublishing()
+	return ch.model.Publish(ch.c.ctx, whole.message, whole.mandatory)
+}
+
+func (ch *channel) takeHeader(f frame.Frame) error {
+	if f.Type != frame.TypeHeader {
+		return unexpectedFrame("expected content header for class 60, got non content header frame instead")
+	}
+	header, err := f.Header()
+	switch limit := ch.c.g.cfg.MessageBytesMax; {
+	case err != nil:
+		return err
+	case header.Class != frame.ClassBasic:
+		return unexpectedFrame("expected content header for class 60, got one for class %d instead", header.Class)
+	case header.BodySize > uint64(limit):
+		return exchange.Refuse(exchange.PreconditionFailed, "message size %d is larger than configured max size %d", header.BodySize, limit)
+	}
+	in := &ch.content
+	if in.message.Properties, err = field.DecodeProperties(header.Properties); err != nil {
+		return &frame.Error{Text: fmt.Sprint("cannot decode the properties of a message: ", err)}
+	}
+	in.hasHeader, in.bodySize = true, int(header.BodySize)
+	return ch.reserve(len(header.Properties) + cap(in.message.Properties.Headers)*int(unsafe.Sizeof(field.Entry{})))
+}
+
+// takeBody appends to the body. Its memory grows with what has come, and not with what the header announces.
+func (ch *channel) takeBody(f frame.Frame) error {
+	in := &ch.content
+	body := in.message.Body
+	size := len(body) + len(f.Payload)
+	switch {
+	case f.Type != frame.TypeBody:
+		return unexpectedFrame("expected content body, got non content body frame instead")
+	case size > in.bodySize:
+		return &frame.Error{Text: fmt.Sprintf("the body has more than the %d bytes that its header announces", in.bodySize)}
+	case size > cap(body):
+		capacity := min(in.bodySize, 8*size)
+		if err := ch.reserve(capacity - cap(body)); err != nil {
+			return err
+		}
+		body = append(make([]byte, 0, capacity), body...)
+	}
+	in.message.Body = append(body, f.Payload...)
+	return nil
+}
+
+// reserve counts memory for the incomplete message.
+func (ch *channel) reserve(bytes int) error {
+	ch.content.counted += bytes
+	ch.c.assembling += bytes
+	if ch.c.assembling > assemblingBytesMax {
+		return exchange.Refuse(exchange.ResourceError, "the incomplete messages of this connection take more than %d bytes", assemblingBytesMax)
+	}
+	return nil
+}
+
+// takeContent ends the assembly, and returns what it has got.
+func (ch *channel) takeContent() (taken content) {
+	taken, ch.content = ch.content, content{}
+	ch.c.assembling -= taken.counted
+	return taken
+}
+
+// blocking tells a client when the gateway has stopped reading, because the cluster takes no more publications.
+type blocking struct {
+	timer *time.Timer   // runs during a publication
+	fired chan struct{} // orders connection.unblocked behind connection.blocked
+}
+
+func (c *conn) beginPublishing() {
+	if c.blocking.timer != nil {
+		c.blocking.timer.Reset(blockedAfter)
+		return
+	}
+	fired := make(chan struct{}, 1)
+	c.blocking = blocking{fired: fired, timer: time.AfterFunc(blockedAfter, func() {
+		if c.g.blocked.Add(1); c.takesBlocked {
+			c.out.reply(0, &frame.Blocked{Reason: "waiting for the cluster to take publications"})
+		}
+		fired <- struct{}{}
+	})}
+}
+
+func (c *conn) endPublishing() {
+	if c.blocking.timer.Stop() {
+		return
+	}
+	<-c.blocking.fired
+	if c.g.blocked.Add(-1); c.takesBlocked {
+		c.out.reply(0, frame.Unblocked)
+	}
+}
