@@ -267,8 +267,8 @@ func (c *conn) leave() {
 	}
 }
 
-// release closes a connection or a channel of the model. That is worth waiting for although the client may be gone: its last
-// publications and acknowledgements are under way.
+// release closes a connection or a channel of the model. That is worth waiting for although the client may be gone:
+// its last publications and acknowledgements are under way.
 func (g *Gateway) release(model interface{ Close(context.Context) }) {
 	ctx, cancel := context.WithTimeout(g.waiting, leaveTimeout)
 	defer cancel()

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// assemblingBytesMax bounds a connection's incomplete messages. Only a client that interleaves the frames of several
-	// channels has more than one.
+	// assemblingBytesMax bounds a connection's incomplete messages. Only a client that interleaves the frames of
+	// several channels has more than one.
 	assemblingBytesMax = 64 << 20
 	// blockedAfter is how long a publication waits for the cluster before the connection counts as blocked.
 	blockedAfter = time.Second
