@@ -17,7 +17,7 @@ import (
 )
 
 // promised lists the packages whose exported API is stable: programs that compile today compile with the next version.
-var promised = []string{"mq", "mq/amqp", "mq/backup", "mq/console", "mq/mqtest", "mq/mqtt", "mq/periodic", "mq/table", "mq/typed", "wal", "wal/vfs", "zk", "zk/recipes", "zk/zktest"}
+var promised = []string{"mq", "mq/amqp", "mq/backup", "mq/console", "mq/mqtest", "mq/mqtt", "mq/periodic", "mq/stomp", "mq/table", "mq/typed", "wal", "wal/vfs", "zk", "zk/recipes", "zk/zktest"}
 
 const apiFile = "testdata/api.txt"
 

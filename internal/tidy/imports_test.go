@@ -88,6 +88,9 @@ var layers = map[string][]string{
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/mqtt/internal/session": {"internal/mqtt"},
 
+	"mq/stomp":                {"mq", "zk", "mq/internal/exchange", "mq/internal/field", "mq/internal/gateway", "mq/stomp/internal", "internal/base"},
+	"mq/stomp/internal/frame": {},
+
 	"examples/bus":  {"mq", "mq/table", "mq/typed"},
 	"examples/mqtt": {"mq", "mq/mqtt"},
 
@@ -141,7 +144,7 @@ var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes"
 var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/security/digestmd5", "internal/security/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
-	"mq/internal/consumergroup", "internal/base/placement", "internal/base/hashtrie",
+	"mq/internal/consumergroup", "mq/stomp/internal/frame", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/session",
 	"internal/amqp/frame", "mq/internal/field",

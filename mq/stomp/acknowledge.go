@@ -1,0 +1,206 @@
+package stomp
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
+)
+
+const (
+	// transactionsMax bounds a connection's open transactions, and pendingAcksMax the ACK and NACK frames in them. The
+	// model bounds their messages.
+	transactionsMax = 1000
+	pendingAcksMax  = 100_000
+
+	badTransaction = "Bad transaction"
+)
+
+// acknowledgement is an ACK or a NACK.
+type acknowledgement struct {
+	subscription  *subscription
+	tag           uint64
+	nack, requeue bool
+}
+
+// transaction is what a client has sent between a BEGIN and its COMMIT or ABORT.
+type transaction struct {
+	channel  *exchange.Channel // holds the publications; nil without any
+	receipts []string          // of the publications
+	acks     []acknowledgement
+}
+
+func (c *conn) acknowledge(f *frame.Frame) error {
+	a := acknowledgement{nack: f.Command == "NACK", requeue: true}
+	if err := readBool(f, "requeue", &a.requeue); err != nil {
+		return err
+	}
+	tx, err := c.namedTransaction(f)
+	if err != nil {
+		return err
+	}
+	if a.subscription, a.tag, err = c.findDelivery(f); err != nil {
+		return err
+	}
+	switch {
+	case tx == nil:
+		return c.settle(a)
+	case c.pendingAcks >= pendingAcksMax:
+		return fatal(limitExceeded, "the connection's transactions have %d acknowledgements", pendingAcksMax)
+	}
+	tx.acks = append(tx.acks, a)
+	a.subscription.pendingAcks++
+	c.pendingAcks++
+	return nil
+}
+
+// findDelivery returns the unsettled delivery that an ACK or a NACK names.
+func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
+	header := "message-id"
+	if c.version == frame.V12 {
+		header = "id"
+	}
+	id, err := required(f, header, "Missing header")
+	if err != nil {
+		return nil, 0, err
+	}
+	// The session is checked, since the tag of an earlier connection would settle another message here.
+	key, number, _ := strings.Cut(id, idSeparator+c.id+idSeparator)
+	tag, err := strconv.ParseUint(number, 10, 64)
+	if err != nil {
+		return nil, 0, refusal(invalidHeader, "header %s is %.300q, which names no message of this connection", header, id)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.mu.subscriptions[key]
+	if s == nil || tag <= s.after {
+		return nil, 0, refusal("Subscription not found", "the subscription of message %.300q has ended", id)
+	}
+	if _, found := slices.BinarySearch(s.unsettled, tag); !found {
+		return nil, 0, exchange.Refuse(exchange.PreconditionFailed, "message %q has been acknowledged already, or needs no acknowledgement", id)
+	}
+	return s, tag, nil
+}
+
+// settle settles a delivery, and in the mode "client" those of its subscription before it. The model's own cumulative
+// form would take those of other subscriptions too. A transaction may name what has been settled meanwhile.
+func (c *conn) settle(a acknowledgement) (err error) {
+	s := a.subscription
+	c.mu.Lock()
+	from, found := slices.BinarySearch(s.unsettled, a.tag)
+	to := from
+	if found {
+		to++
+	}
+	if s.mode == ackCumulative {
+		from = 0
+	}
+	tags := slices.Clone(s.unsettled[from:to])
+	copy(s.unsettled[to-from:], s.unsettled[:from]) // moves the older ones, of which there are usually few
+	s.unsettled = s.unsettled[to-from:]
+	c.mu.Unlock()
+	for _, tag := range tags {
+		if a.nack {
+			err = c.channel.Nack(c.ctx, tag, false, a.requeue)
+		} else {
+			err = c.channel.Ack(c.ctx, tag, false)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// transactionOf returns the open transaction that a frame names, or nil.
+func (c *conn) transactionOf(f *frame.Frame) *transaction {
+	if name, found := f.Get("transaction"); found {
+		return c.transactions[name]
+	}
+	return nil
+}
+
+// namedTransaction is transactionOf, and refuses a name that is not open.
+func (c *conn) namedTransaction(f *frame.Frame) (*transaction, error) {
+	tx := c.transactionOf(f)
+	if name, found := f.Get("transaction"); found && tx == nil {
+		return nil, refusal(badTransaction, "no transaction %.64q is open", name)
+	}
+	return tx, nil
+}
+
+func (c *conn) begin(f *frame.Frame) error {
+	name, err := required(f, "transaction", "Missing transaction")
+	switch {
+	case err != nil:
+		return err
+	case c.transactions[name] != nil:
+		return fatal(badTransaction, "transaction %.64q is open already", name)
+	case len(name) > idBytesMax:
+		return refusal(badTransaction, "the name of transaction %.64q has more than %d bytes", name, idBytesMax)
+	case len(c.transactions) >= transactionsMax:
+		return refusal(limitExceeded, "the connection has %d open transactions", transactionsMax)
+	}
+	c.transactions[name] = &transaction{}
+	return nil
+}
+
+func (c *conn) publishIn(tx *transaction, m *exchange.Message, mandatory bool) error {
+	if tx.channel == nil {
+		tx.channel = c.session.Channel(c)
+		if err := tx.channel.SelectTransactions(); err != nil {
+			return err
+		}
+	}
+	return tx.channel.Publish(c.ctx, m, mandatory)
+}
+
+// end commits or aborts a transaction.
+func (c *conn) end(f *frame.Frame) error {
+	name, err := required(f, "transaction", "Missing transaction")
+	if err != nil {
+		return err
+	}
+	tx, err := c.namedTransaction(f)
+	if err != nil {
+		return err
+	}
+	delete(c.transactions, name)
+	c.pendingAcks -= len(tx.acks)
+	for _, a := range tx.acks {
+		a.subscription.pendingAcks--
+	}
+	if tx.channel != nil {
+		defer tx.channel.Close(c.ctx)
+	}
+	if f.Command == "COMMIT" {
+		if err := c.commit(tx); err != nil {
+			return err
+		}
+	}
+	return c.requeueEnded()
+}
+
+// commit publishes before it acknowledges, so a failure between the two repeats a message and loses none.
+func (c *conn) commit(tx *transaction) error {
+	if err := c.sendReceipts(c.ctx); err != nil { // the publications outside the transaction come first
+		return err
+	}
+	if tx.channel != nil {
+		if err := tx.channel.Commit(c.ctx); err != nil {
+			return err
+		}
+		if err := c.sendReceipts(c.ctx); err != nil { // a message may have been returned
+			return err
+		}
+	}
+	c.deferred = tx.receipts
+	for _, a := range tx.acks {
+		if err := c.settle(a); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,92 @@
+package stomp
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config describes a Gateway. It needs Cluster, Node, or Kafka.Seeds with Zookeeper.Servers. Gateways for AMQP and
+// STOMP with one Name on one cluster serve the same exchanges and queues, and should have the same VirtualHosts and
+// limits.
+type Config struct {
+	// Cluster or Node is a cluster in this process. Shut the gateway down first.
+	Cluster *mq.Cluster
+	Node    *mq.Node
+	// Kafka is how the gateway connects to brokers for its own work. With Cluster or Node, unset fields are as in their
+	// ConnectWith.
+	Kafka mq.ClientConfig
+	// Users is how the gateway connects for a client, to a listener that takes passwords. The User and Password of its
+	// SASL are the client's. No Seeds: the gateway's own listener if it logs in there, and otherwise the brokers' first
+	// with SASL. If they have none, any user and password pass.
+	Users mq.ClientConfig
+	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout
+	// is how long the exclusive queues of a dead gateway's clients keep their names.
+	Zookeeper zk.ClientConfig
+	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
+	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.
+	ACL []zk.ACL
+	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "amqp".
+	Name string
+	// VirtualHosts are those that the header "host" may name besides "/".
+	VirtualHosts []string
+
+	// Address is the host:port to listen on; port 0 picks a free one. Empty: only Serve and ServeConn bring clients.
+	Address string
+	// Network carries the connections to Address. Nil: TCP.
+	Network mq.Network
+	// TLS encrypts the connections to Address. Nil: no TLS.
+	TLS *tls.Config
+	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins.
+	AllowInsecure bool
+
+	// ConnectionsMax bounds the clients of this gateway. 0: 10,000.
+	ConnectionsMax int
+	// MessageBytesMax bounds a message's body, up to 6 MiB. 0: 6 MiB.
+	MessageBytesMax int
+	// QueuesMax bounds the queues of all gateways, and likewise the exchanges. 0: 20,000.
+	QueuesMax int
+	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
+	BindingsMax int
+	// MemoryBytesMax bounds the messages in this gateway's exclusive queues and open transactions. One connection may
+	// take a quarter. 0: 256 MiB.
+	MemoryBytesMax int
+
+	// Logger receives what an operator should know. Nil: nothing is logged.
+	Logger *slog.Logger
+}
+
+// Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
+// program can check its settings before it starts one.
+func (c Config) Validate() error {
+	_, err := c.fill()
+	return err
+}
+
+// fill gives the fields that are zero their defaults, and reports what Validate does. It returns the model's part.
+func (c *Config) fill() (exchange.Config, error) {
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	model := exchange.Config{
+		Protocol: "STOMP", Users: c.Users, ACL: c.ACL, Name: c.Name, VirtualHosts: c.VirtualHosts, Logger: c.Logger,
+		Cluster:        gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
+		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
+		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax,
+	}
+	err := errors.Join(c.endpoint(true).Check(), model.Check())
+	c.MessageBytesMax = model.MessageBytesMax
+	return model, err
+}
+
+// endpoint returns the rule for other machines. Only the brokers can tell whether they have logins.
+func (c *Config) endpoint(hasLogins bool) gateway.Endpoint {
+	return gateway.Endpoint{
+		Package: "stomp", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
+		HasLogins: hasLogins, Logins: "brokers with logins",
+	}
+}

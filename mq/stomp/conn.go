@@ -1,0 +1,389 @@
+package stomp
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
+)
+
+const (
+	// stepTimeout bounds a login, and what a connection does at its end.
+	stepTimeout = 10 * time.Second
+	// drainTimeout is how long a shutdown waits for a client's acknowledgements, and a stop for the frame under way.
+	drainTimeout = time.Second
+	// outputBytes is how much output may wait before deliveries pause, and how much of replies before reading does.
+	outputBytes = 64 << 10
+	// unreadTimeout is how long a client may send without reading the replies.
+	unreadTimeout = time.Minute
+)
+
+var (
+	// errDisconnect and errGone end a connection without an ERROR.
+	errDisconnect = errors.New("the client has sent DISCONNECT")
+	errGone       = errors.New("the client has gone")
+
+	errShutdown    = exchange.Refuse(exchange.ConnectionForced, "the gateway is shutting down")
+	errLostCluster = exchange.Refuse(exchange.ConnectionForced, "the gateway has lost its cluster")
+)
+
+// conn is a client's connection. One goroutine reads and handles its frames, and another writes. The model calls it as
+// an exchange.Handler, so nobody calls the model with mu held.
+type conn struct {
+	g               *Gateway
+	socket          net.Conn
+	address         string
+	id              string // of the session
+	version         frame.Version
+	beatIn, beatOut time.Duration // the intervals of heartbeats, or 0
+	session         *exchange.Connection
+	channel         *exchange.Channel // for all but the publications of transactions
+	ctx             context.Context   // ends drainTimeout after a stop
+	cancel          context.CancelFunc
+	writable        chan struct{} // capacity 1: there is output
+	written         chan struct{} // capacity 1: the writer has taken the output
+
+	// These belong to the reading goroutine.
+	reader       frame.Reader
+	published    uint64   // counts the channel's publications
+	deferred     []string // the receipts for sendReceipts
+	declared     map[string]exchange.QueueSpec
+	transactions map[string]*transaction
+	pendingAcks  int // of all transactions
+
+	mu struct {
+		sync.Mutex
+		out        []byte
+		replyBytes int // of out, without deliveries
+
+		confirmed uint64
+		receipts  []receipt // of publications without a confirm, in order
+		lost      bool      // no receipt may follow
+
+		subscriptions map[string]*subscription // by key
+		ended         []*subscription          // whose messages have not been requeued yet
+		delivered     uint64                   // the last delivery tag
+
+		paused  bool  // the model awaits Resume
+		closing bool  // it will not get one
+		reason  error // why reading stops
+		done    bool  // no output follows out
+	}
+}
+
+// receipt is due when a publication is confirmed.
+type receipt struct {
+	publication uint64
+	id          string
+}
+
+func newConn(g *Gateway, socket net.Conn) *conn {
+	c := &conn{
+		g: g, socket: socket, writable: make(chan struct{}, 1), written: make(chan struct{}, 1),
+		declared: map[string]exchange.QueueSpec{}, transactions: map[string]*transaction{},
+	}
+	c.mu.subscriptions = map[string]*subscription{}
+	return c
+}
+
+// run serves a client that has logged in, and closes its connection.
+func (c *conn) run() {
+	defer gateway.HangUp(c.socket)
+	c.ctx, c.cancel = context.WithCancel(c.g.ctx)
+	defer c.cancel()
+	defer context.AfterFunc(c.g.ctx, func() { gateway.HangUp(c.socket) })()
+	defer context.AfterFunc(c.g.server.Open(), c.drain)()
+	defer context.AfterFunc(c.session.Context(), func() { c.stop(errLostCluster) })()
+	var writing sync.WaitGroup
+	writing.Go(c.write)
+	last, err := c.read()
+	c.finish(last, err)
+	writing.Wait()
+	gateway.Linger(c.socket)
+}
+
+// read handles frames until the connection must end. It returns the frame that has ended it, or an empty one.
+func (c *conn) read() (last *frame.Frame, _ error) {
+	for {
+		f, err := c.reader.Read()
+		if reason := c.stopped(); reason != nil {
+			return &frame.Frame{}, reason
+		} else if err != nil {
+			return &frame.Frame{}, err
+		}
+		if err := c.requeueEnded(); err != nil { // a queue may have been deleted meanwhile
+			return &frame.Frame{}, err
+		}
+		err = c.handle(f)
+		// A refusal within a transaction is fatal, or the client could commit the rest.
+		if e, ok := errors.AsType[*failure](err); ok && !e.fatal && c.transactionOf(f) == nil {
+			err = c.refuse(f, e)
+		}
+		if err != nil {
+			return f, err
+		}
+	}
+}
+
+// handle has a receipt sent only for a frame that succeeds.
+func (c *conn) handle(f *frame.Frame) (err error) {
+	switch f.Command {
+	case "SEND":
+		return c.send(f)
+	case "SUBSCRIBE":
+		return c.subscribe(f)
+	case "UNSUBSCRIBE":
+		err = c.unsubscribe(f)
+	case "ACK", "NACK":
+		err = c.acknowledge(f)
+	case "BEGIN":
+		err = c.begin(f)
+	case "COMMIT", "ABORT":
+		err = c.end(f)
+	case "DISCONNECT":
+		return errDisconnect
+	case "CONNECT", "STOMP":
+		return fatal("Illegal command", "the client has logged in already")
+	default:
+		return refusal("Bad command", "%.32q is not a command of a client", f.Command)
+	}
+	if id, found := f.Get("receipt"); found && err == nil {
+		c.deferred = append(c.deferred, id)
+	}
+	return err
+}
+
+// refuse sends the ERROR for a frame after the receipts of those before it.
+func (c *conn) refuse(f *frame.Frame, why *failure) error {
+	c.g.counts.refusedFrames.Add(1)
+	if err := c.sendReceipts(c.ctx); err != nil {
+		return err
+	}
+	c.reply(why.about(f).frame())
+	return nil
+}
+
+// input is the socket as the reader of frames sees it. Its errors are reasons to end the connection.
+type input struct{ *conn }
+
+// Read first does what was left until no more frames were at hand, so that one wait for the cluster serves them all.
+func (in input) Read(p []byte) (int, error) {
+	c := in.conn
+	if c.session == nil { // the lobby bounds the login
+		return c.socket.Read(p)
+	}
+	if len(c.deferred) > 0 {
+		if err := c.sendReceipts(c.ctx); err != nil {
+			return 0, err
+		}
+	}
+	if err := c.awaitWritten(); err != nil {
+		return 0, err
+	}
+	silenceMax := 2*c.beatIn + heartbeatMin
+	c.mu.Lock()
+	c.stopIfDrainedLocked()
+	if c.beatIn > 0 && c.mu.reason == nil {
+		_ = c.socket.SetReadDeadline(time.Now().Add(silenceMax)) // if it fails, so does the read
+	}
+	c.mu.Unlock()
+	n, err := c.socket.Read(p)
+	switch {
+	case n > 0 || err == nil:
+		return n, nil // an error comes again
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return 0, fatal("Heartbeat missed", "nothing has come from the client for %v", silenceMax)
+	}
+	return 0, errGone
+}
+
+// awaitWritten pauses reading while the client leaves many replies unread.
+func (c *conn) awaitWritten() error {
+	for {
+		c.mu.Lock()
+		waiting := c.mu.replyBytes
+		c.mu.Unlock()
+		if waiting < outputBytes {
+			return nil
+		}
+		select {
+		case <-c.written:
+		case <-c.ctx.Done():
+			return errGone
+		case <-time.After(unreadTimeout):
+			return fatal(limitExceeded, "the client does not read")
+		}
+	}
+}
+
+// sendReceipts waits until the cluster has all that the client has sent, and sends the deferred receipts.
+func (c *conn) sendReceipts(ctx context.Context) error {
+	ids := c.deferred
+	c.deferred = nil
+	err := errors.Join(c.channel.Flush(ctx), c.channel.Settle(ctx))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err != nil {
+		c.loseLocked(err)
+	}
+	if c.mu.lost {
+		return c.mu.reason
+	}
+	for _, id := range ids {
+		c.receiptLocked(id)
+	}
+	return nil
+}
+
+// loseLocked stops a connection on which something has failed that a later receipt would vouch for.
+func (c *conn) loseLocked(reason error) {
+	c.mu.lost = true
+	c.stopLocked(reason)
+}
+
+func (c *conn) receiptLocked(id string) {
+	if !c.mu.lost {
+		c.replyLocked(&frame.Frame{Command: "RECEIPT", Headers: []frame.Header{{Name: "receipt-id", Value: id}}})
+	}
+}
+
+func (c *conn) reply(f *frame.Frame) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.replyLocked(f)
+}
+
+func (c *conn) replyLocked(f *frame.Frame) {
+	before := len(c.mu.out)
+	c.mu.out = f.Append(c.mu.out, c.version)
+	c.mu.replyBytes += len(c.mu.out) - before
+	wake.Up(c.writable)
+}
+
+// write writes the output, and heartbeats while there is none, until the connection is done.
+func (c *conn) write() {
+	var beats <-chan time.Time
+	if c.beatOut > 0 {
+		ticker := time.NewTicker(c.beatOut / 2)
+		defer ticker.Stop()
+		beats = ticker.C
+	}
+	var out []byte
+	for broken, done := false, false; !done; {
+		beat := false
+		select {
+		case <-c.writable:
+		case <-beats:
+			beat = true
+		}
+		c.mu.Lock()
+		out, c.mu.out = c.mu.out, out[:0]
+		resume := c.mu.paused && !c.mu.closing
+		done, c.mu.paused, c.mu.replyBytes = c.mu.done, false, 0
+		c.mu.Unlock()
+		if wake.Up(c.written); resume && !broken {
+			c.session.Resume()
+		}
+		if beat && len(out) == 0 {
+			out = append(out, '\n')
+		}
+		if len(out) > 0 && !broken {
+			_, err := c.socket.Write(out)
+			if broken = err != nil; broken { // reading goes on for a moment, since the last frames may have come
+				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(errGone) })
+			}
+		}
+		if cap(out) > 4*outputBytes {
+			out = nil
+		}
+	}
+}
+
+// drain ends the deliveries, and stops the connection when the client has acknowledged those that it has, or soon.
+func (c *conn) drain() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.closing = true
+	c.stopIfDrainedLocked()
+	time.AfterFunc(drainTimeout, func() { c.stop(errShutdown) })
+}
+
+func (c *conn) stopIfDrainedLocked() {
+	if !c.mu.closing {
+		return
+	}
+	for _, s := range c.mu.subscriptions {
+		if len(s.unsettled) > 0 {
+			return
+		}
+	}
+	c.stopLocked(errShutdown)
+}
+
+// stop ends the reading. The client is told the first reason.
+func (c *conn) stop(reason error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopLocked(reason)
+}
+
+func (c *conn) stopLocked(reason error) {
+	if c.mu.reason == nil && !c.mu.done {
+		c.mu.reason, c.mu.closing = reason, true
+		_ = c.socket.SetReadDeadline(time.Now()) // if it fails, so does the read
+		time.AfterFunc(drainTimeout, c.cancel)
+	}
+}
+
+func (c *conn) stopped() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.reason
+}
+
+// finish gives the client the receipts that are due, requeues its messages, and ends the output: with an ERROR, unless
+// the client has left.
+func (c *conn) finish(last *frame.Frame, reason error) {
+	c.mu.Lock()
+	c.mu.closing = true
+	if c.ctx.Err() != nil && c.mu.reason != nil { // the stop has interrupted the frame
+		reason = c.mu.reason
+	}
+	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(c.g.ctx, stepTimeout)
+	defer cancel()
+	if err := c.sendReceipts(ctx); err != nil && reason == errDisconnect {
+		reason = err
+	}
+	ctx, cancel = context.WithTimeout(c.g.ctx, stepTimeout)
+	defer cancel()
+	c.session.Close(ctx)
+	var farewell *frame.Frame
+	if reason != errDisconnect && reason != errGone {
+		why := failureOf(reason).about(last)
+		c.g.counts.failedConnections.Add(1)
+		c.g.log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
+		farewell = why.frame()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if id, found := last.Get("receipt"); farewell != nil {
+		c.replyLocked(farewell)
+	} else if found {
+		c.receiptLocked(id)
+	}
+	patience := gateway.FarewellTimeout
+	if reason == errDisconnect { // the client may have messages to read before its receipt
+		patience = stepTimeout
+	}
+	_ = c.socket.SetWriteDeadline(time.Now().Add(patience)) // if it fails, so does the write
+	c.mu.done = true
+	wake.Up(c.writable)
+}

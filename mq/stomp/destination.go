@@ -1,0 +1,111 @@
+package stomp
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+)
+
+// kind is the first part of a destination.
+type kind string
+
+const (
+	kindQueue    kind = "/queue"       // a queue that is declared by its first use
+	kindExisting kind = "/amq/queue"   // a queue that somebody else declares
+	kindTopic    kind = "/topic"       // a routing key of topicExchange
+	kindExchange kind = "/exchange"    // an exchange, and perhaps a routing key
+	kindTemp     kind = "/temp-queue"  // a connection's own queue for replies, only in reply-to
+	kindReply    kind = "/reply-queue" // what the receiver of a request sees of such a queue
+)
+
+var kinds = []kind{kindQueue, kindExisting, kindTopic, kindExchange, kindTemp, kindReply}
+
+const topicExchange = "amq.topic"
+
+// destination is where a SEND goes, or what a SUBSCRIBE reads. A queue is a key of the default exchange, "".
+type destination struct {
+	kind          kind
+	exchange, key string
+}
+
+// parseDestination takes a text that does not begin with a slash for the name of a queue.
+func parseDestination(text string) (destination, error) {
+	d, rest := destination{}, ""
+	if !strings.HasPrefix(text, "/") {
+		d.kind, rest = kindQueue, strings.ReplaceAll(text, "/", "%2F")
+	}
+	for _, k := range kinds {
+		if after, found := strings.CutPrefix(text+"/", string(k)+"/"); found {
+			d.kind, rest = k, strings.TrimSuffix(after, "/")
+		}
+	}
+	switch d.kind {
+	case "":
+		return d, refusal("Unknown destination", "destination %.300q begins with none of %s", text, kinds)
+	case kindTopic:
+		d.exchange = topicExchange
+	}
+	name, valid := rest, rest != ""
+	if d.kind == kindExchange {
+		name, rest, _ = strings.Cut(rest, "/")
+		d.exchange, valid = unescapeName(name), name != ""
+	}
+	if d.key = rest; d.kind != kindTemp && d.kind != kindReply {
+		d.key, valid = unescapeName(rest), valid && !strings.Contains(rest, "/")
+	}
+	switch {
+	case !valid:
+		return d, refusal("Invalid destination", "destination %.300q has an empty name, or a slash that is not written %%2F", text)
+	case max(len(d.exchange), len(d.key)) > field.ShortMax:
+		return d, refusal("Invalid destination", "destination %.300q has a name of more than %d bytes", text, field.ShortMax)
+	}
+	return d, nil
+}
+
+// formatDestination returns the destination of a MESSAGE.
+func formatDestination(exchange, key string) string {
+	switch {
+	case exchange == "":
+		return string(kindQueue) + "/" + escapeName(key)
+	case exchange == topicExchange:
+		return string(kindTopic) + "/" + escapeName(key)
+	case key == "":
+		return string(kindExchange) + "/" + escapeName(exchange)
+	}
+	return string(kindExchange) + "/" + escapeName(exchange) + "/" + escapeName(key)
+}
+
+// formatReplyTo returns a reply-to to which a client can SEND. AMQP's is the name of a queue.
+func formatReplyTo(replyTo string) string {
+	for _, k := range kinds {
+		if k != kindTemp && strings.HasPrefix(replyTo, string(k)+"/") {
+			return replyTo
+		}
+	}
+	return string(kindReply) + "/" + replyTo
+}
+
+// unescapeName knows only the escape of a slash, although escapeName writes more. RabbitMQ does both so.
+func unescapeName(name string) string { return strings.ReplaceAll(name, "%2F", "/") }
+
+func escapeName(name string) string {
+	escaped := make([]byte, 0, 64)
+	for _, c := range []byte(name) {
+		if c == '/' || c == '%' || c < ' ' || c > 0x7f {
+			escaped = fmt.Appendf(escaped, "%%%02X", c)
+		} else {
+			escaped = append(escaped, c)
+		}
+	}
+	return string(escaped)
+}
+
+// subscriptionQueue returns the name of a subscription's own queue. Durable subscriptions find their messages by it, so
+// it must stay the same in every release.
+func subscriptionQueue(d destination, id string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%x/%x/%x", d.exchange, d.key, id))
+	return "stomp-subscription-" + base64.RawURLEncoding.EncodeToString(sum[:16])
+}

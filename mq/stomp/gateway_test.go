@@ -1,0 +1,165 @@
+package stomp_test
+
+import (
+	"fmt"
+	"net"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/stomp"
+)
+
+func TestValidate(t *testing.T) {
+	require.NoError(t, stomp.Config{Address: "127.0.0.1:61613"}.Validate())
+	require.NoError(t, stomp.Config{Address: ":61613", AllowInsecure: true}.Validate())
+	err := stomp.Config{Address: ":61613", Name: "a/b", ConnectionsMax: -1}.Validate()
+	for _, want := range []string{"stomp: Config.Address", "stomp: Config.Name", "stomp: Config.ConnectionsMax"} {
+		require.ErrorContains(t, err, want)
+	}
+	_, err = stomp.Start(t.Context(), stomp.Config{})
+	require.ErrorContains(t, err, "stomp: Config needs Cluster")
+}
+
+// distant is a pipe that claims to come from another machine.
+type distant struct{ net.Conn }
+
+func (distant) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
+
+// pipe returns a client whose connection has no buffer.
+func (g *gateway) pipe(wrap func(net.Conn) net.Conn) *client {
+	near, far := net.Pipe()
+	go g.ServeConn(wrap(far))
+	return g.s.over(near)
+}
+
+func TestAnotherMachineNeedsAllowInsecure(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		remote := func(c net.Conn) net.Conn { return distant{c} }
+		g := s.start(1, stomp.Config{})
+		c := g.pipe(remote)
+		c.send("CONNECT||")
+		require.Contains(t, c.fails("Bad CONNECT"), "another machine")
+		w := httptest.NewRecorder()
+		g.MetricsHandler().ServeHTTP(w, nil)
+		require.Contains(t, w.Body.String(), "\nvivarium_stomp_connect_errors_total 1\n")
+
+		c = s.start(2, stomp.Config{AllowInsecure: true}).pipe(remote)
+		c.send("CONNECT||")
+		c.expect("CONNECTED")
+	})
+}
+
+func TestClientsAreTheBrokersUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		users := &mq.SASLConfig{SCRAMUsers: map[string]string{"ann": `a:b\q`}}
+		s := &stage{t, t.Context(), mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
+			return []mq.Listener{{Address: "mq-1:9092"}, {Address: "mq-1:9093", SASL: users}}
+		}})}
+		g := s.start(1, stomp.Config{})
+		for _, login := range []string{"CONNECT||", "CONNECT|login:ann|passcode:wrong||"} {
+			c := g.dial()
+			c.send(login)
+			require.Contains(t, c.fails("Bad CONNECT"), "ACCESS_REFUSED")
+		}
+		for _, login := range []string{`CONNECT|login:ann|passcode:a:b\q||`, `STOMP|accept-version:1.2|login:ann|passcode:a\cb\\q||`} {
+			c := g.dial()
+			c.send(login)
+			c.expect("CONNECTED")
+			c.do("SEND|destination:a|user-id:ann||")
+		}
+	})
+}
+
+func TestClientThatDoesNotReadGetsLittle(t *testing.T) {
+	withGateway(t, func(g *gateway) {
+		body := strings.Repeat("x", 70<<10)
+		slow := g.pipe(func(c net.Conn) net.Conn { return c })
+		slow.send("CONNECT|accept-version:1.2||")
+		slow.expect("CONNECTED")
+		slow.do("SUBSCRIBE|id:1|destination:a|ack:client||")
+		c := g.connect()
+		c.do("SUBSCRIBE|id:1|destination:a||")
+		sender := g.connect()
+		for range 12 {
+			sender.do("SEND|destination:a||" + body)
+		}
+		for range 10 { // the slow one has one in its write, and one behind that
+			c.message(body)
+		}
+		c.quiet()
+		slow.message(body)
+		slow.message(body)
+		c.disconnect()
+		sender.do("SEND|destination:a||more")
+		slow.message("more")
+
+		var err error
+		for began := time.Now(); err == nil; _, err = fmt.Fprintf(slow.conn, "HELLO\nreceipt:%s\n\n\x00", body[:30<<10]) {
+			require.NoError(g.s, slow.conn.SetWriteDeadline(began.Add(5*time.Minute)))
+		}
+		require.ErrorContains(g.s, err, "closed pipe")
+	})
+}
+
+func TestShutdownAwaitsAcknowledgements(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, stomp.Config{})
+		g.fill("a", "abc")
+		c, stranger := g.connect(), g.dial()
+		c.do("SUBSCRIBE|id:1|destination:a|ack:client|prefetch-count:2||")
+		a, _ := c.message("a"), c.message("b")
+		ended := make(chan error, 1)
+		go func() { ended <- g.Shutdown(s.ctx) }()
+		synctest.Wait()
+		require.ErrorIs(t, g.Health(), mq.ErrClosed)
+		c.do("ACK" + a)
+		c.fails("connection_forced")
+		stranger.closed()
+		require.NoError(t, <-ended)
+		s.start(2, stomp.Config{}).holds("a", "bc")
+	})
+}
+
+func TestGatewayThatIsCutOffLosesNothing(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, stomp.Config{})
+		g.fill("a", "abc")
+		c := g.connect()
+		c.do("SUBSCRIBE|id:1|destination:a|ack:client-individual||")
+		_, b, _ := c.message("a"), c.message("b"), c.message("c")
+		c.do("ACK" + b)
+		s.cluster.Network.Isolate(g.host, "mq-1", "zk-1")
+		c.send("SEND|destination:a|receipt:r||d")
+		c.expect("ERROR") // and no receipt before it
+		c.closed()
+		require.Error(t, g.Health())
+		require.NoError(t, g.Close())
+
+		c = s.start(2, stomp.Config{}).connect()
+		c.do("SUBSCRIBE|id:1|destination:a||")
+		c.message("a", "redelivered:true")
+		c.message("c", "redelivered:true")
+		c.quiet()
+	})
+}
+
+func TestReceiptsOutliveEachBroker(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		g := s.start(1, stomp.Config{})
+		c := g.connect()
+		for _, id := range s.cluster.IDs() {
+			c.do(fmt.Sprint("SEND|destination:a||", id))
+			s.cluster.Kill(id)
+			c.do("SEND|destination:a||-")
+			s.cluster.Restart(id)
+		}
+		g.holds("a", "1-2-3-")
+	})
+}

@@ -1,0 +1,200 @@
+package stomp
+
+import (
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
+)
+
+// textProperty is a property of AMQP that is a header's value as it stands.
+type textProperty struct {
+	header string
+	flag   field.Flags
+	value  *string
+}
+
+func textProperties(p *field.Properties) [9]textProperty {
+	return [...]textProperty{
+		{"content-type", field.HasContentType, &p.ContentType},
+		{"content-encoding", field.HasContentEncoding, &p.ContentEncoding},
+		{"correlation-id", field.HasCorrelationID, &p.CorrelationID},
+		{"reply-to", field.HasReplyTo, &p.ReplyTo},
+		{"expiration", field.HasExpiration, &p.Expiration},
+		{"amqp-message-id", field.HasMessageID, &p.MessageID},
+		{"type", field.HasType, &p.Type},
+		{"user-id", field.HasUserID, &p.UserID},
+		{"app-id", field.HasAppID, &p.AppID},
+	}
+}
+
+// propertiesOf returns the properties of a SEND.
+func propertiesOf(f *frame.Frame) (p field.Properties, err error) {
+	for _, h := range f.Headers {
+		if err := setProperty(&p, h); err != nil {
+			return p, err
+		}
+	}
+	return p, nil
+}
+
+func setProperty(p *field.Properties, h frame.Header) error {
+	for _, text := range textProperties(p) {
+		if text.header != h.Name {
+			continue
+		}
+		if *text.value = h.Value; h.Value == "" {
+			p.Zero |= text.flag
+		} else if len(h.Value) > field.ShortMax {
+			return refusal(invalidHeader, "header %s has more than %d bytes", h.Name, field.ShortMax)
+		}
+		return nil
+	}
+	switch h.Name {
+	case "destination":
+	case "message-id":
+		return refusal(invalidHeader, "the gateway chooses message-id; a SEND may have amqp-message-id")
+	case "persistent":
+		persistent, err := parseBool(h)
+		if persistent {
+			p.DeliveryMode = 2
+		}
+		return err
+	case "priority":
+		n, err := parseNumber(h, 0, math.MaxUint8)
+		p.Priority, p.Zero = uint8(n), p.Zero|field.HasPriority
+		return err
+	case "timestamp":
+		n, err := parseNumber(h, 0, math.MaxInt64)
+		p.Timestamp, p.Zero = uint64(n), p.Zero|field.HasTimestamp
+		return err
+	default:
+		if len(h.Name) > field.ShortMax {
+			return refusal(invalidHeader, "the name of header %.64q has more than %d bytes", h.Name, field.ShortMax)
+		}
+		p.Headers = append(p.Headers, field.Entry{Name: h.Name, Value: field.String(h.Value)})
+	}
+	return nil
+}
+
+// addProperties gives a MESSAGE the headers of its properties. They replace none that the gateway has set.
+func addProperties(f *frame.Frame, p field.Properties) {
+	present := p.Present()
+	if present&field.HasReplyTo != 0 {
+		p.ReplyTo = formatReplyTo(p.ReplyTo)
+	}
+	for _, text := range textProperties(&p) {
+		if present&text.flag != 0 {
+			f.Add(text.header, *text.value)
+		}
+	}
+	if p.DeliveryMode == 2 {
+		f.Add("persistent", "true")
+	}
+	if present&field.HasPriority != 0 {
+		f.Add("priority", strconv.Itoa(int(p.Priority)))
+	}
+	if present&field.HasTimestamp != 0 {
+		f.Add("timestamp", strconv.FormatUint(p.Timestamp, 10))
+	}
+	if len(p.Headers) == 0 {
+		return
+	}
+	taken := map[string]bool{"user-id": true} // receivers trust it, because the gateway has checked the property
+	for _, h := range f.Headers {
+		taken[h.Name] = true
+	}
+	for _, e := range p.Headers {
+		if !taken[e.Name] { // Frame.Add would take quadratic time, and a table may have thousands of entries
+			taken[e.Name], f.Headers = true, append(f.Headers, frame.Header{Name: e.Name, Value: e.Value.String()})
+		}
+	}
+}
+
+// queueArguments are the headers that become arguments of a queue, with the types that AMQP's clients give them. The
+// model honours or refuses each.
+var queueArguments = map[string]field.Kind{
+	"x-message-ttl":                   field.KindInt64,
+	"x-expires":                       field.KindInt64,
+	"x-max-length":                    field.KindInt64,
+	"x-max-length-bytes":              field.KindInt64,
+	"x-overflow":                      field.KindString,
+	"x-max-priority":                  field.KindInt64,
+	"x-dead-letter-exchange":          field.KindString,
+	"x-dead-letter-routing-key":       field.KindString,
+	"x-dead-letter-strategy":          field.KindString,
+	"x-delivery-limit":                field.KindInt64,
+	"x-single-active-consumer":        field.KindBool,
+	"x-queue-type":                    field.KindString,
+	"x-max-age":                       field.KindString,
+	"x-stream-max-segment-size-bytes": field.KindInt64,
+}
+
+// consumerArguments are those that become arguments of a consumer.
+var consumerArguments = map[string]field.Kind{
+	"x-priority":      field.KindInt64,
+	"x-stream-offset": field.KindString,
+	"x-stream-filter": field.KindString,
+}
+
+// argumentsOf returns those headers of a frame that known lists.
+func argumentsOf(f *frame.Frame, known map[string]field.Kind) (arguments field.Table, _ error) {
+	for _, h := range f.Headers {
+		var value field.Value
+		switch known[h.Name] {
+		case field.KindString:
+			value = field.String(strings.TrimSpace(h.Value))
+		case field.KindInt64:
+			n, err := parseNumber(h, math.MinInt64, math.MaxInt64)
+			if value = field.Int(n); err != nil {
+				return nil, err
+			}
+		case field.KindBool:
+			b, err := parseBool(h)
+			if value = field.Bool(b); err != nil {
+				return nil, err
+			}
+		default:
+			continue
+		}
+		arguments = append(arguments, field.Entry{Name: h.Name, Value: value})
+	}
+	return arguments, nil
+}
+
+func parseNumber(h frame.Header, least, most int64) (int64, error) {
+	n, err := strconv.ParseInt(strings.TrimSpace(h.Value), 10, 64)
+	if err != nil || n < least || n > most {
+		return 0, refusal(invalidHeader, "header %s is %.64q, want a whole number from %d to %d", h.Name, h.Value, least, most)
+	}
+	return n, nil
+}
+
+func parseBool(h frame.Header) (bool, error) {
+	switch strings.ToLower(strings.TrimSpace(h.Value)) {
+	case "true":
+		return true, nil
+	case "false":
+		return false, nil
+	}
+	return false, refusal(invalidHeader, "header %s is %.64q, want true or false", h.Name, h.Value)
+}
+
+// readBool sets *value if the frame has the header.
+func readBool(f *frame.Frame, name string, value *bool) (err error) {
+	if text, found := f.Get(name); found {
+		*value, err = parseBool(frame.Header{Name: name, Value: text})
+	}
+	return err
+}
+
+// required returns a header without which a frame is refused. summary is that of the refusal.
+func required(f *frame.Frame, name, summary string) (string, error) {
+	value, found := f.Get(name)
+	if !found {
+		return "", refusal(summary, "%s needs the header %s", f.Command, name)
+	}
+	return value, nil
+}

@@ -1,0 +1,167 @@
+package stomp
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
+)
+
+// declaredMax bounds the queues that a connection remembers having declared.
+const declaredMax = 10_000
+
+func destinationOf(f *frame.Frame) (destination, error) {
+	text, err := required(f, "destination", "Missing destination")
+	if err != nil {
+		return destination{}, err
+	}
+	d, err := parseDestination(text)
+	if err == nil && d.kind == kindTemp {
+		err = refusal("Invalid destination", "destination %.300q can only be a reply-to", text)
+	}
+	return d, err
+}
+
+func (c *conn) send(f *frame.Frame) error {
+	d, err := destinationOf(f)
+	if err != nil {
+		return err
+	}
+	tx, err := c.namedTransaction(f)
+	if err != nil {
+		return err
+	}
+	m := &exchange.Message{Exchange: d.exchange, RoutingKey: d.key, Body: f.Body}
+	if m.Properties, err = propertiesOf(f); err != nil {
+		return err
+	}
+	mandatory := d.kind == kindQueue // see Return
+	if mandatory {
+		if err := c.declare(f, d.key); err != nil {
+			return err
+		}
+	}
+	if m.Properties.ReplyTo, err = c.resolveReplyTo(m.Properties.ReplyTo); err != nil {
+		return err
+	}
+	id, wantsReceipt := f.Get("receipt")
+	if tx != nil {
+		if wantsReceipt {
+			tx.receipts = append(tx.receipts, id)
+		}
+		return c.publishIn(tx, m, mandatory)
+	}
+	if err := c.channel.Publish(c.ctx, m, mandatory); err != nil {
+		return err
+	}
+	if c.published++; wantsReceipt {
+		c.receiptAfterConfirm(id)
+	}
+	return nil
+}
+
+// receiptAfterConfirm has a receipt sent when the latest publication is confirmed, and does not wait for that.
+func (c *conn) receiptAfterConfirm(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case len(c.deferred) > 0: // receipts keep the order of their frames
+		c.deferred = append(c.deferred, id)
+	case c.mu.confirmed == c.published:
+		c.receiptLocked(id)
+	default:
+		c.mu.receipts = append(c.mu.receipts, receipt{c.published, id})
+	}
+}
+
+// Confirm sends the receipts that are due. One vouches for all frames before it, so a failure ends the connection.
+func (c *conn) Confirm(number uint64, _, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.confirmed = number; !ok {
+		c.loseLocked(fatal("Message not confirmed", "a queue has refused a message that has no receipt, or may not have stored it"))
+	}
+	for ; len(c.mu.receipts) > 0 && c.mu.receipts[0].publication <= number; c.mu.receipts = c.mu.receipts[1:] {
+		c.receiptLocked(c.mu.receipts[0].id)
+	}
+}
+
+// Return ends a connection whose SEND has missed a queue that the connection had declared. The next one declares it
+// again. RabbitMQ drops the message, and sends a receipt.
+func (c *conn) Return(m *exchange.Message) {
+	c.Fail(exchange.Refuse(exchange.NotFound, "queue '%s' has been deleted", m.RoutingKey))
+}
+
+// Fail ends the connection.
+func (c *conn) Fail(e *exchange.Error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.loseLocked(e)
+}
+
+// declare declares the queue of a /queue destination. A frame that says nothing about the queue means it as this
+// connection has declared it before.
+func (c *conn) declare(f *frame.Frame, name string) error {
+	spec, err := queueSpec(f, exchange.QueueSpec{Name: name, Durable: true})
+	if err != nil {
+		return err
+	}
+	before, known := c.declared[name]
+	if known && !describesQueue(f) {
+		spec = before
+	}
+	same := spec.Durable == before.Durable && spec.Exclusive == before.Exclusive && spec.AutoDelete == before.AutoDelete
+	if known && same && spec.Arguments.Equal(before.Arguments) && f.Command == "SEND" {
+		return nil
+	}
+	if _, err := c.channel.DeclareQueue(c.ctx, spec); err != nil {
+		return err
+	}
+	if len(c.declared) >= declaredMax {
+		clear(c.declared)
+	}
+	c.declared[name] = spec
+	return nil
+}
+
+// queueSpec returns a queue as the headers of a frame change it. A queue that is not durable is by default exclusive
+// and auto-delete, unless the defaults name one of these.
+func queueSpec(f *frame.Frame, spec exchange.QueueSpec) (_ exchange.QueueSpec, err error) {
+	if spec.Arguments, err = argumentsOf(f, queueArguments); err != nil {
+		return spec, err
+	}
+	if spec.Durable, err = isDurable(f, spec.Durable); err != nil {
+		return spec, err
+	}
+	if !spec.Durable && !spec.Exclusive && !spec.AutoDelete {
+		spec.Exclusive, spec.AutoDelete = true, true
+	}
+	if queueType, _ := spec.Arguments.Get("x-queue-type"); queueType.String() == "quorum" {
+		spec.Durable, spec.Exclusive = true, false
+	}
+	if err := readBool(f, "exclusive", &spec.Exclusive); err != nil {
+		return spec, err
+	}
+	err = readBool(f, "auto-delete", &spec.AutoDelete)
+	return spec, err
+}
+
+// isDurable reads the header durable, or its old name persistent. In a SEND that is only about the message.
+func isDurable(f *frame.Frame, durable bool) (bool, error) {
+	if f.Command != "SEND" {
+		if err := readBool(f, "persistent", &durable); err != nil {
+			return false, err
+		}
+	}
+	err := readBool(f, "durable", &durable)
+	return durable, err
+}
+
+// describesQueue reports whether a frame has a header that queueSpec reads.
+func describesQueue(f *frame.Frame) bool {
+	for _, h := range f.Headers {
+		switch _, argument := queueArguments[h.Name]; {
+		case argument, h.Name == "durable", h.Name == "exclusive", h.Name == "auto-delete", h.Name == "persistent" && f.Command != "SEND":
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,316 @@
+package stomp
+
+import (
+	"crypto/rand"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
+)
+
+const (
+	// subscriptionsMax bounds a connection's subscriptions, with those of its temporary queues.
+	subscriptionsMax = 2047
+	// idBytesMax bounds the id of a subscription or a transaction.
+	idBytesMax = 1 << 10
+	// The key of a subscription is its id or else its destination, behind one of these. It is its consumer's tag.
+	keyOfID, keyOfDestination = "T_", "Q_"
+	// idSeparator parts the key, the session and the delivery tag in a message-id.
+	idSeparator = "@@"
+)
+
+// ackMode is the header "ack" of a SUBSCRIBE.
+type ackMode string
+
+const (
+	ackAuto       ackMode = "auto"
+	ackCumulative ackMode = "client"
+	ackIndividual ackMode = "client-individual"
+)
+
+// subscription is a consumer of the connection's channel.
+type subscription struct {
+	key         string
+	destination destination
+	queue       string
+	mode        ackMode
+	after       uint64   // the last delivery tag before its start; an earlier subscription may have had its key
+	unsettled   []uint64 // delivery tags, rising; guarded by the connection's mutex
+	deleted     bool     // the queue is gone; guarded likewise
+	pendingAcks int      // of open transactions; belongs to the reading goroutine
+}
+
+// keyOf returns the key of the subscription that a SUBSCRIBE or an UNSUBSCRIBE names.
+func keyOf(f *frame.Frame) (string, error) {
+	durable, err := isDurable(f, false)
+	id, hasID := f.Get("id")
+	destination, hasDestination := f.Get("destination")
+	switch {
+	case err != nil:
+		return "", err
+	case strings.HasPrefix(id, string(kindTemp)+"/") || len(id) > idBytesMax:
+		return "", refusal("Invalid id", "id %.64q begins with %s/, or has more than %d bytes", id, kindTemp, idBytesMax)
+	case hasID:
+		return keyOfID + id, nil
+	case durable:
+		return "", refusal("Missing Header", "a durable subscription needs the header id")
+	case hasDestination:
+		return keyOfDestination + destination, nil
+	}
+	return "", refusal("Missing destination or id", "%s needs the header id or destination", f.Command)
+}
+
+func (c *conn) subscription(key string) *subscription {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.subscriptions[key]
+}
+
+func (c *conn) subscribe(f *frame.Frame) error {
+	s, prefetch, err := subscriptionOf(f)
+	if err != nil {
+		return err
+	}
+	arguments, err := argumentsOf(f, consumerArguments)
+	if err != nil {
+		return err
+	}
+	if c.subscription(s.key) != nil {
+		return fatal("Duplicated subscription identifier", "the connection has a subscription %q already", s.key[len(keyOfID):])
+	}
+	if err := c.checkSubscriptions(); err != nil {
+		return err
+	}
+	switch s.destination.kind {
+	case kindTopic, kindExchange:
+		s.queue, err = c.bindOwnQueue(f, s.destination)
+	case kindQueue:
+		err = c.declare(f, s.queue)
+	default:
+		if describesQueue(f) {
+			err = refusal(invalidHeader, "a subscription to %s declares no queue, so it cannot have headers that describe one", s.destination.kind)
+		}
+	}
+	id, wantsReceipt := f.Get("receipt")
+	if err == nil && wantsReceipt {
+		err = c.sendReceipts(c.ctx)
+	}
+	if err != nil {
+		return err
+	}
+	c.channel.Qos(prefetch, false)
+	return c.consume(s, arguments, func() {
+		if wantsReceipt { // before the first MESSAGE
+			c.receiptLocked(id)
+		}
+	})
+}
+
+func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
+	s = &subscription{mode: ackAuto}
+	if s.destination, err = destinationOf(f); err != nil {
+		return nil, 0, err
+	}
+	if s.key, err = keyOf(f); err != nil {
+		return nil, 0, err
+	}
+	s.queue = s.destination.key
+	for _, h := range f.Headers {
+		switch h.Name {
+		case "ack":
+			if s.mode = ackMode(h.Value); s.mode != ackAuto && s.mode != ackCumulative && s.mode != ackIndividual {
+				err = refusal(invalidHeader, "header ack is %.64q, want auto, client or client-individual", h.Value)
+			}
+		case "prefetch-count":
+			var n int64
+			n, err = parseNumber(h, 0, math.MaxUint16)
+			prefetch = int(n)
+		case "x-queue-name":
+			if s.destination.exchange == "" || h.Value == "" || len(h.Value) > field.ShortMax {
+				err = refusal(invalidHeader, "header x-queue-name is for %s and %s, and has 1 to %d bytes", kindTopic, kindExchange, field.ShortMax)
+			}
+		case "selector":
+			if h.Value != "" {
+				err = refusal(invalidHeader, "the gateway has no selectors: subscribe to a pattern under %s", kindTopic)
+			}
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+	return s, prefetch, nil
+}
+
+func (c *conn) checkSubscriptions() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.mu.subscriptions) >= subscriptionsMax {
+		return refusal(limitExceeded, "the connection has %d subscriptions and temporary queues", subscriptionsMax)
+	}
+	return nil
+}
+
+// consume starts a subscription. It calls startedLocked before the first delivery.
+func (c *conn) consume(s *subscription, arguments field.Table, startedLocked func()) error {
+	spec := exchange.ConsumerSpec{Queue: s.queue, Tag: s.key, NoAck: s.mode == ackAuto, Arguments: arguments}
+	return c.channel.Consume(c.ctx, spec, func(string) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.mu.subscriptions[s.key], s.after = s, c.mu.delivered
+		startedLocked()
+	})
+}
+
+// bindOwnQueue declares and binds the queue of a subscription to an exchange, and returns its name.
+func (c *conn) bindOwnQueue(f *frame.Frame, d destination) (string, error) {
+	name, findable := findableQueue(f, d)
+	if !findable {
+		name = subscriptionQueue(d, rand.Text())
+	}
+	// RabbitMQ's queue of a /topic is never exclusive by default. Ours is if no other connection could find it: it then
+	// needs no Kafka topic, and ends with a gateway that dies.
+	spec, err := queueSpec(f, exchange.QueueSpec{Name: name, Exclusive: d.kind == kindExchange || !findable, AutoDelete: true})
+	if err != nil {
+		return "", err
+	}
+	if err := c.channel.DeclareExchange(c.ctx, exchange.ExchangeSpec{Name: d.exchange, Passive: true}); err != nil {
+		return "", err // and no queue is left behind
+	}
+	if _, err := c.channel.DeclareQueue(c.ctx, spec); err != nil {
+		return "", err
+	}
+	return name, c.channel.Bind(c.ctx, exchange.BindingSpec{Source: d.exchange, Destination: name, Key: d.key})
+}
+
+// findableQueue returns the name of a subscription's own queue, if the frame determines it. keyOf has checked that.
+func findableQueue(f *frame.Frame, d destination) (string, bool) {
+	if name, found := f.Get("x-queue-name"); found {
+		return name, true
+	}
+	id, _ := f.Get("id")
+	durable, _ := isDurable(f, false)
+	return subscriptionQueue(d, id), durable
+}
+
+// resolveReplyTo returns the name of the connection's queue for a /temp-queue, and any other reply-to as it is. The
+// first use declares the queue, and subscribes to it with the reply-to as the id.
+func (c *conn) resolveReplyTo(replyTo string) (string, error) {
+	if !strings.HasPrefix(replyTo, string(kindTemp)+"/") {
+		return replyTo, nil
+	}
+	if s := c.subscription(keyOfID + replyTo); s != nil {
+		return s.queue, nil
+	}
+	if err := c.checkSubscriptions(); err != nil {
+		return "", err
+	}
+	queue, err := c.channel.DeclareQueue(c.ctx, exchange.QueueSpec{Exclusive: true, AutoDelete: true})
+	if err != nil {
+		return "", err
+	}
+	return queue.Name, c.consume(&subscription{key: keyOfID + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
+}
+
+func (c *conn) unsubscribe(f *frame.Frame) error {
+	key, err := keyOf(f)
+	if err != nil {
+		return err
+	}
+	s := c.subscription(key)
+	if s == nil {
+		return refusal("No subscription found", "the connection has no subscription %.300q", key[len(keyOfID):])
+	}
+	if err := c.channel.Cancel(c.ctx, key); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	c.endLocked(key)
+	c.mu.Unlock()
+	if err := c.requeueEnded(); err != nil {
+		return err
+	}
+	if durable, _ := isDurable(f, false); durable && s.destination.kind == kindTopic { // keyOf has checked the header
+		if name, _ := findableQueue(f, s.destination); name == s.queue {
+			_, err = c.channel.DeleteQueue(c.ctx, name, false, false)
+		}
+	}
+	return err
+}
+
+func (c *conn) endLocked(key string) {
+	if s := c.mu.subscriptions[key]; s != nil {
+		delete(c.mu.subscriptions, key)
+		c.mu.ended = append(c.mu.ended, s)
+	}
+}
+
+// Cancel tells the client that a subscription has lost its queue.
+func (c *conn) Cancel(key string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s := c.mu.subscriptions[key]; s != nil {
+		s.deleted = true
+		c.endLocked(key)
+		c.replyLocked((&failure{
+			summary: "Server cancelled subscription", detail: "queue '" + s.queue + "' has been deleted",
+			headers: []frame.Header{{Name: "subscription", Value: key[len(keyOfID):]}},
+		}).frame())
+	}
+}
+
+// requeueEnded requeues the messages of ended subscriptions, which no ACK can name any more. One that an open
+// transaction has acknowledgements for waits until that has ended.
+func (c *conn) requeueEnded() error {
+	var tags []uint64
+	c.mu.Lock()
+	c.mu.ended = slices.DeleteFunc(c.mu.ended, func(s *subscription) bool {
+		if s.deleted || c.declared[s.queue].AutoDelete {
+			delete(c.declared, s.queue)
+		}
+		if s.pendingAcks == 0 {
+			tags = append(tags, s.unsettled...)
+		}
+		return s.pendingAcks == 0
+	})
+	c.mu.Unlock()
+	for _, tag := range tags {
+		if err := c.channel.Nack(c.ctx, tag, false, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Deliver queues a MESSAGE.
+func (c *conn) Deliver(d exchange.Delivery) (more bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.mu.subscriptions[d.Consumer]
+	if c.mu.delivered = d.Tag; c.mu.closing && s.mode != ackAuto { // the end of the connection requeues it
+		return false
+	}
+	f := frame.Frame{Command: "MESSAGE", Headers: make([]frame.Header, 0, 8), Body: d.Body}
+	if id, hasID := strings.CutPrefix(s.key, keyOfID); hasID {
+		f.Add("subscription", id)
+	}
+	messageID := s.key + idSeparator + c.id + idSeparator + strconv.FormatUint(d.Tag, 10)
+	f.Add("destination", formatDestination(d.Exchange, d.RoutingKey))
+	f.Add("message-id", messageID)
+	f.Add("redelivered", strconv.FormatBool(d.Redelivered))
+	if s.mode != ackAuto {
+		s.unsettled = append(s.unsettled, d.Tag)
+		if c.version == frame.V12 {
+			f.Add("ack", messageID)
+		}
+	}
+	addProperties(&f, d.Properties)
+	c.mu.out = f.Append(c.mu.out, c.version)
+	c.mu.paused = c.mu.closing || len(c.mu.out) >= outputBytes
+	wake.Up(c.writable)
+	return !c.mu.paused
+}
