@@ -10,11 +10,14 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 func TestMessageKeepsItsPropertiesAndBody(t *testing.T) {
@@ -252,5 +255,24 @@ func TestDamagedConversations(t *testing.T) {
 			require.NoError(s, err, "seed %d", seed)
 			require.Equal(s, "0 []", fmt.Sprint(s.metric("channels"), s.Clients()), "seed %d", seed)
 		}
+	})
+}
+
+func TestPublicationsThatFail(t *testing.T) {
+	withStage(t, amqp.Config{}, func(s *stage) {
+		c := s.connect()
+		c.Declare("q")
+		c.Publish("", "q", "kept")
+		s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.q", Err: mq.ErrInvalidRecord})
+		c.Write(publication("q", "refused"))
+		require.Equal(s, &frame.Nack{Tag: 2}, c.Next().Method)
+
+		// The brokers' refusal comes while the client is silent, and the channel gives its message back unasked.
+		testamqp.Call[*frame.GetOK](c, &frame.Get{Queue: "q"})
+		s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.q", Err: mq.ErrTopicAuthorizationFailed})
+		c.Write(publication("q", "forbidden"))
+		require.EqualValues(s, 403, testamqp.Expect[*frame.ChannelClose](c).Code)
+		c.OpenChannel(2)
+		require.Equal(s, 1, c.Declare("q"))
 	})
 }

@@ -52,7 +52,8 @@ type Config struct {
 	// Heartbeat is the interval that the gateway proposes, in whole seconds up to 65,535. The client decides, and may
 	// choose none. 0: 60 s.
 	Heartbeat time.Duration
-	// ConnectionsMax bounds the clients of this gateway. 0: 10,000.
+	// ConnectionsMax bounds the clients of this gateway. 0: 10,000, or half of the process's file descriptors if that
+	// is less.
 	ConnectionsMax int
 	// ChannelsMax bounds the channels of one connection, up to 65,535. 0: 2,047.
 	ChannelsMax int
@@ -86,7 +87,7 @@ func (c *Config) fill() (exchange.Config, error) {
 		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
 		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax,
 	}
-	errs := []error{c.endpoint(true).Check(), model.Check(), gateway.FillLimits("amqp", []gateway.Limit{
+	errs := []error{c.endpoint().Check(), model.Check(), gateway.FillLimits("amqp", []gateway.Limit{
 		{Name: "ChannelsMax", Value: &c.ChannelsMax, Default: 2047, Least: 1, Most: math.MaxUint16},
 	})}
 	c.MessageBytesMax, c.Heartbeat = model.MessageBytesMax, cmp.Or(c.Heartbeat, time.Minute)
@@ -97,9 +98,9 @@ func (c *Config) fill() (exchange.Config, error) {
 }
 
 // endpoint returns the rule for other machines. Only the brokers can tell whether they have logins.
-func (c *Config) endpoint(hasLogins bool) gateway.Endpoint {
+func (c *Config) endpoint() gateway.Endpoint {
 	return gateway.Endpoint{
 		Package: "amqp", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
-		HasLogins: hasLogins, Logins: "brokers with logins",
+		HasLogins: true, Logins: "brokers with logins",
 	}
 }

@@ -4,32 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
-// drainTimeout is how long Shutdown waits for the cluster to finish what clients have begun.
-const drainTimeout = 5 * time.Second
-
 // Gateway serves AMQP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	cfg     Config
-	addr    string
-	log     *slog.Logger
-	stopLog func()
-	server  *gateway.Server
-	broker  *exchange.Broker
+	cfg   Config
+	front exchange.Front
 
-	ctx         context.Context // when it ends, so do all sockets
-	cancel      context.CancelFunc
 	waiting     context.Context // when it ends, connections no longer wait for the cluster
 	stopWaiting context.CancelCauseFunc
 
@@ -56,44 +45,28 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if err = errors.Join(err, model.Cluster.Check("amqp")); err != nil {
 		return nil, err
 	}
-	l, err := cfg.endpoint(true).Listen(ctx)
-	if err != nil {
-		return nil, err
-	}
 	g := &Gateway{cfg: cfg}
-	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
-	g.ctx, g.cancel = context.WithCancel(context.Background())
-	g.waiting, g.stopWaiting = context.WithCancelCause(g.ctx)
-	g.addr, model.Gateway = gateway.Names(l)
-	model.Logger = g.log
-	g.broker = exchange.New(model)
-	g.server = gateway.NewServer(g.ctx, "AMQP", g.log, g.admit)
-	g.server.Start(l)
-	if err := g.broker.AwaitStart(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("amqp: %w", err), ctx.Err(), g.Close())
-	}
-	if has, known := g.broker.HasLogins(); known && !has {
-		if err := cfg.endpoint(false).Check(); err != nil {
-			return nil, errors.Join(err, g.Close())
-		}
+	g.waiting, g.stopWaiting = context.WithCancelCause(context.Background())
+	if err := g.front.Start(ctx, model, cfg.endpoint(), g.admit); err != nil {
+		return nil, err
 	}
 	return g, nil
 }
 
 // Addr returns the address that the gateway listens on, with the port that it got. It is empty without Config.Address.
-func (g *Gateway) Addr() string { return g.addr }
+func (g *Gateway) Addr() string { return g.front.Addr }
 
 // Serve serves the clients of another listener until it or the gateway is closed, and closes it. Config.TLS does not
 // apply: use tls.NewListener. After Shutdown or Close it returns mq.ErrClosed.
-func (g *Gateway) Serve(l net.Listener) error { return g.server.Serve(l) }
+func (g *Gateway) Serve(l net.Listener) error { return g.front.Server.Serve(l) }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
 // is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
-func (g *Gateway) ServeConn(conn net.Conn) { g.server.ServeConn(conn, nil) }
+func (g *Gateway) ServeConn(conn net.Conn) { g.front.Server.ServeConn(conn, nil) }
 
 // Clients returns the clients that are connected to this gateway, the oldest first.
 func (g *Gateway) Clients() (clients []ClientInfo) {
-	for _, c := range g.broker.Clients() {
+	for _, c := range g.front.Broker.Clients() {
 		clients = append(clients, ClientInfo{c.ID, c.Name, c.User, c.VirtualHost, c.Address, c.Since})
 	}
 	return clients
@@ -102,7 +75,7 @@ func (g *Gateway) Clients() (clients []ClientInfo) {
 // Queue returns the configuration with which [mq.Client.NewQueue] reads and writes a queue that a client has declared.
 // It names the queue's topic. An exclusive queue has none, and is an error like one that does not exist.
 func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.QueueConfig, error) {
-	cfg, err := g.broker.Queue(ctx, virtualHost, name)
+	cfg, err := g.front.Broker.Queue(ctx, virtualHost, name)
 	if err != nil {
 		return mq.QueueConfig{}, fmt.Errorf("amqp: %w", err)
 	}
@@ -111,21 +84,12 @@ func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.Queue
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
 // does not block.
-func (g *Gateway) Health() error {
-	err := g.broker.Health()
-	if g.server.Open().Err() != nil {
-		err = mq.ErrClosed
-	}
-	if err != nil {
-		return fmt.Errorf("amqp: %w", err)
-	}
-	return nil
-}
+func (g *Gateway) Health() error { return g.front.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_amqp_.
 func (g *Gateway) MetricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		gateway.WriteMetrics(w, "vivarium_amqp_", append(g.broker.Metrics(),
+		gateway.WriteMetrics(w, "vivarium_amqp_", append(g.front.Broker.Metrics(),
 			gateway.Gauge("channels", g.channels.Load(), "Open channels."),
 			gateway.Gauge("connections_blocked", g.blocked.Load(), "Connections whose publication has waited for a second or more."),
 			gateway.Counter("protocol_errors_total", g.violations.Load(), "Connections ended for a malformed or misplaced frame."),
@@ -138,20 +102,15 @@ func (g *Gateway) MetricsHandler() http.Handler {
 // acknowledgements under way, requeues the messages that clients hold, and closes each connection with the reply code
 // 320, CONNECTION_FORCED. If ctx ends first, it goes on as Close does and returns ctx's error. It is idempotent.
 func (g *Gateway) Shutdown(ctx context.Context) error {
-	defer context.AfterFunc(ctx, g.cancel)()
-	defer time.AfterFunc(drainTimeout, func() { g.stopWaiting(errShutdown) }).Stop()
-	defer time.AfterFunc(drainTimeout+2*gateway.FarewellTimeout, g.cancel).Stop()
-	g.server.Stop()
-	g.server.Wait()
-	g.cancel()
-	g.broker.Close()
-	g.stopLog()
-	return ctx.Err()
+	stopWaiting := func() { g.stopWaiting(errShutdown) }
+	defer time.AfterFunc(exchange.DrainTimeout, stopWaiting).Stop()
+	defer context.AfterFunc(ctx, stopWaiting)()
+	return g.front.Shutdown(ctx)
 }
 
-// Close ends the gateway without a word to its clients. A publication that is not confirmed may be lost, and a message
-// whose acknowledgement was under way may be delivered again. It is idempotent.
+// Close ends the gateway without waiting for clients or the cluster. A publication that is not confirmed may be lost,
+// and a message whose acknowledgement was under way may be delivered again. It is idempotent.
 func (g *Gateway) Close() error {
-	g.cancel()
-	return g.Shutdown(context.Background())
+	g.stopWaiting(errShutdown)
+	return g.front.Close()
 }

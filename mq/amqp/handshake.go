@@ -93,14 +93,14 @@ func (h *handshake) run() error {
 		return err
 	}
 	h.guest.Spoke()
-	if !h.g.cfg.endpoint(true).Admits(from) {
+	if !h.g.cfg.endpoint().Admits(from) {
 		return exchange.Refuse(exchange.AccessRefused, "a client on another machine needs TLS")
 	}
 	credentials.Remote = !from.Local && !h.g.cfg.AllowInsecure
 	deadline, _ := h.guest.Context.Deadline()
 	ctx, cancel := context.WithDeadline(h.guest.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
 	defer cancel()
-	model, loginErr := h.g.broker.Login(ctx, credentials)
+	model, loginErr := h.g.front.Broker.Login(ctx, credentials)
 	if loginErr == nil {
 		h.model = model
 	} else if refusal(loginErr).Code == exchange.AccessRefused {
@@ -130,7 +130,7 @@ func (h *handshake) greet() error {
 		return h.send(start())
 	}
 	h.g.violations.Add(1)
-	h.g.log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
+	h.g.front.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
 	if _, err := h.guest.Socket.Write([]byte(frame.Protocol)); err == nil {
 		gateway.Linger(h.guest.Socket)
 	}

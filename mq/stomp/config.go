@@ -46,7 +46,8 @@ type Config struct {
 	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins.
 	AllowInsecure bool
 
-	// ConnectionsMax bounds the clients of this gateway. 0: 10,000.
+	// ConnectionsMax bounds the clients of this gateway. 0: 10,000, or half of the process's file descriptors if that
+	// is less.
 	ConnectionsMax int
 	// MessageBytesMax bounds a message's body, up to 6 MiB. 0: 6 MiB.
 	MessageBytesMax int
@@ -78,15 +79,15 @@ func (c *Config) fill() (exchange.Config, error) {
 		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
 		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax,
 	}
-	err := errors.Join(c.endpoint(true).Check(), model.Check())
+	err := errors.Join(c.endpoint().Check(), model.Check())
 	c.MessageBytesMax = model.MessageBytesMax
 	return model, err
 }
 
 // endpoint returns the rule for other machines. Only the brokers can tell whether they have logins.
-func (c *Config) endpoint(hasLogins bool) gateway.Endpoint {
+func (c *Config) endpoint() gateway.Endpoint {
 	return gateway.Endpoint{
 		Package: "stomp", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
-		HasLogins: hasLogins, Logins: "brokers with logins",
+		HasLogins: true, Logins: "brokers with logins",
 	}
 }

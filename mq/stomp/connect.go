@@ -34,7 +34,7 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 	var first *frame.Frame
 	from, err := guest.Origin()
 	if c.address = from.Address; err != nil {
-		g.log.Info("the TLS handshake of a STOMP client has failed", "address", c.address, "err", err)
+		g.front.Log.Info("the TLS handshake of a STOMP client has failed", "address", c.address, "err", err)
 	} else {
 		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
 		first, err = c.reader.Read()
@@ -56,7 +56,7 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 func (g *Gateway) refuse(socket net.Conn, from gateway.Origin, why *failure) {
 	defer gateway.HangUp(socket)
 	g.counts.refusedConnections.Add(1)
-	g.log.Info("the STOMP gateway refuses a client", "address", from.Address, "reason", why)
+	g.front.Log.Info("the STOMP gateway refuses a client", "address", from.Address, "reason", why)
 	_ = socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
 	if _, err := socket.Write(why.frame().Append(nil, frame.V10)); err == nil {
 		gateway.Linger(socket)
@@ -68,7 +68,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	switch {
 	case f.Command != "CONNECT" && f.Command != "STOMP":
 		return fatal("Illegal command", "the first frame is %.32q, want CONNECT or STOMP", f.Command)
-	case !c.g.cfg.endpoint(true).Admits(from):
+	case !c.g.cfg.endpoint().Admits(from):
 		return fatal(badConnect, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	}
 	if c.version, err = negotiate(f); err != nil {
@@ -86,9 +86,9 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if c.beatIn, c.beatOut, err = parseHeartbeat(header("heart-beat", "0,0")); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.g.server.Open(), stepTimeout)
+	ctx, cancel := context.WithTimeout(c.g.front.Server.Open(), stepTimeout)
 	defer cancel()
-	c.session, err = c.g.broker.Login(ctx, exchange.Credentials{
+	c.session, err = c.g.front.Broker.Login(ctx, exchange.Credentials{
 		User: header("login", "guest"), Password: header("passcode", "guest"), Remote: !from.Local && !c.g.cfg.AllowInsecure,
 	})
 	if err != nil {

@@ -3,33 +3,19 @@ package stomp
 import (
 	"context"
 	"errors"
-	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/loglimit"
-	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
-// shutdownTimeout bounds a Shutdown whose cluster does not respond.
-const shutdownTimeout = 7 * time.Second
-
 // Gateway serves STOMP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	cfg     Config
-	addr    string
-	log     *slog.Logger
-	stopLog func()
-	server  *gateway.Server
-	broker  *exchange.Broker
-
-	ctx    context.Context // when it ends, so do all sockets
-	cancel context.CancelFunc
+	cfg   Config
+	front exchange.Front
 
 	counts struct{ refusedConnections, failedConnections, refusedFrames atomic.Int64 }
 }
@@ -54,43 +40,27 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if err = errors.Join(err, model.Cluster.Check("stomp")); err != nil {
 		return nil, err
 	}
-	l, err := cfg.endpoint(true).Listen(ctx)
-	if err != nil {
-		return nil, err
-	}
 	g := &Gateway{cfg: cfg}
-	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
-	g.ctx, g.cancel = context.WithCancel(context.Background())
-	g.addr, model.Gateway = gateway.Names(l)
-	model.Logger = g.log
-	g.broker = exchange.New(model)
-	g.server = gateway.NewServer(g.ctx, "STOMP", g.log, g.connect)
-	g.server.Start(l)
-	if err := g.broker.AwaitStart(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("stomp: %w", err), ctx.Err(), g.Close())
-	}
-	if has, known := g.broker.HasLogins(); known && !has {
-		if err := cfg.endpoint(false).Check(); err != nil {
-			return nil, errors.Join(err, g.Close())
-		}
+	if err := g.front.Start(ctx, model, cfg.endpoint(), g.connect); err != nil {
+		return nil, err
 	}
 	return g, nil
 }
 
 // Addr returns the address that the gateway listens on, with the port that it got. It is empty without Config.Address.
-func (g *Gateway) Addr() string { return g.addr }
+func (g *Gateway) Addr() string { return g.front.Addr }
 
 // Serve serves the clients of another listener until it or the gateway is closed, and closes it. Config.TLS does not
 // apply: use tls.NewListener. After Shutdown or Close it returns mq.ErrClosed.
-func (g *Gateway) Serve(l net.Listener) error { return g.server.Serve(l) }
+func (g *Gateway) Serve(l net.Listener) error { return g.front.Server.Serve(l) }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
 // is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
-func (g *Gateway) ServeConn(conn net.Conn) { g.server.ServeConn(conn, nil) }
+func (g *Gateway) ServeConn(conn net.Conn) { g.front.Server.ServeConn(conn, nil) }
 
-// Clients returns the clients that are connected to this gateway, sorted by id.
+// Clients returns the clients that are connected to this gateway, the oldest first.
 func (g *Gateway) Clients() (clients []ClientInfo) {
-	for _, c := range g.broker.Clients() {
+	for _, c := range g.front.Broker.Clients() {
 		clients = append(clients, ClientInfo{c.ID, c.Name, c.User, c.VirtualHost, c.Address, c.Since})
 	}
 	return clients
@@ -98,21 +68,12 @@ func (g *Gateway) Clients() (clients []ClientInfo) {
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
 // does not block.
-func (g *Gateway) Health() error {
-	err := g.broker.Health()
-	if g.server.Open().Err() != nil {
-		err = mq.ErrClosed
-	}
-	if err != nil {
-		return fmt.Errorf("stomp: %w", err)
-	}
-	return nil
-}
+func (g *Gateway) Health() error { return g.front.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_stomp_.
 func (g *Gateway) MetricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		gateway.WriteMetrics(w, "vivarium_stomp_", append(g.broker.Metrics(),
+		gateway.WriteMetrics(w, "vivarium_stomp_", append(g.front.Broker.Metrics(),
 			gateway.Counter("connect_errors_total", g.counts.refusedConnections.Load(), "First frames that got an ERROR."),
 			gateway.Counter("frame_errors_total", g.counts.refusedFrames.Load(), "Frames that got an ERROR, after which the connection went on."),
 			gateway.Counter("fatal_errors_total", g.counts.failedConnections.Load(), "Connections that ended with an ERROR."),
@@ -124,20 +85,8 @@ func (g *Gateway) MetricsHandler() http.Handler {
 // sends the receipts that are due, requeues the other messages, and ends each connection with the ERROR
 // "connection_forced". After 7 s it goes on as Close does. It does so too if ctx ends, and then returns ctx's error.
 // It is idempotent.
-func (g *Gateway) Shutdown(ctx context.Context) error {
-	defer context.AfterFunc(ctx, g.cancel)()
-	defer time.AfterFunc(shutdownTimeout, g.cancel).Stop()
-	g.server.Stop()
-	g.server.Wait()
-	g.cancel()
-	g.broker.Close()
-	g.stopLog()
-	return ctx.Err()
-}
+func (g *Gateway) Shutdown(ctx context.Context) error { return g.front.Shutdown(ctx) }
 
 // Close ends the gateway without a word to its clients. A SEND without a receipt may be lost, and a message
 // whose acknowledgement was under way may be delivered again. It is idempotent.
-func (g *Gateway) Close() error {
-	g.cancel()
-	return g.Shutdown(context.Background())
-}
+func (g *Gateway) Close() error { return g.front.Close() }

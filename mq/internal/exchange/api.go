@@ -32,7 +32,7 @@ type Config struct {
 	// Logger must not be nil.
 	Logger *slog.Logger
 
-	// ConnectionsMax bounds this gateway's connections. 0: 10,000.
+	// ConnectionsMax bounds this gateway's connections. 0: 10,000, or half of the file descriptors if that is less.
 	ConnectionsMax int
 	// MessageBytesMax bounds a message's body. 0: 6 MiB, which is also the most.
 	MessageBytesMax int

@@ -15,6 +15,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
@@ -39,7 +40,7 @@ func (cfg *Config) Check() error {
 	pkg := strings.ToLower(cfg.Protocol)
 	cfg.Name, cfg.ACL = cmp.Or(cfg.Name, "amqp"), cfg.Cluster.ACL(cfg.ACL)
 	errs := []error{gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{
-		{Name: "ConnectionsMax", Value: &cfg.ConnectionsMax, Default: 10_000, Least: 1, Most: 1 << 30},
+		{Name: "ConnectionsMax", Value: &cfg.ConnectionsMax, Default: min(10_000, descriptors.Limit()/2), Least: 1, Most: 1 << 30},
 		{Name: "MessageBytesMax", Value: &cfg.MessageBytesMax, Default: 6 << 20, Least: 1, Most: 6 << 20},
 		{Name: "QueuesMax", Value: &cfg.QueuesMax, Default: 20_000, Least: 1, Most: 1 << 30},
 		{Name: "BindingsMax", Value: &cfg.BindingsMax, Default: 100_000, Least: 1, Most: 1 << 30},
