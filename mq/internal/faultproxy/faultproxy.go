@@ -101,7 +101,7 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // Close implements net.Listener.
 func (l *listener) Close() error {
-	l.cancel()
+	defer l.cancel() // once Accept has failed, the address refuses connections
 	return l.Listener.Close()
 }
 
