@@ -23,7 +23,7 @@ var layers = map[string][]string{
 	"zk/recipes":                  {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                   {"internal/testtools/inject", "internal/base/memnet", "zk/internal/intercept", "zk/internal/jute", "internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
 	"mq":                          {"internal/base/memnet", "internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
-	"mq/mqtest":                   {"internal/testtools/inject", "internal/base/memnet", "mq/internal/backend", "mq/internal/group", "mq/internal/intercept", "mq/internal/kerr", "mq/internal/relay", "internal/testtools/testwatch", "mq", "mq/mqtt", "zk", "wal/vfs", "internal/base/retry"},
+	"mq/mqtest":                   {"internal/testtools/inject", "internal/base/memnet", "mq/internal/backend", "mq/internal/group", "mq/internal/intercept", "mq/internal/kerr", "mq/internal/relay", "internal/testtools/testwatch", "mq", "mq/amqp", "mq/mqtt", "mq/stomp", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/cut", "mq/internal/manage", "mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
 	"mq/internal/api":             {"mq/internal/cut", "mq/internal/intercept", "mq/internal/manage", "mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
@@ -63,7 +63,7 @@ var layers = map[string][]string{
 	"mq/internal/layout":          {"internal/base/invariant"},
 	"mq/internal/controller":      {"mq/internal/kerr", "mq/internal/layout", "internal/base/invariant", "internal/base/placement"},
 
-	"mq/console":             {"mq/internal/manage", "internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/faultproxy", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
+	"mq/console":             {"mq/internal/exchange/topology", "mq/internal/manage", "internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/faultproxy", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/faultproxy": {"zk"},
 	"mq/internal/intercept":  {"mq/internal/kerr", "mq/internal/relay", "mq/internal/wire"},
 	"zk/internal/intercept":  {"zk/internal/jute"},
@@ -126,14 +126,16 @@ var layers = map[string][]string{
 
 	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/mqttcli", "examples/vivarium/internal/nodecli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"examples/vivarium/internal/daemon":   {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/mqttcli", "internal/base/descriptors", "mq", "mq/console", "mq/mqtt", "wal/vfs", "zk"},
+	"examples/vivarium/internal/daemon":   {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/gatewayfile", "examples/vivarium/internal/mqttcli", "internal/base/descriptors", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk"},
 	"examples/vivarium/internal/kafkacli": {"examples/vivarium/internal/cmdline", "mq/backup", "examples/vivarium/internal/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
 	"examples/vivarium/internal/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
-	"examples/vivarium/internal/mqttcli":  {"examples/vivarium/internal/cmdline", "internal/base/properties", "internal/mqtt/filter", "mq", "mq/mqtt"},
+	"examples/vivarium/internal/mqttcli":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"examples/vivarium/internal/nodecli":  {"examples/vivarium/internal/cmdline", "mq"},
 	"examples/vivarium/internal/queuecli": {"examples/vivarium/internal/cmdline", "mq"},
 	"examples/vivarium/internal/walcli":   {"examples/vivarium/internal/cmdline", "mq", "wal", "zk"},
 	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk", "internal/base/wake"},
+
+	"examples/vivarium/internal/gatewayfile": {"internal/base/properties", "mq"},
 }
 
 // exactly lists the entries above that do not cover their subpackages.

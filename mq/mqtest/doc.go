@@ -22,7 +22,8 @@
 //
 // A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
 // process, needs [RealPorts]. Inside a testing/synctest bubble franz-go and kafka-go work; sarama does not.
-// [Cluster.MQTT] adds a gateway for MQTT clients, on the same terms.
+// [Cluster.MQTT], [Cluster.AMQP] and [Cluster.STOMP] add gateways for those protocols, on the same terms, and
+// [Cluster.AMQPURL] stands in for a RabbitMQ.
 //
 // # Time
 //

@@ -37,7 +37,7 @@ type Cluster struct {
 	client atomic.Pointer[mq.Client] // see own
 	// fetchEnders has what intercept.Hook.Started was given, by broker.
 	fetchEnders sync.Map
-	gateways    atomic.Int32 // how many MQTT has started
+	gateways    gatewayCounts
 }
 
 // realPorts marks the configuration of RealPorts.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -40,4 +41,24 @@ func TestMQTTOnARealPort(t *testing.T) {
 	device.Subscribe("fans/#")
 	c.ProduceRecords(&mq.Record{Topic: "mqtt.messages", Key: []byte("fans/attic"), Value: []byte("on")})
 	require.Equal(t, "fans/attic on", device.Receive())
+}
+
+func TestAMQPAndSTOMPInABubble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		require.Equal(t, "amqp://guest:guest@amqp-1:5672/%2F", c.AMQPURL())
+		require.Equal(t, "stomp-1:61613", c.STOMP().Addr())
+		conn, err := c.Dial("tcp", "amqp-1:5672")
+		require.NoError(t, err)
+		client := testamqp.Connect(t, conn, "guest", "guest")
+		client.Declare("orders")
+		client.Consume("orders")
+		time.Sleep(3 * time.Minute) // the cluster dozes
+		conn, err = c.Dial("tcp", "stomp-1:61613")
+		require.NoError(t, err)
+		defer conn.Close()
+		_, err = conn.Write([]byte("CONNECT\n\n\x00SEND\ndestination:/queue/orders\n\ntea\x00"))
+		require.NoError(t, err)
+		require.Equal(t, "tea", client.Receive())
+	})
 }

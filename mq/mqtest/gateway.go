@@ -1,0 +1,119 @@
+package mqtest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/amqp"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/stomp"
+)
+
+// gatewayCounts are how many gateways of each protocol have been started.
+type gatewayCounts struct{ mqtt, amqp, stomp atomic.Int32 }
+
+// MQTT starts a gateway that ends with the test, and waits until it serves:
+//
+//	gateway := mqtest.Start(t, mqtest.RealPorts()).MQTT()
+//	broker := "tcp://" + gateway.Addr()
+//
+// Without RealPorts, clients dial the address through Cluster.Network.DialContext. It takes one configuration at most,
+// in which the cluster and the address may be left out. Each call adds a gateway: the Nth listens on the host mqtt-N of
+// Network, and reaches brokers and servers as clients do. Gateway.Close is its kill.
+func (c *Cluster) MQTT(config ...mqtt.Config) *mqtt.Gateway {
+	c.t.Helper()
+	cfg, address := atMostOne(c, "MQTT", config), fmt.Sprintf("mqtt-%d:1883", c.gateways.mqtt.Add(1))
+	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	if cfg.Network == nil {
+		cfg.Network = c.Network
+	}
+	return startGateway(c, mqtt.Start, cfg)
+}
+
+// AMQPURL starts a gateway as AMQP does, and returns what a client of RabbitMQ takes:
+//
+//	conn, err := amqp091.Dial(mqtest.Start(t, mqtest.RealPorts()).AMQPURL())
+//
+// Without RealPorts, as inside a synctest bubble, the client needs Dial too:
+//
+//	conn, err := amqp091.DialConfig(c.AMQPURL(), amqp091.Config{Dial: c.Dial})
+//
+// The URL has the user guest and the virtual host "/". Its scheme is amqps if the configuration has TLS.
+func (c *Cluster) AMQPURL(config ...amqp.Config) string {
+	c.t.Helper()
+	scheme := "amqp"
+	if atMostOne(c, "AMQPURL", config).TLS != nil {
+		scheme = "amqps"
+	}
+	return scheme + "://guest:guest@" + c.AMQP(config...).Addr() + "/%2F"
+}
+
+// AMQP is MQTT for a gateway of AMQP 0-9-1. The Nth listens on the host amqp-N.
+func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
+	c.t.Helper()
+	cfg, address := atMostOne(c, "AMQP", config), fmt.Sprintf("amqp-%d:5672", c.gateways.amqp.Add(1))
+	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	if cfg.Network == nil {
+		cfg.Network = c.Network
+	}
+	return startGateway(c, amqp.Start, cfg)
+}
+
+// STOMP is MQTT for a gateway of STOMP, which has the exchanges and queues of AMQP. The Nth listens on the host
+// stomp-N.
+func (c *Cluster) STOMP(config ...stomp.Config) *stomp.Gateway {
+	c.t.Helper()
+	cfg, address := atMostOne(c, "STOMP", config), fmt.Sprintf("stomp-%d:61613", c.gateways.stomp.Add(1))
+	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	if cfg.Network == nil {
+		cfg.Network = c.Network
+	}
+	return startGateway(c, stomp.Start, cfg)
+}
+
+// Dial is Network.DialContext for a client whose dialer takes no context. Any goroutine may call it.
+func (c *Cluster) Dial(network, address string) (net.Conn, error) {
+	ctx, cancel := c.context()
+	defer cancel()
+	return c.Network.DialContext(ctx, network, address)
+}
+
+// atMostOne returns the optional configuration of a method.
+func atMostOne[Config any](c *Cluster, method string, config []Config) (cfg Config) {
+	c.t.Helper()
+	if len(config) == 1 {
+		cfg = config[0]
+	} else if len(config) > 1 {
+		c.t.Fatalf("mqtest: %s takes one configuration, not %d", method, len(config))
+	}
+	return cfg
+}
+
+// gateway is the Gateway of any protocol.
+type gateway interface {
+	Health() error
+	Close() error
+}
+
+// startGateway starts a gateway that ends with the test, and waits until it serves.
+func startGateway[Config any, G gateway](c *Cluster, start func(context.Context, Config) (G, error), cfg Config) G {
+	c.t.Helper()
+	ctx, cancel := c.context()
+	defer cancel()
+	g, err := start(ctx, cfg)
+	if err != nil {
+		c.t.Fatalf("mqtest: %v", err)
+	}
+	c.t.Cleanup(func() { _ = g.Close() }) // its brokers may be gone
+	for err := g.Health(); err != nil; err = g.Health() {
+		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
+			c.t.Fatalf("mqtest: waited %v for the gateway: %v", c.patience(), err)
+		}
+	}
+	return g
+}
