@@ -44,7 +44,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return f.run(ctx, node, stdout, log)
 	}
 	if f.nodeOnly != (nodeOnlyFlags{}) {
-		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
+		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -amqp*, -stomp*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
 	}
 	cfg, err := convert(file, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {

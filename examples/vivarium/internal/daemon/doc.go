@@ -4,6 +4,6 @@
 //
 // A subcommand owns the servers that it starts, and stops them before it returns. Besides theirs it runs a goroutine
 // for each HTTP listener, one that reports to the service manager (notify.go), and, for [Zookeeper], one that keeps the
-// dynamic configuration file up to date (zk_members.go). With -mqtt, [Up] and [Node] start an MQTT gateway after their
-// brokers, and stop it before them (mqtt.go).
+// dynamic configuration file up to date (zk_members.go). With -mqtt, -amqp and -stomp, [Up] and [Node] start gateways
+// after their brokers, and stop them before those (gateway.go, protocols.go).
 package daemon

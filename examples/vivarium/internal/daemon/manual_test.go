@@ -20,14 +20,14 @@ import (
 
 var (
 	fencedBlock = regexp.MustCompile("(?ms)^```(sh|text)\n(.*?)^```$")
-	manualPort  = regexp.MustCompile(`\b(1883|9092|2181|228[123]|[23]88[89]|[23]890)\b`)
+	manualPort  = regexp.MustCompile(`\b(1883|5672|61613|9092|2181|228[123]|[23]88[89]|[23]890)\b`)
 )
 
 // The shell blocks of a page run as one script, on free ports, and print the lines of its text blocks in their order.
 func TestManualRuns(t *testing.T) {
 	for page, tools := range map[string][]string{
 		"mq/docs/first-steps.md": {"bash"}, "zk/docs/first-steps.md": {"bash"}, "zk/docs/security.md": {"bash", "openssl"},
-		"mq/docs/mqtt.md": {"bash", "mosquitto_pub", "mosquitto_sub"},
+		"mq/docs/mqtt.md": {"bash", "mosquitto_pub", "mosquitto_sub"}, "mq/docs/amqp.md": {"bash", "amqp-publish"},
 	} {
 		t.Run(page, func(t *testing.T) {
 			for _, tool := range tools {

@@ -46,15 +46,21 @@ func writeFile(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-func connectDevice(t *testing.T, address string, secure *tls.Config, id, user, password string) *testmqtt.Client {
+// dialGateway returns a connection that is closed with the test. It has TLS unless secure is nil.
+func dialGateway(t *testing.T, address string, secure *tls.Config) net.Conn {
 	conn, err := net.Dial("tcp", address)
 	require.NoError(t, err)
-	if secure != nil {
-		secure = secure.Clone()
-		secure.ServerName = "127.0.0.1"
-		conn = tls.Client(conn, secure)
+	t.Cleanup(func() { _ = conn.Close() })
+	if secure == nil {
+		return conn
 	}
-	return testmqtt.Connect(t, conn, id, user, password)
+	secure = secure.Clone()
+	secure.ServerName = "127.0.0.1"
+	return tls.Client(conn, secure)
+}
+
+func connectDevice(t *testing.T, address string, secure *tls.Config, id, user, password string) *testmqtt.Client {
+	return testmqtt.Connect(t, dialGateway(t, address, secure), id, user, password)
 }
 
 func TestUpWithMQTT(t *testing.T) {

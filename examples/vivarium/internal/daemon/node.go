@@ -32,7 +32,7 @@ type nodeFlags struct {
 type nodeOnlyFlags struct {
 	listen, cert, key, ca string
 	isNew, survivor       bool
-	mqtt                  mqttFlags
+	gateways              gatewayFlags
 }
 
 func newNodeFlags(set *flag.FlagSet) *nodeFlags {
@@ -46,7 +46,7 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
 	set.BoolVar(&n.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
 	set.BoolVar(&n.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
-	n.mqtt.addFlags(set)
+	n.gateways.addFlags(set)
 	return f
 }
 
@@ -117,7 +117,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err := f.apply(&cfg, log); err != nil {
 		return err
 	}
-	gateway, err := f.nodeOnly.mqtt.load(log)
+	gateways, err := f.nodeOnly.gateways.load(log)
 	if err != nil {
 		return err
 	}
@@ -145,20 +145,20 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	if err := gateway.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
+	if err := gateways.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
 		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerShutdownTimeout)
 		defer cancel()
 		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
 	}
-	gateway.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
-	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateway.addr()
+	gateways.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateways.addrs()
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
 	}
 	err = serve(ctx, service{
-		stoppable: nodeWithGateway{n, gateway}, manager: manager, timeout: brokerShutdownTimeout,
+		stoppable: nodeWithGateways{n, gateways}, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },
-		state: func() string { return statusLine(cmp.Or(n.Health(), gateway.health()), "serves "+addrs) },
+		state: func() string { return statusLine(cmp.Or(n.Health(), gateways.health()), "serves "+addrs) },
 	}, stdout, log)
 	if errors.Is(err, mq.ErrNodeRemoved) {
 		return nil

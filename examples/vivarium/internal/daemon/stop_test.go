@@ -65,7 +65,7 @@ func TestStoppedWhileItStarts(t *testing.T) {
 	})
 	t.Run("up", func(t *testing.T) {
 		for lines, out := 0, ""; out == ""; lines++ {
-			out = stoppedAfter(t, lines, "up", "-log-level", "info", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0", "-mqtt", "0")
+			out = stoppedAfter(t, lines, "up", "-log-level", "info", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0", "-mqtt", "0", "-amqp", "0", "-stomp", "0")
 		}
 	})
 }

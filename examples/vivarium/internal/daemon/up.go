@@ -35,7 +35,7 @@ type upFlags struct {
 	kafka             kafkaSources
 	check             *bool
 	console           upConsole
-	mqtt              mqttFlags
+	gateways          gatewayFlags
 	monitor           *monitor
 	log               *logFlags
 }
@@ -53,7 +53,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	f.kafka.addFlags(set)
 	f.monitor, f.check, f.log = newMonitor(set), addCheckFlag(set), addLogFlags(set, slog.LevelWarn)
 	f.console.addFlags(set)
-	f.mqtt.addFlags(set)
+	f.gateways.addFlags(set)
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return f, err
 	}
@@ -90,7 +90,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	gateway, err := f.mqtt.load(log)
+	gateways, err := f.gateways.load(log)
 	if err != nil {
 		return err
 	}
@@ -111,24 +111,24 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	if err := gateway.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
+	if err := gateways.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
 		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
 	}
-	gateway.monitored(f.monitor, cluster, cluster.MetricsHandler())
+	gateways.monitored(f.monitor, cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
-	addrs += gateway.addr() + f.console.serve(cluster, log)
+	addrs += gateways.addrs() + f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
 	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
 		f.suggest(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
 	}
 	manager.notify("READY=1")
-	unfollow := manager.follow(func() string { return statusLine(cmp.Or(ensemble.Health(), gateway.health()), "serves "+addrs) })
+	unfollow := manager.follow(func() string { return statusLine(cmp.Or(ensemble.Health(), gateways.health()), "serves "+addrs) })
 	<-ctx.Done()
 	unfollow()
 	manager.notify("STOPPING=1", "STATUS=stopping")
 	log.Info("stopping")
 	f.console.close()
-	gateway.shutdown(context.WithoutCancel(ctx))
+	gateways.shutdown(context.WithoutCancel(ctx))
 	return stopBoth(ctx, ensemble, cluster)
 }
 
@@ -156,7 +156,8 @@ Try, in another terminal:
     vivarium console-consumer -server %[1]s --topic orders --from-beginning --max-messages 1
     vivarium cli -server %[2]s ls /
 
-Ctrl-C stops the cluster. -console-port 8080 serves a web page, -mqtt 1883 serves MQTT, and -log-level info shows the log.
+Ctrl-C stops the cluster. -console-port 8080 serves a web page, and -log-level info shows the log.
+-mqtt 1883, -amqp 5672 and -stomp 61613 serve those protocols.
 `, kafka, zookeeper, data)
 }
 

@@ -1,72 +1,38 @@
 package mqttcli
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/gatewayfile"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
-	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
 
-const fileBytesMax = 64 << 20
-
 // Load reads a file and the certificates that it names, which are relative to its directory. An error names the line.
 // The caller adds the cluster and the address.
-func Load(path string, log *slog.Logger) (mqtt.Config, error) {
-	cfg, err := load(path, log)
-	if at, ok := errors.AsType[*properties.Error](err); ok {
-		return cfg, fmt.Errorf("%s%w", properties.Place(path, at.Line, at.Key), at.Err)
-	}
-	return cfg, err
-}
-
-func load(path string, log *slog.Logger) (none mqtt.Config, err error) {
-	in, err := os.Open(path)
-	if err != nil {
-		return none, err
-	}
-	defer in.Close()
-	text, err := properties.ReadText(in, fileBytesMax)
-	if errors.Is(err, properties.ErrTooLong) {
-		err = &properties.Error{Err: err}
-	}
-	if err != nil {
-		return none, err
-	}
-	f, err := parse(text)
-	if err != nil {
-		return none, err
-	}
-	if f.stores.KeyStore != "" {
-		if f.cfg.TLS, err = f.loadTLS(filepath.Dir(path), log); err != nil {
-			return none, &properties.Error{Line: f.lines["tls-cert"], Err: err}
-		}
+func Load(path string, log *slog.Logger) (_ mqtt.Config, err error) {
+	f := newFile()
+	if f.cfg.TLS, err = f.Load(path, log, f.parse); err != nil {
+		return mqtt.Config{}, err
 	}
 	return f.config(), nil
 }
 
 // file is what a file says.
 type file struct {
-	cfg    mqtt.Config
-	stores mq.TLSStores
-	users  map[string]hash
-	rules  rules
-
-	line  int            // the one being parsed
-	lines map[string]int // of the first line with a keyword, and of each "user NAME" and "route FILTER"
+	gatewayfile.File
+	cfg   mqtt.Config
+	users map[string]hash
+	rules rules
 	// needs are what rules require of lines that may come later.
 	needs []need
 }
+
+func newFile() *file { return &file{users: map[string]hash{}, rules: rules{}} }
 
 // need is a rule that makes sense only if clients log in.
 type need struct {
@@ -74,105 +40,28 @@ type need struct {
 	user string // whom it names, or everybody
 }
 
-// keyword is a kind of line.
-type keyword struct {
-	arguments string // their names, with blanks
-	repeats   bool
-	apply     func(args []string) error
-}
-
-// keywords returns those that fill f.
-func (f *file) keywords() map[string]keyword {
-	path := func(field *string) keyword {
-		return keyword{arguments: "FILE", apply: func(args []string) error { *field = args[0]; return nil }}
-	}
-	number := func(field *int) keyword { return limit(f, field, "NUMBER", "1000, in digits alone", strconv.Atoi) }
-	duration := func(field *time.Duration) keyword {
-		return limit(f, field, "DURATION", "90s, 15m or 720h", time.ParseDuration)
-	}
-	return map[string]keyword{
-		"tls-cert": path(&f.stores.KeyStore),
-		"tls-key":  path(&f.stores.KeyFile),
-		"tls-ca":   path(&f.stores.TrustStore),
-		"route":    {"FILTER TOPIC", true, f.addRoute},
-		"user":     {"NAME HASH", true, f.addUser},
-		"allow":    {"USER publish|subscribe|both|connect FILTER", true, f.addRule},
-
-		"packet-bytes-max":         number(&f.cfg.PacketBytesMax),
-		"connections-max":          number(&f.cfg.ConnectionsMax),
-		"sessions-max":             number(&f.cfg.SessionsMax),
-		"subscriptions-max":        number(&f.cfg.SubscriptionsMax),
-		"shared-subscriptions-max": number(&f.cfg.SharedSubscriptionsMax),
-		"in-flight-max":            number(&f.cfg.InFlightMax),
-		"retained-bytes-max":       number(&f.cfg.RetainedBytesMax),
-		"session-expiry-max":       duration(&f.cfg.SessionExpiryMax),
-		"keep-alive-max":           duration(&f.cfg.KeepAliveMax),
-	}
-}
-
-// limit returns the keyword for a field of f.cfg. It refuses 0, which the gateway would take for the default.
-func limit[T int | time.Duration](f *file, field *T, argument, example string, parse func(string) (T, error)) keyword {
-	return keyword{arguments: argument, apply: func(args []string) (err error) {
-		if *field, err = parse(args[0]); err != nil || *field <= 0 {
-			return fmt.Errorf("%q is not a value above 0 such as %s", args[0], example)
-		}
-		return f.cfg.Validate()
-	}}
-}
-
 // parse reads a text that properties.Decode returned. Its errors are of type *properties.Error.
-func parse(text string) (*file, error) {
-	f := &file{users: map[string]hash{}, rules: rules{}, lines: map[string]int{}}
-	known := f.keywords()
-	const endOfFile = "\x1a" // which the command copy of Windows appends
-	for line := range strings.Lines(strings.TrimSuffix(text, endOfFile)) {
-		f.line++
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
-			continue
-		}
-		if key, err := f.parseLine(line, known); err != nil {
-			return nil, &properties.Error{Line: f.line, Key: key, Err: err}
-		}
-	}
-	return f, f.check()
-}
+func (f *file) parse(text string) error {
+	valid := func() error { return f.cfg.Validate() }
+	err := f.Parse(text, map[string]gatewayfile.Keyword{
+		"route": {Arguments: "FILTER TOPIC", Repeats: true, Apply: f.addRoute},
+		"user":  {Arguments: "NAME HASH", Repeats: true, Apply: f.addUser},
+		"allow": {Arguments: "USER publish|subscribe|both|connect FILTER", Repeats: true, Apply: f.addRule},
 
-// parseLine also returns the line's keyword, if that is a known one.
-func (f *file) parseLine(line string, known map[string]keyword) (key string, err error) {
-	first, rest, err := nextWord(line)
+		"packet-bytes-max":         gatewayfile.Number(&f.cfg.PacketBytesMax, valid),
+		"connections-max":          gatewayfile.Number(&f.cfg.ConnectionsMax, valid),
+		"sessions-max":             gatewayfile.Number(&f.cfg.SessionsMax, valid),
+		"subscriptions-max":        gatewayfile.Number(&f.cfg.SubscriptionsMax, valid),
+		"shared-subscriptions-max": gatewayfile.Number(&f.cfg.SharedSubscriptionsMax, valid),
+		"in-flight-max":            gatewayfile.Number(&f.cfg.InFlightMax, valid),
+		"retained-bytes-max":       gatewayfile.Number(&f.cfg.RetainedBytesMax, valid),
+		"session-expiry-max":       gatewayfile.Duration(&f.cfg.SessionExpiryMax, valid),
+		"keep-alive-max":           gatewayfile.Duration(&f.cfg.KeepAliveMax, valid),
+	})
 	if err != nil {
-		return "", err
+		return err
 	}
-	key = strings.ToLower(first.text)
-	k, ok := known[key]
-	if !ok { // the word is not repeated, because a line such as NAME:PASSWORD is one word
-		names := slices.Sorted(maps.Keys(known))
-		if near := properties.Nearest(key, names); near != "" {
-			return "", fmt.Errorf("unknown keyword; did you mean %s and a blank?", near)
-		}
-		return "", fmt.Errorf("a line begins with #, or with a keyword and a blank: %s", strings.Join(names, ", "))
-	}
-	want := len(strings.Fields(k.arguments))
-	args, err := arguments(rest, want)
-	switch {
-	case err != nil:
-		return key, err
-	case len(args) != want || slices.Contains(args, ""):
-		return key, fmt.Errorf("write %s %s, with quotes around a word that has blanks", key, k.arguments)
-	}
-	if err := f.once(key); err != nil && !k.repeats {
-		return key, err
-	}
-	return key, k.apply(args)
-}
-
-// once notes the current line under a name, unless an earlier one has that.
-func (f *file) once(name string) error {
-	if earlier := f.lines[name]; earlier != 0 {
-		return fmt.Errorf("line %d has %s already", earlier, name)
-	}
-	f.lines[name] = f.line
-	return nil
+	return f.check()
 }
 
 func (f *file) addRoute(args []string) error {
@@ -185,18 +74,18 @@ func (f *file) addRoute(args []string) error {
 	}
 	for _, earlier := range f.cfg.Routes {
 		if (rule{levels: strings.Split(earlier.Filter, "/")}).covers(route.Filter, subject{}) {
-			return fmt.Errorf("no message gets here, because the route in line %d comes first", f.lines["route "+earlier.Filter])
+			return fmt.Errorf("no message gets here, because the route in line %d comes first", f.LineOf("route "+earlier.Filter))
 		}
 	}
 	f.cfg.Routes = append(f.cfg.Routes, route)
-	return f.once("route " + route.Filter)
+	return f.Once("route " + route.Filter)
 }
 
 func checkName(name string) error {
 	if name == "" || name == everybody {
 		return fmt.Errorf("%q cannot be a user's name", name)
 	}
-	return checkVisible(name)
+	return gatewayfile.CheckVisible(name)
 }
 
 func (f *file) addUser(args []string) (err error) {
@@ -207,7 +96,7 @@ func (f *file) addUser(args []string) (err error) {
 	if f.users[name], err = parseHash(args[1]); err != nil {
 		return err
 	}
-	return f.once("user " + name)
+	return f.Once("user " + name)
 }
 
 func (f *file) addRule(args []string) error {
@@ -217,14 +106,14 @@ func (f *file) addRule(args []string) error {
 		return err
 	}
 	if user != everybody || r.rights == mayConnect || slices.Contains(r.levels, userLevel) {
-		f.needs = append(f.needs, need{f.line, user})
+		f.needs = append(f.needs, need{f.Line(), user})
 	}
 	f.rules[user] = append(f.rules[user], r)
 	return nil
 }
 
 // byCertificate reports whether a client's user is the name in its certificate.
-func (f *file) byCertificate() bool { return f.stores.TrustStore != "" && len(f.users) == 0 }
+func (f *file) byCertificate() bool { return f.LineOf("tls-ca") != 0 && len(f.users) == 0 }
 
 func (f *file) hasLogin() bool { return f.byCertificate() || len(f.users) > 0 }
 
@@ -232,14 +121,6 @@ func (f *file) hasLogin() bool { return f.byCertificate() || len(f.users) > 0 }
 func (f *file) check() error {
 	fault := func(line int, key, text string) error {
 		return &properties.Error{Line: line, Key: key, Err: errors.New(text)}
-	}
-	if len(f.lines) == 0 {
-		return fault(0, "", "the file has no settings")
-	}
-	for _, key := range []string{"tls-key", "tls-ca"} {
-		if f.lines[key] != 0 && f.stores.KeyStore == "" {
-			return fault(f.lines[key], key, "it needs tls-cert")
-		}
 	}
 	for _, n := range f.needs {
 		_, known := f.users[n.user]
@@ -254,19 +135,6 @@ func (f *file) check() error {
 		return fault(0, "", `no rule lets a user publish or subscribe; the line "allow * both #" lets all do everything`)
 	}
 	return nil
-}
-
-func (f *file) loadTLS(dir string, log *slog.Logger) (*tls.Config, error) {
-	stores := f.stores
-	for _, path := range []*string{&stores.KeyStore, &stores.KeyFile, &stores.TrustStore} {
-		if *path != "" && !filepath.IsAbs(*path) {
-			*path = filepath.Join(dir, *path)
-		}
-	}
-	if stores.Logger = log; stores.TrustStore != "" {
-		stores.ClientAuth = tls.RequireAndVerifyClientCert
-	}
-	return stores.Load()
 }
 
 // config adds the hooks.

@@ -226,15 +226,16 @@ func FuzzParse(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if parsed, err := parse(text); err != nil {
+		parsed := newFile()
+		if err := parsed.parse(text); err != nil {
 			at, ok := errors.AsType[*properties.Error](err)
 			require.True(t, ok && at.Line <= 1+strings.Count(text, "\n"), err)
 		} else {
 			require.NoError(t, parsed.config().Validate())
 		}
 		if name, err := quoteName(text); err == nil {
-			parsed, err := parse("allow * both #\nuser " + name + " " + secretHash)
-			require.NoError(t, err)
+			parsed := newFile()
+			require.NoError(t, parsed.parse("allow * both #\nuser "+name+" "+secretHash))
 			require.Contains(t, parsed.users, text)
 		}
 	})

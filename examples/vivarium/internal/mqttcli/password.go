@@ -17,6 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/gatewayfile"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
@@ -117,11 +118,8 @@ func quoteName(name string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
 	}
-	for _, quote := range []string{"", `"`, `'`} {
-		word := quote + name + quote
-		if words, err := split(word); err == nil && len(words) == 1 && words[0].text == name && !words[0].beginsComment() {
-			return word, nil
-		}
+	if word, ok := gatewayfile.Quote(name); ok {
+		return word, nil
 	}
 	return "", fmt.Errorf("the name %q cannot be written in the file", name)
 }

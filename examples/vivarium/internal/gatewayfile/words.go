@@ -1,4 +1,4 @@
-package mqttcli
+package gatewayfile
 
 import (
 	"errors"
@@ -15,6 +15,17 @@ type word struct {
 }
 
 func (w word) beginsComment() bool { return !w.quoted && strings.HasPrefix(w.text, "#") }
+
+// Quote returns text as one word of a file, and false if no word is read as that text.
+func Quote(text string) (string, bool) {
+	for _, quote := range []string{"", `"`, `'`} {
+		word := quote + text + quote
+		if words, err := split(word); err == nil && len(words) == 1 && words[0].text == text && !words[0].beginsComment() {
+			return word, true
+		}
+	}
+	return "", false
+}
 
 // split returns the words of a line that has no comment.
 func split(line string) (words []word, err error) {
@@ -50,11 +61,11 @@ func nextWord(line string) (w word, rest string, err error) {
 		}
 		w.text, rest = line[:end], line[end:]
 	}
-	return w, trimBlanks(rest), checkVisible(w.text)
+	return w, trimBlanks(rest), CheckVisible(w.text)
 }
 
-// checkVisible rejects what makes a word differ from what its author sees.
-func checkVisible(text string) error {
+// CheckVisible rejects what makes a word differ from what its author sees.
+func CheckVisible(text string) error {
 	if !utf8.ValidString(text) {
 		return errors.New("the text is not UTF-8: save the file as UTF-8")
 	}
