@@ -86,27 +86,18 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	}
 	children = append(named, hashed...)
 	out.Names, out.Count = append(out.Names, name), out.Count+len(children)
-	var reads []zk.Op
-	for _, child := range firstOf(children, listMax-len(out.Clients)) {
-		reads = append(reads, zk.GetOp(parent+"/"+child))
+	results, err := getChildren(ctx, client, parent, firstOf(children, listMax-len(out.Clients)))
+	if err != nil {
+		return err
 	}
-	for some := range slices.Chunk(reads, 100) {
-		results, err := client.MultiRead(ctx, some...)
-		if err != nil {
-			return err
+	for _, result := range results {
+		var c mqttClient
+		if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // also one that has just left
+			out.Count--
+			continue
 		}
-		for _, result := range results {
-			var c mqttClient
-			if errors.Is(result.Err, zk.ErrNoAuth) {
-				return result.Err
-			}
-			if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // also one that has just left
-				out.Count--
-				continue
-			}
-			c.Name = name
-			out.Clients = append(out.Clients, c)
-		}
+		c.Name = name
+		out.Clients = append(out.Clients, c)
 	}
 	return nil
 }

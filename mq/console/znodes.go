@@ -103,3 +103,22 @@ func publicID(id zk.ID) string {
 	}
 	return "(hidden)"
 }
+
+// getChildren reads children of one znode. One that has gone has no data, and one that may not be read is an error.
+func getChildren(ctx context.Context, client *zk.Client, parent string, children []string) (all []zk.OpResult, _ error) {
+	for some := range slices.Chunk(children, 100) {
+		var reads []zk.Op
+		for _, child := range some {
+			reads = append(reads, zk.GetOp(parent+"/"+child))
+		}
+		results, err := client.MultiRead(ctx, reads...)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(results, func(r zk.OpResult) bool { return errors.Is(r.Err, zk.ErrNoAuth) }) {
+			return nil, zk.ErrNoAuth
+		}
+		all = append(all, results...)
+	}
+	return all, nil
+}

@@ -115,6 +115,7 @@ func TestConsole(t *testing.T) {
 		s.run(t, "first topic", s.url, s.testFirstTopic)
 		s.run(t, "managing a queue", s.url, s.testManagingAQueue)
 		s.run(t, "MQTT", s.url, s.testMQTT)
+		s.run(t, "AMQP", s.url, s.testAMQP)
 	})
 	t.Run("one broker", func(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)

@@ -4,6 +4,7 @@ import { drawWith, h, redraw, render } from './dom.js';
 import { noteChanges } from './journal.js';
 import { connection, offers, row } from './store.js';
 import { themeButton } from './theme.js';
+import { amqp } from './view-amqp.js';
 import { brokers } from './view-brokers.js';
 import { ensemble } from './view-ensemble.js';
 import { group } from './view-group.js';
@@ -25,6 +26,7 @@ const sections = [
   { title: 'Znodes', needs: 'zookeeper', views: { znode } },
   { title: 'Queues', needs: 'kafka', views: { queues, queue } },
   { title: 'MQTT', needs: 'zookeeper', views: { mqtt } },
+  { title: 'AMQP', needs: 'zookeeper', views: { amqp } },
 ];
 
 const offered = () => sections.filter(section => offers(section.needs));

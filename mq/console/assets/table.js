@@ -1,7 +1,7 @@
 // Tables that sort, filter and page. Only one page is in the document, however many rows there are.
 
 import { h, redraw } from './dom.js';
-import { count } from './format.js';
+import { byText, count } from './format.js';
 import { empty } from './widgets.js';
 
 const pageRows = 50;
@@ -68,6 +68,10 @@ export class Table {
       button('Previous', -1, first === 0), button('Next', 1, last === total));
   }
 }
+
+/** A column with one field of text. */
+export const textColumn = (title, name, classes) =>
+  ({ title, classes, cell: item => h('span.name', item[name] || '–'), order: (a, b) => byText(a[name] ?? '', b[name] ?? '') });
 
 /** The order that puts the greatest first. */
 export const most = value => (a, b) => Number(value(b) ?? 0) - Number(value(a) ?? 0);

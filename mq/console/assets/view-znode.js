@@ -4,9 +4,8 @@ import { block } from './bytes.js';
 import { h } from './dom.js';
 import { count, time } from './format.js';
 import { row, watch } from './store.js';
-import { badge, card, empty, facts, heading, link, loading, notice } from './widgets.js';
+import { badge, card, empty, facts, heading, link, loading, notice, serverFilter } from './widgets.js';
 
-const typingPause = 200;
 const pathOf = names => `/${names.join('/')}`;
 
 function children(names, { children: list = [], count: total }, filtered) {
@@ -31,21 +30,14 @@ export function znode(query, signal) {
   const names = (query.get('name') ?? '').split('/').filter(Boolean);
   const asked = { view: 'znode', name: pathOf(names) };
   const trail = [link('znode', '/', 'root'), names.map((name, i) => [h('span.muted', ' / '), link('znode', pathOf(names.slice(0, i + 1)), name)])];
-  let filter = '';
-  let typing;
-  const oninput = event => {
-    filter = event.target.value.trim();
-    clearTimeout(typing);
-    typing = setTimeout(() => signal.aborted || watch({ ...asked, filter }, { refine: true }), typingPause);
-  };
+  const search = serverFilter('Filter children', signal, filter => watch({ ...asked, filter }, { refine: true }));
   watch(asked);
   return () => {
     const shown = row('detail');
     if (!shown) return [heading(trail), notice(row('problem')) || loading()];
-    const filterBox = h('input.filter', { type: 'search', placeholder: 'Filter children', 'aria-label': 'Filter children', value: filter, oninput });
     return [
       heading(trail, shown.stat && new Map(shown.stat).get('ephemeralOwner') !== '0x0' && badge('ephemeral')),
-      h('div.split', card('Children', filterBox, children(names, shown, filter)), contents(shown)),
+      h('div.split', card('Children', search.box(), children(names, shown, search.text)), contents(shown)),
     ];
   };
 }

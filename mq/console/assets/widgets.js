@@ -17,6 +17,20 @@ export const heading = (title, ...rest) => h('div.heading', h('h1.name', title),
 export const card = (title, tools, ...body) => h('section.card', { 'aria-label': title }, h('header', h('h2', title), tools), body);
 export const facts = pairs => h('dl.facts', pairs.map(([name, value]) => [h('dt', name), h('dd', value)]));
 
+const typingPause = 200;
+
+/** A filter that the server applies. apply gets its text after a pause in the typing, unless signal has aborted. */
+export function serverFilter(label, signal, apply) {
+  let typing;
+  const oninput = event => {
+    filter.text = event.target.value.trim();
+    clearTimeout(typing);
+    typing = setTimeout(() => signal.aborted || apply(filter.text), typingPause);
+  };
+  const filter = { text: '', box: () => h('input.filter', { type: 'search', placeholder: label, 'aria-label': label, value: filter.text, oninput }) };
+  return filter;
+}
+
 export function tile(label, value, extra, tone) {
   return h('div.tile', { class: tone }, h('span.label', label), h('strong', value), h('span.extra', extra));
 }

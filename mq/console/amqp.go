@@ -1,0 +1,267 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The console reads the znodes of the gateways for AMQP and STOMP, and links no gateway.
+
+const (
+	// amqpZnodesMax bounds the znodes that one look reads of each kind.
+	amqpZnodesMax = 20_000
+	// argumentRunesMax bounds the text of a declaration's arguments.
+	argumentRunesMax = 300
+)
+
+// amqpPlace says where something is. Root is the gateways' Config.Name.
+type amqpPlace struct {
+	Root        string `json:"root"`
+	VirtualHost string `json:"vhost"`
+}
+
+type amqpConnection struct {
+	Root string `json:"root"`
+	topology.Client
+}
+
+type amqpExchange struct {
+	amqpPlace
+	Name      string   `json:"name"`
+	Type      string   `json:"type"`
+	Features  []string `json:"features,omitempty"`
+	Arguments string   `json:"arguments,omitempty"`
+}
+
+type amqpQueue struct {
+	amqpPlace
+	Name      string   `json:"name"`
+	Topic     string   `json:"topic,omitempty"` // also the name of the mq.Queue; empty for an exclusive queue
+	Features  []string `json:"features,omitempty"`
+	Arguments string   `json:"arguments,omitempty"`
+	// The counts are -1 if they are not known, as those of an exclusive queue.
+	Consumers      int   `json:"consumers"`
+	Ready          int64 `json:"ready"`
+	Unacknowledged int64 `json:"unacknowledged"`
+}
+
+type amqpBinding struct {
+	amqpPlace
+	Source      string `json:"source"`
+	Destination string `json:"destination"`
+	ToExchange  bool   `json:"toExchange,omitempty"`
+	Key         string `json:"key"`
+	Arguments   string `json:"arguments,omitempty"`
+}
+
+// amqpList has the first listMax items that pass the filter, and the count of all those.
+type amqpList[T any] struct {
+	Items []T `json:"items,omitempty"`
+	Count int `json:"count"`
+}
+
+// add adds an item if one of its texts contains filter, which is in lower case.
+func (l *amqpList[T]) add(item T, filter string, texts ...string) {
+	if !slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(strings.ToLower(text), filter) }) {
+		return
+	}
+	if l.Count++; len(l.Items) < listMax {
+		l.Items = append(l.Items, item)
+	}
+}
+
+type amqpPage struct {
+	Roots       []string                 `json:"roots,omitempty"` // under which gateways have run
+	Connections amqpList[amqpConnection] `json:"connections"`
+	Queues      amqpList[amqpQueue]      `json:"queues"`
+	Exchanges   amqpList[amqpExchange]   `json:"exchanges"`
+	Bindings    amqpList[amqpBinding]    `json:"bindings"`
+	Problems    []string                 `json:"problems,omitempty"`
+}
+
+func (v *visit) amqpPage(ctx context.Context, query url.Values) (any, error) {
+	client, err := v.zookeeper.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var page amqpPage
+	if err := page.read(ctx, client, strings.ToLower(query.Get("filter"))); client.Err() != nil {
+		v.zookeeper.discard()
+		return nil, client.Err()
+	} else if err != nil {
+		return nil, err
+	}
+	if err := v.countAMQPQueues(ctx, page.Queues.Items); err != nil {
+		page.Problems = append(page.Problems, "The messages cannot be counted: "+explain(explainCount(err)))
+	}
+	return page, nil
+}
+
+func (p *amqpPage) read(ctx context.Context, client *zk.Client, filter string) error {
+	roots, err := amqpRoots(ctx, client)
+	if err != nil {
+		return err
+	}
+	for _, root := range roots {
+		switch znodes, err := p.readRoot(ctx, client, root); {
+		case errors.Is(err, zk.ErrNoAuth):
+			p.Problems = append(p.Problems, fmt.Sprintf("The ACL of /%s does not let the console read it: it needs the gateways' login at ZooKeeper.", root))
+		case err != nil:
+			return err
+		default:
+			p.Roots = append(p.Roots, root)
+			p.add(root, znodes, filter)
+		}
+	}
+	return nil
+}
+
+// amqpRoots returns the top znodes that have the directories of gateways.
+func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error) {
+	names, _, err := client.Children(ctx, "/")
+	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
+		return nil, err
+	}
+	slices.Sort(names)
+	names = slices.Compact(slices.Sorted(slices.Values(append(firstOf(names, listMax), "amqp"))))
+	var reads []zk.Op
+	for _, name := range names {
+		reads = append(reads, zk.GetOp("/"+name+"/"+topology.ExchangesDir), zk.GetOp("/"+name+"/"+topology.BindingsDir))
+	}
+	results, err := client.MultiRead(ctx, reads...)
+	if err != nil {
+		return nil, err
+	}
+	for i, name := range names {
+		if !errors.Is(results[2*i].Err, zk.ErrNoNode) && !errors.Is(results[2*i+1].Err, zk.ErrNoNode) {
+			roots = append(roots, name)
+		}
+	}
+	return roots, nil
+}
+
+// readRoot returns the znodes that the page shows. It passes over those that have just gone, or are not a gateway's.
+func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string) (znodes []topology.Znode, _ error) {
+	for _, dir := range []string{topology.ConnectionsDir, topology.ExchangesDir, topology.QueuesDir, topology.ConsumersDir, topology.BindingsDir} {
+		parent, later := "/"+root+"/"+dir, false
+		children, _, err := client.Children(ctx, parent)
+		if err != nil && !errors.Is(err, zk.ErrNoNode) {
+			return nil, err
+		}
+		if slices.Sort(children); len(children) > amqpZnodesMax {
+			p.Problems = append(p.Problems, fmt.Sprintf("The console reads only %d of the %d znodes in %s.", amqpZnodesMax, len(children), parent))
+		}
+		results, err := getChildren(ctx, client, parent, firstOf(children, amqpZnodesMax))
+		if err != nil {
+			return nil, err
+		}
+		for _, result := range results {
+			z, err := topology.Decode(result.Data)
+			znodes, later = append(znodes, z), later || errors.Is(err, topology.ErrFormat)
+		}
+		if later {
+			p.Problems = append(p.Problems, fmt.Sprintf("A later release has written znodes in %s, which this console leaves out.", parent))
+		}
+	}
+	return znodes, nil
+}
+
+// add adds what the znodes of one root describe, and the built-in exchanges of the virtual hosts in use.
+func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
+	hosts, exists, consumers := map[string]bool{"/": true}, map[string]bool{}, map[string]int{}
+	var exchanges []*topology.Exchange
+	for _, z := range znodes {
+		switch {
+		case z.Client != nil:
+			c := z.Client
+			hosts[c.VirtualHost] = true
+			p.Connections.add(amqpConnection{root, *c}, filter, c.VirtualHost, c.Name, c.User, c.Address, c.Gateway, c.Protocol)
+		case z.Exchange != nil:
+			hosts[z.Exchange.VirtualHost], exchanges = true, append(exchanges, z.Exchange)
+		case z.Queue != nil && z.Queue.State == topology.Ready:
+			hosts[z.Queue.VirtualHost], exists[z.Queue.ID] = true, true
+		case z.Consumer != nil:
+			consumers[z.Consumer.QueueID]++
+		}
+	}
+	for _, host := range slices.Sorted(maps.Keys(hosts)) {
+		for _, name := range topology.BuiltinNames {
+			exchanges = append(exchanges, topology.Builtin(host, name))
+		}
+	}
+	for _, e := range exchanges {
+		exists[e.ID] = true
+		row := amqpExchange{amqpPlace{root, e.VirtualHost}, e.Name, e.Type, amqpFeatures(e.Durable, e.AutoDelete, e.Internal, "internal"), argumentText(e.Arguments)}
+		p.Exchanges.add(row, filter, e.VirtualHost, e.Name)
+	}
+	for _, z := range znodes {
+		if q := z.Queue; q != nil && exists[q.ID] {
+			row := amqpQueue{amqpPlace{root, q.VirtualHost}, q.Name, q.Topic, amqpFeatures(q.Durable, q.AutoDelete, q.Topic == "", "exclusive"), argumentText(q.Arguments), -1, -1, -1}
+			if q.Topic != "" {
+				row.Consumers = consumers[q.ID]
+			}
+			p.Queues.add(row, filter, q.VirtualHost, q.Name, q.Topic)
+		} else if b := z.Binding; b != nil && exists[b.SourceID] && exists[b.DestinationID] {
+			row := amqpBinding{amqpPlace{root, b.VirtualHost}, b.Source, b.Destination, b.ToExchange, b.Key, argumentText(b.Arguments)}
+			p.Bindings.add(row, filter, b.VirtualHost, b.Source, b.Destination, b.Key)
+		}
+	}
+}
+
+// amqpFeatures names the flags of a declaration. The third is internal for an exchange, and exclusive for a queue.
+func amqpFeatures(durable, autoDelete, third bool, thirdName string) (names []string) {
+	for i, set := range []bool{durable, autoDelete, third} {
+		if set {
+			names = append(names, []string{"durable", "auto-delete", thirdName}[i])
+		}
+	}
+	return names
+}
+
+func argumentText(a topology.Arguments) string {
+	if a.IsZero() {
+		return ""
+	}
+	text := []rune(a.String())
+	if len(text) > argumentRunesMax {
+		text = append(text[:argumentRunesMax], '…')
+	}
+	return string(text)
+}
+
+// countAMQPQueues asks the brokers for the counts of the queues that have topics.
+func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
+	var asked []manage.Queue
+	byTopic := map[string]*amqpQueue{}
+	for i, q := range queues {
+		if q.Topic != "" {
+			asked, byTopic[q.Topic] = append(asked, manage.Queue{Name: manage.Name(q.Topic)}), &queues[i]
+		}
+	}
+	if len(asked) == 0 || !v.cfg.hasKafka() {
+		return nil
+	}
+	_, cluster, err := v.queueCluster(ctx)
+	if err != nil {
+		return err
+	}
+	infos, err := cluster.Count(ctx, asked...)
+	for _, info := range infos {
+		if q := byTopic[info.Name]; info.Error != nil {
+			err = cmp.Or[error](err, info.Error)
+		} else if q != nil && info.Exists {
+			q.Ready, q.Unacknowledged = info.Ready, info.Locked
+		}
+	}
+	return err
+}
