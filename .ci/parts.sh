@@ -179,7 +179,7 @@ newer_findings() {
     awk -F: -v dir="${PWD#"$root"/}/" 'NR == FNR { older[$0]; next } !/^\t/ && !((dir $1) in older)' "$older" -
 }
 
-# These examples are modules of their own: they need OpenTelemetry, a driver for PostgreSQL, and WebSockets.
+# These examples are modules of their own: they need OpenTelemetry, a driver for PostgreSQL, amqp091-go, and WebSockets.
 part_examples() {
   install_packages postgresql
   cd examples/bus || exit

@@ -6,6 +6,7 @@ replace github.com/vivarium-go/vivarium => ../..
 
 require (
 	github.com/lib/pq v1.12.3
+	github.com/rabbitmq/amqp091-go v1.17.0
 	github.com/stretchr/testify v1.12.1
 	github.com/vivarium-go/vivarium v0.0.0-00010101000000-000000000000
 	go.opentelemetry.io/otel v1.48.0
