@@ -23,5 +23,9 @@
 // an acknowledged message or a will is lost, a message of QoS 2 is doubled, or a topic's order is broken. It judges no
 // pauses.
 //
+// TestAMQPUnderFaults does the same with clients of AMQP and STOMP, and restarts all nodes in turn. It fails if a
+// message that was confirmed or delivered is gone before a consumer has acknowledged it, also on its way through dead
+// letters and a time to live; if a queue or a binding is lost; or if a publisher's order is broken.
+//
 // TestStatefulSet uses the same namespaces to run the arguments and probes of the manual's StatefulSet.
 package sicknode

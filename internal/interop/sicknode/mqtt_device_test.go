@@ -20,77 +20,10 @@ import (
 // it hands a repeated PUBLISH to its user. So it plays the devices of QoS 1 that subscribe or have a will. The others
 // use its codec, and keep their sessions here.
 
-const (
-	// silenceMax is how long a device waits for a packet before it tries the next gateway.
-	silenceMax = 4 * time.Second
-	// window is how many messages a publisher has in flight, and ackPause follows each acknowledgement.
-	window, ackPause = 8, 50 * time.Millisecond
-)
+// window is how many messages a publisher has in flight, and ackPause follows each acknowledgement.
+const window, ackPause = 8, 50 * time.Millisecond
 
-// device connects to one gateway after another. Its other fields belong to the goroutine of run.
-type device struct {
-	conn      atomic.Pointer[net.Conn] // the latest
-	homesick  atomic.Bool              // its next connection goes to its home
-	forgotten atomic.Bool              // a gateway did not know its session
-	ended     atomic.Bool
-
-	id         string
-	gateways   []string
-	home, next int
-	flow       *flow
-	hasSession bool
-}
-
-// newDevice makes a device whose service the meter measures, unless that is nil.
-func newDevice(r *run, kind string, home int, m *meter) *device {
-	d := &device{id: fmt.Sprint(kind, "-", home+1), home: home, next: home}
-	d.flow = cmp.Or(m, &meter{clock: &r.clock}).flow(kind, "device", home+1)
-	for _, n := range r.nodes {
-		d.gateways = append(d.gateways, n.address(n.ports.mqtt))
-	}
-	return d
-}
-
-// run makes connections until one ends without an error, or ctx ends.
-func (d *device) run(ctx context.Context, connection func(context.Context) error) {
-	defer d.ended.Store(true)
-	for more := true; more; more = wait(ctx.Done(), 100*time.Millisecond) {
-		err := connection(ctx)
-		if d.hangUp(); err == nil {
-			return
-		}
-		d.flow.note(err)
-	}
-}
-
-func (d *device) dial(ctx context.Context) (net.Conn, error) {
-	if d.homesick.Swap(false) {
-		d.next = d.home
-	}
-	address := d.gateways[d.next%len(d.gateways)]
-	d.next++
-	conn, err := (&net.Dialer{Timeout: silenceMax}).DialContext(ctx, "tcp", address)
-	if err == nil {
-		d.conn.Store(&conn)
-		context.AfterFunc(ctx, func() { _ = conn.Close() })
-		if d.homesick.Load() { // goHome came between
-			d.hangUp()
-		}
-	}
-	return conn, err
-}
-
-func (d *device) hangUp() {
-	if conn := d.conn.Load(); conn != nil {
-		_ = (*conn).Close()
-	}
-}
-
-// goHome moves the device back to its first gateway, so that each fault finds devices on its victim.
-func (d *device) goHome() {
-	d.homesick.Store(true)
-	d.hangUp()
-}
+func mqttPort(p ports) int { return p.mqtt }
 
 func (d *device) noteSession(present bool) {
 	if d.hasSession && !present {
@@ -154,12 +87,6 @@ func (l *link) receive() (p packets.ControlPacket) {
 		return nil
 	}
 	return p
-}
-
-// orders are what the test tells all publishers.
-type orders struct {
-	hurry atomic.Bool // no pauses, so that a fault finds the gateways in the middle of publications
-	stop  atomic.Bool // no new messages
 }
 
 // publisher sends 1, 2, 3 and so on.

@@ -1,7 +1,6 @@
 package sicknode
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -9,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -20,44 +18,9 @@ import (
 )
 
 func TestMQTTUnderFaults(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes over a minute")
-	}
-	families, err := selectFaults(cmp.Or(*flagFaults, "kill,kill-all,stop,drop,full"))
-	require.NoError(t, err)
-	if *flagFaults == "" {
-		families = append(families, []fault{{name: "restart", inject: restart}})
-	}
-	inSandbox(t, families, runDevices)
-}
-
-// restart stops the victim in order, as a deployment does, and starts it again.
-func restart(r *run, victim *node) func() {
-	victim.signal(syscall.SIGTERM)
-	victim.process = nil
-	r.await("the node's end", patience, func() string { return unless(!wait(victim.exited, clockTick), "it runs") })
-	require.Contains(r.t, victim.log.excerpt(), "the process has ended: <nil>")
-	victim.start(r.t)
-	return nil
-}
-
-func runDevices(r *run, families [][]fault) {
-	for _, n := range r.nodes {
-		n.argv = append(n.argv, "-mqtt", n.address(n.ports.mqtt), "-mqtt-allow-insecure")
-	}
-	r.startNodes()
-	r.await("the nodes' first start", patience, r.notReady)
-	r.admin = r.connect()
-	f := startFleet(r)
-	r.awaitWhole(patience)
-	left := len(slices.Concat(families...))
-	for s := range schedule(*flagSeed, families, *flagVictim) {
-		f.inject(r, s)
-		if left--; left == 0 {
-			break
-		}
-	}
-	f.finish(r)
+	testGateways(t, fault{name: "restart", inject: restart}, func(r *run) gatewayLoad { return startFleet(r) }, func(n *node) []string {
+		return []string{"-mqtt", n.address(n.ports.mqtt), "-mqtt-allow-insecure"}
+	})
 }
 
 // fleet has, for each node, a publisher of each QoS and a subscriber of each kind. One more subscriber is absent from
@@ -79,13 +42,13 @@ func startFleet(r *run) *fleet {
 		f.present = append(f.present, d)
 		f.running.Go(func() { d.run(r.ctx, connection) })
 	}
-	f.absent = newSubscriber(newDevice(r, "absent", 0, nil), true)
+	f.absent = newSubscriber(newDevice(r, "absent", 0, nil, mqttPort), true)
 	ctx, leave := context.WithCancel(r.ctx)
 	defer leave()
 	f.running.Go(func() { f.absent.run(ctx, f.absent.connection) })
 	all := []*subscriber{f.absent}
 	for home := range r.nodes {
-		exact, stock := newSubscriber(newDevice(r, "exact", home, &r.meter), true), newSubscriber(newDevice(r, "paho", home, &r.meter), false)
+		exact, stock := newSubscriber(newDevice(r, "exact", home, &r.meter, mqttPort), true), newSubscriber(newDevice(r, "paho", home, &r.meter, mqttPort), false)
 		start(exact.device, exact.connection)
 		start(stock.device, stock.pahoConnection)
 		all, f.ledgers = append(all, exact, stock), append(f.ledgers, exact.ledger, stock.ledger)
@@ -97,7 +60,7 @@ func startFleet(r *run) *fleet {
 	r.await("a subscriber to leave", patience, func() string { return unless(f.absent.ended.Load(), "it runs") })
 	for home := range r.nodes {
 		for _, qos := range []byte{1, 2} {
-			p := &publisher{device: newDevice(r, fmt.Sprint("qos", qos), home, &r.meter), qos: qos, orders: &f.orders}
+			p := &publisher{device: newDevice(r, fmt.Sprint("qos", qos), home, &r.meter, mqttPort), qos: qos, orders: &f.orders}
 			f.publishers = append(f.publishers, p)
 			start(p.device, p.connection)
 		}
@@ -108,12 +71,7 @@ func startFleet(r *run) *fleet {
 // inject takes the devices through one fault. Its cause lasts until they are all served again, and the wills of the
 // devices that vanished with it have come.
 func (f *fleet) inject(r *run, s step) {
-	for _, d := range f.present {
-		d.goHome()
-	}
-	r.await("the devices to be at home", patience, func() string {
-		return unless(!slices.ContainsFunc(f.present, func(d *device) bool { return d.homesick.Load() }), "one has not connected again")
-	})
+	bringHome(r, f.present)
 	r.awaitService(patience)
 	vanish := f.connectWills(r)
 	victim, title := r.announce(s)
@@ -141,7 +99,7 @@ func (f *fleet) connectWills(r *run) (vanish func()) {
 	var devices []*device
 	for home := range r.nodes {
 		r.await("a connection with a will", patience, func() string {
-			d := newDevice(r, fmt.Sprint("will", len(f.wills)), home, nil)
+			d := newDevice(r, fmt.Sprint("will", len(f.wills)), home, nil, mqttPort)
 			if _, err := d.connectPaho(r.ctx, paho.NewClientOptions().SetWill(d.id, "gone", 1, false)); err != nil {
 				return err.Error()
 			}

@@ -21,7 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
-type ports struct{ kafka, zookeeper, quorum, metrics, mqtt int }
+type ports struct{ kafka, zookeeper, quorum, metrics, mqtt, amqp, stomp int }
 
 // node is one member of the cluster. Only the test's goroutine starts and ends its process.
 type node struct {
@@ -42,8 +42,8 @@ type node struct {
 func newNodes(t *testing.T, program, dir string, have privilege) []*node {
 	var nodes []*node
 	for id := 1; id <= 3; id++ {
-		free := harness.FreePorts(t, 5)
-		n := &node{id: id, host: "127.0.0.1", ports: ports{free[0], free[1], free[2], free[3], free[4]}}
+		free := harness.FreePorts(t, 7)
+		n := &node{id: id, host: "127.0.0.1", ports: ports{free[0], free[1], free[2], free[3], free[4], free[5], free[6]}}
 		n.volume = filepath.Join(dir, fmt.Sprint("volume", id))
 		require.NoError(t, os.Mkdir(n.volume, 0o700))
 		nodes = append(nodes, n)
