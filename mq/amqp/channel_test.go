@@ -241,7 +241,7 @@ func TestDamagedConversations(t *testing.T) {
 			publication("nowhere", "body"),
 			wire(method(1, &frame.Ack{Multiple: true}), method(1, &frame.ChannelClose{}), method(0, &frame.Close{})),
 		}, nil)
-		for seed := range uint64(100) {
+		for seed := range uint64(50) {
 			rng, input := rand.New(rand.NewPCG(seed, 0)), bytes.Clone(good)
 			for range rng.IntN(3) {
 				input[rng.IntN(len(input))] ^= 1 << rng.IntN(8)

@@ -177,3 +177,32 @@ func TestLostSessionClosesConnections(t *testing.T) {
 		require.Equal(s, 1, s.connect().Declare("q"))
 	})
 }
+
+// The publisher goes on while the gateway shuts down. What the gateway has taken, it confirms.
+func TestShutdownEndsABusyPublisher(t *testing.T) {
+	withStage(t, amqp.Config{}, func(s *stage) {
+		c := s.connect()
+		c.Declare("q")
+		c.Publish("", "q", "first")
+		go func() {
+			some := bytes.Repeat(publication("q", strings.Repeat("x", 1000)), 10)
+			for range 1000 {
+				if _, err := c.Conn.Write(some); err != nil {
+					return
+				}
+			}
+		}()
+		confirmed := testamqp.Expect[*frame.Ack](c).Tag
+		ended := make(chan error, 1)
+		go func() { ended <- s.Shutdown(s.ctx) }()
+		got := c.Next()
+		for ; frame.IDOf(got.Method) == frame.IDOf(&frame.Ack{}); got = c.Next() {
+			confirmed = got.Method.(*frame.Ack).Tag
+		}
+		require.Contains(s, got.String(), "CONNECTION_FORCED")
+		require.NoError(s, c.Conn.Close())
+		require.NoError(s, <-ended)
+		s.start(amqp.Config{})
+		require.EqualValues(s, confirmed, s.connect().Declare("q"))
+	})
+}
