@@ -27,6 +27,7 @@
 //	kafkaclients   Kafka clients and their test suites
 //	kafkadiff      differences to Apache Kafka
 //	mqtt           MQTT clients, and differences to Mosquitto
+//	stomp          stomp.py, and differences to RabbitMQ's plugin
 //	tools          the command, copies and exports, monitoring
 //	security       TLS, SASL, ACLs, limits
 //	faults         kills, rolling restarts and upgrades under load

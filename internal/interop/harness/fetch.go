@@ -58,6 +58,12 @@ func KazooPython(t testing.TB) string {
 	return python(t, "kazoo-2.11.0", "kazoo.client, puresasl", "kazoo==2.11.0", "pure-sasl==0.6.2")
 }
 
+// StompPython returns a Python that has stomp.py.
+func StompPython(t testing.TB) string {
+	t.Helper()
+	return python(t, "stomp.py-8.2.0", "stomp", "stomp.py==8.2.0")
+}
+
 // python returns the interpreter of a virtual environment in the user's cache. If it cannot import the modules, pip
 // installs the requirements first; the test is skipped where that fails.
 func python(t testing.TB, name, modules string, requirements ...string) string {
