@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,8 +22,9 @@ const (
 	drainTimeout = time.Second
 	// outputBytes is how much output may wait before deliveries pause, and how much of replies before reading does.
 	outputBytes = 64 << 10
-	// unreadTimeout is how long a client may send without reading the replies.
-	unreadTimeout = time.Minute
+	// writeTimeout is how long a client may take to read outputBytes. The queue of a subscriber that has stopped
+	// reading would stay full, and refuse the messages of all senders.
+	writeTimeout = time.Minute
 )
 
 var (
@@ -217,8 +219,6 @@ func (c *conn) awaitWritten() error {
 		case <-c.written:
 		case <-c.ctx.Done():
 			return errGone
-		case <-time.After(unreadTimeout):
-			return fatal(limitExceeded, "the client does not read")
 		}
 	}
 }
@@ -295,8 +295,7 @@ func (c *conn) write() {
 			out = append(out, '\n')
 		}
 		if len(out) > 0 && !broken {
-			_, err := c.socket.Write(out)
-			if broken = err != nil; broken { // reading goes on for a moment, since the last frames may have come
+			if broken = c.writeAll(out) != nil; broken { // reading goes on for a moment, since the last frames may have come
 				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(errGone) })
 			}
 		}
@@ -304,6 +303,23 @@ func (c *conn) write() {
 			out = nil
 		}
 	}
+}
+
+func (c *conn) writeAll(out []byte) error {
+	for part := range slices.Chunk(out, outputBytes) {
+		c.mu.Lock()
+		if !c.mu.done { // or finish has set the last deadline
+			_ = c.socket.SetWriteDeadline(time.Now().Add(writeTimeout)) // if it fails, so does the write
+		}
+		c.mu.Unlock()
+		if _, err := c.socket.Write(part); errors.Is(err, os.ErrDeadlineExceeded) {
+			c.stop(fatal(limitExceeded, "the client does not read"))
+			return err
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // drain ends the deliveries, and stops the connection when the client has acknowledged those that it has, or soon.

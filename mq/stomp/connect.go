@@ -47,7 +47,8 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 		err = c.login(first, from)
 	}
 	if err != nil {
-		return func() { g.refuse(c.socket, from, failureOf(err)) }
+		g.refuse(c.socket, from, failureOf(err))
+		return nil
 	}
 	return c.run
 }

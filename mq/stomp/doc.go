@@ -14,19 +14,20 @@
 // A slash within a name is written %2F. The header "host" of CONNECT is the virtual host, by default "/". An IP address
 // or "localhost" means "/" too, unless a virtual host has that name.
 //
-// A subscription to /topic or /exchange has a queue of its own, which is in the gateway's memory and ends with the
-// subscription. With "durable:true" and "auto-delete:false", and for /exchange also "exclusive:false", the queue is
-// replicated and keeps messages for the next subscription with that destination and id. An UNSUBSCRIBE from a /topic
-// with "durable:true" deletes it. Subscriptions with one x-queue-name share their queue.
+// A subscription to /topic or /exchange has a queue of its own, which is exclusive: it is in the gateway's memory, ends
+// with the subscription, and is full at the connection's part of [Config.MemoryBytesMax]. With "durable:true" and
+// "auto-delete:false", and for /exchange also "exclusive:false", the queue is replicated and keeps messages for the
+// next subscription with that destination and id. An UNSUBSCRIBE from a /topic with "durable:true" deletes it.
+// Subscriptions with one x-queue-name share their queue.
 //
 // # Headers
 //
 // A frame that declares a queue may have durable, exclusive and auto-delete, and these arguments, which are honoured or
 // refused as in AMQP: x-message-ttl, x-expires, x-max-length, x-max-length-bytes, x-overflow, x-max-priority,
-// x-dead-letter-exchange, x-dead-letter-routing-key, x-dead-letter-strategy, x-delivery-limit,
-// x-single-active-consumer and x-queue-type. Each connection that uses a /queue must describe it in the same way in its
-// first frame; /amq/queue needs no description. A SUBSCRIBE may also have prefetch-count and x-priority. Selectors and
-// the headers of streams are refused.
+// x-dead-letter-exchange, x-dead-letter-routing-key, x-dead-letter-strategy, x-delivery-limit, x-single-active-consumer
+// and x-queue-type. Each connection that uses a /queue must describe it in the same way in its first frame; /amq/queue
+// needs no description. A SUBSCRIBE may also have prefetch-count and x-priority. Selectors and the headers of streams
+// are refused.
 //
 // These headers of a message are AMQP's properties: content-type, content-encoding, persistent, priority,
 // correlation-id, reply-to, expiration, amqp-message-id, timestamp, type, user-id and app-id. The others are the
@@ -35,10 +36,12 @@
 //
 // # Guarantees
 //
-//   - Receipts come in the order of their frames. A receipt means that its SEND and all earlier ones are replicated in
-//     the queues that are not exclusive, whatever the header "persistent" says. That of another frame means the same of
-//     earlier acknowledgements too. The connection ends with an ERROR if a message cannot be stored, or if a queue
-//     refuses it: under "x-overflow:reject-publish", or because it has used up its part of [Config.MemoryBytesMax].
+//   - The receipt of a SEND means that its queues have the message, on all in-sync replicas if they are not exclusive.
+//     The header "persistent" changes nothing. A SEND that a full queue refuses, or that the brokers may not have
+//     stored, gets the ERROR "Message not confirmed" instead, also if it has asked for no receipt.
+//   - Receipts come in the order of their frames, and after the outcomes of all earlier SEND frames. The receipt of an
+//     ACK or a DISCONNECT comes when the brokers have saved the acknowledgements so far, or have lost their locks, as
+//     with a change of leader. Those messages then come again.
 //   - With "ack:client" or "ack:client-individual" a message stays in its queue until its ACK. A NACK requeues it, and
 //     so does the end of its subscription, connection or gateway. A NACK with "requeue:false" drops or dead-letters it.
 //     In the mode "client" both cover the earlier messages of that subscription, and of no other.
@@ -49,9 +52,10 @@
 // # Errors
 //
 // An ERROR has RabbitMQ's summary in the header "message", and details in its body. As in RabbitMQ, the connection goes
-// on after a frame that had no effect, such as one with an unknown destination, and after "Server cancelled
-// subscription". It ends after a malformed frame, a refusal within a transaction, and whatever would close a channel
-// of AMQP. The summary is then the name of the reply code, such as "not_found".
+// on after a frame that had no effect, such as one with an unknown destination, after "Message not confirmed", and
+// after "Server cancelled subscription". It ends after a malformed frame, a refusal within a transaction, a SEND to a
+// /queue that was deleted since the connection declared it, and whatever would close a channel of AMQP. The summary is
+// then the name of the reply code, such as "not_found".
 //
 // # Limits
 //
@@ -59,6 +63,7 @@
 // 255 bytes, and an id has 1,024. A connection has up to 2,047 subscriptions, and 1,000 open transactions with 100,000
 // acknowledgements. Heartbeats are at least a second apart, and a client is disconnected after a silence of two
 // intervals and a second.
+// So is one that reads less than 64 KiB of its waiting frames in a minute: a slow consumer needs a prefetch-count.
 //
 // # Security
 //

@@ -295,8 +295,11 @@ func TestRefusedMessageGetsNoReceipt(t *testing.T) {
 	withGateway(t, func(g *gateway) {
 		c := g.connect()
 		c.do("SEND|destination:/queue/a|x-max-length:1|x-overflow:reject-publish||a")
-		c.send("SEND|destination:/queue/a||b", "DISCONNECT|receipt:r||")
-		c.fails("Message not confirmed")
+		c.send("SEND|destination:/queue/a||b", "SEND|destination:/queue/a|receipt:c||c", "SEND|destination:/topic/t|receipt:d||d")
+		_, named := c.expect("ERROR", "message:Message not confirmed").Get("receipt-id")
+		require.False(g.s, named)
+		c.expect("ERROR", "message:Message not confirmed", "receipt-id:c")
+		c.expect("RECEIPT", "receipt-id:d")
 		g.holds("a", "a")
 	})
 }

@@ -55,8 +55,16 @@ func (g *Gateway) Addr() string { return g.front.Addr }
 func (g *Gateway) Serve(l net.Listener) error { return g.front.Server.Serve(l) }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
-// is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
+// is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket. Any web
+// page can make a browser on this machine connect to loopback, so give a WebSocket to ServeUpgraded.
 func (g *Gateway) ServeConn(conn net.Conn) { g.front.Server.ServeConn(conn, nil) }
+
+// ServeUpgraded is ServeConn for a connection that an HTTP request has opened, such as a WebSocket. The request tells
+// the client's address and its TLS state. It is not local if it has a header of a proxy, such as X-Forwarded-For, or
+// comes from a web page whose Origin is not localhost or a loopback address.
+func (g *Gateway) ServeUpgraded(conn net.Conn, r *http.Request) {
+	g.front.Server.ServeConn(conn, new(gateway.OriginOfRequest(r)))
+}
 
 // Clients returns the clients that are connected to this gateway, the oldest first.
 func (g *Gateway) Clients() (clients []ClientInfo) {

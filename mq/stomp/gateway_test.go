@@ -50,6 +50,16 @@ func TestAnotherMachineNeedsAllowInsecure(t *testing.T) {
 		g.MetricsHandler().ServeHTTP(w, nil)
 		require.Contains(t, w.Body.String(), "\nvivarium_stomp_connect_errors_total 1\n")
 
+		for page, command := range map[string]string{"http://localhost:8080": "CONNECTED", "https://example.com": "ERROR"} {
+			r := httptest.NewRequest("GET", "/", nil)
+			r.RemoteAddr, r.Header["Origin"] = "127.0.0.1:1", []string{page}
+			near, far := net.Pipe()
+			go g.ServeUpgraded(far, r)
+			c = s.over(near)
+			c.send("CONNECT||")
+			c.expect(command)
+		}
+
 		c = s.start(2, stomp.Config{AllowInsecure: true}).pipe(remote)
 		c.send("CONNECT||")
 		c.expect("CONNECTED")
@@ -99,7 +109,15 @@ func TestClientThatDoesNotReadGetsLittle(t *testing.T) {
 		c.disconnect()
 		sender.do("SEND|destination:a||more")
 		slow.message("more")
+		sender.do("SEND|destination:a||unread")
+		time.Sleep(2 * time.Minute)
+		slow.closed()
+		c = g.connect()
+		c.do("SUBSCRIBE|id:1|destination:a||")
+		c.message(body, "redelivered:true")
 
+		slow = g.pipe(func(c net.Conn) net.Conn { return c })
+		slow.send("CONNECT||")
 		var err error
 		for began := time.Now(); err == nil; _, err = fmt.Fprintf(slow.conn, "HELLO\nreceipt:%s\n\n\x00", body[:30<<10]) {
 			require.NoError(g.s, slow.conn.SetWriteDeadline(began.Add(5*time.Minute)))

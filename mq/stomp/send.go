@@ -49,38 +49,35 @@ func (c *conn) send(f *frame.Frame) error {
 		}
 		return c.publishIn(tx, m, mandatory)
 	}
-	if err := c.channel.Publish(c.ctx, m, mandatory); err != nil {
-		return err
+	if wantsReceipt && len(c.deferred) > 0 { // receipts keep the order of their frames
+		if err := c.sendReceipts(c.ctx); err != nil {
+			return err
+		}
 	}
 	if c.published++; wantsReceipt {
-		c.receiptAfterConfirm(id)
-	}
-	return nil
-}
-
-// receiptAfterConfirm has a receipt sent when the latest publication is confirmed, and does not wait for that.
-func (c *conn) receiptAfterConfirm(id string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case len(c.deferred) > 0: // receipts keep the order of their frames
-		c.deferred = append(c.deferred, id)
-	case c.mu.confirmed == c.published:
-		c.receiptLocked(id)
-	default:
+		c.mu.Lock()
 		c.mu.receipts = append(c.mu.receipts, receipt{c.published, id})
+		c.mu.Unlock()
 	}
+	return c.channel.Publish(c.ctx, m, mandatory)
 }
 
-// Confirm sends the receipts that are due. One vouches for all frames before it, so a failure ends the connection.
+// Confirm sends the receipts that are due. A failed publication gets an ERROR, also if it has asked for no receipt.
 func (c *conn) Confirm(number uint64, _, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.confirmed = number; !ok {
-		c.loseLocked(fatal("Message not confirmed", "a queue has refused a message that has no receipt, or may not have stored it"))
-	}
-	for ; len(c.mu.receipts) > 0 && c.mu.receipts[0].publication <= number; c.mu.receipts = c.mu.receipts[1:] {
-		c.receiptLocked(c.mu.receipts[0].id)
+	for ; c.mu.confirmed < number; c.mu.confirmed++ {
+		var ids []frame.Header
+		if r := c.mu.receipts; len(r) > 0 && r[0].publication == c.mu.confirmed+1 {
+			ids, c.mu.receipts = []frame.Header{{Name: "receipt-id", Value: r[0].id}}, r[1:]
+		}
+		if !ok {
+			c.g.counts.refusedFrames.Add(1)
+			why := failure{summary: "Message not confirmed", detail: "a queue is full, or the brokers may not have stored the message", headers: ids}
+			c.replyLocked(why.frame())
+		} else if ids != nil {
+			c.receiptLocked(ids[0].Value)
+		}
 	}
 }
 
