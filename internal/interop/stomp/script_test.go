@@ -106,6 +106,8 @@ var scripts = []script{
 		"SUBSCRIBE|id:1|destination:/queue/$|ack:client||", "SEND|destination:/queue/$||old", "<",
 		"SUBSCRIBE|id:2|destination:/queue/$.2|ack:client||", "SEND|destination:/queue/$.2||", "<", "ACK|id:{ack}||", "DISCONNECT|receipt:d||", "<",
 		"1.2", "SUBSCRIBE|id:1|destination:/queue/$||", "SEND|destination:/queue/$||new", "<"),
+	differs("x-overflow is honoured", "RECEIPT r", "Message not confirmed", "1.2",
+		"SEND|destination:/queue/$|x-max-length:0|x-overflow:reject-publish|receipt:r||", "<"),
 	differs("a second BEGIN does not empty a transaction", "RECEIPT b", "Bad transaction", "1.2", "BEGIN|transaction:t||", "BEGIN|transaction:t|receipt:b||", "<"),
 	differs("a refusal within a transaction ends the connection", "RECEIPT alive", "closed", "1.2", "BEGIN|transaction:t||", "SEND|transaction:t||", alive, "<", "<"),
 	differs("a SEND that misses its deleted queue gets no receipt", "RECEIPT r", "not_found", "1.2",
