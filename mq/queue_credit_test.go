@@ -106,3 +106,36 @@ func TestLaterLimitOfAGroupWins(t *testing.T) {
 		require.True(t, configs[narrow.Name].Default)
 	})
 }
+
+func TestGrantBoundsWhatIsHandedOutAndFetched(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.ErrorContains(t, t.queue(QueueConfig{}).Grant(1), "QueueConfig.Credit")
+		q, messages := t.queue(QueueConfig{Credit: 100, Priorities: 2, StrictPriorities: true}), numbered(30)
+		for _, m := range messages[10:] {
+			m.Priority = 1
+		}
+		require.NoError(t, q.Send(t.ctx, messages...))
+		require.NoError(t, q.Grant(0))
+		held := make(chan *Message, len(messages))
+		go func() {
+			defer close(held)
+			for m, err := range q.Messages(t.ctx) {
+				if err == nil {
+					held <- m
+				}
+			}
+		}()
+		for _, total := range []int64{0, 3, 20} {
+			require.NoError(t, q.Grant(total))
+			t.pass(time.Second)
+			info, err := q.Info(t.ctx)
+			require.NoError(t, err)
+			require.Len(t, held, int(total))
+			require.Equal(t, total, info.Locked)
+		}
+		require.NoError(t, q.Close())
+		for m := range held {
+			require.Equal(t, 1, m.Priority)
+		}
+	})
+}

@@ -211,7 +211,9 @@ type backend struct {
 		quotas  []mq.Quota
 		sources map[*source]struct{} // those with a receiver
 		memory  int                  // see Config.MemoryBytesMax
-		letters []*letter
+		// pendingBytes and unackedBytes are the sums of those of the connections.
+		pendingBytes, unackedBytes int
+		letters                    []*letter
 		// routing and readsLetters say that routeLetters and readLetters run.
 		routing, readsLetters bool
 	}

@@ -29,6 +29,17 @@ var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology
 type entry struct {
 	topology.Znode
 	stat zk.Stat
+	seen time.Time // when this gateway read it
+}
+
+// trustedAfter is how long clients have to come back before the time in a znode counts against it.
+const trustedAfter = 10 * time.Minute
+
+// olderThan reports whether the znode has not changed for d. An outage does not count, nor a clock that is off, and yet
+// gateways that restart daily let days pass.
+func (e *entry) olderThan(d time.Duration) bool {
+	age := time.Since(e.seen)
+	return age > d || age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d
 }
 
 // catalog is a gateway's copy of the znodes.
@@ -38,6 +49,8 @@ type catalog struct {
 	queues    map[string]*queue                        // by id: those that are Ready, and this gateway's direct replies
 	byTopic   map[string]*topology.Queue               // in any state
 	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
+	// watched has the znodes of the queues for which something may become due.
+	watched map[string]struct{}
 	// removed says that bindings may have lost an end, or exchanges their bindings, since the last sweep.
 	removed bool
 }
@@ -46,6 +59,7 @@ func newCatalog(vhosts []string) catalog {
 	c := catalog{
 		znodes: map[string]map[string]*entry{}, table: topology.NewTable(vhosts), queues: map[string]*queue{},
 		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{}, removed: true,
+		watched: map[string]struct{}{},
 	}
 	for _, dir := range catalogDirs {
 		c.znodes[dir] = map[string]*entry{}
@@ -214,7 +228,7 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 			}
 			z, err := topology.Decode(r.Data)
 			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path)
-			entries = append(entries, &entry{z, r.Stat})
+			entries = append(entries, &entry{z, r.Stat, time.Now()})
 		}
 	}
 	b.mu.Lock()
@@ -258,6 +272,7 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 			table.SetBinding(after.Binding, true)
 		}
 	case topology.QueuesDir:
+		b.mu.watched[n.name] = struct{}{}
 		b.applyQueueLocked(before.Queue, after.Queue)
 	case topology.ConsumersDir:
 		b.applyConsumerLocked(n.name, before.Consumer, after.Consumer)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
 )
@@ -37,8 +38,9 @@ type Channel struct {
 // delivery is a message that a client has not settled.
 type delivery struct {
 	*item
-	tag uint64
-	k   *consumer // nil for Get
+	tag     uint64
+	k       *consumer   // nil for Get
+	timeout *time.Timer // of x-consumer-timeout
 }
 
 // verdict is what a client says of deliveries.
@@ -160,7 +162,19 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 		it.s.acceptLocked([]*item{it}, nil)
 		return d
 	}
-	held := &delivery{it, d.Tag, k}
+	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options.ConsumerTimeoutMillis
+	if k != nil {
+		timeout = k.timeoutMillis
+	}
+	if timeout != topology.None {
+		held.timeout = time.AfterFunc(max(millis(timeout), time.Second), func() {
+			c.b.mu.Lock()
+			defer c.b.mu.Unlock()
+			if held.timeout != nil {
+				ch.failLocked(Refuse(PreconditionFailed, "delivery acknowledgement timed out. Timeout value used: %d ms", timeout))
+			}
+		})
+	}
 	ch.unacked = append(ch.unacked, held)
 	ch.countLocked(held, 1)
 	return d
@@ -172,6 +186,7 @@ func (ch *Channel) countLocked(d *delivery, n int) {
 	}
 	if d.stored != nil {
 		ch.c.unackedBytes += n * d.size
+		ch.c.b.mu.unackedBytes += n * d.size
 	}
 }
 
@@ -218,10 +233,13 @@ func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
 
 // judgeLocked applies a verdict to deliveries that are no longer in unacked.
 func (ch *Channel) judgeLocked(j judgement) {
-	c, full := ch.c, ch.c.unackedBytes >= unackedBytesMax
+	c, full := ch.c, ch.c.fullLocked()
 	bySource := make(map[*source][]*item, 1)
 	for _, d := range j.deliveries {
-		ch.countLocked(d, -1)
+		if ch.countLocked(d, -1); d.timeout != nil {
+			d.timeout.Stop()
+			d.timeout = nil
+		}
 		bySource[d.s] = append(bySource[d.s], d.item)
 	}
 	for s, all := range bySource {

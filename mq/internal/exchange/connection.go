@@ -17,8 +17,6 @@ import (
 const (
 	// A connection's next publication waits while so many, or so many bytes, have no outcome.
 	pendingMax, pendingBytesMax = 8192, 8 << 20
-	// unackedBytesMax is how much a connection may hold of the messages in topics before it gets no more.
-	unackedBytesMax = 128 << 20
 )
 
 // Connection is a client that has logged in. One goroutine at a time calls its methods and those of its channels.
@@ -30,15 +28,16 @@ type Connection struct {
 	ctx       context.Context
 	cancel    context.CancelFunc
 	closing   wake.Once
+	busy      wake.Mutex // held by do, so that Close cleans up after it
 	info      ClientInfo
 
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
-	// paused is set by the handler, throttled by a quota.
+	// paused is set by the handler, throttled by a quota or by fullLocked.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved
-	unackedBytes          int           // see unackedBytesMax
+	unackedBytes          int           // of messages in topics
 	memory                int           // see Config.MemoryBytesMax
 	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
 }
@@ -91,9 +90,14 @@ func (c *Connection) reply(err error) error {
 // do runs an operation that a client waits for, once its earlier publications and verdicts have taken effect.
 func (c *Connection) do(ctx context.Context, op func(context.Context) error) error {
 	err := c.await(ctx, func() bool { return c.pending+c.settling == 0 })
+	c.busy.Lock()
+	defer c.busy.Unlock()
+	if c.ctx.Err() != nil {
+		err = errStopped
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	defer context.AfterFunc(c.b.ctx, cancel)()
+	defer context.AfterFunc(c.ctx, cancel)()
 	if err == nil {
 		err = c.b.fresh(ctx)
 	}
@@ -146,6 +150,8 @@ func (c *Connection) Close(ctx context.Context) {
 		c.closeChannels(ctx, channels)
 		c.cancel()
 		c.finish(ctx, func(ctx context.Context) error {
+			c.busy.Lock()
+			defer c.busy.Unlock()
 			b.mu.Lock()
 			queues := slices.Collect(maps.Keys(c.queues))
 			b.mu.Unlock()
@@ -229,6 +235,12 @@ func (c *Connection) endSettlingLocked() {
 		c.settling--
 		c.changedLocked()
 	}
+}
+
+// fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
+func (c *Connection) fullLocked() bool {
+	most := c.b.cfg.MemoryBytesMax
+	return c.unackedBytes >= most/2 || c.unackedBytes > 0 && c.b.mu.unackedBytes >= most
 }
 
 // reserveLocked takes memory for messages, or frees it if bytes is negative. It reports whether there is enough.

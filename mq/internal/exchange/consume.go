@@ -24,6 +24,7 @@ type consumer struct {
 	turn, priority   int64
 	noAck, exclusive bool
 	prefetch         int
+	timeoutMillis    int64
 
 	unacked int
 }
@@ -40,7 +41,8 @@ func (k *consumer) creditLocked() int {
 		return 0
 	case k.noAck:
 		return window
-	case k.s.receiver != nil && c.unackedBytes >= unackedBytesMax:
+	case k.s.receiver != nil && c.fullLocked():
+		c.throttled = true
 		return 0
 	}
 	credit := window
@@ -115,7 +117,7 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 			return err
 		}
 		var invalid *topology.ArgumentError
-		if k.priority, invalid = topology.ConsumerPriority(spec.Arguments); invalid != nil {
+		if k.priority, k.timeoutMillis, invalid = k.q.options.ConsumerOptions(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, k.q.String())
 		}
 		if !k.q.exclusive() {
@@ -265,10 +267,10 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
 	c, b := ch.c, ch.c.b
 	b.mu.Lock()
-	full, debt := c.unackedBytes >= unackedBytesMax, time.Until(c.user.consumedUntil)
+	full, debt := c.fullLocked(), time.Until(c.user.consumedUntil)
 	b.mu.Unlock()
 	if full && !noAck && !q.exclusive() {
-		return nil, Refuse(PreconditionFailed, "the connection holds %d MiB of unacknowledged messages, which is the limit", unackedBytesMax>>20)
+		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
 	}
 	err := b.touch(ctx, q)
 	if err == nil && debt > 0 && q.exclusive() {

@@ -319,7 +319,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	}
 	def.ID = rand.Text()
 	if def.Connection != "" && b.entry(topology.QueuesDir, key) == nil {
-		return c.createExclusive(ctx, def)
+		return c.createExclusive(def)
 	}
 	err := b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
 		switch {
@@ -334,10 +334,10 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 			return b.remove(topology.QueuesDir, key)
 		}
 		def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
-		err := c.createShared(ctx, def, e != nil)
+		err := c.createShared(ctx, def)
 		if errors.Is(err, mq.ErrInvalidTopicException) { // another topic differs only in dots and underscores
 			def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, true)
-			return c.createShared(ctx, def, true)
+			return c.createShared(ctx, def)
 		}
 		return err
 	})
@@ -347,7 +347,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	return false, err
 }
 
-func (c *Connection) createExclusive(ctx context.Context, def topology.Queue) (bool, error) {
+func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
 	b := c.b
 	def.State = topology.Ready
 	// The queue has its owner before any gateway can route to it.
@@ -360,13 +360,13 @@ func (c *Connection) createExclusive(ctx context.Context, def topology.Queue) (b
 	if err == nil {
 		err = b.announce(b.ctx)
 	}
-	if err != nil || b.queue(def.VirtualHost, def.Name) == q {
-		return err == nil, errors.Join(err, ctx.Err())
+	if err == nil && b.queue(def.VirtualHost, def.Name) == q {
+		return true, nil
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q.endLocked()
-	return false, nil
+	return false, err
 }
 
 // touch restarts the count of a queue's x-expires.
@@ -378,7 +378,7 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	q.used = time.Now()
 	e := b.mu.znodes[topology.QueuesDir][q.znode()]
 	b.mu.Unlock()
-	if q.exclusive() || e != nil && time.Since(e.stat.ModifiedAt()) < q.touchPeriod() {
+	if q.exclusive() || e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod() {
 		return nil
 	}
 	return b.changeQueue(ctx, q, func(e *entry) error { return b.setState(*e.Queue, topology.Ready) })

@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -263,4 +264,53 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 	}
 	l.sizes = l.sizes[max(len(l.sizes)-n, 0):]
 	return ctx.Err()
+}
+
+// Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
+// message polls its queue when it expires, unless consumers do.
+
+const (
+	// expiryStep is the least time between two such polls of a queue.
+	expiryStep = 20 * time.Millisecond
+	// expiriesMax bounds the polls that a gateway plans for a queue.
+	expiriesMax = 128
+)
+
+func (q *queue) noteExpiryLocked(ttl time.Duration) {
+	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep).Truncate(expiryStep)
+	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
+	if found || q.gone || i >= expiriesMax {
+		return
+	}
+	if q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at); i > 0 {
+		return
+	}
+	if q.expiry != nil {
+		q.expiry.Reset(time.Until(at))
+		return
+	}
+	q.expiry = time.AfterFunc(time.Until(at), func() {
+		q.b.mu.Lock()
+		defer q.b.mu.Unlock()
+		q.expiries = slices.DeleteFunc(q.expiries, func(at time.Time) bool { return time.Until(at) <= 0 })
+		if len(q.expiries) > 0 && !q.gone {
+			q.expiry.Reset(max(time.Until(q.expiries[0]), time.Millisecond))
+		}
+		if q.consumersLocked() == 0 && !q.expiring {
+			q.expiring = true
+			q.b.goLocked(q.expire)
+		}
+	})
+}
+
+func (q *queue) expire() {
+	b := q.b
+	ctx, cancel := context.WithTimeout(b.ctx, time.Second)
+	defer cancel()
+	taken, _ := q.take(ctx, b.own, 1) // the brokers will see to it
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if q.expiring = false; len(taken) > 0 {
+		taken[0].s.giveBackLocked(taken, nil)
+	}
 }

@@ -160,7 +160,7 @@ func (ch *Channel) send(ctx context.Context, p *publication, targets []*queue) e
 	var debt time.Duration
 	err := c.await(ctx, func() bool {
 		debt = time.Until(c.user.producedUntil)
-		return c.pending < pendingMax && c.pendingBytes < pendingBytesMax
+		return c.pending == 0 || c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax
 	})
 	if err == nil && debt > 0 {
 		err = retry.Sleep(ctx, debt)
@@ -180,7 +180,7 @@ func (ch *Channel) send(ctx context.Context, p *publication, targets []*queue) e
 		p.number = ch.published
 	}
 	p.left, ch.pending = len(targets)+1, append(ch.pending, p)
-	c.pending, c.pendingBytes = c.pending+1, c.pendingBytes+p.size
+	c.pending, c.pendingBytes, b.mu.pendingBytes = c.pending+1, c.pendingBytes+p.size, b.mu.pendingBytes+p.size
 	if len(targets) == 0 {
 		if b.br.unroutable.Add(1); p.mandatory && !ch.closed {
 			ch.h.Return(p.Message)
@@ -205,7 +205,7 @@ func (ch *Channel) confirmLocked() {
 	for run := 0; len(ch.pending) > 0 && ch.pending[0].left == 0; {
 		p := ch.pending[0]
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
-		c.pending, c.pendingBytes = c.pending-1, c.pendingBytes-p.size
+		c.pending, c.pendingBytes, c.b.mu.pendingBytes = c.pending-1, c.pendingBytes-p.size, c.b.mu.pendingBytes-p.size
 		c.changedLocked()
 		if p.err == nil {
 			c.b.br.published.Add(1)
@@ -300,7 +300,8 @@ func (q *queue) store(ctx context.Context, p put) {
 	if r.Value == nil {
 		r.Value = []byte{}
 	}
-	if ttl := p.ttlIn(q); ttl != topology.None {
+	ttl := p.ttlIn(q)
+	if ttl != topology.None {
 		if q.consumers() > 0 {
 			ttl = max(ttl, transitTime.Milliseconds())
 		}
@@ -312,7 +313,11 @@ func (q *queue) store(ctx context.Context, p put) {
 		if q.gone && !b.mu.closed {
 			err = nil
 		}
-		q.broken = q.broken || errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge)
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
+			q.broken, b.mu.watched[q.znode()] = true, struct{}{}
+		} else if err == nil && ttl != topology.None {
+			q.noteExpiryLocked(millis(ttl))
+		}
 		p.done(err)
 	}
 	if err := p.user.producer.Send(ctx, r, done); err != nil {

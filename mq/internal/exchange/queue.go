@@ -31,6 +31,10 @@ type queue struct {
 	// unsettledUntil is when the receivers will have given back what they have fetched and no consumer wants.
 	unsettledUntil time.Time
 	limiter        limiter
+	// expiries are the times at which messages that this gateway has stored expire, in order.
+	expiries []time.Time
+	expiry   *time.Timer
+	expiring bool // expire runs
 }
 
 type sourceKey struct {
@@ -80,6 +84,9 @@ func (q *queue) endLocked() {
 	if q.owner != nil {
 		delete(q.owner.queues, q)
 	}
+	if q.expiry != nil {
+		q.expiry.Stop()
+	}
 }
 
 // consumersLocked counts the queue's consumers in all gateways.
@@ -121,7 +128,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		b.mu.Lock()
 		held, spare, gone := 0, 0, q.gone
 		for _, s := range q.sources {
-			held, spare = held+s.held, spare+len(s.ready)
+			held, spare = held+s.held-s.releasing, spare+len(s.ready)
 		}
 		b.mu.Unlock()
 		switch {
@@ -183,32 +190,54 @@ func (b *backend) setState(def topology.Queue, state topology.State) error {
 
 // createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
 // gateway ends halfway, a sweeper goes on.
-func (c *Connection) createShared(ctx context.Context, def topology.Queue, replaces bool) error {
-	b, key := c.b, topology.Key(def.VirtualHost, def.Name)
-	adopts, err := b.topicExists(ctx, def.Topic)
-	if err == nil && adopts { // it will lose what is acknowledged, and may be deleted with the queue
-		err = errors.Join(c.need(ctx, mq.ACLRead, "queue", def.Name, def.Topic), c.need(ctx, mq.ACLDelete, "queue", def.Name, def.Topic))
+func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
+	def.State = topology.Creating
+	b, q := c.b, c.b.newQueue(&def)
+	adopts, err := c.adopts(ctx, q)
+	if err == nil {
+		err = b.sync(ctx)
 	}
-	if def.State = topology.Creating; err == nil && replaces {
+	if e := b.entry(topology.QueuesDir, q.znode()); err == nil && e != nil && e.Queue != nil && e.Queue.State == topology.Deleted {
 		err = b.setState(def, topology.Creating)
 	} else if err == nil {
-		err = b.create(topology.QueuesDir, key, topology.Znode{Queue: &def}, zk.Persistent)
+		err = b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
 	}
 	if err == nil {
 		err = b.sync(ctx)
 	}
-	if e := b.entry(topology.QueuesDir, key); err != nil || e == nil || e.Queue == nil || e.Queue.ID != def.ID {
+	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || e == nil || e.Queue == nil || e.Queue.ID != def.ID {
 		return err // an exclusive queue has come first
 	}
-	switch err = b.newQueue(&def).provision(ctx, c.user); {
+	switch err = q.provision(ctx, c.user); {
 	case err == nil:
 		return b.setState(def, topology.Ready)
 	case AsError(err).Code == InternalError:
 		return err
 	case adopts:
-		return errors.Join(err, b.remove(topology.QueuesDir, key))
+		return errors.Join(err, b.remove(topology.QueuesDir, q.znode()))
 	}
-	return errors.Join(err, b.setState(def, topology.Deleting))
+	return errors.Join(err, b.setState(def, topology.Deleting), b.destroy(ctx, &def))
+}
+
+// adopts reports whether a topic of a new queue exists already. It will lose what is acknowledged, and end with the
+// queue, so the user must have the rights for that. The others are checked here because a sweeper may create them.
+func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
+	for level := range q.options.Levels() {
+		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
+		exists, err := c.b.topicExists(ctx, topic)
+		if exists {
+			some, needed = true, append(needed, mq.ACLRead, mq.ACLDelete)
+		}
+		for _, op := range needed {
+			if err == nil {
+				err = c.need(ctx, op, "queue", q.def.Name, topic)
+			}
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return some, nil
 }
 
 // retire deletes a queue. The caller holds the lock of a shared one's znode. What the brokers cannot do now is left to

@@ -210,6 +210,7 @@ func TestTimeToLive(t *testing.T) {
 		s.refused(exchange.PreconditionFailed, "invalid expiration", c.Publish(s.ctx, all[2], false))
 		c.publish(all[:2]...)
 		s.pass(500 * time.Millisecond)
+		require.Equal(s, 1, c.status("q").Messages)
 		require.NoError(s, c.Nack(s.ctx, c.get("q", false).Tag, false, true))
 		s.pass(600 * time.Millisecond)
 		require.Nil(s, c.get("q", false))
@@ -291,5 +292,43 @@ func TestQueueIsATopic(t *testing.T) {
 		require.NoError(s, s.kafka.DeleteTopics(s.ctx, "amqp.a--40b"))
 		s.eventually("the queue takes messages", func() bool { return c.publish(messages("", "a@b", "again")...)[0] })
 		require.Equal(s, []string{"again"}, c.drain("a@b"))
+	})
+}
+
+func TestConsumerTimeout(t *testing.T) {
+	bothKinds(t, func(s *stage, c kind) {
+		c.declare("q", "x-consumer-timeout", 2000)
+		c.consume("q")
+		c.send("q", "a")
+		require.NoError(s, c.Ack(s.ctx, c.expect("a")[0].Tag, false))
+		s.pass(3 * time.Second)
+		c.send("q", "b")
+		c.with(func() { require.Nil(s, c.failure) })
+		s.pass(3 * time.Second)
+		c.with(func() { s.refused(exchange.PreconditionFailed, "timed out", c.failure) })
+	})
+}
+
+func TestMemoryIsBounded(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.startWith(exchange.Config{MemoryBytesMax: 100 << 10, QueuesMax: 2}).connect()
+		body := strings.Repeat("x", 10<<10)
+		name := c.declareAs(exchange.QueueSpec{Exclusive: true})
+		require.Equal(s, []bool{true, true, false}, c.publish(messages("", name, body, body, body)...))
+		tx := c.plain()
+		require.NoError(s, tx.SelectTransactions())
+		s.refused(exchange.PreconditionFailed, "MemoryBytesMax", tx.Publish(s.ctx, messages("", name, body)[0], false))
+		require.Len(s, c.drain(name), 2)
+		c.send(name, body, body)
+
+		c.declare("q")
+		c.send("q", body, body, body, body, body, body, "last")
+		c.consume("q")
+		c.expect(body, body, body, body, body)
+		c.expectNothing()
+		require.NoError(s, c.Ack(s.ctx, 0, true))
+		c.expect(body, "last")
+		_, err := c.DeclareQueue(s.ctx, exchange.QueueSpec{Name: "third"})
+		s.refused(exchange.PreconditionFailed, "QueuesMax", err)
 	})
 }

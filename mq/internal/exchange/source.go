@@ -63,10 +63,12 @@ type source struct {
 	cancel   context.CancelFunc
 	granted  int64
 	held     int // locks
-	// releasing counts the requeues that the brokers have not saved. Meanwhile nothing newer is handed out.
-	releasing int
-	active    time.Time // when it last had a consumer, a lock or a poll
-	filled    time.Time // when ready last got an item
+	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
+	releasing   int
+	settlements []settlement
+	settling    bool      // settle runs
+	active      time.Time // when it last had a consumer, a lock or a poll
+	filled      time.Time // when ready last got an item
 
 	polling wake.Mutex
 	poll    *poll
@@ -149,6 +151,9 @@ func (s *source) receive(ctx context.Context) {
 	_ = s.receiver.Close() // it has no error
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.ctx.Err() != nil { // a cancellation would tell the clients that the queue is gone
+		failure = errLeft
+	}
 	s.endLocked(failure)
 	b.releaseLocked(s.user)
 }
@@ -345,6 +350,7 @@ func (s *source) endLocked(err error) {
 	if s.receiver == nil {
 		s.purgeLocked()
 	} else {
+		sendVerdicts(cancelled, s.settlements)
 		s.cancel()
 	}
 	if s.expiry != nil {
@@ -431,35 +437,76 @@ var cancelled = func() context.Context {
 	return ctx
 }()
 
-// settleLocked sends the brokers a verdict on stored messages. If that fails their locks are lost, and they come again.
+// settlement is a verdict on stored messages.
+type settlement struct {
+	items   []*item
+	verdict error
+	c       *Connection
+}
+
+// settleLocked has a verdict sent to the brokers. If that fails the locks are lost, and the messages come again.
 func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
+	if len(all) == 0 {
+		return
+	}
+	if verdict != nil {
+		s.releasing += len(all)
+		s.q.unsettledUntil = time.Now().Add(giveBackTime)
+	}
+	c.beginSettlingLocked()
+	if s.settlements = append(s.settlements, settlement{all, verdict, c}); !s.settling {
+		s.settling = true
+		s.q.b.goLocked(s.settle)
+	}
+}
+
+// settle sends the verdicts that have gathered, and waits until they are saved, for as long as there are any.
+func (s *source) settle() {
 	b := s.q.b
-	for len(all) > 0 {
-		// The verdicts on one partition are saved in order, so it is enough to wait for the last.
-		n := 1
-		for ; n < len(all) && all[n].stored.Topic == all[0].stored.Topic && all[n].stored.Partition == all[0].stored.Partition; n++ {
-			_ = all[n-1].stored.Settle(cancelled, verdict)
+	for {
+		b.mu.Lock()
+		batch := s.settlements
+		s.settlements, s.settling = nil, len(batch) > 0
+		b.mu.Unlock()
+		if len(batch) == 0 {
+			return
 		}
-		last := all[n-1].stored
-		if all = all[n:]; b.mu.closed {
-			_ = last.Settle(cancelled, verdict)
-			continue
-		}
-		if verdict != nil {
-			s.releasing++
-		}
-		c.beginSettlingLocked()
-		b.wg.Go(func() {
-			_ = last.Settle(b.ctx, verdict)
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			if s.held -= n; verdict != nil {
-				s.releasing--
-				s.dispatchLocked()
-				s.q.requeuedLocked()
+		sendVerdicts(b.ctx, batch)
+		b.mu.Lock()
+		released := 0
+		for _, v := range batch {
+			if s.held -= len(v.items); v.verdict != nil {
+				released += len(v.items)
 			}
-			c.endSettlingLocked()
-		})
+			v.c.endSettlingLocked()
+		}
+		if s.releasing -= released; released > 0 {
+			s.dispatchLocked()
+			s.q.requeuedLocked()
+		}
+		b.mu.Unlock()
+	}
+}
+
+// sendVerdicts waits within ctx for the last verdict on each partition, since those on one are saved in order.
+func sendVerdicts(ctx context.Context, batch []settlement) {
+	var last []settlement
+	for _, v := range batch {
+		for n, it := range v.items {
+			next := settlement{items: v.items[n : n+1], verdict: v.verdict}
+			i := slices.IndexFunc(last, func(l settlement) bool {
+				return l.items[0].stored.Topic == it.stored.Topic && l.items[0].stored.Partition == it.stored.Partition
+			})
+			if i < 0 {
+				last = append(last, next)
+				continue
+			}
+			_ = last[i].items[0].stored.Settle(cancelled, last[i].verdict)
+			last[i] = next
+		}
+	}
+	for _, l := range last {
+		_ = l.items[0].stored.Settle(ctx, l.verdict)
 	}
 }
 

@@ -78,22 +78,25 @@ func (w *sweeper) beginLocked(n znodeName, chore func(context.Context) error) {
 
 func (w *sweeper) sweepQueuesLocked() {
 	b := w.b
-	for key, e := range b.mu.znodes[topology.QueuesDir] {
-		if e.Queue == nil {
+	for key := range b.mu.watched {
+		e := b.mu.znodes[topology.QueuesDir][key]
+		if e == nil || e.Queue == nil {
+			delete(b.mu.watched, key)
 			continue
 		}
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
 		switch {
 		case e.Queue.State != topology.Ready:
-			if time.Since(e.stat.ModifiedAt()).Abs() > graceTime {
+			if e.olderThan(graceTime) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q == nil:
+		case q == nil || !q.broken && !e.Queue.Consumed && q.options.ExpiresMillis == topology.None:
+			delete(b.mu.watched, key)
 		case !q.exclusive():
 			if q.broken || q.dueLocked(e) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q.owner != nil && q.options.ExpiresMillis != topology.None && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options.ExpiresMillis):
+		case q.owner != nil && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options.ExpiresMillis):
 			w.beginLocked(n, func(ctx context.Context) error { return b.retire(ctx, q) })
 		}
 	}
@@ -108,7 +111,7 @@ func (q *queue) dueLocked(e *entry) bool {
 	if q.options.DeadLetterExchange != nil {
 		life += expiryLag
 	}
-	return e.Queue.Consumed || time.Since(e.stat.ModifiedAt()) > life
+	return e.Queue.Consumed || e.olderThan(life)
 }
 
 // tendQueue does what is due for the shared queue with a znode.
@@ -155,7 +158,7 @@ func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
 	case AsError(err).Code == InternalError:
 		return err
 	}
-	// No client has used the queue, so a topic that has records is somebody else's.
+	// The topics stay, since they may have been there before.
 	return b.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
 }
 

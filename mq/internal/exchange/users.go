@@ -160,6 +160,8 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	} else if err != nil {
 		return nil, "", err
 	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
 	b.loadQuotas(ctx)
 	u.key = userKey{who.User, sha256.Sum256([]byte(who.Password))}
 	b.mu.Lock()

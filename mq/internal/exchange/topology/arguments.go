@@ -30,7 +30,9 @@ const levelsMax = 8
 // Options are what a queue's arguments mean.
 type Options struct {
 	TTLMillis, ExpiresMillis, LengthMax, BytesMax, DeliveryLimit, PriorityMax int64
-	Overflow                                                                  string
+	// ConsumerTimeoutMillis is how long a delivery may stay unacknowledged.
+	ConsumerTimeoutMillis int64
+	Overflow              string
 	// DeadLetterExchange and DeadLetterKey are nil if they are not set.
 	DeadLetterExchange, DeadLetterKey *string
 	SingleActive, Quorum              bool
@@ -133,8 +135,9 @@ func (q *Queue) Options() (Options, *ArgumentError) {
 		TTLMillis: r.number("x-message-ttl", 0, millisMax), ExpiresMillis: r.number("x-expires", 1, millisMax),
 		LengthMax: r.number("x-max-length", 0, most), BytesMax: r.number("x-max-length-bytes", 0, most),
 		DeliveryLimit: max(r.number("x-delivery-limit", -most, most), None), PriorityMax: r.number("x-max-priority", 0, 255),
-		Overflow:           *cmp.Or(r.text("x-overflow", DropHead, RejectPublish, RejectPublishDLX), new(DropHead)),
-		DeadLetterExchange: r.text("x-dead-letter-exchange"), DeadLetterKey: r.text("x-dead-letter-routing-key"),
+		ConsumerTimeoutMillis: r.number(consumerTimeout, 0, millisMax),
+		Overflow:              *cmp.Or(r.text("x-overflow", DropHead, RejectPublish, RejectPublishDLX), new(DropHead)),
+		DeadLetterExchange:    r.text("x-dead-letter-exchange"), DeadLetterKey: r.text("x-dead-letter-routing-key"),
 		Quorum: *cmp.Or(r.text("x-queue-type", "classic", "quorum"), new("")) == "quorum",
 	}
 	r.text("x-queue-mode", "default", "lazy")
@@ -186,14 +189,18 @@ func CheckHeadersBinding(arguments field.Table) *ArgumentError {
 	return r.err
 }
 
-// ConsumerPriority returns a consumer's x-priority.
-func ConsumerPriority(arguments field.Table) (int64, *ArgumentError) {
+const consumerTimeout = "x-consumer-timeout"
+
+// ConsumerOptions returns a consumer's x-priority, and its x-consumer-timeout or else that of its queue.
+func (o *Options) ConsumerOptions(arguments field.Table) (priority, timeoutMillis int64, _ *ArgumentError) {
 	r := reader{Table: arguments}
-	if r.forbid("it needs a stream", "x-stream-offset", "x-stream-filter"); !r.has("x-priority") {
-		return 0, r.err
+	if r.forbid("it needs a stream", "x-stream-offset", "x-stream-filter"); r.has("x-priority") {
+		priority = r.number("x-priority", -1<<63, 1<<63-1)
 	}
-	n := r.number("x-priority", -1<<63, 1<<63-1)
-	return n, r.err
+	if timeoutMillis = o.ConsumerTimeoutMillis; r.has(consumerTimeout) {
+		timeoutMillis = r.number(consumerTimeout, 0, millisMax)
+	}
+	return priority, timeoutMillis, r.err
 }
 
 // Expiration returns the milliseconds in a message's property of that name, or None.

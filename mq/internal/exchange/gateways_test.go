@@ -1,0 +1,250 @@
+package exchange_test
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestGatewaysAreOneBroker(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		a, b := s.start().connect(), s.start().connect()
+		mine := a.declareAs(exchange.QueueSpec{Exclusive: true, Arguments: table("x-max-length", 2, "x-overflow", "reject-publish")})
+		a.bind("amq.topic", mine, "k.#")
+		large := strings.Repeat("x", 1200<<10)
+		require.Equal(s, []bool{true, true, false}, b.publish(messages("amq.topic", "k", "a", large, "c")...))
+		require.True(s, slices.Equal([]string{"a", large}, a.drain(mine)))
+
+		const replyTo = "amq.rabbitmq.reply-to"
+		request := &exchange.Message{RoutingKey: "rpc", Properties: field.Properties{ReplyTo: replyTo}}
+		s.refused(exchange.PreconditionFailed, "fast reply consumer", a.Publish(s.ctx, request, false))
+		b.declare("rpc", "x-single-active-consumer", true)
+		tag := a.consumeAs(exchange.ConsumerSpec{Queue: replyTo, NoAck: true})
+		active, standby := b.another(), a.another()
+		active.consume("rpc")
+		standbyTag := standby.consume("rpc")
+		require.Equal(s, 2, b.status("rpc").Consumers)
+		a.publish(request)
+		a.send("rpc", "second")
+		address := active.expect("", "second")[0].Properties.ReplyTo
+		require.True(s, b.exists(address))
+		b.send(address, "reply")
+		a.expect("reply")
+		require.NoError(s, a.Channel.Cancel(s.ctx, tag))
+		require.False(s, b.exists(address))
+
+		standby.expectNothing()
+		active.Close(s.ctx)
+		standby.expect("", "second")
+		_, err := b.DeleteQueue(s.ctx, "rpc", false, false)
+		require.NoError(s, err)
+		standby.with(func() { require.Equal(s, []string{standbyTag}, standby.cancelled) })
+	})
+}
+
+func TestGatewaysShareALimit(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		clients := []*client{s.start().connect(), s.start().connect()}
+		for _, overflow := range []string{"drop-head", "reject-publish"} {
+			var all sync.WaitGroup
+			for _, c := range clients {
+				all.Go(func() {
+					c.declare(overflow, "x-max-length", 5, "x-overflow", overflow)
+					for range 4 {
+						c.publish(messages("", overflow, "a", "b")...)
+					}
+				})
+			}
+			all.Wait()
+			require.Len(s, clients[0].drain(overflow), 5)
+		}
+	})
+}
+
+func TestCutOffGatewayDoesNotRouteByOldBindings(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		a, g := s.start().connect(), s.start()
+		b := g.connect()
+		a.declare("q")
+		b.send("q", "before")
+		s.cluster.Network.Isolate(g.host, "zk-1")
+		a.bind("amq.fanout", "q", "")
+		time.AfterFunc(100*time.Millisecond, func() {
+			s.cluster.Network.Reset(g.host, "zk-1")
+			s.cluster.Network.Join(g.host, "zk-1")
+		})
+		require.Equal(s, []bool{true}, b.publish(messages("amq.fanout", "", "after")...))
+		require.Equal(s, []string{"before", "after"}, a.drain("q"))
+	})
+}
+
+func TestKilledGatewayLeavesNothing(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start()
+		a, b := g.connect(), s.start().connect()
+		a.declare("q")
+		a.send("q", "held")
+		a.consumeAs(exchange.ConsumerSpec{Queue: "q", Exclusive: true})
+		a.expect("held")
+		s.refused(exchange.AccessRefused, "exclusive use", b.Consume(s.ctx, exchange.ConsumerSpec{Queue: "q"}, nil))
+		require.NoError(s, a.DeclareExchange(s.ctx, exchange.ExchangeSpec{Name: "x", Type: "fanout", AutoDelete: true}))
+		auto := exchange.QueueSpec{Name: "auto", AutoDelete: true}
+		a.bind("x", a.declareAs(exchange.QueueSpec{Exclusive: true}), "")
+		a.bind("x", a.declareAs(auto), "")
+		a.send("auto", "old")
+		a.consume("auto")
+		a.expect("old")
+		g.kill()
+		require.Equal(s, []bool{true}, b.publish(messages("x", "", "late")...))
+		s.awaitZnodes(0, "exchanges", "bindings", "consumers")
+
+		began := time.Now()
+		b.declareAs(auto)
+		require.Less(s, time.Since(began), 5*time.Second, "the killed gateway's receiver is still a member")
+		b.send("auto", "new")
+		require.Equal(s, []string{"new"}, b.drain("auto"))
+		b.consume("q")
+		require.True(s, b.expect("held")[0].Redelivered)
+		for _, name := range []string{"q", "auto"} {
+			_, err := b.DeleteQueue(s.ctx, name, false, false)
+			require.NoError(s, err)
+		}
+		s.awaitZnodes(0, "queues", "locks")
+		groups, err := s.kafka.ListGroups(s.ctx)
+		require.NoError(s, err)
+		require.Empty(s, groups)
+	})
+}
+
+func TestDeadLettersOutliveGatewayAndQueue(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start()
+		c := g.connect()
+		c.declare("due")
+		c.declare("delay", "x-message-ttl", 1000, "x-expires", 1100, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "due")
+		c.declare("polled", "x-expires", 5000)
+		c.send("delay", "a", "b")
+		g.kill()
+		s.pass(20 * time.Second)
+		c = s.start().connect()
+		_, err := c.DeleteQueue(s.ctx, "delay", false, false)
+		require.NoError(s, err)
+		c.consume("due")
+		c.expect("a", "b")
+		s.pass(2 * time.Second)
+		require.True(s, c.exists("polled"), "an outage does not count for x-expires")
+	})
+}
+
+func TestHalfDoneAndUnreadableZnodes(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("old")
+		c.bind("amq.direct", "old", "")
+		client, err := s.cluster.Ensemble().Connect(s.ctx)
+		require.NoError(s, err)
+		defer client.Close()
+		data, _, err := client.Get(s.ctx, "/amqp/queues/%2F:old")
+		require.NoError(s, err)
+		const later = `{"format":2,"queue":"else"}`
+		_, err = client.Multi(s.ctx,
+			zk.SetOp("/amqp/queues/%2F:old", []byte(strings.Replace(string(data), "ready", "deleting", 1)), zk.AnyVersion),
+			zk.CreateOp("/amqp/queues/%2F:new", []byte(`{"format":1,"queue":{"id":"1","vhost":"/","name":"new","state":"creating","topic":"amqp.new"}}`), zk.Persistent),
+			zk.CreateOp("/amqp/queues/%2F:later", []byte(later), zk.Persistent))
+		require.NoError(s, err)
+		s.awaitZnodes(2, "queues", "bindings", "locks")
+		s.eventually("the queue is ready", func() bool { return c.exists("new") })
+		c.send("new", "a")
+		_, err = c.DeclareQueue(s.ctx, exchange.QueueSpec{Name: "later"})
+		s.refused(exchange.PreconditionFailed, "later release", err)
+	})
+}
+
+var seeds = flag.Int("exchange.seeds", 1, "how many seeds TestUnderFaults runs")
+
+// TestUnderFaults has messages rejected, wait in a queue with a time to live, and be acknowledged in a third, while
+// gateways and brokers are killed.
+func TestUnderFaults(t *testing.T) {
+	for seed := range uint64(*seeds) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			withStage(t, 3, func(s *stage) { runUnderFaults(s, rand.New(rand.NewPCG(seed, 1))) })
+		})
+	}
+}
+
+func runUnderFaults(s *stage, random *rand.Rand) {
+	type side struct {
+		*gateway
+		work, done *client
+		sent       []string
+	}
+	join := func() *side {
+		g := s.start()
+		c := g.connect()
+		c.declare("done")
+		c.declare("wait", "x-message-ttl", 300, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "done")
+		c.declare("work", "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "wait")
+		c.Qos(4, false)
+		c.consume("work")
+		done := c.another()
+		done.consume("done")
+		return &side{gateway: g, work: c, done: done}
+	}
+	sides, confirmed, finished := []*side{join(), join()}, map[string]bool{}, map[string]bool{}
+	step := func(x *side) {
+		for _, d := range x.work.arrived() {
+			require.NoError(s, x.work.Nack(s.ctx, d.Tag, false, random.IntN(4) == 0))
+		}
+		for _, d := range x.done.arrived() {
+			finished[string(d.Body)] = true
+			require.NoError(s, x.done.Ack(s.ctx, d.Tag, false))
+		}
+		x.work.with(func() {
+			require.Nil(s, x.work.failure)
+			for i, ok := range x.work.outcomes {
+				confirmed[x.sent[i]] = ok
+			}
+		})
+	}
+	for round := range 6 {
+		for i := range 10 {
+			x, body := sides[i%2], fmt.Sprint(round, "-", i)
+			x.sent = append(x.sent, body)
+			require.NoError(s, x.work.Publish(s.ctx, messages("", "work", body)[0], false))
+			time.Sleep(time.Duration(random.IntN(3)*random.IntN(50)) * time.Millisecond)
+			step(sides[random.IntN(2)])
+		}
+		if i, id := random.IntN(2), int32(1+random.IntN(3)); round%2 == 0 {
+			step(sides[i])
+			sides[i].kill()
+			sides[i] = join()
+		} else {
+			require.NoError(s, s.cluster.Cluster.Kill(id))
+			s.pass(time.Duration(random.IntN(3000)) * time.Millisecond)
+			require.NoError(s, s.cluster.Cluster.Restart(s.ctx, id))
+			require.NoError(s, s.cluster.Cluster.Settle(s.ctx))
+		}
+	}
+	s.eventually("every confirmed message has arrived", func() bool {
+		step(sides[0])
+		step(sides[1])
+		for body, ok := range confirmed {
+			if ok && !finished[body] {
+				return false
+			}
+		}
+		return true
+	})
+	require.Greater(s, len(finished), 30)
+}
