@@ -259,6 +259,8 @@ func queryController[T kmsg.Response](ctx context.Context, c *Client, op string,
 // topic (KIP-430), which need not exist. An empty principal is the client's own. For another, such as
 // "User:ann", it returns what both that principal on the client's host and the client may do.
 //
+// Without Describe on the topic the result is empty.
+//
 // Errors, for another principal: ErrClusterAuthorizationFailed without Describe on the cluster; errors.ErrUnsupported
 // on Apache Kafka and earlier releases.
 func (c *Client) AuthorizedOperations(ctx context.Context, principal, topic string) (allowed []ACLOperation, _ error) {

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -9,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -41,7 +43,8 @@ func (b *Broker) listen(ctx context.Context) error {
 	if login := b.cfg.InterBrokerSASL; login != nil {
 		tlsrenew.LogTo(login.TokenTLS, b.cfg.Logger)
 	}
-	for _, l := range b.cfg.Listeners {
+	b.cfg.Listeners = slices.Clone(b.cfg.Listeners)
+	for i, l := range b.cfg.Listeners {
 		tlsrenew.LogTo(l.TLS, b.cfg.Logger)
 		if l.SASL != nil && l.SASL.OAuth != nil {
 			tlsrenew.LogTo(l.SASL.OAuth.JWKSTLS, b.cfg.Logger)
@@ -75,6 +78,9 @@ func (b *Broker) listen(ctx context.Context) error {
 		}
 		last := &b.bound[len(b.bound)-1]
 		last.host, last.port = host, int32(n)
+		if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
+			b.cfg.Listeners[i].Advertised = net.JoinHostPort(host, port)
+		}
 	}
 	return nil
 }

@@ -223,7 +223,7 @@ func (br *Broker) newBackend() *backend {
 	b := &backend{br: br, cfg: &br.cfg, log: br.cfg.Logger, id: rand.Text()}
 	b.ctx, b.cancel = context.WithCancelCause(br.ctx)
 	b.events.wake, b.peers.opened = make(chan struct{}, 1), make(chan struct{})
-	b.peers.links, b.peers.inboxes = map[string]*link{}, map[string]*inbox{}
+	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}
 	return b

@@ -277,7 +277,7 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	case topology.ConsumersDir:
 		b.applyConsumerLocked(n.name, before.Consumer, after.Consumer)
 	case topology.GatewaysDir:
-		b.peerChangedLocked(n.name, e != nil)
+		b.peerChangedLocked(n.name, e)
 	}
 }
 

@@ -159,7 +159,11 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-overheadBytes)
 	}
 	if noAck {
-		it.s.acceptLocked([]*item{it}, nil)
+		waits := c
+		if k != nil { // a consumer's stream of them must not hold up the connection's requests
+			waits = nil
+		}
+		it.s.acceptLocked([]*item{it}, waits)
 		return d
 	}
 	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options.ConsumerTimeoutMillis
@@ -312,15 +316,8 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	publications := ch.tx.publications
 	ch.tx.publications = nil
 	b.mu.Unlock()
-	targets := make([][]*queue, len(publications))
-	for i, p := range publications { // a refusal comes before anything is sent
-		var err error
-		if targets[i], err = c.route(ctx, p.Message); err != nil {
-			return c.reply(err)
-		}
-	}
-	for i, p := range publications {
-		if err := ch.send(ctx, p, targets[i]); err != nil {
+	for _, p := range publications {
+		if err := ch.send(ctx, p); err != nil {
 			return c.reply(err)
 		}
 	}

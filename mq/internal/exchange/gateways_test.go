@@ -89,6 +89,33 @@ func TestCutOffGatewayDoesNotRouteByOldBindings(t *testing.T) {
 	})
 }
 
+func TestSilentGatewayIsTakenForDead(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var cfg exchange.Config
+		cfg.Cluster.Zookeeper.SessionTimeout = 30 * time.Second
+		g := s.startWith(cfg)
+		a, b := g.connect(), s.start().connect()
+		mine := a.declareAs(exchange.QueueSpec{Exclusive: true})
+
+		// One that still reaches the ensemble gets its message, late and once.
+		s.cluster.Network.Isolate(g.host, "mq-1")
+		time.AfterFunc(6*time.Second, func() {
+			s.cluster.Network.Reset(g.host, "mq-1")
+			s.cluster.Network.Join(g.host, "mq-1")
+		})
+		b.send(mine, "late")
+		require.Equal(s, []string{"late"}, a.drain(mine))
+
+		mend, began := g.cut(), time.Now()
+		b.send(mine, "lost")
+		require.Less(s, time.Since(began), 5*time.Second)
+		mend()
+		s.eventually("the connection that has missed a message ends", func() bool { return a.conn.Context().Err() != nil })
+		s.eventually("the gateway serves again", func() bool { return g.Health() == nil })
+		require.False(s, g.connect().exists(mine))
+	})
+}
+
 func TestKilledGatewayLeavesNothing(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start()

@@ -1,6 +1,7 @@
 package exchange_test
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -93,7 +94,7 @@ func (s *stage) startWith(cfg exchange.Config) *gateway {
 	network := s.cluster.Network.Host(host)
 	cfg.Protocol, cfg.Logger = "AMQP", slog.New(slog.DiscardHandler)
 	cfg.Cluster.Kafka.Seeds, cfg.Cluster.Kafka.Network, cfg.Cluster.Kafka.Logger = s.seeds, network, cfg.Logger
-	cfg.Cluster.Zookeeper.Servers, cfg.Cluster.Zookeeper.Network, cfg.Cluster.Zookeeper.SessionTimeout = s.servers, network, sessionTimeout
+	cfg.Cluster.Zookeeper.Servers, cfg.Cluster.Zookeeper.Network, cfg.Cluster.Zookeeper.SessionTimeout = s.servers, network, cmp.Or(cfg.Cluster.Zookeeper.SessionTimeout, sessionTimeout)
 	if *verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Output(), nil)).With("host", host)
 	}

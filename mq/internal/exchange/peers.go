@@ -12,16 +12,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // peers is how a gateway talks to the others: by requests through a relay, whose subject is the other's id. The relay
 // is opened when there is another gateway.
 type peers struct {
-	opening bool
-	opened  chan struct{} // closed when relay is set
-	relay   *mq.Relay
-	links   map[string]*link  // by gateway
-	inboxes map[string]*inbox // by gateway
+	opening  bool
+	opened   chan struct{} // closed when relay is set
+	relay    *mq.Relay
+	links    map[string]*link  // by gateway
+	inboxes  map[string]*inbox // by gateway
+	suspects map[string]bool   // those for which suspect runs
 }
 
 // request is what a gateway asks of another, as JSON. One without fields asks it to sync its catalog.
@@ -75,14 +77,53 @@ const (
 
 var errPeerGone = errors.New("the gateway has ended")
 
-func (b *backend) peerChangedLocked(id string, present bool) {
-	if !present {
+// peerChangedLocked follows a change of a gateway's znode, which is gone if e is nil.
+func (b *backend) peerChangedLocked(id string, e *entry) {
+	switch {
+	case id == b.id && e == nil:
+		b.cancel(errors.New("another gateway has taken this one for dead"))
+	case id == b.id && e.stat.Version%2 == 1:
+		b.goLocked(func() { _ = b.toggle(id, e.stat.Version) }) // otherwise the gateway ends
+	case e == nil:
 		delete(b.peers.links, id)
 		delete(b.peers.inboxes, id)
-	} else if id != b.id && !b.peers.opening {
+	case id != b.id && !b.peers.opening:
 		b.peers.opening = true
 		b.goLocked(b.openRelay)
 	}
+}
+
+// A gateway that does not respond holds up confirms and declarations, and its session may last for long. So another
+// makes the version of its znode odd, and deletes the znode unless the gateway makes the version even again in time. A
+// gateway without its znode closes its connections, so its exclusive queues need no more messages.
+
+// suspectTime is how long a gateway has for that.
+const suspectTime = 2500 * time.Millisecond
+
+func (b *backend) toggle(id string, version int32) error {
+	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(topology.GatewaysDir, id), topology.Znode{}.Encode(), version))
+	return err
+}
+
+func (b *backend) suspect(id string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	e := b.mu.znodes[topology.GatewaysDir][id]
+	if e == nil || b.peers.suspects[id] {
+		return
+	}
+	b.peers.suspects[id] = true
+	b.goLocked(func() {
+		client, version := b.znodes.Client, e.stat.Version
+		// While this gateway cannot reach the ensemble, the other may be unable to as well.
+		if (version%2 == 1 || b.toggle(id, version) == nil) && retry.Sleep(client.WhileConnected(), suspectTime) == nil &&
+			client.Delete(b.ctx, b.znodes.Path(topology.GatewaysDir, id), version|1) == nil {
+			b.log.Warn("the "+b.cfg.Protocol+" gateway takes another for dead, which does not respond", "gateway", id)
+		}
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		delete(b.peers.suspects, id)
+	})
 }
 
 func (b *backend) openRelay() {
@@ -199,6 +240,7 @@ func (b *backend) receivePart(req *request) *response {
 // call repeats a request until another gateway responds or ends, or ctx does.
 func (b *backend) call(ctx context.Context, id string, req *request) (resp response, _ error) {
 	value, _ := json.Marshal(req) // no field can fail
+	began := time.Now()
 	for attempts := 1; b.entry(topology.GatewaysDir, id) != nil; attempts++ {
 		select {
 		case <-b.peers.opened:
@@ -208,6 +250,9 @@ func (b *backend) call(ctx context.Context, id string, req *request) (resp respo
 				return resp, json.Unmarshal(reply.Value, &resp)
 			}
 		default:
+		}
+		if time.Since(began) >= callTimeout/2 {
+			b.suspect(id)
 		}
 		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
 			return resp, err

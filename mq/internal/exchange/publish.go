@@ -48,6 +48,7 @@ func (m *sealed) ttlIn(q *queue) int64 {
 type publication struct {
 	*sealed
 	mandatory bool
+	targets   []*queue
 
 	number uint64 // 0 without confirms
 	left   int    // copies without an outcome
@@ -64,16 +65,17 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	if err != nil {
 		return c.reply(err)
 	}
-	p := &publication{sealed: seal(m), mandatory: mandatory}
+	p := &publication{sealed: seal(m), mandatory: mandatory, targets: targets}
 	if !ch.transactional {
-		return c.reply(ch.send(ctx, p, targets))
+		return c.reply(ch.send(ctx, p))
 	}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	if !c.reserveLocked(p.size) {
+	size := p.size + 8*len(targets)
+	if !c.reserveLocked(size) {
 		return Refuse(PreconditionFailed, "the transaction exceeds the connection's share of the gateway's MemoryBytesMax")
 	}
-	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+p.size
+	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+size
 	return nil
 }
 
@@ -155,8 +157,8 @@ func (b *backend) route(vhost string, m *Message) (x *topology.Exchange, targets
 }
 
 // send puts a publication into its queues.
-func (ch *Channel) send(ctx context.Context, p *publication, targets []*queue) error {
-	c, b := ch.c, ch.c.b
+func (ch *Channel) send(ctx context.Context, p *publication) error {
+	c, b, targets := ch.c, ch.c.b, p.targets
 	var debt time.Duration
 	err := c.await(ctx, func() bool {
 		debt = time.Until(c.user.producedUntil)

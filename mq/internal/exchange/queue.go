@@ -136,8 +136,12 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 			return 0, q.missing()
 		case err != nil:
 			return 0, err
-		case !exact || int(infos[0].Locked) <= held || time.Until(until) <= 0:
-			return int(infos[0].Ready+infos[0].Retrying) + spare, nil
+		}
+		ready, fetched := int(infos[0].Ready+infos[0].Retrying)+spare, int(infos[0].Locked)-held
+		if fetched <= 0 || time.Until(until) <= 0 {
+			return ready, nil
+		} else if !exact { // a poll has fetched one message of each other level
+			return ready + min(fetched, q.options.Levels()-1), nil
 		}
 		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
 			return 0, err

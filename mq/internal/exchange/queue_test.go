@@ -137,7 +137,8 @@ func TestPriorities(t *testing.T) {
 			}
 		}
 		fill()
-		require.Equal(s, "2", string(c.get("q", true).Body))
+		_, err := c.Get(s.ctx, "q", true, func(_ exchange.Delivery, left int) { require.Equal(s, 13, left) })
+		require.NoError(s, err)
 		require.Equal(s, 13, c.status("q").Messages)
 		require.Equal(s, want[1:], c.drain("q"))
 		fill()

@@ -26,7 +26,8 @@ func withUsers(t *testing.T, fn func(s *stage, g *gateway)) {
 		require.NoError(s, s.kafka.CreateACLs(s.ctx, all(mq.ACLTopic, "amqp.ann"), all(mq.ACLTopic, "amqp.exchange.ann"),
 			mq.ACL{Principal: "User:ann", Operation: mq.ACLRead, Resource: mq.ACLGroup, Name: "amqp.ann.q"},
 			mq.ACL{Principal: "User:ann", Operation: mq.ACLDescribeConfigs, Resource: mq.ACLGroup, Name: "amqp.ann.q"},
-			mq.ACL{Principal: "User:ann", Operation: mq.ACLCreate, Resource: mq.ACLTopic, Name: "amqp.theirs"}))
+			mq.ACL{Principal: "User:ann", Operation: mq.ACLCreate, Resource: mq.ACLTopic, Name: "amqp.theirs"},
+			mq.ACL{Principal: "User:ann", Operation: mq.ACLDescribe, Resource: mq.ACLTopic, Name: "amqp.theirs"}))
 		s.pass(time.Second)
 		fn(s, s.start())
 	})

@@ -8,7 +8,7 @@
 //	bindings/HASH    a Binding; ephemeral if it leads to an exclusive queue
 //	consumers/ID     a Consumer; ephemeral
 //	connections/ID   a Client; ephemeral
-//	gateways/ID      only the format; ephemeral
+//	gateways/ID      only the format; ephemeral. An odd version asks the gateway to show that it lives
 //	locks/NAME       not JSON, but the random token of the holder; ephemeral
 //
 // Readers ignore unknown fields, so a release may add what an earlier one can safely drop. Any other change needs a
