@@ -445,18 +445,22 @@ const (
 )
 
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
-// broker up to asks times.
+// broker up to asks times, and passes over a bystander that does not respond.
 func (q *Queue) missingSettings(ctx context.Context, asks int) (configs configsByName, missing []ConfigChange, err error) {
 	brokers := slices.Collect(maps.Keys(q.c.cluster.View().Brokers))
 	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
+	bystanders := q.newBystanders(ctx)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
+			ctx, end := bystanders.ask(ctx, id)
+			defer func() { err = end(err, all[i] != nil) }()
 			for n := range asks {
 				if n > 0 {
 					_ = q.c.sleep(ctx, settingsPause<<(n-1)) // the request reports the error
 				}
 				if all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
+					all[i] = nil
 					return err
 				}
 				if lacks[i], err = all[i].changes(q.settings(all[i])); len(lacks[i]) == 0 {
@@ -471,10 +475,16 @@ func (q *Queue) missingSettings(ctx context.Context, asks int) (configs configsB
 	}
 	listKnown := true // a broker of an earlier release would refuse the key
 	for i := range all {
+		if all[i] == nil {
+			continue
+		}
 		if configs = all[i]; len(lacks[i]) > 0 {
 			missing = lacks[i]
 		}
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
+	}
+	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // it may be of an earlier release
+		return nil, nil, *passed
 	}
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil
 }

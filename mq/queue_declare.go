@@ -17,6 +17,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -455,4 +456,65 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 		}
 		return q.c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyTakesLetters, Value: "true"})
 	})
+}
+
+// bystanderWait is how long a queue waits for a broker that leads none of its partitions.
+const bystanderWait = 500 * time.Millisecond
+
+// bystanders lets a queue do without such a broker. One that is cut off from the others resigns but stays registered,
+// and the clients on their machines cannot reach it. It reads the queue's settings before it can lead again.
+type bystanders struct {
+	leaders func() []int32 // nil if they are not known
+	passed  atomic.Pointer[error]
+}
+
+func (q *Queue) newBystanders(ctx context.Context) *bystanders {
+	var once wake.Once
+	var leaders []int32
+	return &bystanders{leaders: func() []int32 {
+		once.Do(func() { leaders = q.leaders(ctx) })
+		return leaders
+	}}
+}
+
+func (q *Queue) leaders(ctx context.Context) (ids []int32) {
+	resp, err := q.c.cluster.Metadata(ctx, q.topics, false)
+	if err != nil {
+		return nil
+	}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			ids = append(ids, p.Leader)
+		}
+		if t.ErrorCode != 0 || slices.Contains(ids, -1) {
+			return nil
+		}
+	}
+	return ids
+}
+
+// ask returns the context for a broker's requests, and a function that ends them and returns the error that counts.
+func (b *bystanders) ask(ctx context.Context, id int32) (context.Context, func(err error, responded bool) error) {
+	spared := func() bool { return b.leaders() != nil && !slices.Contains(b.leaders(), id) }
+	asking, cancel := context.WithCancel(ctx)
+	timer := time.AfterFunc(bystanderWait, func() {
+		if spared() {
+			cancel()
+		}
+	})
+	return asking, func(err error, responded bool) error {
+		defer cancel()
+		timer.Stop()
+		if err == nil || responded || ctx.Err() != nil {
+			return err
+		}
+		failure := err
+		if asking.Err() != nil {
+			failure = fmt.Errorf("broker %d does not respond: %w", id, ErrBrokerNotAvailable)
+		} else if !transport.Temporary(err) || !spared() {
+			return err
+		}
+		b.passed.Store(&failure)
+		return nil
+	}
 }

@@ -105,7 +105,7 @@ func (q *Queue) asConfigured() manage.Queue {
 func (c *Client) countQueues(ctx context.Context, asked ...manage.Queue) (infos []QueueInfo, _ error) {
 	const what = "counting the messages of queues"
 	var since time.Time
-	err := c.manage(ctx, what, func(ctx context.Context, cluster *manage.Cluster) error {
+	err := c.manage(ctx, what, true, func(ctx context.Context, cluster *manage.Cluster) error {
 		counted, err := cluster.Count(ctx, asked...)
 		infos, err = nil, manageError(what, err)
 		for _, in := range counted {
@@ -129,8 +129,9 @@ func (c *Client) countQueues(ctx context.Context, asked ...manage.Queue) (infos 
 	return infos, err
 }
 
-// manage calls attempt with the present brokers until it succeeds or fails for good. what names the feature.
-func (c *Client) manage(ctx context.Context, what string, attempt func(context.Context, *manage.Cluster) error) error {
+// manage calls attempt with the present brokers until it succeeds or fails for good. what names the feature. If the
+// attempt only reads, the first one is brief: a broker that is cut off has resigned, and is not needed.
+func (c *Client) manage(ctx context.Context, what string, brief bool, attempt func(context.Context, *manage.Cluster) error) error {
 	return c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
@@ -139,7 +140,11 @@ func (c *Client) manage(ctx context.Context, what string, attempt func(context.C
 		if !conn.IsVivarium() || conn.SetVersion(new(kmsg.DescribeShareGroupOffsetsRequest)) != nil {
 			return unsupported(what)
 		}
-		ctx, cancel := context.WithTimeout(ctx, c.cfg.RequestTimeout)
+		timeout := c.cfg.RequestTimeout
+		if brief && len(c.cluster.View().Brokers) > 1 {
+			timeout, brief = min(timeout, 2*bystanderWait), false
+		}
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		err = attempt(ctx, &manage.Cluster{Brokers: slices.Sorted(maps.Keys(c.cluster.View().Brokers)), Send: c.RoundTrip})
 		if err != nil {
@@ -169,7 +174,7 @@ func (q *Queue) everywhere(ctx context.Context, what string, op manage.Op, queue
 	if q.producer.isClosed() {
 		return nil, 0, ErrClosed
 	}
-	err := q.c.manage(ctx, what, func(ctx context.Context, cluster *manage.Cluster) error {
+	err := q.c.manage(ctx, what, op == manage.Describe, func(ctx context.Context, cluster *manage.Cluster) error {
 		results, err := cluster.Do(ctx, op, queue)
 		if err != nil {
 			return manageError(what, err)

@@ -222,7 +222,7 @@ type backend struct {
 func (br *Broker) newBackend() *backend {
 	b := &backend{br: br, cfg: &br.cfg, log: br.cfg.Logger, id: rand.Text()}
 	b.ctx, b.cancel = context.WithCancelCause(br.ctx)
-	b.events.wake, b.peers.opened = make(chan struct{}, 1), make(chan struct{})
+	b.events.wake = make(chan struct{}, 1)
 	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}
@@ -305,6 +305,9 @@ func (b *backend) watchBrokers() {
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		trouble := b.findLogins(ctx)
+		if trouble == nil {
+			trouble = b.checkRelay()
+		}
 		b.mu.Lock()
 		b.mu.trouble = trouble
 		b.mu.Unlock()

@@ -86,6 +86,9 @@ func (b *backend) openCatalog(ctx context.Context) error {
 	if err := b.znodes.Prepare(ctx, append([]string{topology.ConnectionsDir, topology.LocksDir}, catalogDirs...)...); err != nil {
 		return err
 	}
+	if err := b.joinRelay(ctx); err != nil {
+		return err
+	}
 	// The gateway is listed before it reads, so a change is either read here or announced to it.
 	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{}, zk.Ephemeral); err != nil {
 		return err

@@ -99,7 +99,7 @@ func TestSilentGatewayIsTakenForDead(t *testing.T) {
 
 		// One that still reaches the ensemble gets its message, late and once.
 		s.cluster.Network.Isolate(g.host, "mq-1")
-		time.AfterFunc(6*time.Second, func() {
+		time.AfterFunc(4*time.Second, func() {
 			s.cluster.Network.Reset(g.host, "mq-1")
 			s.cluster.Network.Join(g.host, "mq-1")
 		})
@@ -113,6 +113,35 @@ func TestSilentGatewayIsTakenForDead(t *testing.T) {
 		s.eventually("the connection that has missed a message ends", func() bool { return a.conn.Context().Err() != nil })
 		s.eventually("the gateway serves again", func() bool { return g.Health() == nil })
 		require.False(s, g.connect().exists(mine))
+	})
+}
+
+// A node whose Kafka port is cut keeps its session in ZooKeeper, and its broker stays registered.
+func TestSickNodeStopsNoOther(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		sick, healthy := s.start(), s.start()
+		a, b := sick.connect(), healthy.connect()
+		b.declare("old")
+		b.bind("amq.fanout", "old", "")
+		a.bind("amq.fanout", a.declareAs(exchange.QueueSpec{Exclusive: true}), "")
+		b.publish(messages("amq.fanout", "", "before")...)
+		require.NoError(s, s.cluster.Cluster.Settle(s.ctx))
+		for _, host := range []string{"mq-3", sick.host} {
+			s.cluster.Network.Isolate(host, "mq-1", "mq-2")
+		}
+		s.cluster.Network.Isolate(healthy.host, "mq-3")
+		require.Equal(s, []bool{true}, b.publish(messages("amq.fanout", "", "after")...))
+		s.eventually("the sick gateway sends its client away", func() bool { return a.conn.Context().Err() != nil })
+		s.pass(20 * time.Second)
+		require.Error(s, sick.Health())
+		require.NoError(s, healthy.Health())
+
+		require.Equal(s, 2, b.status("old").Messages)
+		b.consume("old")
+		b.expect("before", "after")
+		b.declare("new")
+		b.send("new", "a")
+		require.Equal(s, []string{"a"}, b.drain("new"))
 	})
 }
 

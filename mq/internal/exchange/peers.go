@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -19,8 +20,7 @@ import (
 // is opened when there is another gateway.
 type peers struct {
 	opening  bool
-	opened   chan struct{} // closed when relay is set
-	relay    *mq.Relay
+	relay    atomic.Pointer[mq.Relay]
 	links    map[string]*link  // by gateway
 	inboxes  map[string]*inbox // by gateway
 	suspects map[string]bool   // those for which suspect runs
@@ -94,30 +94,39 @@ func (b *backend) peerChangedLocked(id string, e *entry) {
 }
 
 // A gateway that does not respond holds up confirms and declarations, and its session may last for long. So another
-// makes the version of its znode odd, and deletes the znode unless the gateway makes the version even again in time. A
-// gateway without its znode closes its connections, so its exclusive queues need no more messages.
+// deletes its znode. A gateway without its znode closes its connections, so its exclusive queues need no more messages.
 
-// suspectTime is how long a gateway has for that.
-const suspectTime = 2500 * time.Millisecond
+const (
+	// suspectTime is how long a gateway has to make the version of its znode even again, after another has made it odd.
+	suspectTime = 2500 * time.Millisecond
+	// silenceMax is how long a gateway that does so may stay silent, while the relay works for the other.
+	silenceMax = 8 * time.Second
+)
 
 func (b *backend) toggle(id string, version int32) error {
 	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(topology.GatewaysDir, id), topology.Znode{}.Encode(), version))
 	return err
 }
 
+// responds makes one attempt to reach a gateway, which may be this one, through the relay.
+func (b *backend) responds(id string, within time.Duration) bool {
+	ctx, cancel := context.WithTimeout(b.ctx, within)
+	defer cancel()
+	value, _ := json.Marshal(request{Probe: id}) // no field can fail
+	_, err := b.ask(ctx, id, value)
+	return err == nil
+}
+
+// suspect watches a gateway until it responds, or has lost its znode.
 func (b *backend) suspect(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e := b.mu.znodes[topology.GatewaysDir][id]
-	if e == nil || b.peers.suspects[id] {
+	if b.peers.suspects[id] {
 		return
 	}
 	b.peers.suspects[id] = true
 	b.goLocked(func() {
-		client, version := b.znodes.Client, e.stat.Version
-		// While this gateway cannot reach the ensemble, the other may be unable to as well.
-		if (version%2 == 1 || b.toggle(id, version) == nil) && retry.Sleep(client.WhileConnected(), suspectTime) == nil &&
-			client.Delete(b.ctx, b.znodes.Path(topology.GatewaysDir, id), version|1) == nil {
+		if b.evict(id) {
 			b.log.Warn("the "+b.cfg.Protocol+" gateway takes another for dead, which does not respond", "gateway", id)
 		}
 		b.mu.Lock()
@@ -126,11 +135,56 @@ func (b *backend) suspect(id string) {
 	})
 }
 
+func (b *backend) evict(id string) bool {
+	const step = 250 * time.Millisecond
+	client, path := b.znodes.Client, b.znodes.Path(topology.GatewaysDir, id)
+	connected, asked, relayed := client.WhileConnected(), time.Now(), time.Now()
+	for {
+		e := b.entry(topology.GatewaysDir, id)
+		// What this gateway cannot reach, the other may be unable to reach as well.
+		if connected.Err() != nil {
+			connected, asked = client.WhileConnected(), time.Now()
+		}
+		switch {
+		case e == nil:
+			return false
+		case e.stat.Version%2 == 0:
+			_ = b.toggle(id, e.stat.Version) // another gateway has been faster
+		case min(time.Since(asked), time.Since(e.seen)) > suspectTime && client.Delete(b.ctx, path, e.stat.Version) == nil:
+			return true
+		}
+		if retry.Sleep(b.ctx, step) != nil || b.responds(id, step) {
+			return false
+		}
+		if !b.responds(b.id, step) {
+			relayed = time.Now()
+		} else if time.Since(relayed) > silenceMax {
+			return !b.responds(id, callTimeout) && b.remove(topology.GatewaysDir, id) == nil
+		}
+	}
+}
+
+// joinRelay opens the relay at the start, if there are other gateways. One that cannot must not become known to them.
+func (b *backend) joinRelay(ctx context.Context) error {
+	if n, err := b.znodes.Count(ctx, topology.GatewaysDir); n == 0 || err != nil {
+		return err
+	}
+	b.peers.opening = true
+	return b.subscribe()
+}
+
+// checkRelay returns an error if the gateway has a relay, and that does not work.
+func (b *backend) checkRelay() error {
+	if b.peers.relay.Load() != nil && !b.responds(b.id, checkPeriod) {
+		return errors.New("the leader of the gateways' relay does not respond")
+	}
+	return nil
+}
+
 func (b *backend) openRelay() {
 	for failures := 1; ; failures++ {
 		err := b.subscribe()
 		if err == nil {
-			close(b.peers.opened)
 			return
 		}
 		if b.warn("cannot reach the other gateways, and keeps trying", err); retry.Sleep(b.ctx, gateway.Backoff.Delay(failures)) != nil {
@@ -162,7 +216,7 @@ func (b *backend) subscribe() error {
 	if err != nil {
 		return errors.Join(err, relay.Close())
 	}
-	b.peers.relay = relay
+	b.peers.relay.Store(relay)
 	return nil
 }
 
@@ -237,19 +291,23 @@ func (b *backend) receivePart(req *request) *response {
 	return in.response
 }
 
+func (b *backend) ask(ctx context.Context, id string, value []byte) (*mq.Message, error) {
+	relay := b.peers.relay.Load()
+	if relay == nil {
+		return nil, mq.ErrNoResponders
+	}
+	return relay.Request(ctx, &mq.Message{Subject: id, Value: value})
+}
+
 // call repeats a request until another gateway responds or ends, or ctx does.
 func (b *backend) call(ctx context.Context, id string, req *request) (resp response, _ error) {
 	value, _ := json.Marshal(req) // no field can fail
 	began := time.Now()
 	for attempts := 1; b.entry(topology.GatewaysDir, id) != nil; attempts++ {
-		select {
-		case <-b.peers.opened:
-			asking, cancel := context.WithTimeout(ctx, callTimeout)
-			reply, err := b.peers.relay.Request(asking, &mq.Message{Subject: id, Value: value})
-			if cancel(); err == nil {
-				return resp, json.Unmarshal(reply.Value, &resp)
-			}
-		default:
+		asking, cancel := context.WithTimeout(ctx, callTimeout)
+		reply, err := b.ask(asking, id, value)
+		if cancel(); err == nil {
+			return resp, json.Unmarshal(reply.Value, &resp)
 		}
 		if time.Since(began) >= callTimeout/2 {
 			b.suspect(id)
