@@ -22,8 +22,9 @@ const (
 	protocol09 = "AMQP\x01\x01\x00\x09"
 )
 
-// start returns the gateway's first method. Clients choose features by the version, so it is that of the RabbitMQ whose
-// behaviour the gateway has.
+// start returns the gateway's first method. Clients choose their behaviour by product and version, so these name the
+// RabbitMQ that the gateway stands in for. With another product, Celery would raise its prefetch count in a way that
+// does not reach running consumers, and a worker that holds tasks for later would take no others.
 func start() *frame.Start {
 	var capabilities field.Table
 	for _, name := range []string{
@@ -34,8 +35,9 @@ func start() *frame.Start {
 	}
 	properties := field.Table{
 		{Name: "capabilities", Value: field.Nested(capabilities)},
-		{Name: "product", Value: field.String("vivarium")},
+		{Name: "product", Value: field.String("RabbitMQ")},
 		{Name: "platform", Value: field.String("Go")},
+		{Name: "information", Value: field.String("vivarium, in place of RabbitMQ")},
 		{Name: "version", Value: field.String("4.2.0")},
 	}
 	return &frame.Start{Minor: 9, Properties: properties.Append(nil), Mechanisms: "PLAIN AMQPLAIN", Locales: "en_US"}

@@ -58,6 +58,7 @@ func TestNegotiation(t *testing.T) {
 		properties, _, err := field.DecodeTable(start.Properties)
 		require.NoError(s, err)
 		require.Contains(s, properties.String(), `"publisher_confirms":true`)
+		require.Contains(s, properties.String(), `"product":"RabbitMQ"`, "Celery's prefetch depends on it")
 		require.Equal(s, "PLAIN AMQPLAIN", start.Mechanisms)
 		login := &frame.StartOK{
 			Properties: field.Table{{Name: "connection_name", Value: field.String("till")}}.Append(nil),

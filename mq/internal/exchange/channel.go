@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -28,6 +29,10 @@ type Channel struct {
 	unacked                 []*delivery // by tag
 	// globalPrefetch bounds consumed, which counts the unacknowledged deliveries to consumers.
 	globalPrefetch, consumed int
+	// favoured has lost a message for want of global credit. One place is kept for it until favourEnds, which is zero
+	// until there is a place.
+	favoured   *consumer
+	favourEnds time.Time
 
 	confirms  bool
 	published uint64
@@ -132,9 +137,42 @@ func (ch *Channel) recoverLocked() {
 	ch.judgeLocked(judgement{all, requeue})
 }
 
+// dispatchLocked lets the consumers take what they can. If they share a prefetch count, they take turns.
 func (ch *Channel) dispatchLocked() {
-	for _, k := range ch.consumers {
+	consumers := maps.Values(ch.consumers)
+	if ch.globalPrefetch > 0 && len(ch.consumers) > 1 {
+		consumers = slices.Values(slices.SortedFunc(consumers, func(a, b *consumer) int { return cmp.Compare(a.lastTag, b.lastTag) }))
+	}
+	for k := range consumers {
 		k.s.dispatchLocked()
+	}
+}
+
+// headStart is how long a channel keeps a place for its favoured consumer, whose queue may be empty by then.
+const headStart = 100 * time.Millisecond
+
+// globalCreditLocked returns what a consumer may use of the channel's prefetch count.
+func (ch *Channel) globalCreditLocked(k *consumer) int {
+	free := ch.globalPrefetch - ch.consumed
+	if ch.favoured == nil || ch.favoured == k || free <= 0 {
+		return free
+	}
+	if ch.favourEnds.IsZero() {
+		ch.favourEnds = time.Now().Add(headStart)
+	}
+	if time.Until(ch.favourEnds) <= 0 {
+		ch.favoured = nil
+		return free
+	}
+	ch.c.throttled = true
+	return free - 1
+}
+
+// favourLocked notes that a message for a consumer goes back to the brokers. All queues of a channel are asked when it
+// has a free place, so without a favour the one on the nearest broker would always win.
+func (ch *Channel) favourLocked(k *consumer) {
+	if ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && (ch.favoured == nil || k.lastTag < ch.favoured.lastTag) {
+		ch.favoured, ch.favourEnds = k, time.Time{}
 	}
 }
 
@@ -246,6 +284,10 @@ func (ch *Channel) judgeLocked(j judgement) {
 		}
 		bySource[d.s] = append(bySource[d.s], d.item)
 	}
+	takesTurns := ch.globalPrefetch > 0 && j.verdict != requeue // a requeued message comes before newer ones
+	if takesTurns {
+		ch.dispatchLocked()
+	}
 	for s, all := range bySource {
 		switch j.verdict {
 		case accept:
@@ -262,7 +304,7 @@ func (ch *Channel) judgeLocked(j judgement) {
 	}
 	if full {
 		c.dispatchLocked()
-	} else if ch.globalPrefetch > 0 {
+	} else if ch.globalPrefetch > 0 && !takesTurns {
 		ch.dispatchLocked()
 	}
 }

@@ -33,7 +33,7 @@ type Connection struct {
 
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
-	// paused is set by the handler, throttled by a quota or by fullLocked.
+	// paused is set by the handler, throttled by a quota, by fullLocked or for a favoured consumer.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved

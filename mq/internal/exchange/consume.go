@@ -27,6 +27,7 @@ type consumer struct {
 	timeoutMillis    int64
 
 	unacked int
+	lastTag uint64 // of its latest delivery
 }
 
 // creditLocked returns how many messages the consumer takes now.
@@ -50,7 +51,7 @@ func (k *consumer) creditLocked() int {
 		credit = min(credit, k.prefetch-k.unacked)
 	}
 	if ch.globalPrefetch > 0 {
-		credit = min(credit, ch.globalPrefetch-ch.consumed)
+		credit = min(credit, ch.globalCreditLocked(k))
 	}
 	return max(credit, 0)
 }
@@ -70,6 +71,9 @@ func (k *consumer) activeLocked() bool {
 
 func (k *consumer) deliverLocked(it *item) {
 	d := k.ch.handLocked(it, k, k.noAck)
+	if k.lastTag = d.Tag; k.ch.favoured == k {
+		k.ch.favoured = nil
+	}
 	if d.Consumer = k.tag; !k.ch.h.Deliver(d) {
 		k.ch.c.paused = true
 	}

@@ -377,6 +377,9 @@ func (s *source) purgeLocked() int {
 // tendLocked gives back what no consumer takes, and ends a receiver that is not used.
 func (s *source) tendLocked() {
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
+		for _, k := range s.consumers {
+			k.ch.favourLocked(k)
+		}
 		s.giveBackLocked(s.drainLocked(), nil)
 	}
 	if len(s.consumers)+s.held > 0 || s.poll != nil {
