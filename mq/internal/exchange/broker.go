@@ -41,7 +41,7 @@ func (cfg *Config) Check() error {
 	cfg.Name, cfg.ACL = cmp.Or(cfg.Name, "amqp"), cfg.Cluster.ACL(cfg.ACL)
 	errs := []error{gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{
 		{Name: "ConnectionsMax", Value: &cfg.ConnectionsMax, Default: min(10_000, descriptors.Limit()/2), Least: 1, Most: 1 << 30},
-		{Name: "MessageBytesMax", Value: &cfg.MessageBytesMax, Default: 6 << 20, Least: 1, Most: 6 << 20},
+		{Name: "MessageBytesMax", Value: &cfg.MessageBytesMax, Default: messageBytesMax, Least: 1, Most: messageBytesMax},
 		{Name: "QueuesMax", Value: &cfg.QueuesMax, Default: 20_000, Least: 1, Most: 1 << 30},
 		{Name: "BindingsMax", Value: &cfg.BindingsMax, Default: 100_000, Least: 1, Most: 1 << 30},
 		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 256 << 20, Least: 4 << 10, Most: 1<<31 - 1},

@@ -183,6 +183,23 @@ func TestKilledGatewayLeavesNothing(t *testing.T) {
 	})
 }
 
+func TestClosedGatewayCountsItsDeliveries(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start()
+		c, body := g.connect(), strings.Repeat("x", 6<<20)
+		c.declare("q")
+		c.send("q", body)
+		require.False(s, c.get("q", false).Redelivered)
+		g.Close()
+		c = s.start().connect()
+		c.consume("q")
+		var got []exchange.Delivery
+		s.eventually("the message comes again", func() bool { got = c.arrived(); return got != nil })
+		require.True(s, got[0].Redelivered)
+		require.Equal(s, len(body), len(got[0].Body))
+	})
+}
+
 func TestDeadLettersOutliveGatewayAndQueue(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start()

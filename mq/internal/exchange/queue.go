@@ -151,7 +151,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 
 // ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
 func (b *backend) ensureTopic(ctx context.Context, u *user, topic string) error {
-	configs := map[string]string{"max.message.bytes": strconv.Itoa(b.recordBytesMax() + 4*textBytesMax), "queue.delete.finished": "true"}
+	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), "queue.delete.finished": "true"}
 	if exists, err := b.topicExists(ctx, topic); err != nil {
 		return err
 	} else if !exists {

@@ -111,7 +111,7 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(b.ctx)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
 	s := &source{q: q, sourceKey: key, receiver: receiver, cancel: cancel, active: time.Now()}
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}

@@ -34,10 +34,12 @@ type userKey struct {
 	password [sha256.Size]byte
 }
 
-// recordBytesMax bounds a record, and a batch.
-func (b *backend) recordBytesMax() int {
-	return b.cfg.MessageBytesMax + field.SizeMax + 4*textBytesMax
-}
+const (
+	// messageBytesMax is the most that Config.MessageBytesMax can be: a producer's batch has 8 MiB at most.
+	messageBytesMax = 6 << 20
+	// recordBytesMax bounds a record, and a batch. It is the same for all gateways, which share the topics.
+	recordBytesMax = messageBytesMax + field.SizeMax + 4*textBytesMax
+)
 
 func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, error) {
 	cluster := b.cfg.Cluster
@@ -46,7 +48,7 @@ func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, erro
 	if err != nil {
 		return nil, err
 	}
-	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: b.recordBytesMax(), DisableHooks: true})
+	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, DisableHooks: true})
 	if err != nil {
 		return nil, errors.Join(err, kafka.Close())
 	}
