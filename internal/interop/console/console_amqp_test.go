@@ -31,6 +31,6 @@ func (s *consoleStage) testAMQP(t *testing.T) {
 	s.sees("[aria-label='Bindings']", "1 binding", "key"+markup)
 	s.sound()
 	s.press("/")
-	s.write("KEY<")
+	s.write(`KEY"`)
 	s.until(`all('tbody').length === 1`)
 }
