@@ -31,7 +31,7 @@ const letterRetry = time.Second
 
 // buryLocked gives a message up. c is as for acceptLocked, and does not wait for a dead letter.
 func (s *source) buryLocked(it *item, reason string, c *Connection) {
-	if s.q.options.DeadLetterExchange == nil {
+	if s.q.options.DeadLetterExchange == nil || s.q.gone && !s.q.b.mu.closed {
 		s.q.b.br.dropped.Add(1)
 		s.acceptLocked([]*item{it}, c)
 		return

@@ -333,3 +333,17 @@ func TestMemoryIsBounded(t *testing.T) {
 		s.refused(exchange.PreconditionFailed, "QueuesMax", err)
 	})
 }
+
+func TestDeletedQueueMakesNoDeadLetter(t *testing.T) {
+	bothKinds(t, func(s *stage, c kind) {
+		c.declare("dead")
+		c.declare("q", "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "dead")
+		c.send("q", "a")
+		held := c.get("q", false)
+		_, err := c.DeleteQueue(s.ctx, "q", false, false)
+		require.NoError(s, err)
+		require.NoError(s, c.Nack(s.ctx, held.Tag, false, false))
+		s.pass(time.Second)
+		require.Empty(s, c.drain("dead"))
+	})
+}
