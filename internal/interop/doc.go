@@ -17,7 +17,7 @@
 //	Mosquitto              Debian packages mosquitto and mosquitto-clients
 //	RabbitMQ 4.2.5         micromamba, which fetches it from conda-forge
 //	Burrow                 Debian package burrow
-//	kazoo                  python3 with venv, pip
+//	kazoo, Celery, kombu   python3 with venv, pip
 //	the C client           Debian package libzookeeper-mt-dev, gcc
 //
 // The folders, by what they judge:
@@ -28,6 +28,7 @@
 //	kafkadiff      differences to Apache Kafka
 //	mqtt           MQTT clients, and differences to Mosquitto
 //	stomp          stomp.py, and differences to RabbitMQ's plugin
+//	amqp           AMQP clients, and differences to RabbitMQ
 //	tools          the command, copies and exports, monitoring
 //	security       TLS, SASL, ACLs, limits
 //	faults         kills, rolling restarts and upgrades under load

@@ -64,6 +64,25 @@ func StompPython(t testing.TB) string {
 	return python(t, "stomp.py-8.2.0", "stomp", "stomp.py==8.2.0")
 }
 
+// kombuRequirement names the release of kombu, which is Celery's library for messaging.
+const kombuRequirement = "kombu==5.7.0"
+
+// CeleryPython returns a Python that has Celery, kombu and pytest.
+func CeleryPython(t testing.TB) string {
+	t.Helper()
+	return python(t, "celery-5.7.0", "celery, kombu, pytest", "celery==5.7.0", kombuRequirement, "amqp==5.4.2", "pytest==9.2.0")
+}
+
+// KombuSource returns a directory with kombu's source package, which has its tests.
+func KombuSource(t *testing.T) string {
+	t.Helper()
+	interpreter, dir := CeleryPython(t), t.TempDir()
+	Fetch(t, dir, interpreter, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "kombu", kombuRequirement)
+	out, err := Command(dir, "sh", "-c", "tar -x --strip-components 1 -f kombu-*.tar.gz").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return dir
+}
+
 // python returns the interpreter of a virtual environment in the user's cache. If it cannot import the modules, pip
 // installs the requirements first; the test is skipped where that fails.
 func python(t testing.TB, name, modules string, requirements ...string) string {

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/rabbitmq"
 )
 
-// RabbitMQ has the addresses of a running RabbitMQ 4. Its user is guest, and so is the password.
+// RabbitMQ has the addresses of a running RabbitMQ 4. Its user is guest, and so is the password. Its virtual
+// hosts are "/" and "other".
 type RabbitMQ struct {
 	AMQP  string
 	STOMP string // empty unless it was asked for
@@ -26,7 +27,7 @@ const rabbitPatience = 3 * time.Minute
 // under -short, and where RabbitMQ cannot be installed.
 func StartRabbitMQ(t *testing.T, stomp bool) RabbitMQ {
 	t.Helper()
-	installation, ports := installRabbitMQ(t), FreePorts(t, 4)
+	installation, ports := InstallRabbitMQ(t), FreePorts(t, 4)
 	node := rabbitmq.Node{Dir: t.TempDir(), MapperPort: ports[0], DistributionPort: ports[1], Port: ports[2]}
 	if stomp {
 		node.STOMPPort = ports[3]
@@ -43,7 +44,8 @@ func StartRabbitMQ(t *testing.T, stomp bool) RabbitMQ {
 	return r
 }
 
-func installRabbitMQ(t *testing.T) rabbitmq.Installation {
+// InstallRabbitMQ is the part of [StartRabbitMQ] that may need the network, and that skips the test.
+func InstallRabbitMQ(t *testing.T) rabbitmq.Installation {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("RabbitMQ takes seconds to start")

@@ -67,10 +67,23 @@ func (in Installation) Mapper(port int) []string {
 	return []string{filepath.Join(string(in), "bin", "epmd"), "-address", "127.0.0.1", "-port", fmt.Sprint(port)}
 }
 
+// definitions are the user and the virtual hosts of every node.
+const definitions = `{
+	"users": [{"name": "guest", "password": "guest", "tags": []}],
+	"vhosts": [{"name": "/"}, {"name": "other"}],
+	"permissions": [
+		{"user": "guest", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"},
+		{"user": "guest", "vhost": "other", "configure": ".*", "write": ".*", "read": ".*"}
+	]
+}`
+
 // Server writes a node's configuration, and returns the command that runs it. The process becomes Erlang's virtual
-// machine, so killing it leaves nothing behind. The user is guest, and so is the password.
+// machine, so killing it leaves nothing behind. The user is guest, and so is the password. The virtual hosts
+// are "/" and "other".
 func (in Installation) Server(n Node) ([]string, error) {
-	config, plugins := fmt.Sprintf("listeners.tcp.1 = 127.0.0.1:%d\n", n.Port), "[].\n"
+	file := func(name string) string { return filepath.Join(n.Dir, name) }
+	config := fmt.Sprintf("load_definitions = %s\nlisteners.tcp.1 = 127.0.0.1:%d\n", file("definitions.json"), n.Port)
+	plugins := "[].\n"
 	if n.STOMPPort != 0 {
 		config, plugins = config+fmt.Sprintf("stomp.listeners.tcp.1 = 127.0.0.1:%d\n", n.STOMPPort), "[rabbitmq_stomp].\n"
 	}
@@ -78,8 +91,8 @@ func (in Installation) Server(n Node) ([]string, error) {
 		config += fmt.Sprintf("cluster_formation.peer_discovery_backend = classic_config\n"+
 			"cluster_formation.classic_config.nodes.1 = %s\ncluster_formation.classic_config.nodes.2 = %s\n", n.Seed.name(), n.name())
 	}
-	file := func(name string) string { return filepath.Join(n.Dir, name) }
-	err := errors.Join(os.WriteFile(file("rabbitmq.conf"), []byte(config), 0o600), os.WriteFile(file("plugins"), []byte(plugins), 0o600))
+	write := func(name, text string) error { return os.WriteFile(file(name), []byte(text), 0o600) }
+	err := errors.Join(write("rabbitmq.conf", config), write("plugins", plugins), write("definitions.json", definitions))
 	return []string{
 		"env", "-i", "LANG=C.UTF-8", "HOME=" + n.Dir, "PATH=" + filepath.Join(string(in), "bin") + ":/usr/bin:/bin",
 		// These flags also reach the short-lived machines that RabbitMQ starts. Idle schedulers do not spin.

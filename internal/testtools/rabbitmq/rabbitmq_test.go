@@ -36,5 +36,5 @@ func TestEveryListenerIsOnLoopback(t *testing.T) {
 	require.Subset(t, Installation("x").Mapper(4), []string{"-address", "127.0.0.1"})
 	config, err := os.ReadFile(filepath.Join(node.Dir, "rabbitmq.conf"))
 	require.NoError(t, err)
-	require.Regexp(t, `(?s)^listeners.tcp.1 = 127.0.0.1:1\nstomp.listeners.tcp.1 = 127.0.0.1:2\n.*rabbit5@localhost`, string(config))
+	require.Regexp(t, `(?s)\nlisteners.tcp.1 = 127.0.0.1:1\nstomp.listeners.tcp.1 = 127.0.0.1:2\n.*rabbit5@localhost`, string(config))
 }
