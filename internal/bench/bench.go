@@ -281,5 +281,5 @@ func profile(dir, name string) (stop func()) {
 
 // Rows returns all rows.
 func Rows() []Row {
-	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), mqttRows(), failoverRows())
+	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), mqttRows(), amqpRows(), failoverRows())
 }

@@ -39,7 +39,7 @@ func TestRows(t *testing.T) {
 
 // quickOnes leaves out the subjects that take seconds to start.
 func quickOnes(subjects []Subject) []Subject {
-	slow := regexp.MustCompile(`ZooKeeper|Kafka|Java|raft$|NATS R3`)
+	slow := regexp.MustCompile(`ZooKeeper|Kafka|Java|raft$|NATS R3|RabbitMQ`)
 	var quick []Subject
 	for _, s := range subjects {
 		if !slow.MatchString(s.Name) {

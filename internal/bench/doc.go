@@ -73,6 +73,11 @@
 // gateway with one broker and one ZooKeeper server in memory. The same clients drive both, in version 3.1.1, with clean
 // sessions and payloads of 100 bytes. With a -dur below one second there are fewer clients than the titles say.
 //
+// In the rows amqp/ but the first, each side is three processes that are started once: vivarium node with a gateway,
+// and RabbitMQ 4 with quorum queues. Both keep three replicas on disk, and sync before they confirm: RabbitMQ a
+// majority, we all that are in sync. One connection of amqp091-go to the first node sends persistent messages of 100
+// bytes. RabbitMQ puts a queue's leader on that node; ours is on any. Temporary queues have no replicas on either side.
+//
 // Everything is on loopback, in this process but for these and Apache ZooKeeper, and load
 // and servers share the same cores. A peer that is not installed is left out and
 // its place says so.

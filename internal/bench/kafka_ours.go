@@ -84,7 +84,7 @@ func (of commandOf) start(ctx context.Context, ps *processes, command string, k 
 }
 
 // startNodes starts three processes of vivarium node.
-func startNodes(ps *processes, command string) error {
+func startNodes(ps *processes, command string, flags ...string) error {
 	addrs, err := freePorts(9)
 	if err != nil {
 		return err
@@ -95,7 +95,8 @@ func startNodes(ps *processes, command string) error {
 	}
 	for id := 1; id <= 3; id++ {
 		data := filepath.Join(ps.dir, fmt.Sprint("node-", id))
-		if _, err := ps.start(command, "node", "-id", fmt.Sprint(id), "-hosts", strings.Join(hosts, ","), "-data", data); err != nil {
+		args := append([]string{"node", "-id", fmt.Sprint(id), "-hosts", strings.Join(hosts, ","), "-data", data}, flags...)
+		if _, err := ps.start(command, args...); err != nil {
 			return err
 		}
 	}
