@@ -3,6 +3,7 @@ package amqp
 import (
 	"context"
 	"math"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
@@ -15,6 +16,13 @@ type channel struct {
 	model   *exchange.Channel
 	closing bool // the model's channel is closed, and only the closing handshake is left
 	content content
+
+	// mu guards the consumers whose basic.cancel waits for the response to this channel's queue.delete.
+	mu struct {
+		sync.Mutex
+		deleting  bool
+		cancelled []string
+	}
 }
 
 // handle handles a method on an open channel.
@@ -106,8 +114,7 @@ func (ch *channel) handleTopology(m frame.Method) error {
 		n, err := ch.model.Purge(ctx, m.Queue)
 		return ch.respond(&frame.QueuePurgeOK{Messages: count(n)}, m.NoWait, err)
 	case *frame.QueueDelete:
-		n, err := ch.model.DeleteQueue(ctx, m.Queue, m.IfUnused, m.IfEmpty)
-		return ch.respond(&frame.QueueDeleteOK{Messages: count(n)}, m.NoWait, err)
+		return ch.deleteQueue(m)
 	}
 	return errUnimplemented
 }
@@ -144,6 +151,25 @@ func (ch *channel) declareQueue(m *frame.QueueDeclare) error {
 		Arguments: arguments,
 	})
 	return ch.respond(&frame.QueueDeclareOK{Queue: q.Name, Messages: count(q.Messages), Consumers: count(q.Consumers)}, m.NoWait, err)
+}
+
+// deleteQueue responds before it cancels the channel's own consumers, as RabbitMQ does. py-amqp raises an exception for
+// a basic.cancel that comes while it waits.
+func (ch *channel) deleteQueue(m *frame.QueueDelete) error {
+	ch.holdCancels(true)
+	defer ch.holdCancels(false)
+	n, err := ch.model.DeleteQueue(ch.c.ctx, m.Queue, m.IfUnused, m.IfEmpty)
+	return ch.respond(&frame.QueueDeleteOK{Messages: count(n)}, m.NoWait, err)
+}
+
+func (ch *channel) holdCancels(hold bool) {
+	ch.mu.Lock()
+	held := ch.mu.cancelled
+	ch.mu.deleting, ch.mu.cancelled = hold, nil
+	ch.mu.Unlock()
+	for _, consumer := range held {
+		ch.Cancel(consumer)
+	}
 }
 
 // bind makes or removes a binding.
@@ -220,7 +246,13 @@ func (ch *channel) Return(m *exchange.Message) {
 }
 
 func (ch *channel) Cancel(consumer string) {
-	if ch.c.takesCancel {
+	ch.mu.Lock()
+	held := ch.mu.deleting
+	if held {
+		ch.mu.cancelled = append(ch.mu.cancelled, consumer)
+	}
+	ch.mu.Unlock()
+	if !held && ch.c.takesCancel {
 		ch.c.out.reply(ch.number, &frame.Cancel{Consumer: consumer, NoWait: true})
 	}
 }

@@ -102,6 +102,12 @@ func TestMethods(t *testing.T) {
 		c.Consume("q")
 		testamqp.Call[*frame.QueueDeleteOK](s.connect(), &frame.QueueDelete{Queue: "q"})
 		require.Equal(s, &frame.Cancel{Consumer: "q", NoWait: true}, c.Next().Method)
+
+		// The channel that deletes gets the response first.
+		c.Declare("q")
+		c.Consume("q")
+		testamqp.Call[*frame.QueueDeleteOK](c, &frame.QueueDelete{Queue: "q"})
+		require.Equal(s, &frame.Cancel{Consumer: "q", NoWait: true}, c.Next().Method)
 		c.Close()
 	})
 }
