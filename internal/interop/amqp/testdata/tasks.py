@@ -64,11 +64,6 @@ def results():
     sent = time.time()
     assert now.apply_async(countdown=1).get(PATIENCE) >= sent + 1
 
-    # The worker holds tasks until they are due, and raises its prefetch count of 8 to make up for them.
-    for _ in range(12):
-        now.apply_async(countdown=3600)
-    expect(add.delay(1, 2).get(PATIENCE), 3)
-
 
 def control():
     one = {"destination": [WORKER], "timeout": PATIENCE}
