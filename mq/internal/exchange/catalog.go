@@ -51,15 +51,15 @@ type catalog struct {
 	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
 	// watched has the znodes of the queues for which something may become due.
 	watched map[string]struct{}
-	// removed says that bindings may have lost an end, or exchanges their bindings, since the last sweep.
-	removed bool
+	// doubted has the znodes of the bindings that may have lost an end, and of the exchanges that may have lost all.
+	doubted map[znodeName]struct{}
 }
 
 func newCatalog(vhosts []string) catalog {
 	c := catalog{
 		znodes: map[string]map[string]*entry{}, table: topology.NewTable(vhosts), queues: map[string]*queue{},
-		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{}, removed: true,
-		watched: map[string]struct{}{},
+		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{},
+		watched: map[string]struct{}{}, doubted: map[znodeName]struct{}{},
 	}
 	for _, dir := range catalogDirs {
 		c.znodes[dir] = map[string]*entry{}
@@ -252,13 +252,12 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	switch {
 	case e == nil:
 		delete(b.mu.znodes[n.dir], n.name)
-		b.mu.removed = true
 	case old != nil && old.stat.Mzxid == e.stat.Mzxid:
 		return
 	default:
 		b.mu.znodes[n.dir][n.name], after = e, e.Znode
-		b.mu.removed = b.mu.removed || old != nil
 	}
+	b.doubtLocked(n, before)
 	switch table := b.mu.table; n.dir {
 	case topology.ExchangesDir:
 		if x := before.Exchange; x != nil {
@@ -297,6 +296,7 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 	}
 	if after.Topic != "" {
 		b.mu.byTopic[after.Topic] = after
+		b.mu.table.AddVirtualHost(after.VirtualHost) // this gateway routes dead letters even if it does not serve it
 	}
 	q := b.mu.queues[after.ID]
 	if q == nil {

@@ -368,7 +368,7 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	}
 	b.mu.Lock()
 	tx := ch.tx
-	if !tx.failed {
+	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
 		ch.tx = transaction{}
 		c.reserveLocked(-tx.bytes)
 		for _, j := range tx.judgements {
@@ -377,7 +377,7 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	}
 	b.mu.Unlock()
 	if tx.failed {
-		return Refuse(PreconditionFailed, "partial tx completion")
+		return c.reply(Refuse(PreconditionFailed, "partial tx completion"))
 	}
 	return ch.Settle(ctx)
 }

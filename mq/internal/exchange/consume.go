@@ -215,11 +215,27 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	if k.znode == "" {
 		return nil
 	}
+	if !q.def.AutoDelete {
+		q.awaitSurplus(ctx)
+	}
 	err := b.remove(topology.ConsumersDir, k.znode)
 	if err == nil && (q.def.AutoDelete || q.options.ExpiresMillis != topology.None) && b.queue(q.def.VirtualHost, q.def.Name) == q {
 		return b.tendQueue(ctx, q.znode())
 	}
 	return err
+}
+
+// awaitSurplus waits until the receivers have given back what they have fetched for the queue's only consumer, which
+// has ended. Otherwise the next one would get the messages out of order.
+func (q *queue) awaitSurplus(ctx context.Context) {
+	q.b.mu.Lock()
+	until, last := q.unsettledUntil, q.consumersLocked() == 1 && !q.gone
+	q.b.mu.Unlock()
+	if last && time.Until(until) > 0 {
+		ctx, cancel := context.WithDeadline(ctx, until)
+		defer cancel()
+		_, _ = q.count(ctx, true) // it waits for just that
+	}
 }
 
 // Cancel ends a consumer, if there is one with the tag. Its deliveries stay unacknowledged.

@@ -19,15 +19,20 @@ type letter struct {
 	q *queue
 	*Message
 	reason string
-	// retries says that the message is in a topic or unconfirmed, and so can wait for a full exclusive queue.
-	retries bool
-	done    func() // called under the mutex
+	// since is when a message that is in a topic or unconfirmed was given up. Only such a one waits for space in an
+	// exclusive queue.
+	since time.Time
+	done  func() // called under the mutex
 
 	reached []string // the ids of the queues that have it
 }
 
-// letterRetry is the pause after a dead letter has failed.
-const letterRetry = time.Second
+const (
+	// letterRetry is the pause after a dead letter has failed.
+	letterRetry = time.Second
+	// spaceWait is how long a dead letter waits for space in an exclusive queue. It holds up those of all queues.
+	spaceWait = 10 * time.Second
+)
 
 // buryLocked gives a message up. c is as for acceptLocked, and does not wait for a dead letter.
 func (s *source) buryLocked(it *item, reason string, c *Connection) {
@@ -36,7 +41,11 @@ func (s *source) buryLocked(it *item, reason string, c *Connection) {
 		s.acceptLocked([]*item{it}, c)
 		return
 	}
-	s.q.b.postLocked(&letter{q: s.q, Message: it.Message, reason: reason, retries: it.stored != nil, done: func() { s.acceptLocked([]*item{it}, nil) }})
+	l := &letter{q: s.q, Message: it.Message, reason: reason, done: func() { s.acceptLocked([]*item{it}, nil) }}
+	if it.stored != nil {
+		l.since = time.Now()
+	}
+	s.q.b.postLocked(l)
 }
 
 // postLocked has a dead letter routed. Letters keep their order, unless one fails.
@@ -134,7 +143,7 @@ func (b *backend) routeLetter(l *letter) {
 			if err == nil {
 				l.reached = append(l.reached, q.def.ID)
 				b.chargeLetterLocked(l.q.def.Principal, m.size-overheadBytes)
-			} else if !errors.Is(err, errOverflow) && (l.retries || !errors.Is(err, errMemory)) {
+			} else if !errors.Is(err, errOverflow) && (time.Since(l.since) < spaceWait || !errors.Is(err, errMemory)) {
 				failure = err
 			}
 			finish()
@@ -209,7 +218,7 @@ func (b *backend) readLetter(stored *mq.Message) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if def := b.mu.byTopic[string(group)]; def != nil {
-		b.postLocked(&letter{q: b.newQueue(def), Message: messageOf(def.Name, stored.Headers, stored.Value), reason: reason, retries: true, done: done})
+		b.postLocked(&letter{q: b.newQueue(def), Message: messageOf(def.Name, stored.Headers, stored.Value), reason: reason, since: stored.Timestamp, done: done})
 	} else {
 		b.br.dropped.Add(1)
 		done()

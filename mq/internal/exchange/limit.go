@@ -181,15 +181,44 @@ func (q *queue) dropHead(ctx context.Context) error {
 		if len(taken) == 0 {
 			return err
 		}
-		q.b.mu.Lock()
-		for _, it := range taken {
-			it.s.buryLocked(it, topology.MaxLength, nil)
-		}
-		q.b.mu.Unlock()
-		if before = 0; excess <= window {
-			return nil
+		if before, err = 0, q.dropExcess(ctx, taken); err != nil || excess <= window {
+			return err
 		}
 	}
+}
+
+// dropExcess gives up messages that were taken from the head, and gives back those that fit after all: until a fetch
+// passes over expired messages, they count as ready.
+func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
+	n := len(taken)
+	messages, bytes, err := q.behind(ctx, taken[n-1].stored)
+	for ; n > 0; n-- {
+		if messages, bytes = messages+1, bytes+int64(len(taken[n-1].Body)); err == nil && q.exceeded(messages, bytes) {
+			break
+		}
+	}
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	s := taken[0].s
+	for _, it := range taken[:n] {
+		s.buryLocked(it, topology.MaxLength, nil)
+	}
+	s.giveBackLocked(taken[n:], nil)
+	return err
+}
+
+// behind is measure for the messages that are newer than one from the head. It counts by offsets where it can, so that
+// a consumer who takes one of them meanwhile does not make the head fit, and get it out of order.
+func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
+	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
+	if err != nil || len(ends) > 1 || q.options.Levels() > 1 {
+		return q.measure(ctx)
+	}
+	l := &q.limiter
+	for _, size := range l.sizes[len(l.sizes)-min(max(int(l.next-head.Offset-1), 0), len(l.sizes)):] {
+		bytes += int64(size)
+	}
+	return int(ends[0].Offset - head.Offset - 1), bytes, nil
 }
 
 func (q *queue) exceeded(messages int, bytes int64) bool {

@@ -258,7 +258,7 @@ func (q *queue) put(ctx context.Context, p put) {
 	case q.exclusive():
 		p.done(q.keepLocked(p.sealed))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0:
-		b.postLocked(&letter{q: q, Message: p.Message, reason: topology.Expired, retries: true, done: func() { p.done(nil) }})
+		b.postLocked(&letter{q: q, Message: p.Message, reason: topology.Expired, since: time.Now(), done: func() { p.done(nil) }})
 	case q.options.Limited():
 		q.admitLocked(p)
 	default:
@@ -316,9 +316,12 @@ func (q *queue) store(ctx context.Context, p put) {
 			err = nil
 		}
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
-			q.broken, b.mu.watched[q.znode()] = true, struct{}{}
+			q.breakLocked()
 		} else if err == nil && ttl != topology.None {
 			q.noteExpiryLocked(millis(ttl))
+		}
+		if err == nil && r.Offset == 0 {
+			b.goLocked(func() { q.checkTopic(r.Topic) })
 		}
 		p.done(err)
 	}

@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -25,7 +26,7 @@ type queue struct {
 	sources map[sourceKey]*source
 	owner   *Connection // of an exclusive queue in this gateway
 	gone    bool
-	broken  bool // a topic is missing, or too narrow for a message
+	broken  bool // a topic or the share group is missing, or has other settings
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used time.Time
 	// unsettledUntil is when the receivers will have given back what they have fetched and no consumer wants.
@@ -124,7 +125,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	}
 	b.mu.Unlock()
 	for {
-		infos, err := b.own.kafka.Queues(ctx, q.def.Topic)
+		info, err := q.info(ctx)
 		b.mu.Lock()
 		held, spare, gone := 0, 0, q.gone
 		for _, s := range q.sources {
@@ -137,7 +138,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		case err != nil:
 			return 0, err
 		}
-		ready, fetched := int(infos[0].Ready+infos[0].Retrying)+spare, int(infos[0].Locked)-held
+		ready, fetched := int(info.Ready+info.Retrying)+spare, int(info.Locked)-held
 		if fetched <= 0 || time.Until(until) <= 0 {
 			return ready, nil
 		} else if !exact { // a poll has fetched one message of each other level
@@ -149,12 +150,52 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	}
 }
 
+// info has the brokers count the messages of a shared queue.
+func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
+	b := q.b
+	switch infos, err := b.own.kafka.Queues(ctx, q.def.Topic); {
+	case err == nil:
+		return infos[0], nil
+	case !errors.Is(err, mq.ErrGroupIDNotFound):
+		return info, err
+	}
+	b.mu.Lock()
+	q.breakLocked()
+	b.mu.Unlock()
+	err := with(b.own, q.config(), func(stored *mq.Queue) (err error) {
+		info, err = stored.Info(ctx)
+		return err
+	})
+	return info, err
+}
+
+// breakLocked has the sweeper provision a shared queue again.
+func (q *queue) breakLocked() { q.broken, q.b.mu.watched[q.znode()] = true, struct{}{} }
+
+// deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
+const deleteFinished = "queue.delete.finished"
+
+// checkTopic follows a topic's first record. If somebody has deleted the topic, a receiver may have created it again
+// with the brokers' retention.
+func (q *queue) checkTopic(topic string) {
+	b := q.b
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	entries, err := b.own.kafka.DescribeTopicConfigs(ctx, topic)
+	if err == nil && !slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == deleteFinished && e.Value == "true" }) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		q.breakLocked()
+	}
+}
+
 // ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
 func (b *backend) ensureTopic(ctx context.Context, u *user, topic string) error {
-	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), "queue.delete.finished": "true"}
+	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), deleteFinished: "true"}
 	if exists, err := b.topicExists(ctx, topic); err != nil {
 		return err
 	} else if !exists {
+		configs["retention.bytes"], configs["cleanup.policy"] = "-1", "delete" // whatever the brokers' defaults are
 		return b.znodes.CreateTopic(ctx, u.kafka, mq.TopicSpec{Name: topic, Partitions: 1, Configs: configs})
 	}
 	var changes []mq.ConfigChange
@@ -305,6 +346,10 @@ func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
 			}
 		}
 		for level := range cfg.Priorities {
+			// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
+			if err := b.fresh(ctx); err != nil {
+				return err
+			}
 			if err := b.znodes.DeleteTopic(ctx, b.own.kafka, topology.LevelTopic(cfg.Topic, level)); err != nil {
 				return err
 			}

@@ -171,6 +171,8 @@ func (s *source) receivedLocked(it *item) {
 		s.buryLocked(it, topology.Expired, nil) // a Kafka client has written it
 	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
 		s.buryLocked(it, topology.DeliveryLimit, nil)
+	case len(s.consumers) == 0 && s.poll == nil:
+		s.giveBackLocked([]*item{it}, nil)
 	default:
 		s.pushLocked(it)
 	}
@@ -469,7 +471,7 @@ func (s *source) settle() {
 	for {
 		b.mu.Lock()
 		batch := s.settlements
-		s.settlements, s.settling = nil, len(batch) > 0
+		s.settling = len(batch) > 0
 		b.mu.Unlock()
 		if len(batch) == 0 {
 			return
@@ -483,6 +485,7 @@ func (s *source) settle() {
 			}
 			v.c.endSettlingLocked()
 		}
+		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
 		if s.releasing -= released; released > 0 {
 			s.dispatchLocked()
 			s.q.requeuedLocked()

@@ -162,23 +162,36 @@ func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
 	return b.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
 }
 
+// doubtLocked notes for sweepBindingsLocked what the change of a znode may concern.
+func (b *backend) doubtLocked(n znodeName, before topology.Znode) {
+	if n.dir == topology.BindingsDir || n.dir == topology.ExchangesDir {
+		b.mu.doubted[n] = struct{}{}
+	}
+	var id string
+	switch {
+	case before.Binding != nil:
+		b.mu.doubted[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}
+	case before.Exchange != nil:
+		id = before.Exchange.ID
+	case before.Queue != nil:
+		id = before.Queue.ID
+	}
+	for _, binding := range b.mu.table.Bindings(id) {
+		b.mu.doubted[znodeName{topology.BindingsDir, binding.Znode()}] = struct{}{}
+	}
+}
+
 // sweepBindingsLocked removes the bindings that have lost an end, and the auto-delete exchanges that have lost all.
 func (w *sweeper) sweepBindingsLocked() {
 	b := w.b
-	if !b.mu.removed {
-		return
-	}
-	b.mu.removed = false
-	for name, e := range b.mu.znodes[topology.BindingsDir] {
-		if e.Binding != nil && b.danglesLocked(e.Binding) {
-			b.mu.removed = true
-			w.beginLocked(znodeName{topology.BindingsDir, name}, func(ctx context.Context) error { return b.removeDangling(ctx, e.Binding) })
-		}
-	}
-	for key, e := range b.mu.znodes[topology.ExchangesDir] {
-		if x := e.Exchange; x != nil && x.Bound && !b.mu.table.IsSource(x) {
-			b.mu.removed = true
-			w.beginLocked(znodeName{topology.ExchangesDir, key}, func(ctx context.Context) error { return b.autoDelete(ctx, x.VirtualHost, x.Name) })
+	for n := range b.mu.doubted {
+		switch e := b.mu.znodes[n.dir][n.name]; {
+		case e != nil && e.Binding != nil && b.lostEndLocked(e.Binding) != "":
+			w.beginLocked(n, func(ctx context.Context) error { return b.removeDangling(ctx, e.Binding) })
+		case e != nil && e.Exchange != nil && e.Exchange.Bound && !b.mu.table.IsSource(e.Exchange):
+			w.beginLocked(n, func(ctx context.Context) error { return b.autoDelete(ctx, e.Exchange.VirtualHost, e.Exchange.Name) })
+		default:
+			delete(b.mu.doubted, n)
 		}
 	}
 }
@@ -194,12 +207,8 @@ func (b *backend) removeDangling(ctx context.Context, binding *topology.Binding)
 	return b.unbindAll(ctx, id)
 }
 
-func (b *backend) danglesLocked(binding *topology.Binding) bool {
-	return b.lostEndLocked(binding) != ""
-}
-
 // lostEndLocked returns the id of a binding's source or destination if that no longer exists, and otherwise "". It does
-// not go by the table, which lacks what this gateway cannot read, and the virtual hosts that it does not serve.
+// not go by the table, which lacks what this gateway cannot read, and may lack a virtual host that it does not serve.
 func (b *backend) lostEndLocked(binding *topology.Binding) string {
 	lost := func(dir, name, id string) bool {
 		key := topology.Key(binding.VirtualHost, name)

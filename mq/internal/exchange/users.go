@@ -48,7 +48,8 @@ func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, erro
 	if err != nil {
 		return nil, err
 	}
-	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, DisableHooks: true})
+	// All records go to partition 0, which keeps their order in a topic that somebody has given more.
+	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, Partitioner: mq.ManualPartitioner, DisableHooks: true})
 	if err != nil {
 		return nil, errors.Join(err, kafka.Close())
 	}

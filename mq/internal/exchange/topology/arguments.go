@@ -141,7 +141,7 @@ func (q *Queue) Options() (Options, *ArgumentError) {
 		Quorum: *cmp.Or(r.text("x-queue-type", "classic", "quorum"), new("")) == "quorum",
 	}
 	r.text("x-queue-mode", "default", "lazy")
-	r.text("x-dead-letter-strategy", "at-most-once", "at-least-once")
+	r.text("x-dead-letter-strategy", "at-most-once") // the other one would keep the dead letters that no queue takes
 	if v, ok := r.Get("x-single-active-consumer"); ok {
 		if o.SingleActive, ok = v.Bool(); !ok {
 			r.fail("x-single-active-consumer", "expected a boolean, got %s", v.Kind())

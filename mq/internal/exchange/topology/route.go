@@ -44,11 +44,19 @@ func NewTable(vhosts []string) *Table {
 		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
 	}
 	for _, vhost := range vhosts {
-		for _, name := range BuiltinNames {
-			t.Exchanges[Name{vhost, name}] = Builtin(vhost, name)
-		}
+		t.AddVirtualHost(vhost)
 	}
 	return t
+}
+
+// AddVirtualHost adds the built-in exchanges of a virtual host, unless the table has them.
+func (t *Table) AddVirtualHost(vhost string) {
+	if t.Exchanges[Name{vhost, ""}] != nil {
+		return
+	}
+	for _, name := range BuiltinNames {
+		t.Exchanges[Name{vhost, name}] = Builtin(vhost, name)
+	}
 }
 
 // SetBinding adds a binding, or removes one that was added.
