@@ -310,11 +310,14 @@ func (b *backend) watchBrokers() {
 		}
 		b.mu.Lock()
 		b.mu.trouble = trouble
+		readsLetters := b.mu.readsLetters
 		b.mu.Unlock()
 		switch {
 		case trouble == nil:
 			reached = time.Now()
-			b.loadQuotas(ctx)
+			if b.loadQuotas(ctx); readsLetters {
+				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
+			}
 			b.warn("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))
 		case errors.Is(trouble, mq.ErrClosed) || time.Since(reached) >= outageMax:
 			b.cancel(fmt.Errorf("the brokers do not respond: %w", trouble))

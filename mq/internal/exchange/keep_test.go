@@ -36,6 +36,19 @@ func TestAnyGatewayRoutesDeadLetters(t *testing.T) {
 	})
 }
 
+func TestDeadLettersOutlastTheirTopic(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("due")
+		c.declare("delay", "x-message-ttl", 100, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "due")
+		c.consume("due")
+		s.pass(time.Second)
+		require.NoError(s, s.kafka.DeleteTopics(s.ctx, "amqp--letters"))
+		c.send("delay", "a")
+		c.expect("a")
+	})
+}
+
 func TestFullExclusiveQueueDoesNotStopOtherDeadLetters(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.startWith(exchange.Config{MemoryBytesMax: 8 << 10})

@@ -174,11 +174,16 @@ func (b *backend) lettersConfig() mq.QueueConfig {
 	return mq.QueueConfig{Name: b.lettersTopic(), Topic: b.lettersTopic(), DeliveriesMax: -1, LockDuration: lockDuration, Credit: 64, IgnoreSuspects: true}
 }
 
+// ensureLetters creates the topic of the letters, or mends one that a receiver has created after a deletion.
 func (b *backend) ensureLetters(ctx context.Context) error {
-	if exists, err := b.topicExists(ctx, b.lettersTopic()); exists || err != nil {
+	const takesLetters = "errors.deadletterqueue.group.enable"
+	if on, err := b.settingIsOn(ctx, b.lettersTopic(), takesLetters); on || err != nil {
 		return err
 	}
-	return b.ensureTopic(ctx, b.own, b.lettersTopic())
+	if err := b.ensureTopic(ctx, b.own, b.lettersTopic()); err != nil {
+		return err
+	}
+	return b.own.kafka.AlterTopicConfigs(ctx, b.lettersTopic(), mq.ConfigChange{Name: takesLetters, Value: "true"})
 }
 
 // readLetters routes the letters that the brokers have written.

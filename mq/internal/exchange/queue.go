@@ -181,28 +181,38 @@ func (q *queue) checkTopic(topic string) {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
-	entries, err := b.own.kafka.DescribeTopicConfigs(ctx, topic)
-	if err == nil && !slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == deleteFinished && e.Value == "true" }) {
+	if on, err := b.settingIsOn(ctx, topic, deleteFinished); !on && err == nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		q.breakLocked()
 	}
 }
 
+// settingIsOn reports whether a topic exists, and has a setting with the value true.
+func (b *backend) settingIsOn(ctx context.Context, topic, name string) (bool, error) {
+	entries, err := b.own.kafka.DescribeTopicConfigs(ctx, topic)
+	on := slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == name && e.Value == "true" })
+	return on, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
+}
+
 // ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
 func (b *backend) ensureTopic(ctx context.Context, u *user, topic string) error {
 	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), deleteFinished: "true"}
-	if exists, err := b.topicExists(ctx, topic); err != nil {
+	exists, err := b.topicExists(ctx, topic)
+	if exists {
+		var changes []mq.ConfigChange
+		for name, value := range configs {
+			changes = append(changes, mq.ConfigChange{Name: name, Value: value})
+		}
+		// A broker may still describe a topic that has just been deleted.
+		if err := b.own.kafka.AlterTopicConfigs(ctx, topic, changes...); !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			return err
+		}
+	} else if err != nil {
 		return err
-	} else if !exists {
-		configs["retention.bytes"], configs["cleanup.policy"] = "-1", "delete" // whatever the brokers' defaults are
-		return b.znodes.CreateTopic(ctx, u.kafka, mq.TopicSpec{Name: topic, Partitions: 1, Configs: configs})
 	}
-	var changes []mq.ConfigChange
-	for name, value := range configs {
-		changes = append(changes, mq.ConfigChange{Name: name, Value: value})
-	}
-	return b.own.kafka.AlterTopicConfigs(ctx, topic, changes...)
+	configs["retention.bytes"], configs["cleanup.policy"] = "-1", "delete" // whatever the brokers' defaults are
+	return b.znodes.CreateTopic(ctx, u.kafka, mq.TopicSpec{Name: topic, Partitions: 1, Configs: configs})
 }
 
 func (b *backend) topicExists(ctx context.Context, topic string) (bool, error) {
