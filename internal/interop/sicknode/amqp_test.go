@@ -18,7 +18,8 @@ import (
 )
 
 func TestAMQPUnderFaults(t *testing.T) {
-	testGateways(t, fault{name: "rolling-restart", inject: restartEach}, func(r *run) gatewayLoad { return startShop(r) }, func(n *node) []string {
+	const faults = "kill,kill-all,stop,drop,drop-kafka,full"
+	testGateways(t, faults, fault{name: "rolling-restart", inject: restartEach}, func(r *run) gatewayLoad { return startShop(r) }, func(n *node) []string {
 		return []string{"-amqp", n.address(n.ports.amqp), "-amqp-allow-insecure", "-stomp", n.address(n.ports.stomp), "-stomp-allow-insecure"}
 	})
 }

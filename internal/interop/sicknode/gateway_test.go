@@ -20,12 +20,12 @@ type gatewayLoad interface {
 	finish(*run)
 }
 
-// testGateways starts nodes with further flags, and takes a load through five faults and a deploy, or through -faults.
-func testGateways(t *testing.T, deploy fault, start func(*run) gatewayLoad, flags func(*node) []string) {
+// testGateways starts nodes with further flags, and takes a load through some faults and a deploy, or through -faults.
+func testGateways(t *testing.T, faults string, deploy fault, start func(*run) gatewayLoad, flags func(*node) []string) {
 	if testing.Short() {
 		t.Skip("takes over a minute")
 	}
-	families, err := selectFaults(cmp.Or(*flagFaults, "kill,kill-all,stop,drop,full"))
+	families, err := selectFaults(cmp.Or(*flagFaults, faults))
 	require.NoError(t, err)
 	if *flagFaults == "" {
 		families = append(families, []fault{deploy})

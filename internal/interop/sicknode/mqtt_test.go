@@ -18,7 +18,7 @@ import (
 )
 
 func TestMQTTUnderFaults(t *testing.T) {
-	testGateways(t, fault{name: "restart", inject: restart}, func(r *run) gatewayLoad { return startFleet(r) }, func(n *node) []string {
+	testGateways(t, "kill,kill-all,stop,drop,full", fault{name: "restart", inject: restart}, func(r *run) gatewayLoad { return startFleet(r) }, func(n *node) []string {
 		return []string{"-mqtt", n.address(n.ports.mqtt), "-mqtt-allow-insecure"}
 	})
 }
