@@ -15,7 +15,8 @@ import (
 
 // On a real port the client takes nothing but the URL, and may be in another process.
 func TestMailIsSent(t *testing.T) {
-	conn, err := amqp.Dial(mqtest.Start(t, mqtest.RealPorts()).AMQPURL())
+	url := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}, mqtest.RealPorts()).AMQPURL()
+	conn, err := amqp.Dial(url)
 	require.NoError(t, err)
 	defer conn.Close()
 	mailer, err := Open(conn)

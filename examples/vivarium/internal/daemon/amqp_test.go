@@ -4,6 +4,7 @@ package daemon_test
 
 import (
 	"bufio"
+	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
@@ -171,6 +172,7 @@ func TestAMQPOnSecuredNodes(t *testing.T) {
 		code, out := runCommand(t, append(strings.Fields(command), "--bootstrap-server", fmt.Sprint("127.0.0.1:", ports[0]), "--command-config", admin)...)
 		require.Zero(t, code, out)
 	}
+	awaitAllBrokers(t, fmt.Sprint("127.0.0.1:", ports[0]), mq.TLSStores{KeyStore: keys, TrustStore: ca.File})
 
 	for _, login := range [][2]string{{"guest", "guest"}, {"shop", "wrong"}} {
 		_, refusal := connectAMQP(t, first["amqp"], secure, login[0], login[1], "/")
@@ -192,4 +194,19 @@ func TestAMQPOnSecuredNodes(t *testing.T) {
 	defer application.Close()
 	_, _, err = application.Children(t.Context(), "/amqp/queues")
 	require.ErrorIs(t, err, zk.ErrNoAuth)
+}
+
+// awaitAllBrokers waits until three brokers know of all changes so far, by a record that each of them has to copy.
+func awaitAllBrokers(t *testing.T, seed string, stores mq.TLSStores) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	secure, err := stores.Load()
+	require.NoError(t, err)
+	client, err := mq.Connect(ctx, mq.ClientConfig{Seeds: []string{seed}, TLS: secure})
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "later", Partitions: 1, Replicas: 3}))
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+	require.NoError(t, producer.SendSync(ctx, &mq.Record{Topic: "later"}))
 }
