@@ -53,7 +53,7 @@ func TestAMQPAndSTOMPInABubble(t *testing.T) {
 		client := testamqp.Connect(t, conn, "guest", "guest")
 		client.Declare("orders")
 		client.Consume("orders")
-		time.Sleep(3 * time.Minute) // the cluster dozes
+		time.Sleep(90 * time.Second) // the cluster dozes
 		conn, err = c.Dial("tcp", "stomp-1:61613")
 		require.NoError(t, err)
 		defer conn.Close()
