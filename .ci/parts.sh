@@ -143,7 +143,7 @@ fuzz() (
 )
 
 # The Debian packages of the third-party programs that interop and bench drive.
-counterparts=(zookeeper kcat libzookeeper-mt-dev python3-venv burrow chromium mosquitto mosquitto-clients)
+counterparts=(zookeeper kcat libzookeeper-mt-dev python3-venv burrow chromium mosquitto mosquitto-clients amqp-tools)
 
 # install_packages PACKAGE... installs those that are missing. It changes the machine only where CI=true.
 install_packages() {
