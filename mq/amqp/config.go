@@ -27,7 +27,8 @@ type Config struct {
 	Kafka mq.ClientConfig
 	// Users is how the gateway connects for a client, to a listener that takes passwords. The User and Password of its
 	// SASL are the client's. No Seeds: the gateway's own listener if it logs in there, and otherwise the brokers' first
-	// with SASL. If they have none, any user and password pass.
+	// with SASL. If they have none, any user and password pass. To find that out, the gateway needs DescribeConfigs on
+	// the cluster.
 	Users mq.ClientConfig
 	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout
 	// is how long the exclusive queues of a dead gateway's clients keep their names.

@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
 )
 
 func TestSilentClientLosesItsMessages(t *testing.T) {
@@ -66,13 +67,19 @@ func TestClientThatDoesNotReadDelaysNobody(t *testing.T) {
 
 func TestUnreadRepliesPauseReading(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
-		c := s.connect()
-		one := wire(method(1, &frame.Publish{Mandatory: true}), header(1, 100_000), payload(frame.TypeBody, 1, strings.Repeat("x", 100_000)))
-		require.NoError(s, c.Conn.SetWriteDeadline(time.Now().Add(time.Second)))
-		n, err := c.Conn.Write(bytes.Repeat(one, 120))
-		require.Error(s, err, "the gateway has taken 12 MB")
-		for range n / len(one) {
-			testamqp.Expect[*frame.Return](c)
+		large, publish := strings.Repeat("x", 100_000), method(1, &frame.Publish{Mandatory: true})
+		properties := field.Properties{Headers: field.Table{{Name: "h", Value: field.String(large)}}}
+		for _, one := range [][]byte{
+			wire(publish, header(1, len(large)), payload(frame.TypeBody, 1, large)),
+			wire(publish, func(w *frame.Writer) { w.Header(1, 0, properties.Append(nil)) }),
+		} {
+			c := s.connect()
+			require.NoError(s, c.Conn.SetWriteDeadline(time.Now().Add(time.Second)))
+			n, err := c.Conn.Write(bytes.Repeat(one, 120))
+			require.Error(s, err, "the gateway has taken 12 MB")
+			for range n / len(one) {
+				testamqp.Expect[*frame.Return](c)
+			}
 		}
 	})
 }

@@ -19,7 +19,7 @@ const (
 	deliveryBytesMax = 256 << 10
 	// replyBytesMax is how much of what the client has asked for may wait before reading pauses.
 	replyBytesMax = 4 << 20
-	// itemBytes is what an item counts besides its body, and each header of its message.
+	// itemBytes is what an item counts besides its message.
 	itemBytes = 128
 	// writeBytes is about how much one write takes, and writeTimeout how long it may wait for the client.
 	writeBytes   = 64 << 10
@@ -35,7 +35,7 @@ type item struct {
 
 func (it *item) size() int {
 	if m := it.delivery.Message; m != nil {
-		return itemBytes*(1+len(m.Properties.Headers)) + len(m.Body)
+		return itemBytes + m.Bytes()
 	}
 	return itemBytes
 }

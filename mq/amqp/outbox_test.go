@@ -49,7 +49,7 @@ func TestOutboxWritesDeliveriesInFewBoundedPieces(t *testing.T) {
 	o := newOutbox(socket, frameMax, nil)
 	for o.deliver(1, exchange.Delivery{Message: &exchange.Message{Body: make([]byte, 128)}}) {
 	}
-	require.Len(t, o.mu.items, 1024)
+	require.InDelta(t, 1000, len(o.mu.items), 50)
 	o.replyWith(1, &frame.GetOK{}, &exchange.Message{Body: make([]byte, 4*frameMax)})
 	o.end()
 	require.NoError(t, o.run(0))

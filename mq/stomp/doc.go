@@ -26,8 +26,8 @@
 // refused as in AMQP: x-message-ttl, x-expires, x-max-length, x-max-length-bytes, x-overflow, x-max-priority,
 // x-dead-letter-exchange, x-dead-letter-routing-key, x-dead-letter-strategy, x-delivery-limit, x-single-active-consumer
 // and x-queue-type. Each connection that uses a /queue must describe it in the same way in its first frame; /amq/queue
-// needs no description. A SUBSCRIBE may also have prefetch-count and x-priority. Selectors and the headers of streams
-// are refused.
+// needs no description. A SUBSCRIBE may also have prefetch-count, x-priority and x-consumer-timeout. Selectors,
+// x-message-deduplication and the headers of streams are refused.
 //
 // These headers of a message are AMQP's properties: content-type, content-encoding, persistent, priority,
 // correlation-id, reply-to, expiration, amqp-message-id, timestamp, type, user-id and app-id. The others are the
@@ -62,8 +62,8 @@
 // A frame has up to 256 headers in 64 KiB, and a body of [Config.MessageBytesMax]. A name, a key and a property have
 // 255 bytes, and an id has 1,024. A connection has up to 2,047 subscriptions, and 1,000 open transactions with 100,000
 // acknowledgements. Heartbeats are at least a second apart, and a client is disconnected after a silence of two
-// intervals and a second.
-// So is one that reads less than 64 KiB of its waiting frames in a minute: a slow consumer needs a prefetch-count.
+// intervals and a second. So is one that reads less than 64 KiB of its waiting frames in a minute: a slow consumer
+// needs a prefetch-count.
 //
 // # Security
 //

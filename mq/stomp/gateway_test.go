@@ -1,9 +1,11 @@
 package stomp_test
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/stomp"
@@ -83,6 +86,51 @@ func TestClientsAreTheBrokersUsers(t *testing.T) {
 			c.send(login)
 			c.expect("CONNECTED")
 			c.do("SEND|destination:a|user-id:ann||")
+		}
+	})
+}
+
+func TestRightsAndQuotasOverTLS(t *testing.T) {
+	dir := t.TempDir()
+	secure, err := mq.TLSStores{KeyStore: testcert.New(dir).Issue("gateway", "gateway"), TrustStore: filepath.Join(dir, "ca.pem")}.Load()
+	require.NoError(t, err)
+	secure.ServerName = "gateway"
+	synctest.Test(t, func(t *testing.T) {
+		cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
+			return []mq.Listener{{Address: "mq-1:9092"}, {Address: "mq-1:9093", SASL: &mq.SASLConfig{PlainUsers: map[string]string{"ann": "secret"}}}}
+		}}
+		cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:ANONYMOUS"}}
+		s := &stage{t, t.Context(), mqtest.Start(t, cfg)}
+		admin := s.cluster.Connect()
+		for _, resource := range []mq.ACLResource{mq.ACLTopic, mq.ACLGroup} {
+			require.NoError(t, admin.CreateACLs(s.ctx, mq.ACL{Principal: "User:ann", Operation: mq.ACLAll, Resource: resource, Name: "amqp-shop.", Pattern: mq.ACLPrefixed}))
+		}
+		require.NoError(t, admin.AlterQuotas(s.ctx, mq.QuotaEntity{User: "ann"}, mq.ConfigChange{Name: "producer_byte_rate", Value: "2000"}))
+		time.Sleep(time.Second)
+		g := s.start(1, stomp.Config{TLS: secure, VirtualHosts: []string{"shop"}})
+		connect := func(host string) *client {
+			c := s.over(tls.Client(g.dial().conn, secure))
+			c.send("CONNECT|accept-version:1.2|login:ann|passcode:secret|host:" + host + "||")
+			c.expect("CONNECTED")
+			return c
+		}
+		for _, f := range []string{"SEND|destination:/queue/a||", "SEND|destination:/topic/a||", "SUBSCRIBE|id:1|destination:/topic/#||", "SUBSCRIBE|id:1|destination:/amq/queue/a||"} {
+			c := connect("/")
+			c.send(f)
+			require.Contains(t, c.fails("access_refused"), "for user 'ann'")
+		}
+
+		sender, body := connect("shop"), strings.Repeat("x", 20_000)
+		for _, destination := range []string{"/topic/a", "/queue/a"} { // the gateway counts the first, and the broker the second
+			receiver := connect("shop")
+			receiver.do("SUBSCRIBE|id:1|destination:" + destination + "||")
+			began := time.Now()
+			for range 4 {
+				sender.do("SEND|destination:" + destination + "||" + body)
+				receiver.message(body)
+			}
+			require.Greater(t, time.Since(began), 10*time.Second, destination)
+			time.Sleep(15 * time.Second) // the debt is paid
 		}
 	})
 }

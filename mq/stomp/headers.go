@@ -128,15 +128,18 @@ var queueArguments = map[string]field.Kind{
 	"x-delivery-limit":                field.KindInt64,
 	"x-single-active-consumer":        field.KindBool,
 	"x-queue-type":                    field.KindString,
+	"x-message-deduplication":         field.KindBool,
+	"x-stream-filter-size-bytes":      field.KindInt64,
 	"x-max-age":                       field.KindString,
 	"x-stream-max-segment-size-bytes": field.KindInt64,
 }
 
 // consumerArguments are those that become arguments of a consumer.
 var consumerArguments = map[string]field.Kind{
-	"x-priority":      field.KindInt64,
-	"x-stream-offset": field.KindString,
-	"x-stream-filter": field.KindString,
+	"x-priority":         field.KindInt64,
+	"x-consumer-timeout": field.KindInt64,
+	"x-stream-offset":    field.KindString,
+	"x-stream-filter":    field.KindString,
 }
 
 // argumentsOf returns those headers of a frame that known lists.

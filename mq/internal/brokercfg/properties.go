@@ -139,13 +139,19 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	case "advertised.listeners":
 		return c.listenerList(func(l *Listener) string { return cmp.Or(l.Advertised, l.Address) }), true
 	case "listener.security.protocol.map":
-		value = c.property(k)
-		for _, l := range c.Listeners { // a Config names listeners without this key
-			if !strings.Contains(","+strings.ToUpper(value), ","+strings.ToUpper(l.Name)+":") {
-				value += "," + l.Name + ":" + l.Protocol()
+		pairs := strings.Split(c.property(k), ",")
+		for _, l := range c.Listeners { // a Config names listeners without this key, and may call one with SASL "SSL"
+			i := slices.IndexFunc(pairs, func(pair string) bool {
+				name, _, _ := strings.Cut(pair, ":")
+				return strings.EqualFold(strings.TrimSpace(name), l.Name)
+			})
+			if own := l.Name + ":" + l.Protocol(); i < 0 {
+				pairs = append(pairs, own)
+			} else if !strings.EqualFold(strings.TrimSpace(pairs[i]), own) {
+				pairs[i] = own
 			}
 		}
-		return value, true
+		return strings.Join(pairs, ","), true
 	case "log.dirs":
 		return strings.Join(append([]string{c.DataDir}, c.ExtraDataDirs...), ","), true
 	case "zookeeper.connect":

@@ -127,8 +127,9 @@ type Message struct {
 	Properties           field.Properties
 	Body                 []byte
 
-	bcc  []string // the routing keys of the header BCC, which is removed
-	dead bool     // a gateway has written the header x-death
+	bcc     []string // the routing keys of the header BCC, which is removed
+	removed int      // see setHeaders
+	dead    bool     // a gateway has written the header x-death
 }
 
 // Delivery is a message on its way to a client.

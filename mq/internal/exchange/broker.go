@@ -207,6 +207,7 @@ type backend struct {
 		trouble error // of the last look at the brokers
 		conns   map[*Connection]struct{}
 		users   map[userKey]*user
+		usages  map[string]*usage // by the user's name
 		rights  map[rightsKey]rights
 		quotas  []mq.Quota
 		sources map[*source]struct{} // those with a receiver
@@ -226,6 +227,7 @@ func (br *Broker) newBackend() *backend {
 	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}
+	b.mu.usages = map[string]*usage{}
 	return b
 }
 

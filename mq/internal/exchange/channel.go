@@ -194,7 +194,7 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 	ch.lastTag++
 	c.b.br.delivered.Add(1)
 	if d.Tag = ch.lastTag; it.stored == nil {
-		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-overheadBytes)
+		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-it.overhead())
 	}
 	if noAck {
 		waits := c

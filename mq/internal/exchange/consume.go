@@ -27,7 +27,8 @@ type consumer struct {
 	timeoutMillis    int64
 
 	unacked int
-	lastTag uint64 // of its latest delivery
+	lastTag uint64    // of its latest delivery
+	checked time.Time // when the user's right to an exclusive queue was last checked
 }
 
 // creditLocked returns how many messages the consumer takes now.
@@ -77,6 +78,9 @@ func (k *consumer) deliverLocked(it *item) {
 	if d.Consumer = k.tag; !k.ch.h.Deliver(d) {
 		k.ch.c.paused = true
 	}
+	if it.stored == nil {
+		k.recheckLocked()
+	}
 }
 
 // endLocked stops the deliveries to the consumer. The caller then unregisters it.
@@ -96,7 +100,7 @@ func (k *consumer) endLocked() {
 // Consume starts a consumer. It calls ok as it would a method of the Handler, before the first delivery.
 func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag string)) error {
 	c, b := ch.c, ch.c.b
-	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, exclusive: spec.Exclusive, prefetch: ch.prefetch}
+	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, exclusive: spec.Exclusive, prefetch: ch.prefetch, checked: time.Now()}
 	if k.tag == "" {
 		k.tag = "amq.ctag-" + rand.Text()
 	}

@@ -24,7 +24,7 @@ func checkStorable(name string, arguments field.Table) error {
 	if len(name) > field.ShortMax || !utf8.ValidString(name) {
 		return Refuse(PreconditionFailed, "%.60q is not %d bytes of UTF-8 at most", name, field.ShortMax)
 	}
-	if size := len(arguments.Append(nil)); size > argumentsBytesMax {
+	if size := arguments.Size(); size > argumentsBytesMax {
 		return Refuse(PreconditionFailed, "the arguments have %d bytes, want %d at most", size, argumentsBytesMax)
 	}
 	return nil
@@ -279,6 +279,9 @@ func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive b
 		err = lockedByOwner(q)
 	default:
 		err = inequivalent(def.Differs(q.def), q.String())
+		if _, invalid := def.Options(); err == nil && invalid != nil {
+			err = invalidArgument(invalid, q.String())
+		}
 	}
 	if err == nil {
 		err = b.touch(ctx, q)

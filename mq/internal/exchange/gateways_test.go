@@ -295,7 +295,7 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 			x, body := sides[i%2], fmt.Sprint(round, "-", i)
 			x.sent = append(x.sent, body)
 			require.NoError(s, x.work.Publish(s.ctx, messages("", "work", body)[0], false))
-			time.Sleep(time.Duration(random.IntN(3)*random.IntN(50)) * time.Millisecond)
+			s.pass(time.Duration(random.IntN(3)*random.IntN(50)) * time.Millisecond)
 			step(sides[random.IntN(2)])
 		}
 		if i, id := random.IntN(2), int32(1+random.IntN(3)); round%2 == 0 {

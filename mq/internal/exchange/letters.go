@@ -78,9 +78,11 @@ func (l *letter) message() *Message {
 	death := topology.Death{
 		Queue: l.q.def.Name, Reason: l.reason, Exchange: m.Exchange, RoutingKeys: m.visibleKeys(), Expiration: p.Expiration, Seconds: time.Now().Unix(),
 	}
-	p.Headers, p.Expiration, p.Zero = death.Record(p.Headers, m.dead), "", p.Zero&^field.HasExpiration
+	m.setHeaders(death.Record(p.Headers, m.dead))
+	p.Expiration, p.Zero = "", p.Zero&^field.HasExpiration
 	if m.Exchange, m.dead = *o.DeadLetterExchange, true; o.DeadLetterKey != nil {
-		m.RoutingKey, m.bcc, p.Headers = *o.DeadLetterKey, nil, p.Headers.Without("CC")
+		m.RoutingKey, m.bcc = *o.DeadLetterKey, nil
+		m.setHeaders(p.Headers.Without("CC"))
 	}
 	return &m
 }
@@ -142,7 +144,7 @@ func (b *backend) routeLetter(l *letter) {
 		q.put(b.ctx, put{b.own, m, func(err error) {
 			if err == nil {
 				l.reached = append(l.reached, q.def.ID)
-				b.chargeLetterLocked(l.q.def.Principal, m.size-overheadBytes)
+				b.chargeLetterLocked(l.q.def.Principal, m.size-m.overhead())
 			} else if !errors.Is(err, errOverflow) && (time.Since(l.since) < spaceWait || !errors.Is(err, errMemory)) {
 				failure = err
 			}
@@ -162,6 +164,7 @@ func (b *backend) chargeLetterLocked(principal string, bytes int) {
 	for key, u := range b.mu.users {
 		if key.name == strings.TrimPrefix(principal, "User:") {
 			b.chargeProducedLocked(u, bytes)
+			return
 		}
 	}
 }

@@ -31,7 +31,7 @@ type sealed struct {
 
 func seal(m *Message) *sealed {
 	s := &sealed{Message: m, headers: m.recordHeaders()}
-	s.size = sizeOf(s.headers, m.Body)
+	s.size = m.sizeIn(s.headers)
 	s.expiration, _ = topology.Expiration(&m.Properties) // checked when it was published
 	return s
 }
@@ -97,7 +97,7 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	if m.bcc, err = copyKeys(p.Headers, "BCC"); err != nil {
 		return err
 	}
-	if p.Headers = p.Headers.Without("BCC"); p.ReplyTo != replyTo {
+	if m.setHeaders(p.Headers.Without("BCC")); p.ReplyTo != replyTo {
 		return nil
 	}
 	c.b.mu.Lock()
@@ -190,7 +190,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	}
 	for _, q := range targets {
 		if q.exclusive() {
-			b.chargeProducedLocked(c.user, p.size-overheadBytes)
+			b.chargeProducedLocked(c.user, p.size-p.overhead())
 		}
 	}
 	done(nil)
@@ -257,7 +257,7 @@ func (q *queue) put(ctx context.Context, p put) {
 		b.forwardLocked(q, p)
 	case q.exclusive():
 		p.done(q.keepLocked(p.sealed))
-	case p.ttlIn(q) == 0 && q.consumersLocked() == 0:
+	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
 		b.postLocked(&letter{q: q, Message: p.Message, reason: topology.Expired, since: time.Now(), done: func() { p.done(nil) }})
 	case q.options.Limited():
 		q.admitLocked(p)

@@ -31,6 +31,8 @@ const (
 	textBytesMax = 16 << 10
 	// overheadBytes is roughly the memory of a message beyond its body and its properties.
 	overheadBytes = 512
+	// entryBytes is roughly the memory of an entry of its table, which may have only two bytes on the wire.
+	entryBytes = 96
 )
 
 // textProperty is a property that has a header of its own.
@@ -82,9 +84,25 @@ func (m *Message) recordHeaders() []mq.Header {
 	return append(headers, mq.Header{Key: headerProperties, Value: m.Properties.Append(nil)})
 }
 
-// sizeOf returns roughly the memory of the message in a record.
-func sizeOf(headers []mq.Header, body []byte) int {
-	size := overheadBytes + len(body)
+// Bytes returns roughly the memory of the message's parts.
+func (m *Message) Bytes() int {
+	return len(m.Exchange) + len(m.RoutingKey) + m.Properties.Size() + len(m.Body) + m.overhead() - overheadBytes
+}
+
+// overhead returns the message's memory beyond what its record has. Quotas do not count it.
+func (m *Message) overhead() int {
+	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.removed
+}
+
+// setHeaders replaces the table. The bytes of the former one stay in memory, since the other properties share them.
+func (m *Message) setHeaders(headers field.Table) {
+	m.removed += max(m.Properties.Headers.Size()-headers.Size(), 0)
+	m.Properties.Headers = headers
+}
+
+// sizeIn returns roughly the memory of the message in a record with some headers.
+func (m *Message) sizeIn(headers []mq.Header) int {
+	size := m.overhead() + len(m.Body)
 	for _, h := range headers {
 		size += len(h.Key) + len(h.Value)
 	}

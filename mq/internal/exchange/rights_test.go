@@ -1,6 +1,7 @@
 package exchange_test
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/field"
 )
 
 // withUsers runs a cluster whose second listener takes the passwords of ann, who may do all to the queues and exchanges
@@ -16,7 +18,8 @@ import (
 func withUsers(t *testing.T, fn func(s *stage, g *gateway)) {
 	cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
 		users := map[string]string{"ann": "ann-secret", "root": "root-secret"}
-		return []mq.Listener{{Address: "mq-1:9092"}, {Name: "USERS", Address: "mq-1:0", SASL: &mq.SASLConfig{PlainUsers: users}}}
+		// Its name must not hide that the listener takes passwords.
+		return []mq.Listener{{Address: "mq-1:9092"}, {Name: "SSL", Address: "mq-1:0", SASL: &mq.SASLConfig{PlainUsers: users}}}
 	}}
 	cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:ANONYMOUS", "User:root"}}
 	withCluster(t, cfg, func(s *stage) {
@@ -99,5 +102,126 @@ func TestQuotasApplyToExclusiveQueues(t *testing.T) {
 		c.consumeAs(exchange.ConsumerSpec{Queue: "ann.q", NoAck: true})
 		c.expect(body, body, body)
 		require.Greater(s, time.Since(began), 30*time.Second)
+
+		began = time.Now()
+		for range 4 { // a new connection has the debt of the last
+			c.conn.Close(s.ctx)
+			c.client = g.connectAs("ann", "/")
+			c.declare("ann.q")
+			c.send("ann.q", body)
+		}
+		require.Greater(s, time.Since(began), 15*time.Second)
+	})
+}
+
+// awaitFailure waits until the channel has failed.
+func (c *client) awaitFailure(meanwhile func()) (failure *exchange.Error) {
+	c.s.eventually("the channel fails", func() bool {
+		meanwhile()
+		c.with(func() { failure = c.failure })
+		return failure != nil
+	})
+	return failure
+}
+
+func TestLostRightEndsConsumers(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		root := g.connectAs("root", "/")
+		for name, exclusive := range map[string]bool{"ann.q": false, "ann.own": true} {
+			ann := kind{g.connectAs("ann", "/"), exclusive}
+			ann.declare(name)
+			ann.consumeAs(exchange.ConsumerSpec{Queue: name, NoAck: true})
+			for range 2 {
+				s.pass(6 * time.Second)
+				root.send(name, "a")
+				ann.expect("a")
+			}
+			require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: "User:ann", Permission: mq.ACLDeny, Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "amqp." + name}))
+			require.Equal(s, exchange.AccessRefused, ann.awaitFailure(func() { root.send(name, "b") }).Code)
+		}
+	})
+}
+
+func TestChangedPasswordEndsWithTheSession(t *testing.T) {
+	withCluster(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
+		users := &mq.SASLConfig{Mechanisms: []string{"SCRAM-SHA-512"}, SessionMax: 10 * time.Second}
+		return []mq.Listener{{Address: "mq-1:9092"}, {Address: "mq-1:9093", SASL: users}}
+	}}, func(s *stage) {
+		setPassword := func(password string) {
+			require.NoError(s, s.kafka.SetSCRAMPassword(s.ctx, mq.SCRAMUser{Name: "ann", Mechanism: "SCRAM-SHA-512"}, password))
+			s.pass(time.Second)
+		}
+		setPassword("ann-secret")
+		g := s.start()
+		old := kind{g.connectAs("ann", "/"), true}
+		old.declare("q")
+		old.consumeAs(exchange.ConsumerSpec{Queue: "q", NoAck: true})
+
+		setPassword("new")
+		_, err := g.Login(s.ctx, exchange.Credentials{User: "ann", Password: "ann-secret"})
+		s.refused(exchange.AccessRefused, "Login was refused", err)
+		conn, err := g.Login(s.ctx, exchange.Credentials{User: "ann", Password: "new"})
+		require.NoError(s, err)
+		require.NoError(s, conn.Open(s.ctx, "/", "test", ""))
+		current := (&client{s: s, conn: conn}).another()
+		require.True(s, old.awaitFailure(func() { current.send("q", "a") }).Fatal())
+		require.Error(s, old.Publish(s.ctx, messages("", "q", "b")[0], false))
+	})
+}
+
+func TestGatewayThatCannotSeeTheListenersAdmitsNobody(t *testing.T) {
+	cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
+		users := &mq.SASLConfig{PlainUsers: map[string]string{"root": "root-secret"}}
+		return []mq.Listener{{Address: "mq-1:9092", SASL: users}, {Address: "mq-1:9093"}}
+	}}
+	cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:root"}}
+	cfg.Broker.InterBrokerSASL = &mq.SASLLogin{Mechanism: "PLAIN", User: "root", Password: "root-secret"}
+	withCluster(t, cfg, func(s *stage) {
+		gw := exchange.Config{Protocol: "AMQP", Logger: slog.New(slog.DiscardHandler)}
+		gw.Cluster.Cluster, gw.Cluster.Kafka.Seeds = s.cluster.Cluster, []string{"mq-1:9093"}
+		require.NoError(s, gw.Check())
+		br := exchange.New(gw)
+		defer br.Close()
+		require.ErrorContains(s, br.AwaitStart(s.ctx), "Config.Users")
+		_, err := br.Login(s.ctx, exchange.Credentials{User: "guest", Password: "guest"})
+		require.Error(s, err)
+	})
+}
+
+func TestHeadersCountAsMemory(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.startWith(exchange.Config{MemoryBytesMax: 100 << 10}).connect()
+		name := c.declareAs(exchange.QueueSpec{Exclusive: true})
+		for _, headers := range []field.Table{make(field.Table, 500), table("BCC", field.Array(field.String(strings.Repeat("x", 30<<10))))} {
+			require.Equal(s, []bool{false}, c.publish(&exchange.Message{RoutingKey: name, Properties: field.Properties{Headers: headers}}))
+		}
+		c.send(name, "small")
+	})
+}
+
+func TestRepeatedDeclarationIgnoresNoArgument(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q", "x-consumer-timeout", 5000)
+		c.declare("q")
+		for name, value := range map[string]field.Value{
+			"x-max-age": field.String("1h"), "x-message-deduplication": field.Bool(true), "x-delayed-retry-min": field.Int(1),
+			"x-consumer-timeout": field.Int(1000), "x-quorum-initial-group-size": field.String("3"),
+		} {
+			_, err := c.DeclareQueue(s.ctx, exchange.QueueSpec{Name: "q", Durable: true, Arguments: table(name, value)})
+			s.refused(exchange.PreconditionFailed, name, err)
+		}
+	})
+}
+
+func TestDeadLettersPassQueuesWithoutTimeToLive(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("c")
+		c.declare("b", "x-message-ttl", 0, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "c")
+		c.declare("a", "x-message-ttl", 0, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "b")
+		c.send("a", "m")
+		c.consume("c")
+		require.Regexp(s, `"queue":"b".*"queue":"a"`, c.expect("m")[0].Properties.Headers.String())
 	})
 }

@@ -134,7 +134,8 @@ func (s *source) receive(ctx context.Context) {
 	for stored, err := range s.receiver.Messages(ctx) {
 		var it *item
 		if err == nil {
-			it = &item{Message: messageOf(s.q.def.Name, stored.Headers, stored.Value), s: s, stored: stored, size: sizeOf(stored.Headers, stored.Value)}
+			m := messageOf(s.q.def.Name, stored.Headers, stored.Value)
+			it = &item{Message: m, s: s, stored: stored, size: m.sizeIn(stored.Headers)}
 		} else if !errors.Is(err, mq.ErrNoMessage) {
 			failure = err
 			break

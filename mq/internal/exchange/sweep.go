@@ -48,7 +48,7 @@ func (b *backend) sweep() {
 			w.sweepBindingsLocked()
 		}
 		if round%100 == 0 {
-			b.forgetRightsLocked()
+			b.forgetLocked()
 		}
 		b.mu.Unlock()
 	}

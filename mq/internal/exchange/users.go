@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -25,9 +26,11 @@ type user struct {
 	producer *mq.Producer
 
 	refs int // connections and sources
-	// producedUntil and consumedUntil say when the user has paid for what went through the gateway's memory.
-	producedUntil, consumedUntil time.Time
+	*usage
 }
+
+// usage says when a user has paid for what went through the gateway's memory. It outlasts the user's connections.
+type usage struct{ producedUntil, consumedUntil time.Time }
 
 type userKey struct {
 	name     string
@@ -53,7 +56,7 @@ func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, erro
 	if err != nil {
 		return nil, errors.Join(err, kafka.Close())
 	}
-	return &user{kafka: kafka, producer: producer}, nil
+	return &user{kafka: kafka, producer: producer, usage: &usage{}}, nil
 }
 
 // logins is how users reach the brokers. Without mechanisms the brokers take no passwords.
@@ -96,42 +99,61 @@ func (b *backend) findLogins(ctx context.Context) error {
 	return nil
 }
 
-// findListeners adds each broker's first listener with SASL to cfg. It fails if no broker responds.
+// findListeners adds each broker's first listener with SASL to cfg. It fails if no broker tells whether it has one.
 func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
 	failure := errors.New("the cluster has no brokers")
 	for _, broker := range brokers {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		entries, err := b.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
 		cancel()
-		if err = gateway.Ignore(err, mq.ErrClusterAuthorizationFailed); err == nil || failure != nil {
+		var address, protocol string
+		if err == nil {
+			address, protocol, err = saslListener(entries)
+		}
+		if err == nil || failure != nil {
 			failure = err
 		}
-		configs := map[string]string{}
-		for _, e := range entries {
-			configs[e.Name] = e.Value
+		if address == "" {
+			continue
 		}
-		for listener := range strings.SplitSeq(configs["advertised.listeners"], ",") {
-			name, address, _ := strings.Cut(listener, "://")
-			protocol := name
-			for pair := range strings.SplitSeq(configs["listener.security.protocol.map"], ",") {
-				if p, ok := strings.CutPrefix(pair, name+":"); ok {
-					protocol = p
-				}
-			}
-			host, port, _ := net.SplitHostPort(address)
-			if !strings.HasPrefix(protocol, "SASL_") {
-				continue
-			}
-			if host == "" || net.ParseIP(host).IsUnspecified() {
-				host = broker.Host
-			}
-			if cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(host, port)); protocol == "SASL_SSL" {
-				cfg.TLS = cmp.Or(cfg.TLS, b.own.kafka.Config().TLS, &tls.Config{})
-			}
-			break
+		host, port, _ := net.SplitHostPort(address)
+		if host == "" || net.ParseIP(host).IsUnspecified() {
+			host = broker.Host
+		}
+		if cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(host, port)); protocol == "SASL_SSL" {
+			cfg.TLS = cmp.Or(cfg.TLS, b.own.kafka.Config().TLS, &tls.Config{})
 		}
 	}
-	return failure
+	if failure != nil {
+		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
+	}
+	return nil
+}
+
+// saslListener returns a broker's first listener with SASL. The address is empty if it has none. Earlier releases do
+// not describe the protocol of every listener.
+func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error) {
+	configs := map[string]string{}
+	for _, e := range entries {
+		configs[e.Name] = strings.ReplaceAll(e.Value, " ", "")
+	}
+	for listener := range strings.SplitSeq(cmp.Or(configs["advertised.listeners"], configs["listeners"]), ",") {
+		name, address, _ := strings.Cut(listener, "://")
+		protocol := strings.ToUpper(name)
+		for pair := range strings.SplitSeq(strings.ToUpper(configs["listener.security.protocol.map"]), ",") {
+			if p, ok := strings.CutPrefix(pair, strings.ToUpper(name)+":"); ok {
+				protocol = p
+			}
+		}
+		switch protocol {
+		case "SASL_PLAINTEXT", "SASL_SSL":
+			return address, protocol, nil
+		case "PLAINTEXT", "SSL":
+		default:
+			err = fmt.Errorf("a broker does not describe the protocol of its listener %q", name)
+		}
+	}
+	return "", "", err
 }
 
 // login checks a password with the brokers, and returns the user, whom the caller must release. principal is whose
@@ -172,6 +194,10 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	closed := b.mu.closed
 	b.mu.users[u.key] = shared
 	shared.refs++
+	if shared == u {
+		u.usage = cmp.Or(b.mu.usages[who.User], u.usage)
+		b.mu.usages[who.User] = u.usage
+	}
 	b.mu.Unlock()
 	if shared != u || closed {
 		_ = u.kafka.Close() // it has sent nothing
@@ -186,7 +212,11 @@ func (b *backend) releaseLocked(u *user) {
 	}
 }
 
-type rightsKey struct{ principal, topic string }
+// rightsKey has who has asked, so that a login whose password is gone cannot live on what a later one has learned.
+type rightsKey struct {
+	asker            userKey
+	principal, topic string
+}
 
 type rights struct {
 	allowed []mq.ACLOperation
@@ -199,7 +229,7 @@ const rightsMax = 100_000
 // permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
 // remembered for checkPeriod, and for longer while the brokers do not respond.
 func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
-	key := rightsKey{principal, topic}
+	key := rightsKey{u.key, principal, topic}
 	b.mu.Lock()
 	known := b.mu.rights[key]
 	b.mu.Unlock()
@@ -229,9 +259,15 @@ func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.
 	return slices.Contains(allowed, op), nil
 }
 
-// forgetRightsLocked drops what is too old to bridge an outage.
-func (b *backend) forgetRightsLocked() {
+// forgetLocked drops the rights that are too old to bridge an outage, and the usage of users who have left and paid.
+func (b *backend) forgetLocked() {
 	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
+	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
+		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
+	})
+	for key, u := range b.mu.users {
+		b.mu.usages[key.name] = u.usage
+	}
 }
 
 // need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
@@ -263,6 +299,23 @@ func (c *Connection) needName(ctx context.Context, op mq.ACLOperation, name stri
 
 func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue) error {
 	return c.need(ctx, op, "queue", q.def.Name, q.resource)
+}
+
+// recheckLocked follows a delivery from an exclusive queue, which no broker has checked. Once in a checkPeriod it asks
+// whether the user may still read the queue, and otherwise fails the channel.
+func (k *consumer) recheckLocked() {
+	c, b := k.ch.c, k.q.b
+	if c.principal == "" || time.Since(k.checked) < checkPeriod {
+		return
+	}
+	k.checked = time.Now()
+	b.goLocked(func() {
+		if err := c.needQueue(c.ctx, mq.ACLRead, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			k.ch.failLocked(err)
+		}
+	})
 }
 
 // Brokers count what goes through topics as a user. The gateway counts the rest against the same quotas: the messages

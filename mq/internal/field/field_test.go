@@ -95,11 +95,12 @@ func TestLimits(t *testing.T) {
 	for range DepthMax - 2 {
 		v = Array(v)
 	}
-	require.NoError(t, Table{{"v", v}}.Check())
-	require.ErrorContains(t, Table{{"v", Array(v)}}.Check(), "nested more than 32 deep")
-	require.ErrorContains(t, Table{{"v", String(strings.Repeat("x", SizeMax))}}.Check(), "more than 1048576")
-	require.ErrorContains(t, Table{{Name: strings.Repeat("x", 256)}}.Check(), "256 bytes")
-	require.ErrorContains(t, (&Properties{ReplyTo: strings.Repeat("x", 256)}).Check(), "reply-to has 256 bytes")
+	_, _, err := DecodeTable(Table{{"v", v}}.Append(nil))
+	require.NoError(t, err)
+	_, _, err = DecodeTable(Table{{"v", Array(v)}}.Append(nil))
+	require.ErrorContains(t, err, "nested more than 32 deep")
+	_, _, err = DecodeTable(Table{{"v", String(strings.Repeat("x", SizeMax))}}.Append(nil))
+	require.ErrorContains(t, err, "more than 1048576")
 	for input, want := range map[string]string{
 		"\xff\xff\xff\xff":                   "more than",
 		sized("\x01vS\xff\xff\xff\xff"):      "longer than",
@@ -166,6 +167,7 @@ func TestRandomPropertiesSurviveAndNoPartOfThemDecodes(t *testing.T) {
 		require.NoError(t, err, "seed %d", seed)
 		require.Equal(t, want, got, "seed %d", seed)
 		require.True(t, json.Valid([]byte(got.Headers.String())), "seed %d", seed)
+		require.Len(t, got.Headers.Append(nil), got.Headers.Size(), "seed %d", seed)
 		for n := range encoded {
 			if _, err := DecodeProperties(encoded[:n]); err == nil {
 				t.Fatalf("seed %d: the first %d bytes decode", seed, n)

@@ -58,20 +58,9 @@ func (p *Properties) texts() [len(textFlags)]string {
 	}
 }
 
-var textFlags = [...]struct {
-	flag Flags
-	name string
-}{
-	{HasContentType, "content-type"},
-	{HasContentEncoding, "content-encoding"},
-	{HasCorrelationID, "correlation-id"},
-	{HasReplyTo, "reply-to"},
-	{HasExpiration, "expiration"},
-	{HasMessageID, "message-id"},
-	{HasType, "type"},
-	{HasUserID, "user-id"},
-	{HasAppID, "app-id"},
-	{HasClusterID, "cluster-id"},
+var textFlags = [...]Flags{
+	HasContentType, HasContentEncoding, HasCorrelationID, HasReplyTo, HasExpiration, HasMessageID,
+	HasType, HasUserID, HasAppID, HasClusterID,
 }
 
 // Present returns the properties that are present.
@@ -81,7 +70,7 @@ func (p *Properties) nonzero() Flags {
 	flags := HasHeaders.when(len(p.Headers) > 0) | HasDeliveryMode.when(p.DeliveryMode != 0) |
 		HasPriority.when(p.Priority != 0) | HasTimestamp.when(p.Timestamp != 0)
 	for i, s := range p.texts() {
-		flags |= textFlags[i].flag.when(s != "")
+		flags |= textFlags[i].when(s != "")
 	}
 	return flags
 }
@@ -93,19 +82,13 @@ func (f Flags) when(condition bool) Flags {
 	return 0
 }
 
-// Check returns an error if the properties cannot be encoded and decoded again. It is for properties that were built
-// from another protocol's headers.
-func (p *Properties) Check() error {
-	for i, s := range p.texts() {
-		if len(s) > ShortMax {
-			return fmt.Errorf("the property %s has %d bytes, more than %d", textFlags[i].name, len(s), ShortMax)
-		}
+// Size returns the number of bytes in the strings and the table.
+func (p *Properties) Size() int {
+	size := p.Headers.Size()
+	for _, s := range p.texts() {
+		size += len(s)
 	}
-	if err := p.Headers.Check(); err != nil {
-		return err
-	}
-	_, err := DecodeProperties(p.Append(nil))
-	return err
+	return size
 }
 
 // Append appends the flags and the properties that are present, as they stand at the end of a content header.

@@ -1,7 +1,6 @@
 package field
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 )
@@ -59,16 +58,16 @@ func (t Table) Canonical() Table {
 // Equal reports whether two tables have the same names with [Value.Equal] values, in any order.
 func (t Table) Equal(u Table) bool { return slices.Equal(t.Canonical(), u.Canonical()) }
 
-// Check returns an error if the table cannot be encoded and decoded again. It is for tables that were built from
-// another protocol's headers.
-func (t Table) Check() error {
+// Size returns the number of bytes that Append appends.
+func (t Table) Size() int {
+	size := 4
 	for _, e := range t {
-		if len(e.Name) > ShortMax {
-			return fmt.Errorf("the name %.40q has %d bytes, more than %d", e.Name, len(e.Name), ShortMax)
+		size += 2 + len(e.Name) + width(e.Value.kind)
+		if e.Value.kind != 0 && width(e.Value.kind) == 0 {
+			size += 4 + len(e.Value.data)
 		}
 	}
-	_, _, err := DecodeTable(t.Append(nil))
-	return err
+	return size
 }
 
 // String returns the table as an object of JSON, for people. It loses the kinds.

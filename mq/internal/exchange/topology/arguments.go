@@ -140,6 +140,7 @@ func (q *Queue) Options() (Options, *ArgumentError) {
 		DeadLetterExchange:    r.text("x-dead-letter-exchange"), DeadLetterKey: r.text("x-dead-letter-routing-key"),
 		Quorum: *cmp.Or(r.text("x-queue-type", "classic", "quorum"), new("")) == "quorum",
 	}
+	r.number("x-quorum-initial-group-size", 1, most)
 	r.text("x-queue-mode", "default", "lazy")
 	r.text("x-dead-letter-strategy", "at-most-once") // the other one would keep the dead letters that no queue takes
 	if v, ok := r.Get("x-single-active-consumer"); ok {
@@ -147,7 +148,8 @@ func (q *Queue) Options() (Options, *ArgumentError) {
 			r.fail("x-single-active-consumer", "expected a boolean, got %s", v.Kind())
 		}
 	}
-	r.forbid("it is not supported", "x-max-age", "x-stream-max-segment-size-bytes", "x-stream-filter-size-bytes", "x-message-deduplication")
+	r.forbid("it is not supported", "x-max-age", "x-stream-max-segment-size-bytes", "x-stream-filter-size-bytes", "x-message-deduplication",
+		"x-delayed-retry-type", "x-delayed-retry-min", "x-delayed-retry-max")
 	if o.DeadLetterExchange == nil {
 		r.forbid("routing_key_but_no_dlx_defined", "x-dead-letter-routing-key")
 	}
@@ -254,10 +256,14 @@ func (q *Queue) Differs(current *Queue) *Difference {
 		v, _ := q.Arguments.Get("x-queue-type")
 		return cmp.Or(v.String(), "classic")
 	}
+	var timeout *Difference // a declaration may leave it out
+	if _, ok := q.Arguments.Get(consumerTimeout); ok {
+		timeout = argumentsDiffer(q.Arguments, current.Arguments, consumerTimeout)
+	}
 	exclusive := q.Connection != "" // such a queue is never durable, whatever was asked for
 	return cmp.Or(differs("durable", q.Durable && !exclusive, current.Durable && !exclusive), differs("auto_delete", q.AutoDelete, current.AutoDelete),
 		argumentsDiffer(q.Arguments, current.Arguments, "x-expires", "x-message-ttl", "x-dead-letter-exchange", "x-dead-letter-routing-key",
 			"x-dead-letter-strategy", "x-max-length", "x-max-length-bytes", "x-max-priority", "x-overflow", "x-queue-mode",
 			"x-single-active-consumer", "x-delivery-limit"),
-		differs("x-queue-type", kind(q), kind(current)))
+		differs("x-queue-type", kind(q), kind(current)), timeout)
 }

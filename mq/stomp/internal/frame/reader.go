@@ -105,7 +105,8 @@ func (r *Reader) parseHeader(command, line string) (Header, error) {
 	case !found:
 		return Header{}, errorf("a header has no colon")
 	case r.Version == V10 && !login:
-		return Header{name, strings.TrimLeft(value, " ")}, nil // the examples of 1.0 have a space behind the colon
+		// The examples of 1.0 have a space behind the colon. Parts of the line would keep any number of them in memory.
+		return Header{strings.Clone(name), strings.Clone(strings.TrimLeft(value, " "))}, nil
 	}
 	name, nameOK := unescape(name)
 	value, valueOK := unescape(value)
