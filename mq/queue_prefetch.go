@@ -2,6 +2,7 @@ package mq
 
 import (
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -56,10 +57,23 @@ func (q *Queue) Grant(total int64) error {
 		r.mu.Lock()
 		if r.changed.Broadcast(); lowered {
 			r.routeLocked() // wakes the sessions, which end their fetches
+		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
+			r.expectLocked()
 		}
 		r.mu.Unlock()
 	}
 	return nil
+}
+
+// expectLocked makes the receiver ask every level that has no fetch in flight before it chooses among them.
+func (r *receiver) expectLocked() {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if s.fetch == nil && m.fetched == 0 && len(s.wanted) > 0 {
+				s.expecting = time.Now()
+			}
+		}
+	}
 }
 
 // creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now.
@@ -95,6 +109,9 @@ func (s *shareSession) budgetLocked() int {
 	}
 	if s.conn == nil || s.fetch != nil || s.paused || s.lazy || r.stalled || len(s.wanted)+len(s.known) == 0 || r.stopped() {
 		return 0
+	}
+	if r.q.cfg.WaitMax < 0 && r.q.granted.Load() < math.MaxInt64 && !s.polledLocked() {
+		return 0 // a fetch that outlasted the poll could take a message that nobody wants
 	}
 	ahead, limit := r.aheadLocked(), r.q.cfg.InFlightMax
 	budget, full := limit-s.inFlightLocked(), limit

@@ -202,7 +202,7 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 
 // fetchedLocked applies the result of a fetch.
 func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
-	backlog := !s.expecting.IsZero() // the fetch has not waited for messages to be sent
+	expected, backlog := s.expecting, !s.expecting.IsZero() // the fetch has not waited for messages to be sent
 	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
@@ -221,6 +221,12 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	} else if len(h.failed) == 0 && !h.withheld && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
 		if s.emptyIn = s.turn; s.r.poll.from > 0 {
 			s.r.changed.Broadcast()
+		}
+	} else if s.r.q.cfg.StrictPriorities && s.m.level > 0 { // the level is not known to be empty, so lower ones go on waiting
+		if call.cut {
+			s.expecting = time.Now()
+		} else if time.Since(expected) < expectMax {
+			s.expecting = expected
 		}
 	}
 	s.verdicts = append(s.verdicts, h.passed...)

@@ -129,6 +129,9 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 			return invalidArgument(invalid, k.q.String())
 		}
 		if !k.q.exclusive() {
+			if err := k.q.awaitOthers(ctx, sourceKey{c.user, false}); err != nil {
+				return err
+			}
 			if err := b.register(ctx, k); err != nil {
 				return errors.Join(err, b.unregister(ctx, k))
 			}
@@ -233,7 +236,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 // has ended. Otherwise the next one would get the messages out of order.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
-	until, last := q.unsettledUntil, q.consumersLocked() == 1 && !q.gone
+	until, last := q.unsettledUntilLocked(sourceKey{}), q.consumersLocked() == 1 && !q.gone
 	q.b.mu.Unlock()
 	if last && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
@@ -297,7 +300,9 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
 	}
 	err := b.touch(ctx, q)
-	if err == nil && debt > 0 && q.exclusive() {
+	if err == nil && !q.exclusive() {
+		err = q.awaitOthers(ctx, sourceKey{c.user, true})
+	} else if err == nil && debt > 0 {
 		err = retry.Sleep(ctx, debt)
 	}
 	if err != nil {

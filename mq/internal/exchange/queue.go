@@ -28,10 +28,8 @@ type queue struct {
 	gone    bool
 	broken  bool // a topic or the share group is missing, or has other settings
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
-	used time.Time
-	// unsettledUntil is when the receivers will have given back what they have fetched and no consumer wants.
-	unsettledUntil time.Time
-	limiter        limiter
+	used    time.Time
+	limiter limiter
 	// expiries are the times at which messages that this gateway has stored expire, in order.
 	expiries []time.Time
 	expiry   *time.Timer
@@ -110,11 +108,33 @@ func (q *queue) memoryLocked() *source { return q.sources[sourceKey{}] }
 // giveBackTime is a little more than a receiver takes to give back what it has fetched in vain.
 const giveBackTime = 300 * time.Millisecond
 
+// unsettledUntilLocked returns the latest source.unsettledUntil of all sources but one.
+func (q *queue) unsettledUntilLocked(except sourceKey) (until time.Time) {
+	for key, s := range q.sources {
+		if key != except && s.unsettledUntil.After(until) {
+			until = s.unsettledUntil
+		}
+	}
+	return until
+}
+
+// awaitOthers waits until the gateway's other sources have given back what they have fetched in vain, so that a source
+// does not hand out later messages first.
+func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
+	q.b.mu.Lock()
+	until := q.unsettledUntilLocked(key)
+	q.b.mu.Unlock()
+	if time.Until(until) > 0 {
+		_, err = q.count(ctx, true)
+	}
+	return err
+}
+
 // count returns the number of ready messages. With exact it waits for those that this gateway's receivers give back.
 func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	b := q.b
 	b.mu.Lock()
-	s, until := q.memoryLocked(), q.unsettledUntil
+	s, until := q.memoryLocked(), q.unsettledUntilLocked(sourceKey{})
 	if q.exclusive() {
 		defer b.mu.Unlock()
 		if s == nil {

@@ -69,6 +69,8 @@ type source struct {
 	settling    bool      // settle runs
 	active      time.Time // when it last had a consumer, a lock or a poll
 	filled      time.Time // when ready last got an item
+	// unsettledUntil is when the receiver will have given back what it has fetched in vain.
+	unsettledUntil time.Time
 
 	polling wake.Mutex
 	poll    *poll
@@ -164,7 +166,7 @@ func (s *source) receivedLocked(it *item) {
 	s.received++
 	s.held++
 	if it.number, it.deliveries = s.received, stored.Deliveries-1; o.Levels() > 1 {
-		s.q.unsettledUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
+		s.unsettledUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
 	switch {
 	case s.ended:
@@ -229,7 +231,7 @@ func (s *source) dispatchLocked() {
 	}
 	if total := s.received + int64(demand); total != s.granted {
 		if total < s.granted {
-			s.q.unsettledUntil = time.Now().Add(giveBackTime)
+			s.unsettledUntil = time.Now().Add(giveBackTime)
 		}
 		s.granted = total
 		_ = s.receiver.Grant(total) // it has Credit
@@ -457,7 +459,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 	}
 	if verdict != nil {
 		s.releasing += len(all)
-		s.q.unsettledUntil = time.Now().Add(giveBackTime)
+		s.unsettledUntil = time.Now().Add(giveBackTime)
 	}
 	c.beginSettlingLocked()
 	if s.settlements = append(s.settlements, settlement{all, verdict, c}); !s.settling {
