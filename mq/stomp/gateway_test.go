@@ -203,7 +203,9 @@ func TestGatewayThatIsCutOffLosesNothing(t *testing.T) {
 		c.do("ACK" + b)
 		s.cluster.Network.Isolate(g.host, "mq-1", "zk-1")
 		c.send("SEND|destination:a|receipt:r||d")
-		c.expect("ERROR") // and no receipt before it
+		if summary, _ := c.expect("ERROR").Get("message"); summary == "Message not confirmed" { // and no receipt
+			c.expect("ERROR", "message:connection_forced")
+		}
 		c.closed()
 		require.Error(t, g.Health())
 		require.NoError(t, g.Close())
