@@ -413,18 +413,19 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
 		missing = nil // the other brokers may not know these keys, so they are asked first
 	}
+	spare := configs.combinesWishes() // otherwise a bystander is needed, and must have its time however slow it is
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
 		defer func() { missing = nil }()
 		if len(missing) == 0 {
-			if configs, missing, err = q.missingSettings(ctx, 1); err != nil || len(missing) == 0 {
+			if configs, missing, err = q.missingSettings(ctx, 1, spare); err != nil || len(missing) == 0 {
 				return err
 			}
 		}
 		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
 			return err
 		}
-		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax); err != nil || len(missing) == 0 {
+		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax, spare); err != nil || len(missing) == 0 {
 			return err
 		}
 		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
@@ -445,12 +446,12 @@ const (
 )
 
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
-// broker up to asks times, and passes over a bystander that does not respond.
-func (q *Queue) missingSettings(ctx context.Context, asks int) (configs configsByName, missing []ConfigChange, err error) {
+// broker up to asks times. With spare it passes over a bystander that does not respond.
+func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (configs configsByName, missing []ConfigChange, err error) {
 	brokers := slices.Collect(maps.Keys(q.c.cluster.View().Brokers))
 	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
-	bystanders := q.newBystanders(ctx)
+	bystanders := q.newBystanders(ctx, spare)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
 			ctx, end := bystanders.ask(ctx, id)

@@ -464,15 +464,17 @@ const bystanderWait = 500 * time.Millisecond
 // bystanders lets a queue do without such a broker. One that is cut off from the others resigns but stays registered,
 // and the clients on their machines cannot reach it. It reads the queue's settings before it can lead again.
 type bystanders struct {
-	leaders func() []int32 // nil if they are not known
+	leaders func() []int32 // nil if they are not known, or no broker may be passed over
 	passed  atomic.Pointer[error]
 }
 
-func (q *Queue) newBystanders(ctx context.Context) *bystanders {
+func (q *Queue) newBystanders(ctx context.Context, spare bool) *bystanders {
 	var once wake.Once
 	var leaders []int32
 	return &bystanders{leaders: func() []int32 {
-		once.Do(func() { leaders = q.leaders(ctx) })
+		if spare {
+			once.Do(func() { leaders = q.leaders(ctx) })
+		}
 		return leaders
 	}}
 }

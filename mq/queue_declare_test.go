@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // lines collects text from several goroutines.
@@ -381,5 +383,62 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 		logged := slices.DeleteFunc(log.take(), func(line string) bool { return !strings.Contains(line, "given up") })
 		require.Len(t, logged, 1)
 		require.Contains(t, logged[0], "deliveries=7")
+	})
+}
+
+// farBroker is a network on which the responses from one address take farDelay.
+type farBroker struct {
+	Network
+	address string
+}
+
+const farDelay = 4 * bystanderWait
+
+func (n farBroker) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, address)
+	if err == nil && address == n.address {
+		conn = farConn{conn}
+	}
+	return conn, err
+}
+
+type farConn struct{ net.Conn }
+
+func (c farConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if err == nil {
+		time.Sleep(farDelay)
+	}
+	return n, err
+}
+
+func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	withQueuesOn(t, 2, network, func(t *queueTest) {
+		for name, leader := range map[string]int32{"near": 1, "far": 2} {
+			require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: name, Assignment: [][]int32{{leader}}}))
+			q := t.queue(QueueConfig{Name: name, Topic: name})
+			require.NoError(t, q.Declare(t.ctx))
+			require.NoError(t, q.Send(t.ctx, numbered(2)...))
+		}
+		addrs := t.cluster.Addrs()
+		c, err := Connect(t.ctx, ClientConfig{Seeds: addrs[:1], Network: farBroker{network, addrs[1]}})
+		require.NoError(t, err)
+		defer c.Close()
+		t.c = c
+		near, far := t.queue(QueueConfig{Name: "near", Topic: "near"}), t.queue(QueueConfig{Name: "far", Topic: "far"})
+		waits := func(q *Queue, spare bool) bool {
+			began := time.Now()
+			_, _, err := q.missingSettings(t.ctx, 1, spare)
+			require.NoError(t, err)
+			return time.Since(began) >= farDelay
+		}
+		require.False(t, waits(near, true))
+		require.True(t, waits(near, false), "as on Apache Kafka, or beside an earlier release")
+		require.True(t, waits(far, true))
+
+		info, err := far.Info(t.ctx)
+		require.NoError(t, err, "the brief attempt is not the last")
+		require.EqualValues(t, 2, info.Ready)
 	})
 }
