@@ -68,7 +68,8 @@ func drawScript(seed uint64, steps int) []step {
 		a.steps = append(a.steps, a.binding())
 	}
 	for len(a.steps) < steps {
-		a.steps = append(a.steps, a.step(a.IntN(len(a.consumeOn))))
+		next := a.step(a.IntN(len(a.consumeOn)))
+		a.steps = append(a.steps, next)
 	}
 	return a.steps
 }
@@ -89,6 +90,7 @@ func (a *author) queueArguments(queue string) table {
 func (a *author) step(channel int) step {
 	switch n := a.IntN(100); {
 	case n < 35 && channel == inTx: // no queue is deleted before the transaction ends
+		a.steps = append(a.steps, commit) // a requeue would race with the publications' dead letters
 		return a.publication().then(a.publication()).then(choose(a, commit, commit, rollback)).on(inTx)
 	case n < 35:
 		return a.publication().on(channel)
