@@ -23,8 +23,7 @@ const (
 )
 
 // start returns the gateway's first method. Clients choose their behaviour by product and version, so these name the
-// RabbitMQ that the gateway stands in for. With another product, Celery would raise its prefetch count in a way that
-// does not reach running consumers, and a worker that holds tasks for later would take no others.
+// RabbitMQ that the gateway stands in for. Celery, for one, decides by them whether its prefetch count is global.
 func start() *frame.Start {
 	var capabilities field.Table
 	for _, name := range []string{
