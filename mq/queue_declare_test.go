@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -386,33 +385,8 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 	})
 }
 
-// farBroker is a network on which the responses from one address take farDelay.
-type farBroker struct {
-	Network
-	address string
-}
-
-const farDelay = 4 * bystanderWait
-
-func (n farBroker) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := n.Network.DialContext(ctx, network, address)
-	if err == nil && address == n.address {
-		conn = farConn{conn}
-	}
-	return conn, err
-}
-
-type farConn struct{ net.Conn }
-
-func (c farConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if err == nil {
-		time.Sleep(farDelay)
-	}
-	return n, err
-}
-
 func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
+	const farDelay = 4 * bystanderWait // there and back
 	network := zk.NewMemoryNetwork()
 	withQueuesOn(t, 2, network, func(t *queueTest) {
 		for name, leader := range map[string]int32{"near": 1, "far": 2} {
@@ -421,8 +395,8 @@ func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
 			require.NoError(t, q.Declare(t.ctx))
 			require.NoError(t, q.Send(t.ctx, numbered(2)...))
 		}
-		addrs := t.cluster.Addrs()
-		c, err := Connect(t.ctx, ClientConfig{Seeds: addrs[:1], Network: farBroker{network, addrs[1]}})
+		network.Delay("remote", "mq-2", farDelay/2)
+		c, err := Connect(t.ctx, ClientConfig{Seeds: t.cluster.Addrs()[:1], Network: network.Host("remote")})
 		require.NoError(t, err)
 		defer c.Close()
 		t.c = c
