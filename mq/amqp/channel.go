@@ -225,6 +225,7 @@ func (ch *channel) handleClosing(m frame.Method) {
 // forget frees the number of a channel that is closed in the model.
 func (ch *channel) forget() {
 	ch.closing = true
+	ch.takeContent()
 	delete(ch.c.channels, ch.number)
 	ch.c.g.channels.Add(-1)
 }

@@ -214,6 +214,28 @@ func TestIncompleteMessagesAreBounded(t *testing.T) {
 	})
 }
 
+func TestIncompleteMessagesOfAllConnectionsAreBounded(t *testing.T) {
+	withStage(t, amqp.Config{MemoryBytesMax: 2 << 20, MessageBytesMax: 500 << 10}, func(s *stage) {
+		begin := func() *testamqp.Client {
+			c := s.connect()
+			c.Write(wire(method(1, &frame.Publish{}), header(1, 500<<10), payload(frame.TypeBody, 1, strings.Repeat("x", 64<<10))))
+			synctest.Wait()
+			return c
+		}
+		first, _, _, _ := begin(), begin(), begin(), begin()
+		s.expectClose(begin(), 506, "incomplete messages of all connections")
+		small := s.connect()
+		small.Declare("q")
+		small.Publish("", "q", strings.Repeat("x", 60<<10))
+		require.Equal(s, 1, small.Declare("q"))
+
+		first.Write(wire(method(1, &frame.Publish{})))
+		s.expectClose(first, 505, "expected content body")
+		begin()
+		require.Len(s, s.Clients(), 5)
+	})
+}
+
 func TestConfirmsPrecedeTheClose(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
 		for response, request := range map[frame.ID]part{

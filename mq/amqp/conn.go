@@ -33,17 +33,17 @@ type conn struct {
 
 	// turn is the right to call the model, and guards what follows. The reading goroutine has it except while it waits
 	// for input. That is when others can close a channel or the connection. Unlike a mutex it is fair to them.
-	turn       chan struct{}
-	reader     frame.Reader
-	channels   map[uint16]*channel
-	closing    bool // only the closing handshake is left
-	assembling int  // bytes in the channels' incomplete messages
-	blocking   blocking
+	turn     chan struct{}
+	reader   frame.Reader
+	channels map[uint16]*channel
+	closing  bool // only the closing handshake is left
+	intake   exchange.Intake
+	blocking blocking
 }
 
 func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
 	c := &conn{peer: h.peer, g: g, socket: socket, model: h.model, reader: h.reader, channels: map[uint16]*channel{}}
-	c.turn = make(chan struct{}, 1)
+	c.turn, c.intake.Front = make(chan struct{}, 1), &g.front
 	c.reader.Source, c.reader.SizeMax = c, c.frameMax
 	c.ctx, c.cancel = context.WithCancelCause(g.waiting)
 	c.out = newOutbox(socket, c.frameMax, c.model.Resume)

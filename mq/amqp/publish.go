@@ -24,7 +24,7 @@ type content struct {
 	mandatory bool
 	hasHeader bool
 	bodySize  int
-	counted   int // its part of the connection's assembling
+	counted   int // its part of the connection's intake
 }
 
 func (ch *channel) begin(m *frame.Publish) error {
@@ -97,8 +97,10 @@ func (ch *channel) takeBody(f frame.Frame) error {
 // reserve counts memory for the incomplete message.
 func (ch *channel) reserve(bytes int) error {
 	ch.content.counted += bytes
-	ch.c.assembling += bytes
-	if ch.c.assembling > assemblingBytesMax {
+	if err := ch.c.intake.Reserve(bytes); err != nil {
+		return err
+	}
+	if ch.c.intake.Bytes > assemblingBytesMax {
 		return exchange.Refuse(exchange.ResourceError, "the incomplete messages of this connection take more than %d bytes", assemblingBytesMax)
 	}
 	return nil
@@ -107,7 +109,7 @@ func (ch *channel) reserve(bytes int) error {
 // takeContent ends the assembly, and returns what it has got.
 func (ch *channel) takeContent() (taken content) {
 	taken, ch.content = ch.content, content{}
-	ch.c.assembling -= taken.counted
+	ch.c.intake.Release(taken.counted)
 	return taken
 }
 

@@ -113,8 +113,11 @@ func (c *conn) run() {
 
 // read handles frames until the connection must end. It returns the frame that has ended it, or an empty one.
 func (c *conn) read() (last *frame.Frame, _ error) {
+	intake := exchange.Intake{Front: &c.g.front}
+	c.reader.Reserve = intake.Reserve
 	for {
 		f, err := c.reader.Read()
+		intake.Release(intake.Bytes)
 		if reason := c.stopped(); reason != nil {
 			return &frame.Frame{}, reason
 		} else if err != nil {

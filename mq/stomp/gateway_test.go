@@ -135,6 +135,27 @@ func TestRightsAndQuotasOverTLS(t *testing.T) {
 	})
 }
 
+func TestIncompleteFramesOfAllConnectionsAreBounded(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, stomp.Config{MemoryBytesMax: 4 << 10, MessageBytesMax: 256 << 10}) // which leaves 1.5 MiB
+		begin := func() *client {
+			c := g.connect()
+			c.send("SEND|destination:a|content-length:262144||" + strings.Repeat("x", 128<<10))
+			synctest.Wait()
+			return c
+		}
+		first := begin()
+		for range 5 {
+			begin()
+		}
+		require.Contains(s, begin().fails("resource_error"), "MemoryBytesMax")
+		g.fill("a", "s")
+		require.NoError(s, first.conn.Close())
+		synctest.Wait()
+		begin().quiet()
+	})
+}
+
 func TestClientThatDoesNotReadGetsLittle(t *testing.T) {
 	withGateway(t, func(g *gateway) {
 		body := strings.Repeat("x", 70<<10)
@@ -219,6 +240,9 @@ func TestGatewayThatIsCutOffLosesNothing(t *testing.T) {
 }
 
 func TestReceiptsOutliveEachBroker(t *testing.T) {
+	if testing.Short() {
+		t.Skip("three nodes are slow under the race detector")
+	}
 	withStage(t, 3, func(s *stage) {
 		g := s.start(1, stomp.Config{})
 		c := g.connect()

@@ -41,8 +41,8 @@ type Config struct {
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
 	// MemoryBytesMax bounds the messages in this gateway's exclusive queues and open transactions. One connection may
-	// take a quarter. It also bounds the unconfirmed publications, and the unacknowledged deliveries, of which one
-	// connection may have half. 0: 256 MiB.
+	// take a quarter. It also bounds the incomplete messages, the unconfirmed publications, and the unacknowledged
+	// deliveries, of which one connection may have half. 0: 256 MiB.
 	MemoryBytesMax int
 }
 

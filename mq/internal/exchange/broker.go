@@ -217,6 +217,7 @@ type backend struct {
 		letters                    []*letter
 		// routing and readsLetters say that routeLetters and readLetters run.
 		routing, readsLetters bool
+		countsSlowly          bool // see noteSlowCount
 	}
 }
 

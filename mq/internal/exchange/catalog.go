@@ -304,6 +304,8 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 	}
 	if after.State == topology.Ready {
 		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}], b.mu.queues[after.ID] = after, q
+		q.closing = after.Closing
+		q.reportWithheldLocked()
 	}
 	if !q.exclusive() && q.options.DeadLetterExchange != nil && !b.mu.readsLetters {
 		b.mu.readsLetters = true
@@ -374,7 +376,7 @@ func (b *backend) create(dir, name string, z topology.Znode, mode zk.CreateMode)
 	return gateway.Ignore(err, zk.ErrNodeExists)
 }
 
-// update replaces the data of a znode whose lock the caller holds.
+// update replaces the data of a znode. The caller holds the lock of a queue or an exchange.
 func (b *backend) update(dir, name string, z topology.Znode) error {
 	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(dir, name), z.Encode(), zk.AnyVersion))
 	return err

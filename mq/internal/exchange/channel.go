@@ -37,6 +37,7 @@ type Channel struct {
 	confirms  bool
 	published uint64
 	pending   []*publication // those without an outcome, and those behind them
+	copies    map[target]int // of pending
 	tx        transaction
 }
 
@@ -72,7 +73,7 @@ type transaction struct {
 
 // Channel opens a channel.
 func (c *Connection) Channel(h Handler) *Channel {
-	ch := &Channel{c: c, h: h, consumers: map[string]*consumer{}}
+	ch := &Channel{c: c, h: h, consumers: map[string]*consumer{}, copies: map[target]int{}}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	c.channels[ch] = struct{}{}

@@ -28,7 +28,7 @@ type consumer struct {
 
 	unacked int
 	lastTag uint64    // of its latest delivery
-	checked time.Time // when the user's right to an exclusive queue was last checked
+	checked time.Time // when the gateway last checked the user's right to the queue
 }
 
 // creditLocked returns how many messages the consumer takes now.
@@ -78,7 +78,7 @@ func (k *consumer) deliverLocked(it *item) {
 	if d.Consumer = k.tag; !k.ch.h.Deliver(d) {
 		k.ch.c.paused = true
 	}
-	if it.stored == nil {
+	if it.stored == nil || k.ch.c.borrowsLogin() {
 		k.recheckLocked()
 	}
 }
@@ -129,14 +129,14 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 			return invalidArgument(invalid, k.q.String())
 		}
 		if !k.q.exclusive() {
-			if err := k.q.awaitOthers(ctx, sourceKey{c.user, false}); err != nil {
-				return err
-			}
-			if err := b.register(ctx, k); err != nil {
-				return errors.Join(err, b.unregister(ctx, k))
+			if err = b.register(ctx, k); err == nil {
+				err = k.q.awaitOthers(ctx, sourceKey{c.user, false})
 			}
 		}
-		if err := k.start(ok); err != nil {
+		if err == nil {
+			err = k.start(ok)
+		}
+		if err != nil {
 			return errors.Join(err, b.unregister(ctx, k))
 		}
 		return nil
@@ -232,11 +232,11 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	return err
 }
 
-// awaitSurplus waits until the receivers have given back what they have fetched for the queue's only consumer, which
-// has ended. Otherwise the next one would get the messages out of order.
+// awaitSurplus waits until the receivers have given back what they have fetched for the queue's only or active
+// consumer, which has ended. Otherwise the next one would get the messages out of order.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
-	until, last := q.unsettledUntilLocked(sourceKey{}), q.consumersLocked() == 1 && !q.gone
+	until, last := q.unsettledUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options.SingleActive) && !q.gone
 	q.b.mu.Unlock()
 	if last && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
@@ -275,7 +275,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 		if len(taken) == 0 {
 			return err
 		}
-		left, err := q.count(ctx, false)
+		left, err := q.left(ctx, taken[0])
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if err == nil && ch.stopped {
@@ -313,8 +313,10 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 		return taken, err
 	}
 	// A receiver of this gateway may be about to give messages back.
-	if n, err := q.count(ctx, true); n == 0 {
-		return nil, err
+	if !b.countsSlowly() {
+		if n, err := q.count(ctx, true); n == 0 {
+			return nil, err
+		}
 	}
 	return q.take(ctx, c.user, 1)
 }

@@ -58,7 +58,7 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 	c, b, vhost := ch.c, ch.c.b, ch.c.info.VirtualHost
 	x := &topology.Exchange{
 		ID: rand.Text(), VirtualHost: vhost, Name: oneLine(spec.Name), Type: spec.Type, Durable: spec.Durable,
-		AutoDelete: spec.AutoDelete, Internal: spec.Internal, Arguments: topology.Arguments{Table: spec.Arguments},
+		AutoDelete: spec.AutoDelete, Internal: spec.Internal, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
 	}
 	switch {
 	case !spec.Passive && x.Type != topology.Direct && x.Type != topology.Fanout && x.Type != topology.Topic && x.Type != topology.Headers:
@@ -209,6 +209,8 @@ func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*q
 		return nil, cmp.Or(c.needQueue(ctx, op, q), lockedByOwner(q))
 	case q.exclusive() && op == mq.ACLDelete:
 		return q, nil
+	case op == mq.ACLRead:
+		return q, c.needToTake(ctx, q)
 	}
 	return q, c.needQueue(ctx, op, q)
 }
@@ -401,14 +403,16 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 			return err
 		}
 		q, err := ch.use(ctx, name, mq.ACLDelete)
-		remove := func(*entry) (err error) {
+		remove := func(e *entry) (err error) {
 			switch messages, err = q.count(ctx, true); {
 			case err != nil:
 				return err
 			case ifUnused && q.consumers() > 0:
 				return Refuse(PreconditionFailed, "%s in use", q)
 			case ifEmpty && messages > 0:
-				return Refuse(PreconditionFailed, "%s not empty", q)
+				return q.notEmpty()
+			case ifEmpty && !q.exclusive():
+				return b.retireEmpty(ctx, q, *e.Queue)
 			}
 			return b.retire(ctx, q)
 		}
@@ -459,7 +463,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	c, vhost := ch.c, ch.c.info.VirtualHost
 	binding := &topology.Binding{
 		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
-		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments},
+		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
 	}
 	if !spec.ToExchange {
 		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
@@ -495,7 +499,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	return binding, source, mode, nil
 }
 
-// Bind adds a binding unless it exists. When it returns, every gateway routes by it.
+// Bind adds a binding, or makes one that exists the user's. When it returns, every gateway routes by it.
 func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 	b := ch.c.b
 	return ch.c.do(ctx, func(ctx context.Context) error {
@@ -506,10 +510,16 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if invalid := topology.CheckHeadersBinding(spec.Arguments); invalid != nil && source.Type == topology.Headers {
 			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
 		}
+		former, z := b.entry(topology.BindingsDir, binding.Znode()), topology.Znode{Binding: binding}
 		create := func() error {
-			return b.create(topology.BindingsDir, binding.Znode(), topology.Znode{Binding: binding}, mode)
+			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
+				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
+					return err
+				}
+			}
+			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
 		}
-		if b.entry(topology.BindingsDir, binding.Znode()) == nil {
+		if former == nil {
 			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
 		}
 		if key := topology.Key(source.VirtualHost, source.Name); err == nil && source.AutoDelete {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
@@ -22,7 +23,10 @@ func TestGatewaysAreOneBroker(t *testing.T) {
 		a, b := s.start().connect(), s.start().connect()
 		mine := a.declareAs(exchange.QueueSpec{Exclusive: true, Arguments: table("x-max-length", 2, "x-overflow", "reject-publish")})
 		a.bind("amq.topic", mine, "k.#")
-		large := strings.Repeat("x", 1200<<10)
+		large := strings.Repeat("x", 1200<<10) // it travels in parts
+		if testing.Short() {
+			large = "b"
+		}
 		require.Equal(s, []bool{true, true, false}, b.publish(messages("amq.topic", "k", "a", large, "c")...))
 		require.True(s, slices.Equal([]string{"a", large}, a.drain(mine)))
 
@@ -118,6 +122,7 @@ func TestSilentGatewayIsTakenForDead(t *testing.T) {
 
 // A node whose Kafka port is cut keeps its session in ZooKeeper, and its broker stays registered.
 func TestSickNodeStopsNoOther(t *testing.T) {
+	skipIfShort(t)
 	withStage(t, 3, func(s *stage) {
 		sick, healthy := s.start(), s.start()
 		a, b := sick.connect(), healthy.connect()
@@ -142,6 +147,16 @@ func TestSickNodeStopsNoOther(t *testing.T) {
 		b.declare("new")
 		b.send("new", "a")
 		require.Equal(s, []string{"a"}, b.drain("new"))
+
+		b.send("new", numbered(10)...)
+		began := time.Now()
+		for want := 9; want >= 0; want-- {
+			found, err := b.Get(s.ctx, "new", true, func(_ exchange.Delivery, left int) { assert.Equal(s, want, left) })
+			require.NoError(s, err)
+			require.True(s, found)
+		}
+		require.Nil(s, b.get("new", true))
+		require.Less(s, time.Since(began), 400*time.Millisecond, "no get waits for the sick broker")
 	})
 }
 
@@ -187,6 +202,9 @@ func TestClosedGatewayCountsItsDeliveries(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start()
 		c, body := g.connect(), strings.Repeat("x", 6<<20)
+		if testing.Short() {
+			body = "a"
+		}
 		c.declare("q")
 		c.send("q", body)
 		require.False(s, c.get("q", false).Redelivered)
@@ -290,7 +308,11 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 			}
 		})
 	}
-	for round := range 6 {
+	rounds := 6
+	if testing.Short() {
+		rounds = 2
+	}
+	for round := range rounds {
 		for i := range 10 {
 			x, body := sides[i%2], fmt.Sprint(round, "-", i)
 			x.sent = append(x.sent, body)
@@ -319,5 +341,5 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 		}
 		return true
 	})
-	require.Greater(s, len(finished), 30)
+	require.Greater(s, len(finished), 5*rounds)
 }

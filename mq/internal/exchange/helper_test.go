@@ -48,6 +48,13 @@ func withCluster(t *testing.T, cfg mq.ClusterConfig, fn func(s *stage)) {
 	})
 }
 
+// skipIfShort is for the tests that are slow under the race detector.
+func skipIfShort(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes, or runs for long")
+	}
+}
+
 // pass lets the bubble's time pass.
 func (s *stage) pass(d time.Duration) {
 	time.Sleep(d)

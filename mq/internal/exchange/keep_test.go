@@ -1,15 +1,19 @@
 package exchange_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 func numbered(n int) (bodies []string) {
@@ -21,6 +25,7 @@ func numbered(n int) (bodies []string) {
 
 // A deploy that changes the configuration has both kinds of gateways running.
 func TestAnyGatewayRoutesDeadLetters(t *testing.T) {
+	skipIfShort(t)
 	withStage(t, 1, func(s *stage) {
 		cfg := exchange.Config{VirtualHosts: []string{"shop"}}
 		g := s.startWith(cfg)
@@ -88,18 +93,30 @@ func TestExpiredMessagesDoNotCountForDropHead(t *testing.T) {
 
 func TestNextConsumerFindsTheOrder(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		first := s.start().connect()
-		first.declare("q")
-		bodies := numbered(20)
-		first.send("q", bodies...)
-		first.with(func() { first.full = true })
-		first.consume("q")
-		first.expect("0")
-		first.Close(s.ctx)
-		first.conn.Resume()
-		next := first.another()
-		next.consume("q")
-		next.expect(bodies...)
+		g, bodies := s.start(), numbered(20)
+		impatient, cancel := context.WithCancel(s.ctx)
+		cancel()
+		for _, q := range []string{"after", "during", "standby"} {
+			s.Log(q)
+			first, next := g.connect(), g.connect()
+			first.declare(q, "x-single-active-consumer", q == "standby")
+			first.send(q, bodies...)
+			first.with(func() { first.full = true })
+			first.consume(q)
+			if q == "standby" {
+				next.consume(q)
+			}
+			first.expect("0")
+			if q == "during" {
+				first.Close(impatient)
+			} else {
+				first.Close(s.ctx)
+			}
+			if q != "standby" {
+				next.consume(q)
+			}
+			next.expect(bodies...)
+		}
 	})
 }
 
@@ -158,5 +175,61 @@ func TestAdoptedTopicKeepsTheOrder(t *testing.T) {
 			c.send("q", body)
 		}
 		require.Equal(s, bodies, c.drain("q"))
+	})
+}
+
+func TestOversizedDeadLetterIsDropped(t *testing.T) {
+	skipIfShort(t)
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("due")
+		c.declare("q", "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "due")
+		producer, err := s.kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: 8 << 20})
+		require.NoError(s, err)
+		defer producer.Close()
+		// Its topic takes 7 MiB and 128 KiB.
+		require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "amqp.q", Value: make([]byte, 7<<20+100<<10)}))
+		c.send("q", "small")
+		c.get("q", false)
+		require.NoError(s, c.Nack(s.ctx, c.get("q", false).Tag, true, false))
+		s.pass(3 * time.Second)
+		require.Equal(s, []string{"small"}, c.drain("due"))
+		infos, err := s.kafka.Queues(s.ctx, "amqp.q")
+		require.NoError(s, err)
+		require.Zero(s, infos[0].Unfinished())
+	})
+}
+
+func TestDeletionIfEmptyTakesNoConfirmedMessage(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start()
+		deleter, publisher := g.connect(), s.start().connect()
+		deleter.declare("q")
+		publisher.send("q", "a")
+		require.Len(s, publisher.drain("q"), 1)
+		held := s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.q", Hold: true, Times: mqtest.Always})
+		require.NoError(s, publisher.Publish(s.ctx, messages("", "q", "b")[0], true))
+		held.Wait(1)
+		_, err := deleter.DeleteQueue(s.ctx, "q", false, true)
+		require.NoError(s, err)
+		held.Remove()
+		require.NoError(s, publisher.Flush(s.ctx))
+		publisher.with(func() { require.Equal(s, []bool{true, false}, publisher.outcomes) })
+
+		// A gateway has died between its two counts.
+		deleter.declare("r")
+		client, err := s.cluster.Ensemble().Connect(s.ctx)
+		require.NoError(s, err)
+		defer client.Close()
+		const path = "/amqp/queues/%2F:r"
+		data, _, err := client.Get(s.ctx, path)
+		require.NoError(s, err)
+		_, err = client.Multi(s.ctx, zk.SetOp(path, []byte(strings.Replace(string(data), `"ready"`, `"ready","closing":true`, 1)), zk.AnyVersion))
+		require.NoError(s, err)
+		s.pass(100 * time.Millisecond)
+		began := time.Now()
+		publisher.send("r", "c")
+		require.Greater(s, time.Since(began), time.Second, "the confirm waits for a sweeper")
+		require.Equal(s, []string{"c"}, deleter.drain("r"))
 	})
 }

@@ -93,7 +93,7 @@ func (b *backend) targets(ctx context.Context, l *letter, m *Message) (targets [
 	if err := b.fresh(ctx); err != nil {
 		return nil, err
 	}
-	_, routed := b.route(l.q.def.VirtualHost, m)
+	_, routed := b.route(l.q.def.VirtualHost, m, func(topology.Hop) bool { return true })
 	for _, q := range routed {
 		if slices.Contains(l.reached, q.def.ID) || topology.Cycles(m.Properties.Headers, q.def.Name) {
 			continue
@@ -142,10 +142,13 @@ func (b *backend) routeLetter(l *letter) {
 	}
 	for _, q := range targets {
 		q.put(b.ctx, put{b.own, m, func(err error) {
-			if err == nil {
+			switch {
+			case err == nil:
 				l.reached = append(l.reached, q.def.ID)
 				b.chargeLetterLocked(l.q.def.Principal, m.size-m.overhead())
-			} else if !errors.Is(err, errOverflow) && (time.Since(l.since) < spaceWait || !errors.Is(err, errMemory)) {
+			case errors.Is(err, errOversized):
+				b.warn("drops a dead letter", err, "from", l.q.def.Name, "to", q.def.Name, "bytes", len(m.Body))
+			case !errors.Is(err, errOverflow) && (time.Since(l.since) < spaceWait || !errors.Is(err, errMemory)):
 				failure = err
 			}
 			finish()

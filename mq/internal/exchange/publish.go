@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -15,6 +16,10 @@ var (
 	// errOverflow is a queue's refusal under x-overflow.
 	errOverflow = errors.New("the queue has reached its limit of length")
 	errMemory   = errors.New("an exclusive queue has reached its share of Config.MemoryBytesMax")
+	// errOversized is for a message that no gateway can write. Only a Kafka client can have put it into a queue.
+	errOversized = errors.New("the message is larger than a gateway's records can be")
+	// errDeleted is for a message that has come too late to keep its queue from a deletion with if-empty.
+	errDeleted = errors.New("the queue was deleted as empty")
 )
 
 // transitTime is the least time to live in a queue with consumers, which may take that long to get a message that no
@@ -48,11 +53,18 @@ func (m *sealed) ttlIn(q *queue) int64 {
 type publication struct {
 	*sealed
 	mandatory bool
-	targets   []*queue
+	targets   []target
 
 	number uint64 // 0 without confirms
 	left   int    // copies without an outcome
 	err    error
+}
+
+// target is a queue of a publication. lent says that the publisher may not write it, so the gateway does, with a right
+// that a binding lends.
+type target struct {
+	q    *queue
+	lent bool
 }
 
 // Publish routes a message, which it keeps. It waits only while too much is under way, or the user is over a quota.
@@ -71,7 +83,7 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	size := p.size + 8*len(targets)
+	size := p.size + 16*len(targets)
 	if !c.reserveLocked(size) {
 		return Refuse(PreconditionFailed, "the transaction exceeds the connection's share of the gateway's MemoryBytesMax")
 	}
@@ -109,37 +121,38 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	return nil
 }
 
-// route returns the queues of a client's message, to all of which its user may write.
-func (c *Connection) route(ctx context.Context, m *Message) ([]*queue, error) {
+// route returns the queues of a client's message. It routes again without the hops that it finds closed to the user.
+func (c *Connection) route(ctx context.Context, m *Message) ([]target, error) {
 	if err := c.b.fresh(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.needExchange(ctx, mq.ACLWrite, m.Exchange); err != nil {
 		return nil, err
 	}
-	x, targets := c.b.route(c.info.VirtualHost, m)
-	if x == nil {
-		return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
-	} else if x.Internal {
-		return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
-	}
-	for _, q := range targets {
-		if err := c.needQueue(ctx, mq.ACLWrite, q); err != nil {
+	for w := (way{c: c, m: m}); ; {
+		x, queues := c.b.route(c.info.VirtualHost, m, w.openLocked)
+		if x == nil {
+			return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
+		} else if x.Internal {
+			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
+		}
+		if open, err := w.check(ctx); err != nil {
 			return nil, err
+		} else if open {
+			return w.targets(ctx, queues)
 		}
 	}
-	return targets, nil
 }
 
-// route returns a message's exchange, which may be nil, and its queues.
-func (b *backend) route(vhost string, m *Message) (x *topology.Exchange, targets []*queue) {
+// route returns a message's exchange, which may be nil, and its queues. It calls open under the mutex.
+func (b *backend) route(vhost string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue) {
 	keys := append(m.visibleKeys(), m.bcc...)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: m.Exchange}]; x == nil {
 		return nil, nil
 	}
-	for _, def := range b.mu.table.Route(x, keys, m.Properties.Headers) {
+	for _, def := range b.mu.table.Route(x, keys, m.Properties.Headers, open) {
 		if q := b.mu.queues[def.ID]; q != nil {
 			targets = append(targets, q)
 		}
@@ -162,6 +175,9 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	var debt time.Duration
 	err := c.await(ctx, func() bool {
 		debt = time.Until(c.user.producedUntil)
+		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.lent}] > 0 }) {
+			return false // the user's right has changed, and two producers keep no order
+		}
 		return c.pending == 0 || c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax
 	})
 	if err == nil && debt > 0 {
@@ -188,15 +204,19 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 			ch.h.Return(p.Message)
 		}
 	}
-	for _, q := range targets {
-		if q.exclusive() {
+	for _, t := range targets {
+		if ch.copies[t]++; t.q.exclusive() || t.lent && c.user != b.own {
 			b.chargeProducedLocked(c.user, p.size-p.overhead())
 		}
 	}
 	done(nil)
 	b.mu.Unlock()
-	for _, q := range targets {
-		q.put(ctx, put{c.user, p.sealed, done})
+	for _, t := range targets {
+		writer := c.user
+		if t.lent {
+			writer = b.own
+		}
+		t.q.put(ctx, put{writer, p.sealed, done})
 	}
 	return nil
 }
@@ -208,10 +228,16 @@ func (ch *Channel) confirmLocked() {
 		p := ch.pending[0]
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
 		c.pending, c.pendingBytes, c.b.mu.pendingBytes = c.pending-1, c.pendingBytes-p.size, c.b.mu.pendingBytes-p.size
+		for _, t := range p.targets {
+			if ch.copies[t]--; ch.copies[t] == 0 {
+				delete(ch.copies, t)
+			}
+		}
 		c.changedLocked()
+		declined := errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
 		if p.err == nil {
 			c.b.br.published.Add(1)
-		} else if c.b.br.refused.Add(1); !errors.Is(p.err, errOverflow) {
+		} else if c.b.br.refused.Add(1); !declined {
 			c.b.warn("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
 		}
 		ch.tx.failed = ch.tx.failed || p.err != nil
@@ -219,7 +245,7 @@ func (ch *Channel) confirmLocked() {
 		case ch.closed:
 		case p.err != nil && AsError(p.err).Code == AccessRefused:
 			ch.failLocked(p.err)
-		case p.number == 0 && p.err != nil && !errors.Is(p.err, errOverflow) && !errors.Is(p.err, errMemory):
+		case p.number == 0 && p.err != nil && !declined && !errors.Is(p.err, errMemory):
 			ch.failLocked(p.err) // there is no other way to tell the client
 		case p.number == 0 || ch.failed:
 		case len(ch.pending) > 0 && ch.pending[0].left == 0 && ch.pending[0].err == nil && p.err == nil:
@@ -246,7 +272,8 @@ type put struct {
 
 // put appends a message to the queue. Those of one goroutine keep their order.
 func (q *queue) put(ctx context.Context, p put) {
-	b := q.b
+	b, done := q.b, p.done
+	p.done = func(err error) { q.reportLocked(done, err) }
 	b.mu.Lock()
 	switch {
 	case b.mu.closed:
@@ -265,6 +292,28 @@ func (q *queue) put(ctx context.Context, p put) {
 		defer q.store(ctx, p)
 	}
 	b.mu.Unlock()
+}
+
+// reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
+// whose count may have missed the message.
+func (q *queue) reportLocked(done func(error), err error) {
+	switch {
+	case err != nil || !q.closing:
+		done(err)
+	case q.gone:
+		done(errDeleted)
+	default:
+		q.withheld = append(q.withheld, done)
+	}
+}
+
+// reportWithheldLocked follows a change of closing or gone.
+func (q *queue) reportWithheldLocked() {
+	withheld := q.withheld
+	q.withheld = nil
+	for _, done := range withheld {
+		q.reportLocked(done, nil)
+	}
 }
 
 // keepLocked appends a message to an exclusive queue of this gateway.
@@ -325,7 +374,9 @@ func (q *queue) store(ctx context.Context, p put) {
 		}
 		p.done(err)
 	}
-	if err := p.user.producer.Send(ctx, r, done); err != nil {
+	if err := p.user.producer.Send(ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
+		done(r, errOversized)
+	} else if err != nil {
 		done(r, err)
 	}
 }

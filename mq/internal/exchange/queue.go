@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -18,7 +19,7 @@ import (
 // one in the only source that it has, in its owner's gateway.
 type queue struct {
 	b *backend
-	// def is the queue as the gateway first saw it, so its State and Consumed mean nothing.
+	// def is the queue as the gateway first saw it, so its State, Consumed and Closing mean nothing.
 	def      *topology.Queue
 	options  topology.Options
 	resource string // the topic by which ACLs name the queue
@@ -27,6 +28,9 @@ type queue struct {
 	owner   *Connection // of an exclusive queue in this gateway
 	gone    bool
 	broken  bool // a topic or the share group is missing, or has other settings
+	// closing follows the znode until the queue is gone. withheld has the outcomes that wait: see reportLocked.
+	closing  bool
+	withheld []func(error)
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used    time.Time
 	limiter limiter
@@ -77,6 +81,7 @@ func with(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
 func (q *queue) endLocked() {
 	q.gone = true
 	delete(q.b.mu.queues, q.def.ID)
+	q.reportWithheldLocked()
 	for _, s := range q.sources {
 		s.endLocked(nil)
 	}
@@ -119,9 +124,12 @@ func (q *queue) unsettledUntilLocked(except sourceKey) (until time.Time) {
 }
 
 // awaitOthers waits until the gateway's other sources have given back what they have fetched in vain, so that a source
-// does not hand out later messages first.
+// does not hand out later messages first. A source that has lost its consumers waits for itself too.
 func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
 	q.b.mu.Lock()
+	if s := q.sources[key]; s != nil && !key.polls && len(s.consumers) == 0 {
+		key = sourceKey{}
+	}
 	until := q.unsettledUntilLocked(key)
 	q.b.mu.Unlock()
 	if time.Until(until) > 0 {
@@ -172,8 +180,12 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 
 // info has the brokers count the messages of a shared queue.
 func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
-	b := q.b
-	switch infos, err := b.own.kafka.Queues(ctx, q.def.Topic); {
+	b, began := q.b, time.Now()
+	infos, err := b.own.kafka.Queues(ctx, q.def.Topic)
+	if time.Since(began) > slowCount {
+		b.noteSlowCount(q.def.Topic)
+	}
+	switch {
 	case err == nil:
 		return infos[0], nil
 	case !errors.Is(err, mq.ErrGroupIDNotFound):
@@ -182,11 +194,64 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 	b.mu.Lock()
 	q.breakLocked()
 	b.mu.Unlock()
-	err := with(b.own, q.config(), func(stored *mq.Queue) (err error) {
+	err = with(b.own, q.config(), func(stored *mq.Queue) (err error) {
 		info, err = stored.Info(ctx)
 		return err
 	})
 	return info, err
+}
+
+// slowCount is a little less than a count waits for a broker that does not respond. It asks all of them.
+const slowCount = 400 * time.Millisecond
+
+// noteSlowCount makes Get do without counts, until one in the background is fast again.
+func (b *backend) noteSlowCount(group string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.mu.countsSlowly {
+		return
+	}
+	b.mu.countsSlowly = true
+	b.goLocked(func() {
+		for slow := true; slow; {
+			began := time.Now()
+			_, _ = b.own.kafka.Queues(b.ctx, group) // only its time matters
+			slow = time.Since(began) > slowCount
+		}
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.mu.countsSlowly = false
+	})
+}
+
+func (b *backend) countsSlowly() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.countsSlowly
+}
+
+// left returns the number of ready messages after Get has taken one. While counts are slow it asks only the queue's
+// leaders, for the records behind that message and on the lower levels, which may be too many.
+func (q *queue) left(ctx context.Context, taken *item) (n int, _ error) {
+	if q.exclusive() || !q.b.countsSlowly() {
+		return q.count(ctx, false)
+	}
+	for level := range q.options.Levels() {
+		kafka, topic := q.b.own.kafka, topology.LevelTopic(q.def.Topic, level)
+		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+		if err != nil {
+			return 0, err
+		}
+		if topic == taken.stored.Topic {
+			return n + int(max(ends[taken.stored.Partition].Offset-taken.stored.Offset-1, 0)), nil
+		}
+		starts, err := kafka.ListOffsets(ctx, topic, mq.OffsetEarliest)
+		if err != nil {
+			return 0, err
+		}
+		n += int(max(ends[0].Offset-starts[0].Offset, 0))
+	}
+	return n, nil
 }
 
 // breakLocked has the sweeper provision a shared queue again.
@@ -314,6 +379,26 @@ func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) 
 	}
 	return some, nil
 }
+
+// retireEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
+// the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
+func (b *backend) retireEmpty(ctx context.Context, q *queue, def topology.Queue) error {
+	def.Closing = true
+	err, messages := b.setState(def, topology.Ready), 0
+	if err == nil {
+		err = b.announce(ctx)
+	}
+	if err == nil {
+		messages, err = q.count(ctx, true)
+	}
+	if err == nil && messages == 0 {
+		return b.retire(ctx, q)
+	}
+	def.Closing = false
+	return cmp.Or(b.setState(def, topology.Ready), err, q.notEmpty())
+}
+
+func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
 
 // retire deletes a queue. The caller holds the lock of a shared one's znode. What the brokers cannot do now is left to
 // a sweeper.

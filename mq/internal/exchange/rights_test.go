@@ -1,16 +1,20 @@
 package exchange_test
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 // withUsers runs a cluster whose second listener takes the passwords of ann, who may do all to the queues and exchanges
@@ -88,6 +92,115 @@ func TestRights(t *testing.T) {
 	})
 }
 
+func (s *stage) deny(op mq.ACLOperation, topic string) {
+	require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: "User:ann", Permission: mq.ACLDeny, Operation: op, Resource: mq.ACLTopic, Name: topic}))
+}
+
+func TestBindingLendsTheRightToWrite(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		ann, root := g.connectAs("ann", "/"), g.connectAs("root", "/")
+		ann.exchange("ann.x", "fanout")
+		root.declare("secret")
+		private := root.declareAs(exchange.QueueSpec{Exclusive: true})
+		root.bind("ann.x", "secret", "")
+		root.bind("ann.x", private, "")
+		require.Equal(s, []bool{true, true}, ann.publish(messages("ann.x", "", "a", "b")...))
+		require.Equal(s, []string{"a", "b"}, root.drain("secret"))
+		require.Equal(s, []string{"a", "b"}, root.drain(private))
+
+		// Nothing is lent by the default exchange, nor by somebody who has lost the right.
+		ann.exchange("ann.default", "direct", "alternate-exchange", "")
+		ann.exchange("ann.alternate", "direct", "alternate-exchange", "ann.x")
+		ann.exchange("ann.bound", "fanout")
+		require.NoError(s, ann.Bind(s.ctx, exchange.BindingSpec{Source: "ann.bound", Destination: "ann.x", ToExchange: true}))
+		ann.declare("ann.q")
+		ann.bind("ann.bound", "ann.q", "")
+		ann.declare("ann.levels", "x-max-priority", 1)
+		ann.bind("ann.bound", "ann.levels", "")
+		tryAll := func() {
+			for _, name := range []string{"ann.default", "ann.alternate", "ann.bound"} {
+				require.Equal(s, []bool{true}, ann.publish(&exchange.Message{
+					Exchange: name, RoutingKey: "secret", Body: []byte(name), Properties: field.Properties{Priority: 1},
+				}))
+			}
+		}
+		tryAll()
+		for _, topic := range []string{"amqp.exchange.ann.x", "amqp.ann.q", "amqp.ann.levels.priority1"} {
+			s.deny(mq.ACLWrite, topic)
+		}
+		s.pass(6 * time.Second)
+		tryAll()
+		require.Equal(s, []string{"ann.alternate", "ann.bound"}, root.drain("secret"))
+		require.Equal(s, 1, root.status("ann.q").Messages)
+		require.Equal(s, 1, root.status("ann.levels").Messages)
+
+		root.bind("ann.bound", "ann.q", "") // the last binder counts
+		require.NoError(s, s.kafka.AlterQuotas(s.ctx, mq.QuotaEntity{User: "ann"}, mq.ConfigChange{Name: "producer_byte_rate", Value: "10000"}))
+		s.pass(6 * time.Second)
+		began, body := time.Now(), strings.Repeat("x", 150_000)
+		require.Equal(s, []bool{true, true}, ann.publish(messages("ann.bound", "", body, "a")...))
+		require.Greater(s, time.Since(began), 4*time.Second, "the publisher's quota applies")
+		require.Equal(s, 3, root.status("ann.q").Messages)
+	})
+}
+
+func TestNewRightKeepsTheOrder(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		ann, root := g.connectAs("ann", "/"), g.connectAs("root", "/")
+		ann.exchange("ann.x", "fanout")
+		root.declare("q")
+		root.bind("ann.x", "q", "")
+		held := s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.q", Hold: true})
+		require.NoError(s, ann.Publish(s.ctx, messages("ann.x", "", "a")[0], false))
+		held.Wait(1)
+		require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: "User:ann", Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: "amqp.q"}))
+		s.pass(100 * time.Millisecond)
+		time.AfterFunc(time.Second, held.Remove)
+		ann.send("q", "b")
+		require.Equal(s, []string{"a", "b"}, root.drain("q"))
+	})
+}
+
+func TestGroupRightsApplyWithoutPasswords(t *testing.T) {
+	authority := testcert.New(t.TempDir())
+	secure, err := mq.TLSStores{KeyStore: authority.Issue("own", "mq-1"), TrustStore: authority.File}.Load()
+	require.NoError(t, err)
+	secure.ClientAuth = tls.RequireAndVerifyClientCert
+	for _, open := range []bool{false, true} {
+		cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener { return []mq.Listener{{Address: "mq-1:9092", TLS: secure}} }}
+		cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:CN=own,O=Example"}, AllowEveryoneIfNoACLFound: open}
+		withCluster(t, cfg, func(s *stage) {
+			grant := func(principal string, permission mq.ACLPermission, op mq.ACLOperation, resource mq.ACLResource) {
+				require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: principal, Permission: permission, Operation: op, Resource: resource, Name: "amqp.", Pattern: mq.ACLPrefixed}))
+				s.pass(6 * time.Second)
+			}
+			var gw exchange.Config
+			gw.Cluster.Kafka.TLS = secure
+			c := s.startWith(gw).connect()
+			if open {
+				c.declare("q")
+				require.Nil(s, c.get("q", true))
+				grant("User:other", mq.ACLAllow, mq.ACLAll, mq.ACLGroup)
+			} else {
+				grant("User:ANONYMOUS", mq.ACLAllow, mq.ACLAll, mq.ACLTopic)
+				c.declare("q")
+			}
+			const text = "READ on the group amqp.q"
+			s.refused(exchange.AccessRefused, text, c.Consume(s.ctx, exchange.ConsumerSpec{Queue: "q"}, func(string) {}))
+			_, err := c.Get(s.ctx, "q", true, nil)
+			s.refused(exchange.AccessRefused, text, err)
+			_, err = c.Purge(s.ctx, "q")
+			s.refused(exchange.AccessRefused, text, err)
+
+			grant("User:*", mq.ACLAllow, mq.ACLAll, mq.ACLGroup)
+			c.consume("q")
+			grant("User:ANONYMOUS", mq.ACLDeny, mq.ACLRead, mq.ACLGroup)
+			c.send("q", "a")
+			s.refused(exchange.AccessRefused, text, c.awaitFailure(func() {}))
+		})
+	}
+}
+
 func TestQuotasApplyToExclusiveQueues(t *testing.T) {
 	withUsers(t, func(s *stage, g *gateway) {
 		require.NoError(s, s.kafka.AlterQuotas(s.ctx, mq.QuotaEntity{User: "ann"},
@@ -136,7 +249,7 @@ func TestLostRightEndsConsumers(t *testing.T) {
 				root.send(name, "a")
 				ann.expect("a")
 			}
-			require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: "User:ann", Permission: mq.ACLDeny, Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "amqp." + name}))
+			s.deny(mq.ACLRead, "amqp."+name)
 			require.Equal(s, exchange.AccessRefused, ann.awaitFailure(func() { root.send(name, "b") }).Code)
 		}
 	})

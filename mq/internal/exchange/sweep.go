@@ -86,7 +86,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		}
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
 		switch {
-		case e.Queue.State != topology.Ready:
+		case e.Queue.State != topology.Ready || e.Queue.Closing:
 			if e.olderThan(graceTime) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
@@ -123,6 +123,9 @@ func (b *backend) tendQueue(ctx context.Context, key string) error {
 		def := *e.Queue
 		if def.State != topology.Ready {
 			return b.complete(ctx, &def)
+		} else if def.Closing { // its deleter has lost the lock
+			def.Closing = false
+			return b.setState(def, topology.Ready)
 		}
 		b.mu.Lock()
 		q := b.mu.queues[def.ID]

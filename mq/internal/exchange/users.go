@@ -7,14 +7,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
@@ -212,114 +210,8 @@ func (b *backend) releaseLocked(u *user) {
 	}
 }
 
-// rightsKey has who has asked, so that a login whose password is gone cannot live on what a later one has learned.
-type rightsKey struct {
-	asker            userKey
-	principal, topic string
-}
-
-type rights struct {
-	allowed []mq.ACLOperation
-	asked   time.Time
-}
-
-// rightsMax bounds the remembered rights.
-const rightsMax = 100_000
-
-// permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
-// remembered for checkPeriod, and for longer while the brokers do not respond.
-func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
-	key := rightsKey{u.key, principal, topic}
-	b.mu.Lock()
-	known := b.mu.rights[key]
-	b.mu.Unlock()
-	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
-	if permitted {
-		if timeout = time.Second; time.Since(known.asked) < checkPeriod {
-			return true, nil
-		}
-	}
-	if u != b.own {
-		principal = ""
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	allowed, err := u.kafka.AuthorizedOperations(ctx, principal, topic)
-	if permitted && errors.Is(err, context.DeadlineExceeded) {
-		allowed = known.allowed
-	} else if err != nil {
-		return false, err
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.mu.rights) >= rightsMax {
-		clear(b.mu.rights)
-	}
-	b.mu.rights[key] = rights{allowed, time.Now()}
-	return slices.Contains(allowed, op), nil
-}
-
-// forgetLocked drops the rights that are too old to bridge an outage, and the usage of users who have left and paid.
-func (b *backend) forgetLocked() {
-	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
-	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
-		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
-	})
-	for key, u := range b.mu.users {
-		b.mu.usages[key.name] = u.usage
-	}
-}
-
-// need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
-func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
-	ok, err := c.b.permits(ctx, c.user, c.principal, op, topic)
-	if err != nil || ok {
-		return err
-	}
-	access := "configure"
-	if op == mq.ACLRead || op == mq.ACLWrite {
-		access = strings.ToLower(string(op))
-	}
-	return Refuse(AccessRefused, "%s access to %s refused for user '%s': it needs %s on the topic %s",
-		access, describe(kind, name, c.info.VirtualHost), c.info.User, op, topic)
-}
-
-// needExchange is need for an exchange. The default exchange needs no right: that to the queue decides.
-func (c *Connection) needExchange(ctx context.Context, op mq.ACLOperation, name string) error {
-	if name == "" {
-		return nil
-	}
-	return c.need(ctx, op, "exchange", name, topology.ExchangeTopic(c.b.cfg.Name, c.info.VirtualHost, name))
-}
-
-// needName is need for a queue that may not exist.
-func (c *Connection) needName(ctx context.Context, op mq.ACLOperation, name string) error {
-	return c.need(ctx, op, "queue", name, topology.QueueTopic(c.b.cfg.Name, c.info.VirtualHost, name, false))
-}
-
-func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue) error {
-	return c.need(ctx, op, "queue", q.def.Name, q.resource)
-}
-
-// recheckLocked follows a delivery from an exclusive queue, which no broker has checked. Once in a checkPeriod it asks
-// whether the user may still read the queue, and otherwise fails the channel.
-func (k *consumer) recheckLocked() {
-	c, b := k.ch.c, k.q.b
-	if c.principal == "" || time.Since(k.checked) < checkPeriod {
-		return
-	}
-	k.checked = time.Now()
-	b.goLocked(func() {
-		if err := c.needQueue(c.ctx, mq.ACLRead, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			k.ch.failLocked(err)
-		}
-	})
-}
-
 // Brokers count what goes through topics as a user. The gateway counts the rest against the same quotas: the messages
-// of exclusive queues, direct replies, and dead letters.
+// of exclusive queues, direct replies, dead letters, and the copies that it writes with a binder's right.
 
 // quotaBurst is how long a user can save up unused quota, as at the brokers.
 const quotaBurst = 10 * time.Second

@@ -82,36 +82,46 @@ func (t *Table) Bindings(id string) (all []*Binding) {
 // IsSource reports whether a binding leads from an exchange to something that exists.
 func (t *Table) IsSource(x *Exchange) bool {
 	for b := range t.from[x.ID] {
-		if next, q := t.destination(b); next != nil || q != nil {
+		if h := t.hop(b); h.Exchange != nil || h.Queue != nil {
 			return true
 		}
 	}
 	return false
 }
 
-func (t *Table) destination(b *Binding) (*Exchange, *Queue) {
-	name := Name{b.VirtualHost, b.Destination}
+// Hop is a step of a message, to an exchange or to a queue.
+type Hop struct {
+	Exchange *Exchange
+	Queue    *Queue
+	// Lent says that Principal has made the way, by a binding or an alternate exchange. Nobody has made those of the
+	// default exchange.
+	Lent      bool
+	Principal string
+}
+
+// hop returns where a binding leads, which may be nowhere.
+func (t *Table) hop(b *Binding) Hop {
+	h, name := Hop{Lent: true, Principal: b.Principal}, Name{b.VirtualHost, b.Destination}
 	if x := t.Exchanges[name]; b.ToExchange && x != nil && x.ID == b.DestinationID {
-		return x, nil
+		h.Exchange = x
+	} else if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
+		h.Queue = q
 	}
-	if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
-		return nil, q
-	}
-	return nil, nil
+	return h
 }
 
 // Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
-// CC and BCC.
-func (t *Table) Route(from *Exchange, keys []string, headers field.Table) (queues []*Queue) {
+// CC and BCC. The message takes only the hops that are open.
+func (t *Table) Route(from *Exchange, keys []string, headers field.Table, open func(Hop) bool) (queues []*Queue) {
 	exchanges, matches := []*Exchange{from}, 0
-	follow := func(next *Exchange, q *Queue) {
+	follow := func(h Hop) {
 		switch {
-		case q != nil:
-			queues = append(queues, q)
-		case next == nil:
+		case h.Queue == nil && h.Exchange == nil || !open(h):
 			return
-		case !slices.Contains(exchanges, next):
-			exchanges = append(exchanges, next)
+		case h.Queue != nil:
+			queues = append(queues, h.Queue)
+		case !slices.Contains(exchanges, h.Exchange):
+			exchanges = append(exchanges, h.Exchange)
 		}
 		matches++
 	}
@@ -120,37 +130,37 @@ func (t *Table) Route(from *Exchange, keys []string, headers field.Table) (queue
 		matches = 0
 		t.match(x, keys, headers, follow)
 		if name, ok := x.Alternate(); ok && matches == 0 {
-			follow(t.Exchanges[Name{x.VirtualHost, name}], nil)
+			follow(Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true, Principal: x.Principal})
 		}
 	}
 	slices.SortFunc(queues, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
 	return slices.Compact(queues)
 }
 
-// match calls follow with the destination of each binding from x that a message matches.
-func (t *Table) match(x *Exchange, keys []string, headers field.Table, follow func(*Exchange, *Queue)) {
+// match calls follow with the hop of each binding from x that a message matches.
+func (t *Table) match(x *Exchange, keys []string, headers field.Table, follow func(Hop)) {
 	if x.Type == Fanout || x.Type == Headers {
 		for b := range t.from[x.ID] {
 			if x.Type == Fanout || matchHeaders(b.Arguments.Table, headers) {
-				follow(t.destination(b))
+				follow(t.hop(b))
 			}
 		}
 		return
 	}
 	for _, key := range keys {
 		if x.Name == "" {
-			follow(nil, t.Queues[Name{x.VirtualHost, key}])
+			follow(Hop{Queue: t.Queues[Name{x.VirtualHost, key}]})
 			continue
 		}
 		for b := range t.keyed[sourceKey{x.ID, key}] {
-			follow(t.destination(b))
+			follow(t.hop(b))
 		}
 		if x.Type != Topic {
 			continue
 		}
 		for b := range t.patterns[x.ID] {
 			if matchTopic(b.Key, key) {
-				follow(t.destination(b))
+				follow(t.hop(b))
 			}
 		}
 	}

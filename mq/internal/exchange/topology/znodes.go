@@ -84,6 +84,8 @@ type Exchange struct {
 	Arguments   Arguments `json:"arguments,omitzero"`
 	// Bound says that an auto-delete exchange has been the source of a binding.
 	Bound bool `json:"bound,omitempty"`
+	// Principal has declared the exchange, and lends its right to write the alternate one. Empty: the gateways' own.
+	Principal string `json:"principal,omitempty"`
 }
 
 // State is the stage of a queue's life. Clients see only queues that are Ready.
@@ -117,6 +119,8 @@ type Queue struct {
 	Principal string `json:"principal,omitempty"`
 	// Consumed says that the queue has had a consumer since its x-expires last began to count.
 	Consumed bool `json:"consumed,omitempty"`
+	// Closing says that a deletion with if-empty counts the messages. Meanwhile gateways confirm none.
+	Closing bool `json:"closing,omitempty"`
 }
 
 // Binding leads from an exchange to a queue or an exchange. It counts while both ids exist.
@@ -129,6 +133,8 @@ type Binding struct {
 	ToExchange    bool      `json:"toExchange,omitempty"`
 	Key           string    `json:"key"`
 	Arguments     Arguments `json:"arguments,omitzero"`
+	// Principal has last made the binding, and lends its right to write the destination. Empty: the gateways' own.
+	Principal string `json:"principal,omitempty"`
 }
 
 // Consumer is a consumer of a queue that is not exclusive.

@@ -28,6 +28,8 @@ type Reader struct {
 	Source       *bufio.Reader
 	Version      Version
 	BodyBytesMax int
+	// Reserve, unless it is nil, is called before a body grows by some bytes. Read fails with its error.
+	Reserve func(bytes int) error
 }
 
 // Read skips heartbeats and returns the next frame, which the caller owns. The error is an *Error or that of the
@@ -133,7 +135,11 @@ func (r *Reader) readBody(f *Frame) error {
 	}
 	for len(f.Body) < int(size) { // memory follows the bytes that have come, not the announcement
 		from := len(f.Body)
-		f.Body = append(f.Body, make([]byte, min(int(size)-from, max(from, 64<<10)))...)
+		more := min(int(size)-from, max(from, 64<<10))
+		if err := r.reserve(more); err != nil {
+			return err
+		}
+		f.Body = append(f.Body, make([]byte, more)...)
 		if _, err := io.ReadFull(r.Source, f.Body[from:]); err != nil {
 			return err
 		}
@@ -154,10 +160,20 @@ func (r *Reader) readToNUL(f *Frame) error {
 		if len(f.Body)+len(part) > r.BodyBytesMax {
 			return r.tooLarge()
 		}
+		if err := r.reserve(len(part)); err != nil {
+			return err
+		}
 		if f.Body = append(f.Body, part...); !errors.Is(err, bufio.ErrBufferFull) {
 			return err
 		}
 	}
+}
+
+func (r *Reader) reserve(bytes int) error {
+	if r.Reserve == nil {
+		return nil
+	}
+	return r.Reserve(bytes)
 }
 
 func (r *Reader) tooLarge() error { return errorf("the body has more than %d bytes", r.BodyBytesMax) }
