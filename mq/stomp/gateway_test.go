@@ -168,6 +168,7 @@ func TestClientThatDoesNotReadGetsLittle(t *testing.T) {
 		sender := g.connect()
 		for range 12 {
 			sender.do("SEND|destination:a||" + body)
+			time.Sleep(100 * time.Millisecond) // in a burst, the other client may take all before the slow one's writer runs
 		}
 		for range 10 { // the slow one has one in its write, and one behind that
 			c.message(body)
