@@ -19,10 +19,11 @@
 //
 // # Connections
 //
-// A client logs in by PLAIN or AMQPLAIN, within 10 s and in frames of at most 8 KiB. It may then choose frames of 4 KiB
-// to 128 KiB. A message's properties must fit into one frame, and tables may be nested 32 deep. The gateway
-// acknowledges connection.update-secret, and keeps the password of the login. It gives its product as RabbitMQ 4.2.0,
-// since clients choose their behaviour by that.
+// A client logs in by PLAIN or AMQPLAIN, within 10 s and in frames of at most 8 KiB. ANONYMOUS, which stands for the
+// user guest, passes only where any password does. The client may then choose frames of 4 KiB to 128 KiB. A message's
+// properties must fit into one frame, and tables may be nested 32 deep. The gateway acknowledges
+// connection.update-secret, and keeps the password of the login. It gives its product as RabbitMQ 4.2.0, since clients
+// choose their behaviour by that.
 //
 // The gateway handles the methods of a connection in order, those of different channels too. When the cluster takes no
 // more publications it stops reading, and sends connection.blocked after a second. It disconnects a client that is

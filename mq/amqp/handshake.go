@@ -39,7 +39,7 @@ func start() *frame.Start {
 		{Name: "information", Value: field.String("vivarium, in place of RabbitMQ")},
 		{Name: "version", Value: field.String("4.2.0")},
 	}
-	return &frame.Start{Minor: 9, Properties: properties.Append(nil), Mechanisms: "PLAIN AMQPLAIN", Locales: "en_US"}
+	return &frame.Start{Minor: 9, Properties: properties.Append(nil), Mechanisms: "PLAIN AMQPLAIN ANONYMOUS", Locales: "en_US"}
 }
 
 // A peer is what the handshake has found out about a client.
@@ -177,6 +177,8 @@ func parseLogin(mechanism, response string) (exchange.Credentials, error) {
 		if password, hasPassword := lookUp(t, "PASSWORD").Text(); hasUser && hasPassword {
 			return exchange.Credentials{User: user, Password: password}, nil
 		}
+	case "ANONYMOUS": // brokers that take passwords refuse an empty one
+		return exchange.Credentials{User: "guest"}, nil
 	default:
 		return exchange.Credentials{}, exchange.Refuse(exchange.CommandInvalid, "unknown authentication mechanism '%s'", mechanism)
 	}

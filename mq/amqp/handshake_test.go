@@ -59,7 +59,7 @@ func TestNegotiation(t *testing.T) {
 		require.NoError(s, err)
 		require.Contains(s, properties.String(), `"publisher_confirms":true`)
 		require.Contains(s, properties.String(), `"product":"RabbitMQ"`, "Celery's prefetch depends on it")
-		require.Equal(s, "PLAIN AMQPLAIN", start.Mechanisms)
+		require.Equal(s, "PLAIN AMQPLAIN ANONYMOUS", start.Mechanisms)
 		login := &frame.StartOK{
 			Properties: field.Table{{Name: "connection_name", Value: field.String("till")}}.Append(nil),
 			Mechanism:  "AMQPLAIN",
@@ -80,6 +80,9 @@ func TestNegotiation(t *testing.T) {
 		s.expectClose(c, 530, "has reached the negotiated channel_max (2)")
 		require.Zero(s, s.metric("channels"))
 		require.Empty(s, s.Clients())
+
+		require.Nil(s, s.raw().Open(&frame.StartOK{Mechanism: "ANONYMOUS"}, "shop"))
+		require.Equal(s, "guest", s.Clients()[0].User)
 	})
 }
 

@@ -41,6 +41,8 @@ func (k *consumer) creditLocked() int {
 	switch {
 	case c.paused || k.q.options.SingleActive && !k.activeLocked():
 		return 0
+	case ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
+		return 0
 	case k.noAck:
 		return window
 	case k.s.receiver != nil && c.fullLocked():
@@ -160,6 +162,7 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 		return inExclusiveUse(q)
 	}
 	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
+	q.counted = 0
 	ok(k.tag)
 	k.s.dispatchLocked()
 	return nil

@@ -297,7 +297,7 @@ func (q *queue) put(ctx context.Context, p put) {
 // reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
 // whose count may have missed the message.
 func (q *queue) reportLocked(done func(error), err error) {
-	switch {
+	switch q.counted = 0; {
 	case err != nil || !q.closing:
 		done(err)
 	case q.gone:

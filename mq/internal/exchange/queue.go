@@ -31,6 +31,9 @@ type queue struct {
 	// closing follows the znode until the queue is gone. withheld has the outcomes that wait: see reportLocked.
 	closing  bool
 	withheld []func(error)
+	// counted is what Get has left, as of countedAt. It is 0 or less if that is unknown.
+	counted   int
+	countedAt time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used    time.Time
 	limiter limiter
@@ -230,12 +233,35 @@ func (b *backend) countsSlowly() bool {
 	return b.mu.countsSlowly
 }
 
-// left returns the number of ready messages after Get has taken one. While counts are slow it asks only the queue's
-// leaders, for the records behind that message and on the lower levels, which may be too many.
-func (q *queue) left(ctx context.Context, taken *item) (n int, _ error) {
-	if q.exclusive() || !q.b.countsSlowly() {
+// A run of gets counts a long queue only once in a while, unless this gateway changes it otherwise.
+const longQueue, countLasts = 100, 100 * time.Millisecond
+
+// left returns the number of ready messages after Get has taken one.
+func (q *queue) left(ctx context.Context, taken *item) (n int, err error) {
+	b := q.b
+	if q.exclusive() {
 		return q.count(ctx, false)
 	}
+	b.mu.Lock()
+	q.counted--
+	n, slow := q.counted, b.mu.countsSlowly
+	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
+	b.mu.Unlock()
+	if known {
+		return n, nil
+	} else if slow {
+		return q.estimate(ctx, taken)
+	}
+	n, err = q.count(ctx, false)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	q.counted, q.countedAt = n, time.Now()
+	return n, err
+}
+
+// estimate asks only the queue's leaders, for the records behind a message and on the lower levels. Some of those may
+// not be ready.
+func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 	for level := range q.options.Levels() {
 		kafka, topic := q.b.own.kafka, topology.LevelTopic(q.def.Topic, level)
 		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)

@@ -44,7 +44,7 @@ func TestRights(t *testing.T) {
 	withUsers(t, func(s *stage, g *gateway) {
 		const denied = exchange.AccessRefused
 		ann, root := g.connectAs("ann", "/"), g.connectAs("root", "/")
-		for _, who := range []exchange.Credentials{{User: "ann", Password: "wrong"}, {User: "guest", Password: "guest"}, {}} {
+		for _, who := range []exchange.Credentials{{User: "ann", Password: "wrong"}, {User: "guest", Password: "guest"}, {User: "ann"}, {}} {
 			_, err := g.Login(s.ctx, who)
 			s.refused(denied, "Login was refused", err)
 		}

@@ -458,7 +458,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		return
 	}
 	if verdict != nil {
-		s.releasing += len(all)
+		s.releasing, s.q.counted = s.releasing+len(all), 0
 		s.unsettledUntil = time.Now().Add(giveBackTime)
 	}
 	c.beginSettlingLocked()

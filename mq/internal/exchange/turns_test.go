@@ -5,9 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
@@ -66,5 +69,46 @@ func TestSlowConsumerServesTheQueueOnAFarBroker(t *testing.T) {
 		s.pass(time.Second)
 		require.NoError(s, c.Channel.Cancel(s.ctx, far))
 		require.Positive(s, c.work(2, time.Second)["near"])
+	})
+}
+
+func TestFullChannelHoldsBackConsumersWithoutAcknowledgements(t *testing.T) {
+	bothKinds(t, func(s *stage, c kind) {
+		c.Qos(1, true)
+		c.declare("a")
+		c.declare("b")
+		c.consume("a")
+		c.send("a", "held")
+		held := c.expect("held")[0]
+		c.consumeAs(exchange.ConsumerSpec{Queue: "b", NoAck: true})
+		c.send("b", "1", "2")
+		c.expectNothing()
+		require.NoError(s, c.Ack(s.ctx, held.Tag, false))
+		c.expect("1", "2")
+	})
+}
+
+func TestRunOfGetsCountsRarely(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q")
+		c.send("q", numbered(120)...)
+		get := func(want int) (tag uint64) {
+			_, err := c.Get(s.ctx, "q", false, func(d exchange.Delivery, left int) {
+				assert.Equal(s, want, left)
+				tag = d.Tag
+			})
+			require.NoError(s, err)
+			return tag
+		}
+		get(119)
+		counts := s.cluster.Inject(kmsg.DescribeShareGroupOffsets, mqtest.Fault{Delay: time.Millisecond, Times: mqtest.Always})
+		get(118)
+		tag := get(117)
+		require.Zero(s, counts.Hits())
+		require.NoError(s, c.Nack(s.ctx, tag, false, true))
+		get(117)
+		c.send("q", "more")
+		get(117)
 	})
 }
