@@ -200,7 +200,7 @@ func TestShutdownAwaitsAcknowledgements(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, stomp.Config{})
 		g.fill("a", "abc")
-		c, stranger := g.connect(), g.dial()
+		c, newcomer := g.connect(), g.dial()
 		c.do("SUBSCRIBE|id:1|destination:a|ack:client|prefetch-count:2||")
 		a, _ := c.message("a"), c.message("b")
 		ended := make(chan error, 1)
@@ -209,7 +209,7 @@ func TestShutdownAwaitsAcknowledgements(t *testing.T) {
 		require.ErrorIs(t, g.Health(), mq.ErrClosed)
 		c.do("ACK" + a)
 		c.fails("connection_forced")
-		stranger.closed()
+		newcomer.closed()
 		require.NoError(t, <-ended)
 		s.start(2, stomp.Config{}).holds("a", "bc")
 	})
