@@ -103,6 +103,8 @@ func AsError(err error) *Error {
 		return e
 	}
 	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		return Refuse(NotImplemented, "a broker is of an earlier release than the gateway needs, or is Apache Kafka: %v", err)
 	case gateway.Ignore(err, mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrClusterAuthorizationFailed) == nil:
 		return Refuse(AccessRefused, "%v", err)
 	case gateway.Ignore(err, mq.ErrPolicyViolation, mq.ErrMessageTooLarge, mq.ErrInvalidConfig, mq.ErrInvalidTopicException) == nil:
