@@ -289,6 +289,7 @@ func (p *partition) claim() bool {
 	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
 	// the end of the log, and skip records for good.
 	p.s.catchUp(p.s.ctx, p.group)
+	p.awaitHandOver()
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
 	var trouble retry.Lasting
 	for p.alive() {

@@ -2,6 +2,7 @@ package queues
 
 import (
 	"context"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
@@ -45,8 +46,18 @@ func (p *partition) retire() (change int64) {
 	return p.mu.core.Retire()
 }
 
-// handOver retires a partition whose leadership has moved. The next leader claims the state only when a member has
-// found it, so this usually comes first. Otherwise the store refuses it.
+// awaitHandOver delays a claim that would make suspects, by 100 ms at most. The last leader learns of the election no
+// sooner than this one, and the claim would fence its handOver.
+func (p *partition) awaitHandOver() {
+	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
+	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
+		if p.epoch == 0 || p.s.callOnce(p.s.ctx, read).State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+// handOver retires a partition whose leadership has moved. The store refuses that after the next leader's claim.
 func (p *partition) handOver() {
 	ctx, cancel := context.WithTimeout(p.s.ctx, requestTimeout)
 	defer cancel()
