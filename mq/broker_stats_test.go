@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -53,6 +54,7 @@ func TestBrokerHealth(t *testing.T) {
 func TestBrokerStats(t *testing.T) {
 	withClient(t, ClusterConfig{Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1, Replicas: 3, Configs: map[string]string{"max.message.bytes": "200"}}))
+		synctest.Wait() // or the leader may not know the topic yet, and counts one more request
 		// Its fetch reads the log again after each append, and answers once.
 		k, err := client.NewConsumer(ConsumerConfig{Topics: []string{"t"}, FetchBytesMin: 1 << 20})
 		require.NoError(t, err)
