@@ -4,7 +4,7 @@
 //
 // # Destinations
 //
-//	/queue/NAME          a durable queue, which the first SEND or SUBSCRIBE declares; so is a NAME without a slash in front
+//	/queue/NAME          a durable queue, which the first SEND or SUBSCRIBE declares; so is a NAME with no leading slash
 //	/amq/queue/NAME      a queue that somebody else declares; a SEND to a missing one is dropped
 //	/topic/KEY           the exchange amq.topic; in a SUBSCRIBE, * stands for one word of a key and # for any number
 //	/exchange/NAME[/KEY] any exchange
