@@ -18,6 +18,8 @@ main() {
   done
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
+  # With -trimpath staticcheck's cache answers for every checkout alike, and its findings have the paths of the first.
+  export STATICCHECK_CACHE=$work/staticcheck
   go build -C .ci/tools -o "$work/report" ./report || exit
   for part; do
     printf '\n== %s (%ds)\n' "$part" $SECONDS
