@@ -284,6 +284,7 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 	}
 	c.durable, c.reader.SizeMax = state.Expiry > 0, c.b.packetBytesMax
 	c.mu.s, c.mu.expiry, c.mu.will, c.mu.saved = s, state.Expiry, state.Will, time.Now()
+	s.RetainedHeld = !c.b.retained.loaded.Load()
 	f.joinLocked(c, s.Subscriptions(), from)
 	c.flushLocked()
 	return nil

@@ -38,9 +38,12 @@
 //
 // # Limits
 //
-// The topics' retention bounds how far a subscriber can be behind. A gateway begins to serve only when every partition
-// of its topics has a leader. Adding partitions breaks the order once. A retained message that is published during a
-// SUBSCRIBE may arrive both as retained and as new.
+// The topics' retention bounds how far a subscriber can be behind. Adding partitions breaks the order once. A retained
+// message that is published during a SUBSCRIBE may arrive both as retained and as new.
+//
+// A gateway that starts waits 5 s for a partition without a leader, and then serves without it. Publications to that
+// partition, and its messages, wait until it has one. So do the retained messages, if it is theirs. Meanwhile that
+// gateway disconnects a client that asks for a shared subscription which no session has yet.
 //
 // Brokers recognize a repeated publication of QoS 2 for producer.id.expiration.ms, a day by default. That matters only
 // if a client's connection or gateway failed during the write, and the client returns later than that. The publication

@@ -3,8 +3,10 @@ package mqtt
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -39,6 +41,7 @@ type feed struct {
 	b           *backend
 	logs        map[string]string // by topic
 	origin      session.Offsets   // where the logs ended when a gateway first read them
+	leaderless  session.Epochs    // of the partitions without a leader at the start, where the tail begins at offset 0
 	ends        ends
 	subscribed  chan struct{} // capacity 1: a subscription has been added
 	queuedBytes atomic.Int64
@@ -71,17 +74,20 @@ type place struct {
 	match  session.Delivery
 }
 
-func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, error) {
-	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, subscribed: make(chan struct{}, 1)}
+func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline time.Time) (*feed, error) {
+	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
 	f.ends.b, f.ends.logs = b, f.logs
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
-		listed, err := b.kafka.ListStableOffsets(ctx, info.Name, mq.OffsetLatest)
+		log := logName(info)
+		list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
+		if leaderless != nil {
+			f.leaderless[log], err = leaderless, b.checkNewRoute(ctx, info.Name)
+		}
 		if err != nil {
 			return nil, err
 		}
-		log := logName(info)
-		f.logs[info.Name], f.mu.tail.next[log] = log, offsetList(listed)
+		f.logs[info.Name], f.mu.tail.next[log] = log, list
 		origin, err := b.agreeOnOrigin(ctx, info.Name, session.Offsets{log: f.mu.tail.next[log]})
 		if err != nil {
 			return nil, err
@@ -90,6 +96,18 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo) (*feed, e
 	}
 	b.wg.Go(f.follow)
 	return f, nil
+}
+
+// checkNewRoute returns an error if stored sessions would get a topic's history, because its ends are not known when
+// they are to become its origin.
+func (b *backend) checkNewRoute(ctx context.Context, topic string) error {
+	if _, err := b.store.Do(ctx, zk.ExistsOp(b.store.Path(routesDir, topic))); !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	if sessions, err := b.store.Count(ctx, sessionsDir); err != nil || sessions == 0 {
+		return err
+	}
+	return fmt.Errorf("a partition of topic %s has no leader, and a new route needs its end for the stored sessions", topic)
 }
 
 // agreeOnOrigin stores a topic's ends unless a gateway has done so before, and returns what is stored. That is where
@@ -217,7 +235,7 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 	at := session.Position{Log: log, Partition: r.Partition, Offset: r.Offset}
 	for _, subscribers := range f.mu.filters.Matching(name) {
 		for c, sub := range subscribers {
-			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || sub.From.Covers(at) {
+			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || sub.From.Covers(at) || sub.Epochs.Covers(at, r.LeaderEpoch) {
 				continue
 			}
 			if m == nil {
@@ -240,7 +258,10 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 	for _, c := range f.mu.matched {
 		d := c.place.match
 		c.place.match = session.Delivery{}
-		if (d.QoS > 0 || !c.place.absent.Covers(at)) && !c.offer(d, bytesMax) {
+		if d.QoS == 0 && (c.place.absent.Covers(at) || f.leaderless.Covers(at, r.LeaderEpoch)) {
+			continue
+		}
+		if !c.offer(d, bytesMax) {
 			f.b.g.counts.fellBehind.Add(1)
 			f.moveLocked(c, nil)
 		}
@@ -329,8 +350,19 @@ func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 }
 
 // start returns where a subscription that is made now begins: at the ends of the logs, which the tail may not have
-// reached. The caller must not change the result.
-func (f *feed) start() session.Offsets { return f.startAt(f.ends.find()) }
+// reached. The epochs are nil unless they must stand in for an end that the gateway may never have known. The caller
+// must not change the results.
+func (f *feed) start() (session.Offsets, session.Epochs) {
+	found := f.ends.find()
+	for log, partitions := range f.leaderless {
+		for p := range partitions {
+			if endIn(found, log, p) == math.MaxInt64 {
+				return f.startAt(found), f.leaderless
+			}
+		}
+	}
+	return f.startAt(found), nil
+}
 
 // startAt is start for a caller that has just found the ends.
 func (f *feed) startAt(found session.Offsets) session.Offsets {

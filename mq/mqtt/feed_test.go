@@ -2,6 +2,7 @@ package mqtt_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -148,5 +149,79 @@ func TestManyStuckMembersDoNotStopAnother(t *testing.T) {
 		for range len(jobs) / 2 {
 			quick.receive("t", "job")
 		}
+	})
+}
+
+func TestGatewayStartsBesideLeaderlessPartition(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: "mqtt.messages", Assignment: [][]int32{{1}, {3}}}))
+		require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: "sick", Assignment: [][]int32{{3}}}))
+		spec := mq.TopicSpec{Name: "mqtt.retained", Assignment: [][]int32{{3}}, Configs: map[string]string{"cleanup.policy": "compact"}}
+		require.NoError(s, s.kafka.CreateTopic(s.ctx, spec))
+		const well, sick = "a", "sick"
+		require.Zero(s, mq.DefaultPartitioner(&mq.Record{Key: []byte(well)}, 2, 0))
+		cfg := mqtt.Config{Routes: []mqtt.Route{{Filter: sick, Topic: "sick"}}}
+		g := s.start(1, cfg)
+		old, publisher := g.connect(durable("old")), g.connect(clean("p"))
+		publisher.publishWith(&packet.Publish{Topic: "state", Payload: []byte("kept"), QoS: 1, Retain: true})
+		publisher.publish(sick, "history", 1)
+		old.subscribe(sick, 1)
+		old.disconnect()
+		publisher.publish(sick, "not kept", 0)
+		publisher.publish(sick, "missed", 1)
+		require.NoError(s, g.Shutdown(s.ctx))
+		s.cluster.Stop(3)
+
+		g = s.start(1, cfg)
+		old, publisher = g.connect(durable("old")), g.connect(clean("p"))
+		require.ErrorContains(s, g.Health(), "has no leader")
+		present, absent, late := g.connect(clean("present")), g.connect(durable("absent")), g.connect(clean("late"))
+		late.subscribe("state", 1)
+		for _, c := range []*client{present, absent, late} {
+			c.subscribe(well, 1)
+		}
+		present.subscribe(sick, 1)
+		absent.subscribe(sick, 1)
+		absent.disconnect()
+		publisher.publish(well, "served", 1)
+		present.receive(well, "served")
+		late.receive(well, "served")
+		member := g.connect(clean("member"))
+		member.send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "$share/g/sick", QoS: 1}}})
+		member.closed(packet.ServerBusy)
+		publisher.send(&packet.Publish{Topic: sick, Payload: []byte("waited"), QoS: 1, ID: 9})
+
+		s.cluster.Restart(3)
+		expect[*packet.Puback](publisher)
+		old.receive(sick, "missed")
+		old.receive(sick, "waited")
+		present.receive(sick, "waited")
+		require.True(s, late.receive("state", "kept").Retain)
+		absent = s.start(2, cfg).connect(durable("absent"))
+		got := []string{string(expect[*packet.Publish](absent).Payload), string(expect[*packet.Publish](absent).Payload)}
+		require.ElementsMatch(s, []string{"served", "waited"}, got)
+		s.eventually("the gateway is healthy", func() bool { return g.Health() == nil })
+		require.EqualValues(s, 1, g.connect(clean("member")).subscribe("$share/g/sick", 1))
+	})
+}
+
+// Stored sessions begin at the end of a newly routed topic, so only they make a gateway wait for that end.
+func TestNewRouteToLeaderlessPartition(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		for _, topic := range []string{"first", "second"} {
+			require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: topic, Assignment: [][]int32{{3}}}))
+			s.cluster.Produce(topic, "history")
+		}
+		s.cluster.Stop(3)
+		c := s.start(1, mqtt.Config{Routes: []mqtt.Route{{Filter: "t", Topic: "first"}}}).connect(durable("c"))
+		c.subscribe("#", 1)
+		g := s.start(2, mqtt.Config{Routes: []mqtt.Route{{Filter: "t", Topic: "second"}}})
+		s.eventually("the gateway says why it waits", func() bool { return strings.Contains(fmt.Sprint(g.Health()), "new route") })
+		s.cluster.Restart(3)
+		s.eventually("the gateway serves", func() bool { return g.Health() == nil })
+		s.cluster.Produce("first", "new")
+		c.receive("first", "new")
+		c.disconnect()
+		g.connect(durable("c")).quiet(2 * time.Second)
 	})
 }

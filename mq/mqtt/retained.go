@@ -5,13 +5,17 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
@@ -20,9 +24,10 @@ import (
 // A record's key is its MQTT topic. A message that expires has a key of its own instead, the topic with a NUL and a
 // random text, so that the tombstone which ends it cannot delete a later message.
 type retained struct {
-	b    *backend
-	log  string
-	ends ends
+	b      *backend
+	log    string
+	ends   ends
+	loaded atomic.Bool // the copy has what the topic had at the start
 
 	mu struct {
 		sync.RWMutex
@@ -35,12 +40,13 @@ type retained struct {
 	}
 }
 
-// loadRetained starts the copy, and waits until it is complete. ctx bounds only the first request.
-func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo) (*retained, error) {
+// loadRetained starts the copy, and waits until it is complete, unless the topic has no leader at the deadline. ctx
+// bounds only the first request.
+func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline time.Time) (*retained, error) {
 	t := &retained{b: b, log: logName(info)}
 	t.ends.b, t.ends.logs = b, map[string]string{info.Name: t.log}
 	t.mu.expiring, t.mu.replaced = map[string]string{}, map[string]bool{}
-	listed, err := b.kafka.ListStableOffsets(ctx, info.Name, mq.OffsetLatest)
+	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
 	if err != nil {
 		return nil, err
 	}
@@ -59,10 +65,35 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo) (*retained
 			t.mu.Unlock()
 		}
 	})
-	if !t.await(b.ctx, listed[0].Offset, stepTimeout) {
+	if leaderless != nil {
+		b.wg.Go(t.loadLate)
+		return t, nil
+	}
+	if !t.await(b.ctx, list[0], stepTimeout) {
 		return nil, errors.Join(fmt.Errorf("topic %s yields no records", info.Name), context.Cause(b.ctx))
 	}
+	t.loaded.Store(true)
 	return t, nil
+}
+
+// loadLate waits until the topic has a leader and the copy is complete. Then the subscriptions that were made meanwhile
+// get their retained messages.
+func (t *retained) loadLate() {
+	for ctx := t.b.ctx; !t.loaded.Load(); {
+		if retry.Sleep(ctx, gateway.Backoff.Max) != nil {
+			return
+		}
+		listed, err := t.b.kafka.ListStableOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest) // watchTopics reports errors
+		t.loaded.Store(err == nil && t.await(ctx, listed[0].Offset, stepTimeout))
+	}
+	for _, c := range t.b.conns() {
+		c.mu.Lock()
+		if s := c.mu.s; s != nil {
+			s.RetainedHeld = false
+			c.flushLocked()
+		}
+		c.mu.Unlock()
+	}
 }
 
 // retainedSize estimates the memory for a message and the levels of its topic.
@@ -152,8 +183,11 @@ func (t *retained) await(ctx context.Context, end int64, patience time.Duration)
 }
 
 // sync waits until the copy has what was retained before the call, and returns the offset that it has reached. If the
-// topic does not respond, an older copy serves clients better than none.
+// topic does not respond, an older copy serves clients better than none. Without a copy it returns the highest offset.
 func (t *retained) sync(ctx context.Context) int64 {
+	if !t.loaded.Load() {
+		return math.MaxInt64
+	}
 	t.await(ctx, t.ends.find().At(t.log, 0), endsTimeout)
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -113,7 +113,11 @@ func (b *backend) createShare(ctx context.Context, name, subscription string) er
 	if count >= b.cfg.SharedSubscriptionsMax {
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
-	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), b.feed.start()}) // cannot fail for these types
+	start, epochs := b.feed.start()
+	if epochs != nil { // its queues need offsets, and would otherwise hand out the partition's history
+		return errors.New("a new shared subscription needs the end of a partition that has no leader")
+	}
+	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), start}) // cannot fail for these types
 	_, err = b.store.Do(ctx, zk.CreateOp(b.store.Path(sharesDir, name), encoded, zk.Persistent, b.store.ACL()...))
 	return gateway.Ignore(err, zk.ErrNodeExists)
 }

@@ -17,7 +17,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
 		return err
 	}
-	from := c.b.feed.start()
+	from, epochs := c.b.feed.start()
 	c.mu.Lock()
 	c.mu.s.Held = true
 	c.mu.Unlock()
@@ -35,7 +35,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		case group != "":
 			err = c.subscribeShared(sub)
 		default:
-			sub.From = from
+			sub.From, sub.Epochs = from, epochs
 			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
 				owed = append(owed, sub)
 			}
@@ -78,7 +78,7 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	}
 	old := c.mu.s.Subscription(sub.Filter)
 	if old != nil {
-		sub.From, sub.Owed = old.From, old.Owed
+		sub.From, sub.Epochs, sub.Owed = old.From, old.Epochs, old.Owed
 	}
 	if handling == packet.SendRetained || handling == packet.SendRetainedIfNew && old == nil {
 		sub.Owed = session.Span{To: math.MaxInt64}

@@ -28,6 +28,8 @@ const (
 	// endsTimeout is how long a subscription waits for a partition without a leader, and endsTimeoutBrief how long
 	// once the gateway has noticed that trouble.
 	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
+	// leaderWait is how long a gateway that starts waits for leaders, as during an election. Then it serves without them.
+	leaderWait = 5 * time.Second
 )
 
 // logName names a topic in a session.Position.
@@ -61,11 +63,48 @@ func (b *backend) openTopics() (err error) {
 	if err != nil {
 		return err
 	}
-	if b.feed, err = startFeed(ctx, b, infos[1:]); err != nil {
+	deadline := time.Now().Add(leaderWait)
+	if b.feed, err = startFeed(ctx, b, infos[1:], deadline); err != nil {
 		return err
 	}
-	b.retained, err = loadRetained(ctx, b, infos[0])
+	b.retained, err = loadRetained(ctx, b, infos[0], deadline)
 	return err
+}
+
+// stableEnds returns where a topic's partitions end for a reader of committed records. A partition that has no leader
+// at the deadline gets the offset 0, and an entry with its leader epoch.
+func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
+	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		listed, trouble := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
+		waited := attempt.Err() != nil || errors.Is(trouble, mq.ErrLeaderNotAvailable)
+		if cancel(); trouble == nil || !waited || ctx.Err() != nil {
+			return offsetList(listed), nil, trouble
+		}
+		info, err := b.kafka.DescribeTopic(ctx, topic)
+		if err != nil {
+			return nil, nil, err
+		}
+		list, leaderless = make([]int64, len(info.Partitions)), map[int32]int32{}
+		for i, p := range info.Partitions {
+			if at, found := listed[p.Partition]; found {
+				list[i] = at.Offset
+			} else if p.Leader < 0 {
+				leaderless[p.Partition] = p.LeaderEpoch
+			}
+		}
+		if len(leaderless) > 0 && len(listed)+len(leaderless) == len(list) {
+			b.setTrouble(fmt.Errorf("a partition of topic %s has no leader", topic))
+			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", trouble)
+			return list, leaderless, nil
+		}
+	}
+}
+
+func (b *backend) setTrouble(err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.trouble = err
 }
 
 // ensureTopic returns a topic with its max.message.bytes, and creates it if it is missing.
@@ -131,9 +170,7 @@ func (b *backend) watchTopics() {
 			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, trouble))
 		}
 		cancel()
-		b.mu.Lock()
-		b.mu.trouble = trouble
-		b.mu.Unlock()
+		b.setTrouble(trouble)
 	}
 }
 

@@ -80,6 +80,8 @@ type flight struct {
 type Session struct {
 	// Held keeps messages back, but not replies.
 	Held bool
+	// RetainedHeld keeps the retained messages back, and lets the others pass them.
+	RetainedHeld bool
 
 	limits      Limits
 	subs        map[string]*Subscription
@@ -196,7 +198,7 @@ func (s *Session) Unsubscribe(filter string) bool {
 
 // Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
 func (s *Session) Owed() *Subscription {
-	if s.Held || len(s.owed) == 0 || len(s.retained) > 0 {
+	if s.Held || s.RetainedHeld || len(s.owed) == 0 || len(s.retained) > 0 {
 		return nil
 	}
 	return s.owed[0]

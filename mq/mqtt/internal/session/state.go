@@ -52,6 +52,15 @@ func (o Offsets) Clone() Offsets {
 	return clone
 }
 
+// Epochs holds a leader epoch for some partitions of some logs.
+type Epochs map[string]map[int32]int32
+
+// Covers reports whether the record at p, which has the given leader epoch, is older than its partition's epoch.
+func (e Epochs) Covers(p Position, epoch int32) bool {
+	least, found := e[p.Log][p.Partition]
+	return found && epoch < least
+}
+
 // Ticket is a record's place in the sequence of an idempotent producer. Brokers append it once, whoever sends it.
 type Ticket struct {
 	Topic     string `json:"topic"`
@@ -78,6 +87,8 @@ type Subscription struct {
 	RetainAsPublished bool   `json:"retainAsPublished,omitempty"`
 	// From is where the subscription begins. Earlier records do not match.
 	From Offsets `json:"from,omitempty"`
+	// Epochs is where it begins in the partitions whose end was not known, since they had no leader.
+	Epochs Epochs `json:"epochs,omitempty"`
 	// Owed holds the offsets in the log of retained messages whose matches are still to be sent.
 	Owed Span `json:"owed,omitzero"`
 }
