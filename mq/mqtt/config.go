@@ -111,7 +111,8 @@ type ClientInfo struct {
 type Action int
 
 const (
-	// Publish is asked with the topic of each publication, and with that of a will when the client connects.
+	// Publish is asked with the topic of each publication. It is asked with that of a will when the client connects,
+	// and again by the gateway that sends the will, which may never have seen the client.
 	Publish Action = iota + 1
 	// Subscribe is asked with each filter, without the prefix of a shared subscription, and with the topic of each
 	// message before it is sent to the client. A resumed session is asked again for its shared subscriptions, and takes

@@ -208,7 +208,7 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 	if w == nil {
 		return nil, nil
 	}
-	will := willOf(w)
+	will := willOf(w, c.info)
 	r, retain, err := c.b.willRecord(will, c.info.ID)
 	switch {
 	case err != nil:

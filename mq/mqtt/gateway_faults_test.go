@@ -151,3 +151,21 @@ func TestConnectHasFewUserProperties(t *testing.T) {
 		g.connect(hello)
 	})
 }
+
+func TestWillIsAuthorizedAgainWhenItIsSent(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		old := s.start(1, mqtt.Config{})
+		for _, user := range []string{"ann", "bob"} {
+			hello := as(user, withWill(clean(user+"-1"), 0))
+			hello.Will.Retain = user == "bob"
+			old.connect(hello)
+		}
+		old.kill()
+		s.start(2, mqtt.Config{Authorize: func(c *mqtt.ClientInfo, action mqtt.Action, topic string) bool {
+			return c.User == "ann" && c.ID == "ann-1" && c.Address != "" && action == mqtt.Publish && topic == "wills"
+		}})
+		s.awaitZnodes("/mqtt/sessions", 0)
+		require.Equal(s, []string{"ann-1"}, s.values())
+		require.Empty(s, s.cluster.Records("mqtt.retained"))
+	})
+}

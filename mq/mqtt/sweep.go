@@ -3,6 +3,7 @@ package mqtt
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"math"
 	"sync"
@@ -204,10 +205,20 @@ func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end
 }
 
 // willOf returns the stored form of a will.
-func willOf(w *packet.Will) *session.Will {
+func willOf(w *packet.Will, info ClientInfo) *session.Will {
 	p := packet.Publish{Topic: w.Topic, Payload: w.Payload, ID: 1, QoS: w.QoS, Retain: w.Retain, Properties: w.Properties}
 	p.Properties.WillDelay = 0
-	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay}
+	client, _ := json.Marshal(info) // fails only beyond the year 9999
+	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay, Client: client}
+}
+
+// maySend reports whether today's rules allow a will. One that is partly written was allowed when that began.
+func (b *backend) maySend(will *session.Will, topic string) bool {
+	var client ClientInfo
+	if b.cfg.Authorize == nil || will.Ticket != nil || will.Written > 0 || json.Unmarshal(will.Client, &client) != nil {
+		return true
+	}
+	return b.cfg.Authorize(&client, Publish, topic)
 }
 
 // willRecord returns the record of a stored will.
@@ -220,11 +231,17 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID))), p.Retain, nil
 }
 
-// sendWill writes a will once. It gives up only one that can never be written, which would lock its client out.
+// sendWill writes a will once, if it is still allowed. It gives up only one that can never be written, which would lock
+// its client out.
 func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
 	will := state.Will
 	r, retain, err := b.willRecord(will, state.ClientID)
 	hopeless := err != nil
+	if !hopeless && !b.maySend(will, string(r.Key)) {
+		b.g.counts.refusedPublications.Add(1)
+		b.log.Info("the MQTT gateway drops a will that its client may no longer publish", "client", state.ClientID)
+		return nil
+	}
 	records := []*mq.Record{r}
 	if retain { // these need tickets too, or a late one could replace what the client has retained since
 		records = append(b.retained.records(r), r)

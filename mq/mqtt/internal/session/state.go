@@ -73,6 +73,8 @@ type Ticket struct {
 type Will struct {
 	Packet []byte `json:"packet"`
 	Delay  uint32 `json:"delay,omitempty"` // seconds
+	// Client is the ClientInfo of its connection, for the hook that authorizes it. Earlier releases stored none.
+	Client json.RawMessage `json:"client,omitempty"`
 	// A retained will is several records. Written counts those that are in their logs, and Ticket is that of the next.
 	Written int     `json:"written,omitempty"`
 	Ticket  *Ticket `json:"ticket,omitempty"` // set before the first attempt to write it
