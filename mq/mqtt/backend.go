@@ -45,6 +45,7 @@ type backend struct {
 
 	store          store
 	kafka          *mq.Client
+	clusterID      string
 	producer       *mq.Producer
 	packetBytesMax int
 	feed           *feed
@@ -88,6 +89,11 @@ func (b *backend) Open() error {
 	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
 		return err
 	}
+	cluster, err := b.kafka.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	b.clusterID = cluster.ID
 	if err := b.openTopics(); err != nil {
 		return err
 	}

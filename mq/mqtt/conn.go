@@ -419,6 +419,9 @@ func (c *conn) snapshot() *session.State {
 	if !c.durable { // only its shared subscriptions must be found when the session ends
 		state.Forget(isShared)
 	}
+	if len(state.Received) > 0 {
+		state.Cluster = c.b.clusterID
+	}
 	return state
 }
 

@@ -176,6 +176,9 @@ func (c *conn) open(p *packet.Connect) error {
 	if slices.ContainsFunc(state.Subscriptions, func(sub session.Subscription) bool { return !isShared(sub.Filter) }) {
 		from, c.place.absent = b.feed.locate(state.Next)
 	}
+	if state.Cluster != "" && state.Cluster != b.clusterID { // since the backup the client may have used the ids again
+		state.Received = nil
+	}
 	s := session.Resume(state, messages, c.limits)
 	subs, shareIDs := s.Subscriptions(), map[*session.Subscription]string{}
 	for _, sub := range subs {

@@ -1,6 +1,8 @@
 package mqtt_test
 
 import (
+	"bytes"
+	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -8,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -118,5 +122,25 @@ func TestShutdownDoublesNothing(t *testing.T) {
 		subscriber.receive("t", "2")
 		subscriber.quiet(15 * time.Second)
 		require.Equal(s, []string{"0", "1", "s", "2"}, s.values(), "the will with a delay is spared")
+	})
+}
+
+// The client has finished its exchange with the original cluster, and uses the packet id again.
+func TestRestoredSessionSwallowsNoPublication(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		c := g.connect(durable("c"))
+		c.send(&packet.Publish{Topic: "t", Payload: []byte("before"), QoS: 2, ID: 1})
+		expect[*packet.Pubrec](c)
+		var stream bytes.Buffer
+		_, err := backup.Write(s.ctx, s.kafka, &stream, backup.Config{})
+		require.NoError(s, err)
+
+		restored := mqtest.Start(s, mq.ClusterConfig{Brokers: 1, Servers: 1, Backup: &stream, Logger: slog.New(slog.DiscardHandler)})
+		s = &stage{s.T, s.ctx, restored, restored.Connect(), restored.Addrs(), restored.Ensemble().Addrs()}
+		c = s.start(1, mqtt.Config{}).connect(durable("c"))
+		require.True(s, c.ack.SessionPresent)
+		c.publish("t", "after", 2)
+		require.Equal(s, []string{"before", "after"}, s.values())
 	})
 }

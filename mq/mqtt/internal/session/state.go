@@ -128,6 +128,8 @@ type State struct {
 	LastID uint16  `json:"lastID,omitempty"`
 	// Received holds the publications of QoS 2 that await PUBREL. One with a ticket may not be in its log yet.
 	Received map[uint16]*Ticket `json:"received,omitempty"`
+	// Cluster is the id of the cluster that took those publications. A restore from a backup makes another cluster.
+	Cluster string `json:"cluster,omitempty"`
 }
 
 // Encode returns the state as JSON.
