@@ -99,6 +99,7 @@ func (b *backend) Open() error {
 	}
 	b.wg.Go(b.watchTopics)
 	b.wg.Go(b.saveSessions)
+	b.wg.Go(b.shedQueues)
 	b.wg.Go(b.checkFences)
 	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log) })
 	return startSweeper(b)
@@ -252,6 +253,17 @@ func (b *backend) saveSessions() {
 			}
 		}
 		_ = saving.Wait() // a failed save has stopped its connection
+	}
+}
+
+// shedQueues keeps the memory for queues free for the clients that take their messages.
+func (b *backend) shedQueues() {
+	for retry.Sleep(b.ctx, time.Second) == nil {
+		if b.feed.queuedBytes.Load() > queuesBytesMax/2 {
+			for _, c := range b.conns() {
+				b.feed.shed(c)
+			}
+		}
 	}
 }
 

@@ -361,3 +361,53 @@ func TestStuckMemberHoldsOnlyWhatItWasSent(t *testing.T) {
 		require.Less(s, time.Since(began), 40*time.Second)
 	})
 }
+
+func TestManyStuckSubscribersLeaveRoomForABurst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs 280 clients")
+	}
+	withStage(t, 1, func(s *stage) {
+		s.cluster.CreateTopic("mqtt.messages", 2)
+		g := s.start(1, mqtt.Config{})
+		connect := func(id string, topics ...string) *client {
+			hello := clean(id)
+			hello.Properties.ReceiveMaximum = 1
+			c := g.connect(hello)
+			for _, topic := range topics {
+				c.subscribe(topic, 1)
+			}
+			return c
+		}
+		publisher, quick, padding := connect("p"), connect("quick", "burst"), strings.Repeat(" ", 8<<10)
+		stuck := make([]*client, 280)
+		for i := range stuck {
+			stuck[i] = connect(fmt.Sprint("stuck", i), "stuck/+")
+		}
+		const messages, topics = 120, 4 // nearly fill a queue
+		for i := range messages {
+			publisher.publish(fmt.Sprint("stuck/", i%topics), fmt.Sprint(i/topics+1, padding), 1)
+		}
+		time.Sleep(12 * time.Second)
+		synctest.Wait()
+		before := g.metric("fell_behind_total")
+		for range 10 {
+			publisher.publish("burst", padding, 1)
+		}
+		for range 10 {
+			quick.receive("burst", padding)
+		}
+		require.Equal(s, before, g.metric("fell_behind_total"))
+
+		got := map[string][]int{}
+		for range messages {
+			p := expect[*packet.Publish](stuck[0])
+			n, _ := strconv.Atoi(strings.TrimSpace(string(p.Payload)))
+			got[p.Topic] = append(got[p.Topic], n)
+			stuck[0].send(&packet.Puback{ID: p.ID})
+		}
+		for topic, numbers := range got {
+			checkNumbers(s, topic, numbers, messages/topics, false)
+		}
+		stuck[0].quiet(time.Second)
+	})
+}

@@ -380,6 +380,25 @@ func (f *feed) startAt(found session.Offsets) session.Offsets {
 	return start
 }
 
+// shed puts a client behind that has taken no message since the last call, and frees its queue. Otherwise a few hundred
+// stuck ones would use up queuesBytesMax. The message that it keeps delays the replay until the client goes on.
+func (f *feed) shed(c *conn) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.s == nil || c.mu.stopped || !c.mu.s.Stuck() {
+		return
+	}
+	if c.place.reader != nil { // otherwise it is behind already, or waits for a replay
+		f.b.g.counts.fellBehind.Add(1)
+		f.moveLocked(c, nil)
+		c.mu.behind = true
+	}
+	c.mu.s.Shed(c.place.floor)
+	c.countLocked()
+}
+
 // catchUp has a replay serve a client that is behind and has room again.
 func (f *feed) catchUp(c *conn) {
 	f.mu.Lock()

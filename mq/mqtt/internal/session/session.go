@@ -91,6 +91,7 @@ type Session struct {
 	queue       []Delivery      // waiting from head on
 	head        int
 	queuedBytes int
+	stuckAt     Position // of the first in the queue, when Stuck last looked
 	flights     []flight // in the order of sending
 	stale       int
 	sentBytes   int
@@ -236,6 +237,32 @@ func (s *Session) Offer(d Delivery, bytesMax int) bool {
 
 // QueuedBytes returns the size of the messages that wait.
 func (s *Session) QueuedBytes() int { return s.queuedBytes }
+
+// Stuck reports whether several messages wait, and the first of them is the same as at the last call.
+func (s *Session) Stuck() bool {
+	if len(s.queue)-s.head < 2 {
+		return false
+	}
+	before := s.stuckAt
+	s.stuckAt = s.queue[s.head].Message.Position
+	return s.stuckAt == before
+}
+
+// Shed drops the waiting messages that can be offered again, except the first, and lowers offered to their offsets.
+func (s *Session) Shed(offered Offsets) {
+	var kept []Delivery
+	for i, d := range s.queue[s.head:] {
+		if i == 0 || d.Settle != nil {
+			kept = append(kept, d)
+			continue
+		}
+		s.queuedBytes -= d.Message.Size
+		if at := d.Message.Position; offered.Covers(at) {
+			offered[at.Log][at.Partition] = at.Offset
+		}
+	}
+	s.queue, s.head = kept, 0
+}
 
 // WantsShared reports whether the client keeps up well enough to get a message of a shared subscription: fewer
 // than credit messages wait or are in flight.
