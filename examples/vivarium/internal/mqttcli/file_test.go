@@ -4,12 +4,14 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unicode/utf16"
 
@@ -145,6 +147,38 @@ func TestLogins(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorIs(t, busy.authenticate(ended, &mqtt.Login{User: "ann"}), context.Canceled)
+}
+
+func TestFloodOfWrongPasswordsDelaysOnlyItsHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, err := parseHash(secretHash)
+		require.NoError(t, err)
+		l := newLogins(map[string]hash{"ann": h}, nil)
+		l.hashing = make(chan struct{}, 1)
+		l.hashing <- struct{}{}
+		results := make(chan error, 11)
+		login := func(address, password string) {
+			go func() {
+				results <- l.authenticate(t.Context(), &mqtt.Login{User: "ann", Password: []byte(password), Address: address})
+			}()
+			synctest.Wait()
+		}
+		for port := range 10 {
+			login(fmt.Sprint("flood:", port), "wrong")
+		}
+		login("device:1", "secret")
+		go func() { l.hashing <- struct{}{} }() // stops the hashing right after the device's turn
+		synctest.Wait()
+		<-l.hashing
+		synctest.Wait()
+		checked := len(results)
+		<-l.hashing
+		synctest.Wait()
+		require.Equal(t, 2, checked)
+		require.Len(t, results, 11)
+		require.Empty(t, l.hosts)
+		require.ElementsMatch(t, []error{errPassword, nil}, []error{<-results, <-results})
+	})
 }
 
 // TLS alone is no login, and a name that a client claims does not replace its certificate.

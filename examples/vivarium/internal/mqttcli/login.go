@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"net"
 	"runtime"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
@@ -24,10 +26,20 @@ type logins struct {
 	decoy hash
 	// hashing bounds the processors that logins take from the broker in the same process.
 	hashing chan struct{}
+
+	mu    sync.Mutex
+	hosts map[string]*hostTurns // of the hosts whose passwords wait or are being checked
+}
+
+// hostTurns bounds how many of one host's logins wait for logins.hashing, so that hosts take turns.
+type hostTurns struct {
+	places chan struct{}
+	logins int
 }
 
 func newLogins(users map[string]hash, all rules) *logins {
 	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
+	l.hosts = map[string]*hostTurns{}
 	for _, h := range users {
 		if h.iterations > l.decoy.iterations {
 			l.decoy = hash{iterations: h.iterations, salt: h.salt}
@@ -40,7 +52,7 @@ func (l *logins) authenticate(ctx context.Context, c *mqtt.Login) (err error) {
 	if len(l.users) == 0 {
 		c.User, err = commonName(c.TLS)
 	} else {
-		err = l.checkPassword(ctx, c.User, string(c.Password))
+		err = l.checkPassword(ctx, c.Address, c.User, string(c.Password))
 	}
 	if err == nil && l.limitsIDs && !l.rules.allow(subject{c.User, c.ClientID}, mayConnect, c.ClientID) {
 		return errClientID
@@ -48,12 +60,36 @@ func (l *logins) authenticate(ctx context.Context, c *mqtt.Login) (err error) {
 	return err
 }
 
-func (l *logins) checkPassword(ctx context.Context, user, password string) error {
-	select {
-	case l.hashing <- struct{}{}:
-		defer func() { <-l.hashing }()
-	case <-ctx.Done():
-		return ctx.Err()
+// enter returns the places of an address's host, and a function that the caller must call when it needs them no more.
+func (l *logins) enter(address string) (places chan struct{}, leave func()) {
+	host, _, _ := net.SplitHostPort(address) // addresses without a port count as one host
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	turns := l.hosts[host]
+	if turns == nil {
+		turns = &hostTurns{places: make(chan struct{}, cap(l.hashing))}
+		l.hosts[host] = turns
+	}
+	turns.logins++
+	return turns.places, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if turns.logins--; turns.logins == 0 {
+			delete(l.hosts, host)
+		}
+	}
+}
+
+func (l *logins) checkPassword(ctx context.Context, address, user, password string) error {
+	places, leave := l.enter(address)
+	defer leave()
+	for _, semaphore := range []chan struct{}{places, l.hashing} {
+		select {
+		case semaphore <- struct{}{}:
+			defer func() { <-semaphore }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 	h, known := l.users[user]
 	if !known {
