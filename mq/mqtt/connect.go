@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
@@ -320,6 +321,11 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		return nil, nil
 	}
 	feedEnds := b.feed.ends.find()
+	for at := range wanted { // before the turn, which other sessions need
+		if endIn(feedEnds, at.Log, at.Partition) == math.MaxInt64 {
+			b.awaitLeader(ctx, topics[at.Log], at.Partition)
+		}
+	}
 	select {
 	case b.resuming <- struct{}{}:
 		defer func() { <-b.resuming }()
@@ -347,6 +353,17 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		}
 	}
 	return found, nil
+}
+
+// awaitLeader waits while a partition is known to have no leader, or until ctx ends.
+func (b *backend) awaitLeader(ctx context.Context, topic string, partition int32) {
+	for attempts := 1; ; attempts++ {
+		info, _ := b.kafka.DescribeTopic(ctx, topic) // after an error it has no partitions
+		leaderless := slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return p.Partition == partition && p.Leader < 0 })
+		if !leaderless || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
+			return
+		}
+	}
 }
 
 // readAt passes the records at the sorted offsets to take, except those that the partition no longer has.

@@ -49,6 +49,45 @@ func TestSessionResumesBesideLeaderlessPartition(t *testing.T) {
 	})
 }
 
+// More sessions than a gateway resumes at a time have a message in flight that it cannot read.
+func TestSessionsThatWaitForALeaderKeepNoOtherOut(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs 35 clients and three nodes")
+	}
+	withStage(t, 3, func(s *stage) {
+		for topic, broker := range map[string]int32{"mqtt.messages": 1, "sick": 3} {
+			require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: topic, Assignment: [][]int32{{broker}}}))
+		}
+		g := s.start(1, mqtt.Config{Routes: []mqtt.Route{{Filter: "sick", Topic: "sick"}}})
+		well, waiting := g.connect(durable("well")), make([]*client, 33)
+		well.subscribe("well", 1)
+		for i := range waiting {
+			waiting[i] = g.connect(durable(fmt.Sprint(i)))
+			waiting[i].subscribe("sick", 1)
+		}
+		publisher := g.connect(clean("p"))
+		publisher.publish("sick", "x", 1)
+		publisher.publish("well", "x", 1)
+		for _, c := range append(waiting, well) {
+			expect[*packet.Publish](c)
+			c.disconnect()
+		}
+		s.cluster.Stop(3)
+		s.eventually("the gateway notices", func() bool { return g.Health() != nil })
+		for i := range waiting {
+			waiting[i] = g.dial(packet.V5)
+			waiting[i].send(durable(fmt.Sprint(i)))
+		}
+		time.Sleep(1700 * time.Millisecond)
+		g.connect(durable("well")).receive("well", "x")
+		s.cluster.Restart(3)
+		for _, c := range waiting {
+			require.Equal(s, packet.Success, expect[*packet.Connack](c).Code)
+			c.receive("sick", "x")
+		}
+	})
+}
+
 func TestRetentionPassesSession(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{})
