@@ -246,6 +246,9 @@ func TestGatewayStartsBesideLeaderlessPartition(t *testing.T) {
 
 // Stored sessions begin at the end of a newly routed topic, so only they make a gateway wait for that end.
 func TestNewRouteToLeaderlessPartition(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it waits for leaders several times")
+	}
 	withStage(t, 3, func(s *stage) {
 		for _, topic := range []string{"first", "second"} {
 			require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: topic, Assignment: [][]int32{{3}}}))

@@ -28,7 +28,7 @@ const (
 	// endsTimeout is how long a subscription waits for a partition without a leader, and endsTimeoutBrief how long
 	// once the gateway has noticed that trouble.
 	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
-	// leaderWait is how long a gateway that starts waits for leaders, as during an election. Then it serves without them.
+	// leaderWait is how long a starting gateway waits for leaders, as in an election. Then it serves without them.
 	leaderWait = 5 * time.Second
 )
 
