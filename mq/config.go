@@ -177,6 +177,7 @@ type Config struct {
 	// fewer.
 	OffsetsTopicReplicationFactor int16
 	// OffsetMetadataBytesMax (offset.metadata.max.bytes) bounds the text a client stores with an offset. 0: 4096.
+	// Groups whose names end in ".redrive" hold the progress of Queue.Redrive, and have 32,767 instead.
 	OffsetMetadataBytesMax int
 	// OffsetsRetention (offsets.retention.minutes) is how long a committed offset is kept while no member of its group
 	// subscribes to the topic. 0: 7 days.

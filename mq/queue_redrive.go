@@ -29,10 +29,11 @@ const (
 	redriveBytes = 1 << 20
 	// redrivePoll is how often an idle Redrive checks for the end, which may be a transaction marker and not a record.
 	redrivePoll = 100 * time.Millisecond
-	// redrivenBytesMax is the brokers' default bound on the metadata of an offset.
-	redrivenBytesMax = 4096
-	// scatteredBytesMax is how much of that chosen letters may take. The rest leaves Redrive room to go on.
-	scatteredBytesMax = 3500
+	// metadataBytesMax is the default bound on the metadata of an offset. It holds for a queue's marks on Apache Kafka
+	// and earlier releases.
+	metadataBytesMax = 4096
+	// spareBytes is how much of the bound chosen letters must leave free, so that Redrive can go on.
+	spareBytes = 596
 )
 
 // Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped, and returns
@@ -58,7 +59,7 @@ func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error)
 // not before. The queue no longer lists, counts or redrives them. They stay in their topic until its retention ends.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
-// be split into more than a few hundred runs.
+// be split into more than about 8,000 runs, or 800 on Apache Kafka.
 func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
 	n, err := q.chooseLetters(ctx, refs, false)
 	return n, q.failed("drop dead letters of", err)
@@ -178,11 +179,11 @@ func (d *redriver) save(caller context.Context) error {
 	})()
 	q, tp := d.q, d.tp
 	offset, metadata := d.done.Encode()
-	if d.vivarium {
-		_, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, manage.MarkLetters, manage.Queue{
+	if d.marksBytesMax = metadataBytesMax; d.vivarium {
+		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, manage.MarkLetters, manage.Queue{
 			Name: manage.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]manage.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
 		})
-		if !errors.Is(err, errors.ErrUnsupported) {
+		if d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax); !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
 	}
@@ -194,6 +195,16 @@ func (d *redriver) save(caller context.Context) error {
 	}}
 	k := &groupClient{c: q.c, group: req.Group, class: transport.QuickClass}
 	return k.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
+}
+
+// freeBytes returns by how much some marks could grow and still be saved. If they come near the default bound, it first
+// saves the progress to learn the coordinator's bound.
+func (d *redriver) freeBytes(ctx context.Context, marks *share.Redriven) (_ int, err error) {
+	_, metadata := marks.Encode()
+	if d.marksBytesMax == 0 && len(metadata) > metadataBytesMax-spareBytes {
+		err = d.save(ctx)
+	}
+	return cmp.Or(d.marksBytesMax, metadataBytesMax) - len(metadata), err
 }
 
 // redriver resends or drops the letters below end in one partition of dead letters.
@@ -208,11 +219,17 @@ type redriver struct {
 	done    share.Redriven
 	sent    int   // or dropped
 	refusal error // about the first letter that its topic has refused
+	// marksBytesMax bounds done as metadata. It is 0 until the first save.
+	marksBytesMax int
 }
 
 // run resends all letters.
 func (d *redriver) run(ctx context.Context) error {
-	return d.scan(ctx, func(letters []*Record, from, to int64) (bool, error) { return true, d.resend(ctx, letters, from, to) })
+	return d.scan(ctx, func(letters []*Record, from, to int64) (bool, error) {
+		var marks share.Redriven
+		marks.Add(from, to)
+		return true, d.resend(ctx, letters, &marks)
+	})
 }
 
 // runChosen resends or drops the letters at some offsets, which ascend.
@@ -223,46 +240,39 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 	d.end = min(d.end, chosen[len(chosen)-1]+1)
 	from := int64(0) // the queue has no other open letter from here on, so the records between them count as dealt with
 	return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
-		var run []*Record
-		before := d.sent
-		for i, letter := range letters {
-			if _, ok := slices.BinarySearch(chosen, letter.Offset); !ok {
-				from = letter.Offset + 1
-				continue
+		var picked []*Record
+		var marks share.Redriven
+		for _, letter := range letters {
+			if _, ok := slices.BinarySearch(chosen, letter.Offset); ok {
+				picked = append(picked, letter)
+				marks.Add(from, letter.Offset+1)
 			}
-			if run = append(run, letter); i+1 < len(letters) {
-				if _, ok := slices.BinarySearch(chosen, letters[i+1].Offset); ok {
-					continue
-				}
-			}
-			if err := d.settle(ctx, run, from); err != nil {
-				return false, oneLine(err, d.save(ctx))
-			}
-			run, from = nil, letter.Offset+1
+			from = letter.Offset + 1
 		}
-		if d.sends || d.sent == before {
+		if len(picked) == 0 {
 			return true, nil
 		}
-		return true, d.save(ctx)
+		return true, d.settle(ctx, picked, &marks)
 	})
 }
 
-// settle resends or drops letters that follow each other among the queue's, from an offset on. Only a resend saves.
-func (d *redriver) settle(ctx context.Context, letters []*Record, from int64) error {
+// settle resends or drops chosen letters, unless their marks could not be saved.
+func (d *redriver) settle(ctx context.Context, letters []*Record, marks *share.Redriven) error {
 	var after share.Redriven
-	to := letters[len(letters)-1].Offset + 1
 	after.Join(&d.done)
-	after.Add(from, to)
-	_, was := d.done.Encode()
-	if _, ranges := after.Encode(); len(ranges) > max(scatteredBytesMax, len(was)) {
-		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add %s; redrive or drop older ones first: %w",
+	after.Join(marks)
+	_, before := d.done.Encode()
+	switch free, err := d.freeBytes(ctx, &after); {
+	case err != nil:
+		return err
+	case free < min(spareBytes, d.marksBytesMax-len(before)):
+		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
-	}
-	if d.sends {
-		return d.resend(ctx, letters, from, to)
+	case d.sends:
+		return d.resend(ctx, letters, marks)
 	}
 	d.done, d.sent = after, d.sent+len(letters)
-	return nil
+	return d.save(ctx)
 }
 
 // scan passes the queue's open letters to take, some at a time with the offsets between which they were found, until
@@ -280,8 +290,12 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 	for at < d.end {
 		// Each refused letter splits a range. A batch is small enough that its outcome can always be saved.
 		most := math.MaxInt
-		if _, ranges := d.done.Encode(); d.sends {
-			most = (redrivenBytesMax-len(ranges))/16 - 2
+		if d.sends {
+			free, err := d.freeBytes(ctx, &d.done)
+			if err != nil {
+				return err
+			}
+			most = free/16 - 2
 		}
 		if most <= 0 {
 			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
@@ -328,9 +342,9 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 	return letters, ctx.Err()
 }
 
-// resend sends the letters that were found between two offsets, and saves the progress, also if only some arrive. It
-// passes over those that lack their message.
-func (d *redriver) resend(ctx context.Context, letters []*Record, from, to int64) (failure error) {
+// resend sends letters, and saves marks without the offsets of those that do not arrive. It passes over letters that
+// lack their message.
+func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.Redriven) (failure error) {
 	letters = slices.DeleteFunc(slices.Clone(letters), func(r *Record) bool { return headerText(r, share.LetterReason) == share.ReasonGone })
 	records := make([]*Record, len(letters))
 	for i, letter := range letters {
@@ -344,15 +358,15 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, from, to int64
 			d.sent++
 			continue
 		}
-		d.done.Add(from, letters[i].Offset)
-		from, err = letters[i].Offset+1, fmt.Errorf("the letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
+		marks.Remove(letters[i].Offset)
+		err = fmt.Errorf("the letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
 		if errors.Is(err, ErrMessageTooLarge) || errors.Is(err, ErrInvalidRecord) {
 			d.refusal = cmp.Or(d.refusal, err)
 		} else {
 			failure = cmp.Or(failure, err)
 		}
 	}
-	d.done.Add(from, to)
+	d.done.Join(marks)
 	return oneLine(failure, d.save(ctx))
 }
 

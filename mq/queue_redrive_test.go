@@ -101,6 +101,37 @@ func TestRedrivePassesALetterThatIsRefused(t *testing.T) {
 	})
 }
 
+func TestEveryOtherLetterIsChosen(t *testing.T) {
+	const letters = 2400 // their marks outgrow offset.metadata.max.bytes
+	withQueues(t, 1, func(t *queueTest) {
+		q, dead := t.queue(QueueConfig{DeadLetters: "dead"}), TopicPartition{"dead", 0}
+		require.NoError(t, q.Declare(t.ctx))
+		var even []string
+		for i := range int64(letters) {
+			require.NoError(t, q.producer.Send(t.ctx, &Record{Topic: "dead", Headers: []Header{{share.LetterGroup, []byte(q.cfg.Name)}}}, nil))
+			if i%2 == 0 {
+				even = append(even, refOf(0, i))
+			}
+		}
+		require.NoError(t, q.producer.Flush(t.ctx))
+		t.changed(1100)(q.RedriveLetters(t.ctx, even[:1100]...))
+		t.restartBroker()
+		t.changed(100)(q.DropLetters(t.ctx, even...))
+		require.Equal(t, "ready=1100 dead=1200", t.counts(q))
+		t.redrive(q, 1200)
+		require.Equal(t, "ready=2300", t.counts(q))
+
+		// A copy of the cluster commits the marks as any offset. These leave no room, and letters 0 to 2 are open.
+		full := map[TopicPartition]CommittedOffset{dead: {Metadata: "v1.3" + strings.Repeat(".1", 16_301)}}
+		require.NoError(t, t.c.CommitOffsets(t.ctx, q.cfg.Name+share.RedriveSuffix, full))
+		require.ErrorIs(t, t.c.CommitOffsets(t.ctx, "billing", full), ErrOffsetMetadataTooLarge)
+		n, err := q.RedriveLetters(t.ctx, "0-1")
+		require.ErrorIs(t, err, ErrOffsetMetadataTooLarge)
+		require.Zero(t, n)
+		t.changed(3)(q.RedriveLetters(t.ctx, "0-0", "0-1", "0-2"))
+	})
+}
+
 // withQueuesUnder is withQueues on one broker with its own configuration, and with a log of the client's.
 func withQueuesUnder(t *testing.T, broker Config, fn func(t *queueTest, log *testlog.Buffer)) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {

@@ -33,7 +33,7 @@ func (a away) Heartbeat(string, string, string, int32) kerr.Code { return kerr.C
 
 func (a away) Leave(string, []group.Leaver) (kerr.Code, []kerr.Code) { return kerr.Code(a), nil }
 
-func (a away) MetadataBytesMax() int { return 100 }
+func (a away) MetadataBytesMax(string) int { return 100 }
 
 func (a away) Commit(_ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
 

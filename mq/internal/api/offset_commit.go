@@ -67,7 +67,7 @@ type commit struct {
 }
 
 func (s *Server) newCommit(byID bool, c group.Commit) *commit {
-	return &commit{Commit: c, img: s.backend.Metadata.Image(), metadataMax: s.backend.Offsets.MetadataBytesMax(), byID: byID}
+	return &commit{Commit: c, img: s.backend.Metadata.Image(), metadataMax: s.backend.Offsets.MetadataBytesMax(c.Group), byID: byID}
 }
 
 func (c *commit) add(topic string, id layout.ID, partition int32, o group.Offset) {

@@ -39,8 +39,8 @@ type Consumers interface {
 
 // Offsets is the group coordinator as a store of offsets.
 type Offsets interface {
-	// MetadataBytesMax bounds the metadata of a committed offset.
-	MetadataBytesMax() int
+	// MetadataBytesMax bounds the metadata of a group's committed offset.
+	MetadataBytesMax(group string) int
 	// Commit calls done once, on any goroutine, when the offsets are replicated or refused. One code covers them all.
 	Commit(c group.Commit, done func(kerr.Code))
 	// CommitTxn is Commit within a transaction.

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"maps"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -249,7 +250,12 @@ func (g *groupCoordinator) Leave(name string, leavers []group.Leaver) (kerr.Code
 }
 
 // MetadataBytesMax implements backend.Offsets.
-func (g *groupCoordinator) MetadataBytesMax() int { return g.cfg.OffsetMetadataBytesMax }
+func (g *groupCoordinator) MetadataBytesMax(name string) int {
+	if strings.HasSuffix(name, share.RedriveSuffix) { // a copy of the cluster commits what markLetters has stored
+		return share.RedrivenBytesMax
+	}
+	return g.cfg.OffsetMetadataBytesMax
+}
 
 // Commit implements backend.Offsets.
 func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {

@@ -31,7 +31,7 @@ func (g *groupCoordinator) Manage(ctx context.Context, r *manage.Request, rights
 	case manage.Describe:
 		return g.describeQueues(ctx, r.Queues)
 	case manage.MarkLetters:
-		return outcome(g.markLetters(ctx, q))
+		return []manage.Result{{Name: q.Name, Error: g.markLetters(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
 	case manage.Delete:
 		return outcome(g.deleteQueue(ctx, string(q.Name)))
 	case manage.Users:
@@ -165,12 +165,12 @@ func (g *groupCoordinator) markLetters(ctx context.Context, q *manage.Queue) *ma
 	for index, at := range q.Redriven {
 		done, err := share.ParseRedriven(stored[index].Offset, stored[index].Metadata)
 		more, errMore := share.ParseRedriven(at.Offset, at.Metadata)
-		if err := cmp.Or(err, errMore); err != nil || len(at.Metadata) > g.MetadataBytesMax() {
+		if err := cmp.Or(err, errMore); err != nil || len(at.Metadata) > share.RedrivenBytesMax {
 			return manage.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
 		}
 		done.Join(&more)
 		o := group.Offset{LeaderEpoch: -1, CommitTime: time.Now().UnixMilli()}
-		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > g.MetadataBytesMax() {
+		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > share.RedrivenBytesMax {
 			return manage.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
 		}
 		if g.view.Image().Partition(q.DeadLetters, index) == nil {

@@ -167,6 +167,8 @@ type Result struct {
 	Definition *Definition `json:"definition,omitempty"`
 	// Redriven is nil unless its coordinator has responded.
 	Redriven map[int32]Position `json:"redriven,omitzero"`
+	// RedrivenBytesMax is the result of MarkLetters: the bound on Position.Metadata. Earlier releases leave it out.
+	RedrivenBytesMax int `json:"redrivenBytesMax,omitempty"`
 	// Sizes has the numbers of partitions of the topics that the operation concerns. Parts are those that the broker
 	// leads.
 	Sizes map[string]int32 `json:"sizes,omitempty"`

@@ -19,6 +19,9 @@ func TestRedrivenIsASet(t *testing.T) {
 			for i := from; i < to; i++ {
 				model[i] = true
 			}
+			removed := r.Int64N(40)
+			set.Remove(removed)
+			model[removed] = false
 			var err error
 			set, err = ParseRedriven(set.Encode())
 			require.NoError(t, err)

@@ -15,6 +15,9 @@ const RedriveSuffix = ".redrive"
 // RedrivenKeptMillis is the retention of these offsets: 200 years.
 const RedrivenKeptMillis = 200 * 365 * 24 * 3600 * 1000
 
+// RedrivenBytesMax bounds the metadata of these offsets. A record of __consumer_offsets cannot hold more.
+const RedrivenBytesMax = math.MaxInt16
+
 // redrivenFormat begins the metadata of such an offset. The bounds of the ranges follow in base 36, each as a dot and
 // its distance from the one before. An offset without ranges has no metadata.
 const redrivenFormat = "v1"
@@ -86,6 +89,16 @@ func (r *Redriven) Add(from, to int64) {
 	}
 	if r.bounds = slices.Replace(r.bounds, i, j, added...); r.bounds[0] == r.start {
 		r.start, r.bounds = r.bounds[1], r.bounds[2:]
+	}
+}
+
+// Remove takes an offset out of the set.
+func (r *Redriven) Remove(offset int64) {
+	bounds := slices.Concat([]int64{0, r.start}, r.bounds)
+	*r = Redriven{}
+	for i := 0; i < len(bounds); i += 2 {
+		r.Add(bounds[i], min(bounds[i+1], offset))
+		r.Add(max(bounds[i], offset+1), bounds[i+1])
 	}
 }
 
