@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // crashingProgram has a broker and its workers in one process, which the job "poison" ends.
@@ -272,6 +273,27 @@ func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The store is at the next leader, so the hand-over reaches it 10 ms after that leader could have claimed the state.
+func TestNextLeaderWaitsForTheHandOver(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	withQueuesOn(t, 2, network, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopics(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}, TopicSpec{Name: backend.ShareTopic, Assignment: [][]int32{{2}}}))
+		q := t.queue(QueueConfig{Concurrency: 4})
+		require.NoError(t, q.Send(t.ctx, numbered(20)...))
+		var running atomic.Int32
+		t.beginHandling(q, func(ctx context.Context, m *Message) error {
+			running.Add(1)
+			defer running.Add(-1)
+			return hang(ctx, m)
+		})
+		t.pass(time.Second)
+		network.Delay("mq-1", "mq-2", 10*time.Millisecond)
+		require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {2}}))
+		t.pass(5 * time.Second)
+		require.EqualValues(t, 4, running.Load(), "suspects would run one at a time")
+	})
 }
 
 func TestHealthyQueueWritesOnlyItsVerdicts(t *testing.T) {
