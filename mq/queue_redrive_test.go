@@ -79,6 +79,8 @@ func TestTopicLimitHasSlackOnlyForWhatComesAgain(t *testing.T) {
 		require.ErrorIs(t, p.sendAnySize(t.ctx, &Record{Topic: "orders", Value: noise(17000), Headers: marked}), ErrMessageTooLarge)
 		require.NoError(t, p.SendSync(t.ctx, &Record{Topic: "orders", Value: noise(10000 - 72), Headers: marked}))
 		require.ErrorIs(t, p.SendSync(t.ctx, &Record{Topic: "orders", Value: noise(10000 - 60), Headers: marked}), ErrMessageTooLarge, "the header makes room only for itself")
+		copied := []Header{{share.HeaderQueueTopic, []byte("other")}}
+		require.ErrorIs(t, p.SendSync(t.ctx, &Record{Topic: "orders", Value: noise(10000 - 72), Headers: copied}), ErrMessageTooLarge, "it was redriven elsewhere")
 	})
 }
 

@@ -112,7 +112,7 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
-	s.Log.SlackHeaders = [2]string{share.HeaderQueueTopic, share.LetterGroup}
+	s.Log.Topic = t.Name
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
 	s.Log.Compaction = partition.Compaction{

@@ -61,19 +61,21 @@ func (e *RecordsError) Unwrap() error { return e.Err }
 // message.max.bytes.
 const MaxMessageBytesDefault = 1048588
 
-// SlackBytes is more than a dead letter's headers take; see Settings.SlackHeaders.
+// SlackBytes is more than a dead letter's headers take; see Settings.MaxMessageBytes.
 const SlackBytes = 4 << 10
 
 // Settings are what a topic's configuration says about its log; they may change
 // while the partition is open. The zero value: durable, create time, no
 // retention limit.
 type Settings struct {
+	// Topic is the topic's name.
+	Topic string
 	// MaxMessageBytes bounds a batch sent by a producer. 0: MaxMessageBytesDefault.
-	MaxMessageBytes int
-	// SlackHeaders mark a record that was accepted before and has gained headers since. Alone in its batch, such a
-	// record may exceed MaxMessageBytes by the size of those headers, and SlackBytes at most. If the batch is
+	//
+	// A dead letter, or a record that is redriven to Topic, was accepted before and has gained headers since. Alone in
+	// its batch, it may exceed the bound by the size of those headers, and SlackBytes at most. If the batch is
 	// compressed with zstd it may exceed it by a quarter more, as its first sender may have compressed it better.
-	SlackHeaders [2]string
+	MaxMessageBytes int
 	// DecompressedRecordBytesMax bounds each record of a compressed batch that a producer sends
 	// (max.decompressed.message.bytes). 0: no bound.
 	DecompressedRecordBytesMax int

@@ -102,7 +102,7 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 	return replacement, nil
 }
 
-// withinSlack reports whether a batch beyond MaxMessageBytes is one that SlackHeaders let in.
+// withinSlack reports whether a batch beyond MaxMessageBytes is one that may exceed it.
 func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
 	over, section := len(b)-s.maxMessageBytes(), batch.Section(b)
 	if h.Codec() == batch.None {
@@ -119,14 +119,14 @@ func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) 
 	return err == nil && slack > 0 && over <= slack
 }
 
-// slack returns how many bytes a record has gained since it was first accepted, if a decompressed section is one record
-// with one of SlackHeaders. Otherwise it returns 0.
+// slack returns how many bytes a record has gained since it was first accepted, if a decompressed section is one dead
+// letter, or one record that is redriven to this topic. Otherwise it returns 0.
 func (s *Settings) slack(h *batch.Header, section []byte) int {
 	const lengthsBytes = 4 // of a header's key and value; more than a record's own lengths grow by
 	marked, gained := false, lengthsBytes
 	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
 		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			marked = marked || len(k) > 0 && slices.Contains(s.SlackHeaders[:], string(k))
+			marked = marked || string(k) == share.LetterGroup || string(k) == share.HeaderQueueTopic && string(v) == s.Topic
 			if most, added := share.AddedHeader(string(k)); added {
 				gained += lengthsBytes + len(k) + min(len(v), most)
 			}
