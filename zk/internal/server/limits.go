@@ -141,7 +141,8 @@ func watchBytesMax(configured, total int) int {
 }
 
 // reservedMax is how many connections and sessions of brokers (jute.ConnectRequest.Reserved) may exceed the limits.
-const reservedMax = 256
+// The server cannot verify that claim, so one address gets only reservedPerHostMax connections beyond its limit.
+const reservedMax, reservedPerHostMax = 256, 32
 
 // connectionLimits counts clients' connections, in all and by address.
 type connectionLimits struct {
@@ -160,13 +161,14 @@ func newConnectionLimits(cfg *Config) *connectionLimits {
 
 // enter lets a connection in, unless there are too many of its kind: then it returns which
 // limit says so. Memory and loopback are this machine's own and count only in all. Sockets and connections in memory
-// count apart, so that clients cannot keep a node's broker from its server. A reserved one counts only in all,
-// and may exceed that by reservedMax.
+// count apart, so that clients cannot keep a node's broker from its server. A reserved one may exceed
+// the limits by reservedMax and reservedPerHostMax.
 func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
-	host, extra := "", 0
-	if ip := remoteIP(c); reserved {
-		extra = reservedMax
-	} else if ip != nil && !ip.IsLoopback() {
+	host, extra, extraOfHost := "", 0, 0
+	if reserved {
+		extra, extraOfHost = reservedMax, reservedPerHostMax
+	}
+	if ip := remoteIP(c); ip != nil && !ip.IsLoopback() {
 		host = ip.String()
 	}
 	d.mu.Lock()
@@ -180,7 +182,7 @@ func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
 		return net.ErrClosed
 	case alike-extra >= d.max:
 		return fmt.Errorf("zk: as many connections as ConnectionsMax (maxCnxns) allows: %d", d.max)
-	case host != "" && d.perHost >= 0 && d.hosts[host] >= d.perHost:
+	case host != "" && d.perHost >= 0 && d.hosts[host]-extraOfHost >= d.perHost:
 		return fmt.Errorf("zk: as many connections from %s as ClientCnxnsMax (maxClientCnxns) allows from one address: %d", host, d.perHost)
 	}
 	if d.conns[c] = host; socket {

@@ -36,6 +36,14 @@ func TestConnectionsOfAnAddress(t *testing.T) {
 	require.Error(t, d.enter(&connFrom{addr: "10.0.0.3"}, false))
 }
 
+func TestOneAddressCannotTakeAllReservedPlaces(t *testing.T) {
+	d := newConnectionLimits(&Config{ConnectionsMax: 2, ClientCnxnsMax: 2})
+	for d.enter(&connFrom{addr: "10.0.0.1"}, d.count() >= 2) == nil {
+	}
+	require.Equal(t, 2+32, d.count())
+	require.NoError(t, d.enter(&connFrom{addr: "10.0.0.2"}, true))
+}
+
 func TestWatchesOfAllConnectionsHaveALimit(t *testing.T) {
 	require.Equal(t, 64<<20, watchBytesMax(64<<20, 1<<30-1))
 	require.Equal(t, 64<<10, watchBytesMax(64<<20, 1<<30))
