@@ -387,5 +387,7 @@ func TestChrootBelowAClosedRoot(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: disk})
 		require.Len(t, read(t, c.Connect(), "a"), 3)
 		must(connectZK(t, c.Ensemble()).Exists(ctx, "/zookeeper/quota"))(t)
+		_, err := connectZK(t, c.Ensemble()).Create(ctx, "/squatter", nil, zk.Persistent)
+		require.ErrorIs(t, err, zk.ErrNoAuth)
 	})
 }

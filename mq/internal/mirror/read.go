@@ -91,8 +91,8 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
 		default:
 			m.closed[r.Path], r.children = true, nil
-			if next := m.towardsChroot(r.Path); next != "" { // the brokers' znodes need their ancestors
-				m.put(r.Path, &backupfile.Znode{Path: r.Path})
+			if next := m.towardsChroot(r.Path); next != "" { // the brokers' znodes need their ancestors, but no rights there
+				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
 				r.children = []string{next}
 			}
 		}
@@ -129,7 +129,7 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 	if r.Err != nil {
 		return r.Err
 	}
-	if old := m.znodes[r.Path]; old != nil && old.ACL != nil && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion {
+	if old := m.znodes[r.Path]; old != nil && !m.closed[r.Path] && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion {
 		r.acl = old.ACL
 	} else if err := m.readACL(ctx, r); err != nil {
 		return err
