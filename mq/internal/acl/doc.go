@@ -25,4 +25,7 @@
 //
 // To fold a journal is to write the resulting list to Kafka's znode, and to delete the journal or begin the next in the
 // same multi. Each write is conditional on the versions of both znodes.
+//
+// Other programs may change Kafka's znode meanwhile, and the journal is applied on top of that. So that it undoes none
+// of their restrictions, a change folds the journal if it removes a denial, or adds an entry that Kafka's znode has.
 package acl

@@ -96,7 +96,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	if s.Journaled() {
 		journal = appendEdits(slices.Clip(s.journal), edits)
 		fits := len(c.Add) == 0 || len(s.kafka.value)+len(journal) <= p.BytesMax // a line is longer than its entry
-		if p.JournalID != 0 && fits && len(journal) <= journalBytesMax {
+		if p.JournalID != 0 && fits && len(journal) <= journalBytesMax && !slices.ContainsFunc(edits, s.needsFold) {
 			return s.kafka.value, journal, true
 		}
 		before = before.edited(s.edits)
@@ -113,6 +113,15 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 		edits[i].add = false
 	}
 	return value, appendEdits(nil, edits), true
+}
+
+// needsFold reports whether an edit must not go to the journal, where it would undo a later restriction that another
+// program writes to Kafka's znode: the same denial, or the removal of an entry that is still listed there.
+func (s Stored) needsFold(e edit) bool {
+	if e.add {
+		return s.kafka.has(e.Entry)
+	}
+	return e.Permission == Deny
 }
 
 // appendEdits appends lines to a journal.

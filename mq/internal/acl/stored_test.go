@@ -107,6 +107,33 @@ func TestStoredAgreesWithItsZnodes(t *testing.T) {
 	require.Greater(t, journaled, 100)
 }
 
+// Apache's tools read Kafka's znode, and write it back with their change, while there is a journal.
+func TestJournalKeepsWhatAnotherProgramForbids(t *testing.T) {
+	denial, grant := Entry{"User:eve", Wildcard, Read, Deny}, Entry{"User:eve", Wildcard, Read, Allow}
+	forget := Change{Remove: &Filter{Principal: &grant.Principal, Operation: anything, PermissionType: anything}}
+	for name, c := range map[string]struct {
+		first  Entry
+		series []Change
+		tool   Change
+		want   []Entry
+	}{
+		"a denial that was removed":           {denial, []Change{forget}, Change{Add: []Entry{denial}}, []Entry{ballast, denial}},
+		"a denial that was added and removed": {ballast, []Change{{Add: []Entry{denial}}, forget}, Change{Add: []Entry{denial}}, []Entry{ballast, denial}},
+		"a grant that was removed and added":  {grant, []Change{forget, {Add: []Entry{grant}}}, forget, []Entry{ballast}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := apply(t, Stored{}, Change{Add: []Entry{ballast, c.first}}, 1)
+			for i, change := range c.series {
+				s = apply(t, s, change, int64(i+2))
+			}
+			s = load(t, s, apply(t, load(t, Stored{}, s.Value(), nil), c.tool, 0).Value(), s.Journal())
+			require.True(t, s.Journaled())
+			requireHolds(t, c.want, s.List())
+			requireHolds(t, c.want, apply(t, s, Change{}, 0).List())
+		})
+	}
+}
+
 const goldenJournal = `-{"principal":"Vivarium:journal","permissionType":"Deny","operation":"All","host":"7"}
 -{"principal":"User:*","permissionType":"Deny","operation":"All","host":"*"}
 +{"principal":"User:b","permissionType":"Deny","operation":"Read","host":"*"}

@@ -112,7 +112,8 @@ func TestSeriesOfACLChangesMovesFewBytes(t *testing.T) {
 	withLongList(t, 2, func(t *testing.T, l *longList) {
 		const users = 60 // the journal fills once
 		moved := l.bytesOf(func() {
-			for _, change := range []func(string) acl.Change{denying, forgetting} {
+			allowing := func(user string) acl.Change { return acl.Change{Add: []acl.Entry{reading(user, acl.Allow)}} }
+			for _, change := range []func(string) acl.Change{allowing, forgetting} {
 				for i := range users {
 					l.change(1, change(fmt.Sprint(i)))
 				}
