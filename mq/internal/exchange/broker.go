@@ -245,6 +245,9 @@ func (b *backend) Open() error {
 	if b.own, err = b.connect(ctx, b.cfg.Cluster.Kafka); err != nil {
 		return err
 	}
+	if err := b.znodes.Prepare(ctx, append([]string{topology.ConnectionsDir, topology.LocksDir, topology.PasswordsDir}, catalogDirs...)...); err != nil {
+		return err
+	}
 	if err := b.findLogins(ctx); err != nil {
 		return err
 	}

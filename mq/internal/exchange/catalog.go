@@ -83,9 +83,6 @@ type events struct {
 }
 
 func (b *backend) openCatalog(ctx context.Context) error {
-	if err := b.znodes.Prepare(ctx, append([]string{topology.ConnectionsDir, topology.LocksDir}, catalogDirs...)...); err != nil {
-		return err
-	}
 	if err := b.joinRelay(ctx); err != nil {
 		return err
 	}

@@ -1,7 +1,9 @@
 package exchange_test
 
 import (
+	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -298,6 +300,67 @@ func TestGatewayThatCannotSeeTheListenersAdmitsNobody(t *testing.T) {
 		require.ErrorContains(s, br.AwaitStart(s.ctx), "Config.Users")
 		_, err := br.Login(s.ctx, exchange.Credentials{User: "guest", Password: "guest"})
 		require.Error(s, err)
+	})
+}
+
+// withPasswordsOnOneBroker runs two brokers, of which only the second takes passwords.
+func withPasswordsOnOneBroker(t *testing.T, fn func(s *stage)) {
+	withCluster(t, mq.ClusterConfig{Brokers: 2, Servers: 1, Listen: func(id int32) []mq.Listener {
+		users := &mq.SASLConfig{PlainUsers: map[string]string{"ann": "ann-secret"}}
+		return []mq.Listener{{Address: mqtest.Host(id) + ":9092"}, {Name: "USERS", Address: mqtest.Host(id) + ":9093", SASL: users}}[:id]
+	}}, fn)
+}
+
+// tryGuest logs in with a password that no broker knows.
+func (g *gateway) tryGuest() error {
+	ctx, cancel := context.WithTimeout(g.s.ctx, time.Second)
+	defer cancel()
+	_, err := g.Login(ctx, exchange.Credentials{User: "guest", Password: "guest"})
+	return err
+}
+
+func TestMissingBrokerWithPasswordsLetsNobodyIn(t *testing.T) {
+	withPasswordsOnOneBroker(t, func(s *stage) {
+		s.cluster.Network.Isolate("gw-1", "mq-2")
+		g := s.start()
+		require.Error(s, g.tryGuest())
+		s.eventually("the gateway says why", func() bool { return strings.Contains(fmt.Sprint(g.Health()), "broker 2") })
+		s.cluster.Heal()
+		g.connectAs("ann", "/")
+		g.Close()
+
+		s.cluster.Stop(2)
+		s.pass(time.Second)
+		g = s.start()
+		s.refused(exchange.ConnectionForced, "/amqp/passwords/2", g.tryGuest())
+		s.cluster.Restart(2)
+		g.connectAs("ann", "/")
+		s.refused(exchange.AccessRefused, "Login was refused", g.tryGuest())
+	})
+}
+
+func TestFirstPasswordsEndTheConnectionsWithout(t *testing.T) {
+	withPasswordsOnOneBroker(t, func(s *stage) {
+		s.cluster.Stop(2)
+		s.pass(time.Second)
+		g := s.start()
+		guest := g.connect()
+		s.cluster.Restart(2)
+		s.eventually("the connection ends", func() bool { return guest.conn.Context().Err() != nil })
+		s.eventually("the gateway serves again", func() bool { return g.Health() == nil })
+		s.refused(exchange.AccessRefused, "Login was refused", g.tryGuest())
+	})
+}
+
+func TestSilentBrokerWithoutPasswordsStopsNobody(t *testing.T) {
+	withCluster(t, mq.ClusterConfig{Brokers: 2, Servers: 1}, func(s *stage) {
+		client, err := s.cluster.Ensemble().Connect(s.ctx)
+		require.NoError(s, err)
+		defer client.Close()
+		require.NoError(s, client.EnsurePath(s.ctx, "/amqp/passwords/1")) // it once took them
+		s.cluster.Network.Isolate("gw-1", "mq-2")
+		s.start().connect()
+		s.awaitZnodes(0, "passwords")
 	})
 }
 

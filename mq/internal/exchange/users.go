@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -13,8 +14,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // user is a login at the brokers, which all connections with the same name and password share.
@@ -65,7 +68,8 @@ type logins struct {
 
 var passwordMechanisms = []string{"SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"}
 
-// findLogins asks the brokers whether and where they take passwords.
+// findLogins asks the brokers whether and where they take passwords. When they begin to, it ends the backend, whose
+// connections have shown none.
 func (b *backend) findLogins(ctx context.Context) error {
 	cluster, err := b.own.kafka.Cluster(ctx)
 	if err != nil {
@@ -85,7 +89,8 @@ func (b *backend) findLogins(ctx context.Context) error {
 			return err
 		}
 	}
-	if former := b.logins.Load(); former != nil && len(l.cfg.Seeds) == 0 {
+	former := b.logins.Load()
+	if former != nil && len(l.cfg.Seeds) == 0 {
 		return nil // the brokers that take passwords may be down, which must not let everybody in
 	}
 	if l.cfg.SASL != nil && l.cfg.SASL.Mechanism != "" {
@@ -93,13 +98,18 @@ func (b *backend) findLogins(ctx context.Context) error {
 	} else if len(l.cfg.Seeds) > 0 {
 		l.mechanisms = passwordMechanisms
 	}
-	b.logins.Store(&l)
+	if b.logins.Store(&l); former != nil && len(former.mechanisms) == 0 {
+		b.cancel(errors.New("the brokers take passwords now"))
+	}
 	return nil
 }
 
 // findListeners adds each broker's first listener with SASL to cfg. It fails if no broker tells whether it has one.
+// At the backend's start it also fails if it finds none, but a broker that has not told may have one.
 func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
 	failure := errors.New("the cluster has no brokers")
+	takes := map[string]bool{} // by the ids of the brokers that have told
+	var silent []mq.BrokerInfo
 	for _, broker := range brokers {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		entries, err := b.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
@@ -110,6 +120,11 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 		}
 		if err == nil || failure != nil {
 			failure = err
+		}
+		if err == nil {
+			takes[fmt.Sprint(broker.ID)] = address != ""
+		} else {
+			silent = append(silent, broker)
 		}
 		if address == "" {
 			continue
@@ -125,7 +140,58 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 	if failure != nil {
 		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
 	}
+	noted, err := b.notePasswords(ctx, takes)
+	switch {
+	case err != nil || len(cfg.Seeds) > 0 || b.logins.Load() != nil:
+		return err
+	case len(noted) > 0:
+		return fmt.Errorf("broker %s takes passwords, and does not respond; if it is gone for good, delete the znode %s",
+			noted[0], b.znodes.Path(topology.PasswordsDir, noted[0]))
+	}
+	for _, broker := range silent {
+		if !b.registeredWithoutSASL(ctx, broker) {
+			return fmt.Errorf("broker %d may take passwords, and does not respond", broker.ID)
+		}
+	}
 	return nil
+}
+
+// notePasswords keeps a znode for each broker that takes passwords, since one that is down leaves no other trace of its
+// listeners. It returns the ids of the brokers that have a znode and are not in takes.
+func (b *backend) notePasswords(ctx context.Context, takes map[string]bool) (others []string, _ error) {
+	noted, err := b.znodes.Children(ctx, topology.PasswordsDir)
+	for id, does := range takes {
+		switch {
+		case err != nil || does == slices.Contains(noted, id):
+		case does:
+			err = b.create(topology.PasswordsDir, id, topology.Znode{}, zk.Persistent)
+		default:
+			err = b.remove(topology.PasswordsDir, id)
+		}
+	}
+	return slices.DeleteFunc(noted, func(id string) bool { _, told := takes[id]; return told }), err
+}
+
+// registeredWithoutSASL reports whether a broker's registration, in Kafka's format, shows that it takes no passwords.
+// The gateway's ensemble may lack it, or have that of another cluster's broker.
+func (b *backend) registeredWithoutSASL(ctx context.Context, broker mq.BrokerInfo) bool {
+	var registration struct {
+		Endpoints []string          `json:"endpoints"`
+		Protocols map[string]string `json:"listener_security_protocol_map"`
+	}
+	result, err := b.znodes.Do(ctx, zk.GetOp(fmt.Sprint("/brokers/ids/", broker.ID)))
+	if err != nil || json.Unmarshal(result.Data, &registration) != nil {
+		return false
+	}
+	found := false
+	for _, endpoint := range registration.Endpoints {
+		name, address, _ := strings.Cut(endpoint, "://")
+		if protocol := registration.Protocols[name]; protocol != "PLAINTEXT" && protocol != "SSL" {
+			return false
+		}
+		found = found || address == net.JoinHostPort(broker.Host, fmt.Sprint(broker.Port))
+	}
+	return found
 }
 
 // saslListener returns a broker's first listener with SASL. The address is empty if it has none. Earlier releases do

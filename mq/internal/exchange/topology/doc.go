@@ -10,6 +10,7 @@
 //	connections/ID   a Client; ephemeral
 //	gateways/ID      only the format; ephemeral. An odd version asks the gateway to show that it lives
 //	locks/NAME       not JSON, but the random token of the holder; ephemeral
+//	passwords/N      only the format. Broker N took passwords when it last responded
 //
 // Readers ignore unknown fields, so a release may add what an earlier one can safely drop. Any other change needs a
 // higher [Format]. A gateway leaves such a znode alone and does not route by it, so one release must read a format

@@ -18,6 +18,7 @@ const (
 	GatewaysDir    = "gateways"
 	ConnectionsDir = "connections"
 	LocksDir       = "locks"
+	PasswordsDir   = "passwords"
 )
 
 // Format is the format of the znodes that this release writes, and the highest that it reads.
