@@ -49,6 +49,10 @@ type Message struct {
 	// connection or a leader change cuts short counts only if the message ran alone, or with
 	// QueueConfig.DurableLocks. The count stops at 32,766.
 	Deliveries int
+	// Suspect reports that a received message may have had a delivery which Deliveries does not count, because it may
+	// have been in flight during a crash. With QueueConfig.IgnoreSuspects that covers any change of leader. Apache
+	// Kafka and brokers of earlier releases do not tell.
+	Suspect bool
 
 	replyTo  string
 	appended []byte // share.HeaderAppended

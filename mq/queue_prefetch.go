@@ -406,7 +406,7 @@ func (s *shareSession) asksAloneLocked() bool {
 func (s *shareSession) modeLocked() share.Mode {
 	switch {
 	case s.r.q.cfg.IgnoreSuspects:
-		return share.Plain
+		return share.Relaying
 	case s.r.alone.on:
 		s.r.alone.asked = s
 		return share.Alone

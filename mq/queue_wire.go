@@ -283,6 +283,7 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.m.topic, Partition: part.Index, Priority: s.m.level, Deliveries: int(locked[0].DeliveryCount)}
+			m.Suspect = wire.Tagged(&locked[0].UnknownTags, share.SuspectTag) != nil
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				pass(rec.Offset, rec.Offset, share.Accept)
 			} else {

@@ -79,7 +79,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	})
 	op.notice = op.Epoch == backend.ShareOpen && wire.Tagged(&req.UnknownTags, share.NoticeTag) != nil
 	if req.UnknownTags.Len() > 0 {
-		if mode := wire.Tagged(&req.UnknownTags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Alone {
+		if mode := wire.Tagged(&req.UnknownTags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
 			op.Mode = share.Mode(mode[0])
 		}
 	}

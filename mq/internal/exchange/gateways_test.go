@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
 	"github.com/vivarium-go/vivarium/zk"
@@ -215,6 +216,70 @@ func TestClosedGatewayCountsItsDeliveries(t *testing.T) {
 		s.eventually("the message comes again", func() bool { got = c.arrived(); return got != nil })
 		require.True(s, got[0].Redelivered)
 		require.Equal(s, len(body), len(got[0].Body))
+	})
+}
+
+// redelivered consumes and acknowledges some messages, and returns the bodies of those with the flag.
+func (c *client) redelivered(queue string, bodies ...string) []string {
+	c.s.Helper()
+	c.consume(queue)
+	all := c.expect(bodies...)
+	require.NoError(c.s, c.Ack(c.s.ctx, 0, true))
+	c.Close(c.s.ctx)
+	return bodiesOf(slices.DeleteFunc(all, func(d exchange.Delivery) bool { return !d.Redelivered }))
+}
+
+func TestRedeliveredAfterARestart(t *testing.T) {
+	for _, killed := range []bool{true, false} {
+		withStage(t, 1, func(s *stage) {
+			g, bodies := s.start(), numbered(10)
+			c := g.connect()
+			c.declare("q")
+			c.send("q", bodies...)
+			c.Qos(2, false)
+			c.consume("q")
+			require.False(s, c.expect(bodies[:2]...)[0].Redelivered)
+			if killed {
+				s.cluster.Kill(1)
+				g.kill()
+			} else {
+				g.Close()
+				s.cluster.Stop(1)
+			}
+			s.cluster.Restart(1)
+			c = s.start().connect()
+			c.send("q", "later")
+			flagged := c.redelivered("q", append(bodies, "later")...)
+			require.Subset(s, flagged, bodies[:2])
+			if killed {
+				require.Subset(s, bodies[:5], flagged, "the others were beyond the leader's reach")
+			} else {
+				require.Len(s, flagged, 2)
+			}
+		})
+	}
+}
+
+func TestRedeliveredAfterAChangeOfLeader(t *testing.T) {
+	withCluster(t, mq.ClusterConfig{Brokers: 2, Servers: 1}, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q", "x-queue-type", "quorum", "x-delivery-limit", 0) // the change must use up no delivery
+		c.send("q", "held")
+		require.False(s, c.get("q", false).Redelivered)
+		s.cluster.WaitInSync("amqp.q", 0, 2)
+		s.cluster.MoveLeader("amqp.q", 0, 3-s.cluster.WaitLeader("amqp.q", 0))
+		s.pass(2 * time.Second)
+		c.send("q", "later")
+		require.Equal(s, []string{"held"}, c.another().redelivered("q", "held", "later"))
+	})
+	withStage(t, 1, func(s *stage) { // a leader that stops knows what it has handed out
+		c := s.start().connect()
+		c.declare("q")
+		c.send("q", "held", "ready")
+		c.get("q", false)
+		s.cluster.Stop(1)
+		s.cluster.Restart(1)
+		require.Equal(s, []string{"held"}, c.another().redelivered("q", "held", "ready"))
 	})
 }
 

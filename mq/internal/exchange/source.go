@@ -521,8 +521,8 @@ func sendVerdicts(ctx context.Context, batch []settlement) {
 
 // deliveryLocked counts a delivery of the item, and returns it without its tags.
 func (it *item) deliveryLocked() Delivery {
-	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0}
-	if d.Redelivered && it.s.q.options.Quorum {
+	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || it.stored != nil && it.stored.Suspect}
+	if it.deliveries > 0 && it.s.q.options.Quorum {
 		d.Message = new(*it.Message)
 		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", field.Int(int64(it.deliveries)))
 	}

@@ -213,10 +213,13 @@ func (k *packer) list(d share.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]
 		full := firstOfBatch && k.ranges > 0 && d.Offset-last.FirstOffset >= int64(k.ranges)
-		if last.LastOffset+1 == d.Offset && last.DeliveryCount == d.Count && !full {
+		if last.LastOffset+1 == d.Offset && last.DeliveryCount == d.Count && d.Suspect == (last.UnknownTags.Len() > 0) && !full {
 			last.LastOffset++
 			return
 		}
 	}
 	k.acquired = append(k.acquired, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: d.Offset, LastOffset: d.Offset, DeliveryCount: d.Count})
+	if d.Suspect {
+		k.acquired[len(k.acquired)-1].UnknownTags.Set(share.SuspectTag, []byte{1})
+	}
 }

@@ -61,7 +61,8 @@ type Fetch struct {
 // Delivery is a record that a member has locked, for the Count-th time.
 type Delivery struct {
 	*Record
-	Count int16
+	Count   int16
+	Suspect bool // never in the mode Plain
 }
 
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
@@ -247,5 +248,5 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, 
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)
-	f.Got = append(f.Got, Delivery{r, e.count + 1})
+	f.Got = append(f.Got, Delivery{r, e.count + 1, e.suspect && f.Mode != Plain})
 }

@@ -246,8 +246,10 @@ func (p *Partition) run(e *entry) Run {
 	}
 	r.Count, r.Key = e.count, e.key
 	r.Suspect, r.More = e.suspect, p.backlogAfter(e) != nil
-	if e.phase == locked && (p.set.DurableLocks || e.mode != Plain) {
+	if e.phase == locked && (p.set.DurableLocks || e.mode.isolates()) {
 		r.Count, r.Suspect = p.ifCutShort(e)
+	} else if e.phase == locked && e.mode == Relaying {
+		r.Suspect = true
 	}
 	if e.phase != locked || p.set.DurableLocks {
 		r.Due = e.due

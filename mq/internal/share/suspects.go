@@ -26,10 +26,19 @@ const (
 	Beside
 	// Alone takes one suspect, and nothing else.
 	Alone
+	// Relaying is Plain, but the member is told which records are suspects. So that it misses none, any change of
+	// leader makes suspects of those that it holds.
+	Relaying
 )
+
+// isolates reports whether the member runs suspects alone.
+func (m Mode) isolates() bool { return m != Plain && m != Relaying }
 
 // ModeTag is a tagged field of ShareFetch that holds one byte: the Mode of this fetch and of the session's later ones.
 const ModeTag = 10_050
+
+// SuspectTag is a tagged field of a ShareFetch response's acquired records. It holds the byte 1 if they are suspects.
+const SuspectTag = 10_051
 
 // ReasonCrashed is the LetterReason of a suspect that has used up its deliveries.
 const ReasonCrashed = "the receiver ended or lost its lock while the message ran alone"
@@ -141,9 +150,9 @@ func (p *Partition) Retire() (change int64) {
 
 // ifCutShort returns a locked entry's count, and whether it is a suspect, if its delivery ends without a verdict.
 func (p *Partition) ifCutShort(e *entry) (count int16, suspect bool) {
-	blamed := e.mode != Plain && !p.exposure.retired
+	blamed := e.mode.isolates() && !p.exposure.retired
 	switch count = min(e.count, countMax-1) + 1; {
-	case e.mode == Plain || e.mode == Alone && blamed:
+	case !e.mode.isolates() || e.mode == Alone && blamed:
 	case p.set.DurableLocks: // it counts, but a record is not given up for what may be another's crash
 		count = max(e.count, min(count, p.set.DeliveriesMax-1))
 	default:
