@@ -187,8 +187,8 @@ func (k *consumer) recheckLocked() {
 	})
 }
 
-// way checks the hops of a client's message. One is open if the publisher may write its destination, or if the user
-// who has made it still may: that user could as well read the message and publish it again.
+// way checks the hops of a client's message. A publisher who may not write a hop's destination borrows the right that
+// its maker had then, and is refused if it is that maker. A hop that nobody has made is closed to such a publisher.
 type way struct {
 	c         *Connection
 	m         *Message
@@ -227,20 +227,23 @@ func (w *way) check(ctx context.Context) (open bool, _ error) {
 	c, b, closed := w.c, w.c.b, len(w.closed)
 	for _, k := range w.unchecked {
 		ok, err := b.decide(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
-		if err == nil && !ok {
-			if w.lent == nil {
-				w.lent, w.closed = map[string]bool{}, map[claim]bool{}
-			}
-			if w.lent[k.topic] = true; k.lent {
-				ok, err = b.decide(ctx, b.own, rightsKey{principal: k.principal, topic: k.topic}, mq.ACLWrite, true)
-			}
-		}
 		if err != nil {
 			return false, err
-		} else if !ok {
+		} else if !ok && w.lent == nil {
+			w.lent, w.closed = map[string]bool{}, map[claim]bool{}
+		}
+		switch {
+		case ok:
+		case !k.lent:
 			w.closed[k] = true
-			b.warn("does not route a message to a destination that neither its publisher nor the binder may write",
-				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal, "binder", k.principal)
+			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
+				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal)
+		case k.principal != c.principal:
+			w.lent[k.topic] = true
+		default:
+			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {
+				return false, err
+			}
 		}
 	}
 	w.unchecked = nil

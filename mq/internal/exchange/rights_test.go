@@ -20,10 +20,10 @@ import (
 )
 
 // withUsers runs a cluster whose second listener takes the passwords of ann, who may do all to the queues and exchanges
-// that begin with her name, and of root.
+// that begin with her name, of bob, who may do nothing, and of root.
 func withUsers(t *testing.T, fn func(s *stage, g *gateway)) {
 	cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
-		users := map[string]string{"ann": "ann-secret", "root": "root-secret"}
+		users := map[string]string{"ann": "ann-secret", "bob": "bob-secret", "root": "root-secret"}
 		// Its name must not hide that the listener takes passwords.
 		return []mq.Listener{{Address: "mq-1:9092"}, {Name: "SSL", Address: "mq-1:0", SASL: &mq.SASLConfig{PlainUsers: users}}}
 	}}
@@ -110,39 +110,51 @@ func TestBindingLendsTheRightToWrite(t *testing.T) {
 		require.Equal(s, []string{"a", "b"}, root.drain("secret"))
 		require.Equal(s, []string{"a", "b"}, root.drain(private))
 
-		// Nothing is lent by the default exchange, nor by somebody who has lost the right.
+		// Nothing is lent by the default exchange, and nobody borrows a lost right from their own binding.
 		ann.exchange("ann.default", "direct", "alternate-exchange", "")
 		ann.exchange("ann.alternate", "direct", "alternate-exchange", "ann.x")
 		ann.exchange("ann.bound", "fanout")
 		require.NoError(s, ann.Bind(s.ctx, exchange.BindingSpec{Source: "ann.bound", Destination: "ann.x", ToExchange: true}))
-		ann.declare("ann.q")
-		ann.bind("ann.bound", "ann.q", "")
-		ann.declare("ann.levels", "x-max-priority", 1)
-		ann.bind("ann.bound", "ann.levels", "")
-		tryAll := func() {
-			for _, name := range []string{"ann.default", "ann.alternate", "ann.bound"} {
-				require.Equal(s, []bool{true}, ann.publish(&exchange.Message{
-					Exchange: name, RoutingKey: "secret", Body: []byte(name), Properties: field.Properties{Priority: 1},
-				}))
-			}
+		ann.declare("ann.q", "x-max-priority", 1)
+		ann.exchange("ann.own", "fanout")
+		ann.bind("ann.own", "ann.q", "")
+		through := func(name string) *exchange.Message {
+			return &exchange.Message{Exchange: name, RoutingKey: "secret", Body: []byte(name), Properties: field.Properties{Priority: 1}}
 		}
-		tryAll()
-		for _, topic := range []string{"amqp.exchange.ann.x", "amqp.ann.q", "amqp.ann.levels.priority1"} {
-			s.deny(mq.ACLWrite, topic)
-		}
+		require.NotContains(s, ann.publish(through("ann.default"), through("ann.alternate"), through("ann.bound"), through("ann.own")), false)
+		s.deny(mq.ACLWrite, "amqp.exchange.ann.x")
+		s.deny(mq.ACLWrite, "amqp.ann.q.priority1")
 		s.pass(6 * time.Second)
-		tryAll()
+		for name, topic := range map[string]string{
+			"ann.alternate": "amqp.exchange.ann.x", "ann.bound": "amqp.exchange.ann.x", "ann.own": "amqp.ann.q.priority1",
+		} {
+			s.refused(exchange.AccessRefused, topic, ann.Publish(s.ctx, through(name), false))
+		}
 		require.Equal(s, []string{"ann.alternate", "ann.bound"}, root.drain("secret"))
 		require.Equal(s, 1, root.status("ann.q").Messages)
-		require.Equal(s, 1, root.status("ann.levels").Messages)
 
-		root.bind("ann.bound", "ann.q", "") // the last binder counts
+		root.bind("ann.own", "ann.q", "") // the last binder counts
+		s.deny(mq.ACLWrite, "amqp.ann.q")
 		require.NoError(s, s.kafka.AlterQuotas(s.ctx, mq.QuotaEntity{User: "ann"}, mq.ConfigChange{Name: "producer_byte_rate", Value: "10000"}))
 		s.pass(6 * time.Second)
 		began, body := time.Now(), strings.Repeat("x", 150_000)
-		require.Equal(s, []bool{true, true}, ann.publish(messages("ann.bound", "", body, "a")...))
+		require.Equal(s, []bool{true, true}, ann.publish(messages("ann.own", "", body, "a")...))
 		require.Greater(s, time.Since(began), 4*time.Second, "the publisher's quota applies")
 		require.Equal(s, 3, root.status("ann.q").Messages)
+	})
+}
+
+func TestBindingOutlastsItsMakersRights(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		ann, root := g.connectAs("ann", "/"), g.connectAs("root", "/")
+		ann.exchange("ann.x", "fanout")
+		ann.declare("ann.q")
+		ann.bind("ann.x", "ann.q", "")
+		s.deny(mq.ACLAll, "amqp.ann.q")
+		require.NoError(s, s.kafka.CreateACLs(s.ctx, mq.ACL{Principal: "User:bob", Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: "amqp.exchange.ann.x"}))
+		s.pass(6 * time.Second)
+		require.Equal(s, []bool{true}, g.connectAs("bob", "/").publish(messages("ann.x", "", "a")...))
+		require.Equal(s, []string{"a"}, root.drain("ann.q"))
 	})
 }
 
