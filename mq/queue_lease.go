@@ -81,7 +81,11 @@ func (l *lease) beginLocked() bool {
 	case l.overdue(time.Now()):
 		l.loseLocked()
 	case l.s.r.clock.expired(m):
-		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}, failed: l, failure: errExpired})
+		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
+		if !m.quiet {
+			v.failed, v.failure = l, errExpired
+		}
+		l.judgeLocked(v)
 	default:
 		l.setLocked(leaseHanded)
 		if l.ctx.Context = l.s.r.ctx; l.s.r.q.cfg.HandlerTimeout > 0 {

@@ -54,6 +54,7 @@ type Message struct {
 	// Kafka and brokers of earlier releases do not tell.
 	Suspect bool
 
+	quiet    bool // share.HeaderQuiet
 	replyTo  string
 	appended []byte // share.HeaderAppended
 	lease    *lease
@@ -254,6 +255,8 @@ func (m *Message) readHeader(key string, value []byte) {
 		m.appended = value
 	case key == headerReplyTo:
 		m.replyTo = string(value)
+	case key == share.HeaderQuiet:
+		m.quiet = true
 	case key == share.HeaderTTL:
 		ms, _ := strconv.ParseInt(string(value), 10, 44) // 44 bits of milliseconds fit into a Duration
 		m.TTL = time.Duration(max(ms, 0)) * time.Millisecond

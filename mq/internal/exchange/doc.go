@@ -17,6 +17,7 @@
 //	amqp.content-type, amqp.content-encoding, amqp.correlation-id, amqp.reply-to, amqp.message-id, amqp.type, amqp.app-id
 //	the message's own headers         as text, up to 16 KiB
 //	vivarium.ttl.ms                   the time to live
+//	vivarium.ttl.quiet                with it: expiry is routine, and no broker logs it
 //
 // A gateway reads the properties as text only from a record without amqp.properties, such as a Kafka client writes.
 // Package topology has the znodes, and DESIGN.md the reasons.

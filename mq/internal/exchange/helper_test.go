@@ -42,7 +42,7 @@ func withCluster(t *testing.T, cfg mq.ClusterConfig, fn func(s *stage)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
-		cfg.Logger = slog.New(slog.DiscardHandler)
+		cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 		c := mqtest.Start(t, cfg)
 		fn(&stage{T: t, ctx: ctx, cluster: c, kafka: c.Connect(), seeds: c.Addrs(), servers: c.Ensemble().Addrs()})
 	})
@@ -99,7 +99,7 @@ func (s *stage) startWith(cfg exchange.Config) *gateway {
 	s.gateways++
 	host := fmt.Sprint("gw-", s.gateways)
 	network := s.cluster.Network.Host(host)
-	cfg.Protocol, cfg.Logger = "AMQP", slog.New(slog.DiscardHandler)
+	cfg.Protocol, cfg.Logger = "AMQP", cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Cluster.Kafka.Seeds, cfg.Cluster.Kafka.Network, cfg.Cluster.Kafka.Logger = s.seeds, network, cfg.Logger
 	cfg.Cluster.Zookeeper.Servers, cfg.Cluster.Zookeeper.Network, cfg.Cluster.Zookeeper.SessionTimeout = s.servers, network, cmp.Or(cfg.Cluster.Zookeeper.SessionTimeout, sessionTimeout)
 	if *verbose {

@@ -3,6 +3,7 @@ package exchange_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -231,5 +233,35 @@ func TestDeletionIfEmptyTakesNoConfirmedMessage(t *testing.T) {
 		publisher.send("r", "c")
 		require.Greater(s, time.Since(began), time.Second, "the confirm waits for a sweeper")
 		require.Equal(s, []string{"c"}, deleter.drain("r"))
+	})
+}
+
+func TestExpiryIsNoWarning(t *testing.T) {
+	var out testlog.Buffer
+	log := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	withCluster(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: log}, func(s *stage) {
+		g := s.startWith(exchange.Config{Logger: log})
+		c := g.connect()
+		c.declare("due")
+		c.declare("retry", "x-message-ttl", 1000, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "due")
+		c.declare("brief", "x-message-ttl", 10_000)
+		c.send("retry", "a")
+		c.consume("due")
+		c.expect("a")
+
+		// Without a gateway the broker finds them: one that it has handed out before, and one that it has not.
+		c.send("brief", "requeued", "unread")
+		c.get("brief", false)
+		cfg, err := g.Queue(s.ctx, "/", "brief")
+		require.NoError(s, err)
+		g.Close()
+		s.pass(15 * time.Second)
+		s.cluster.WaitQueueEmpty(cfg.Name)
+		require.NotRegexp(s, "gives? up|given up", out.Take())
+
+		q, err := s.kafka.NewQueue(cfg)
+		require.NoError(s, err)
+		require.NoError(s, q.Send(s.ctx, &mq.Message{TTL: time.Second}))
+		s.eventually("the broker reports the message of an mq.Queue", func() bool { return strings.Contains(out.String(), "gives up") })
 	})
 }

@@ -21,6 +21,7 @@ const (
 	// These are the brokers'.
 	brokersPrefix = "vivarium."
 	headerTTL     = brokersPrefix + "ttl.ms"
+	headerQuiet   = brokersPrefix + "ttl.quiet"
 	letterPrefix  = "__dlq."
 	letterGroup   = letterPrefix + "errors.group"
 	letterCause   = letterPrefix + "errors.message"
@@ -110,7 +111,7 @@ func (m *Message) sizeIn(headers []mq.Header) int {
 }
 
 func withTTL(headers []mq.Header, millis int64) []mq.Header {
-	return append(slices.Clip(headers), mq.Header{Key: headerTTL, Value: strconv.AppendInt(nil, millis, 10)})
+	return append(slices.Clip(headers), mq.Header{Key: headerTTL, Value: strconv.AppendInt(nil, millis, 10)}, mq.Header{Key: headerQuiet, Value: []byte("true")})
 }
 
 // plainHeadersBytesMax bounds the headers that a message takes from the record of a Kafka client. All properties must

@@ -39,7 +39,10 @@ type watch struct {
 	guest *session
 }
 
-type expiry struct{ offset, at int64 }
+type expiry struct {
+	offset, at int64
+	quiet      bool
+}
 
 // workAt returns when the sweeper has to tend the watch, or share.Never.
 func (w *watch) workAt() int64 {
@@ -177,7 +180,7 @@ func (w *watch) scan(set *share.Settings) {
 		}
 		for i := range g.Records {
 			if at := set.ExpiresAt(w.group, w.topic.Name, &g.Records[i]); at != share.Never {
-				w.expiring, w.dueAt = append(w.expiring, expiry{g.Records[i].Offset, at}), min(w.dueAt, at)
+				w.expiring, w.dueAt = append(w.expiring, expiry{g.Records[i].Offset, at, g.Records[i].Quiet()}), min(w.dueAt, at)
 			}
 		}
 		w.scanned = g.To
@@ -211,6 +214,11 @@ func (w *watch) act(p *partition, due []int64) {
 	p.lock()
 	defer p.unlock()
 	c := p.mu.core
+	for _, e := range w.expiring {
+		if e.quiet && e.offset < end {
+			c.NoteQuiet(e.offset)
+		}
+	}
 	c.Expire(due)
 	now := millis()
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished

@@ -235,7 +235,7 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 
 // deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
-	if l.ttl > 0 && now > l.expiresAt(&r.Record) {
+	if e.quiet = l.quiet; l.ttl > 0 && now > l.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}

@@ -16,6 +16,8 @@ const (
 	HeaderID = HeaderPrefix + "id"
 	// HeaderTTL is for how many milliseconds after its append a record is delivered.
 	HeaderTTL = HeaderPrefix + "ttl.ms"
+	// HeaderQuiet, with any value, says that a record is meant to expire, so that nobody reports that.
+	HeaderQuiet = HeaderPrefix + "ttl.quiet"
 	// HeaderQueue names the only group that a record is for.
 	HeaderQueue = HeaderPrefix + "queue"
 	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which that counts: programs copy records with
@@ -84,12 +86,16 @@ type labels struct {
 	appended           []byte
 	ttl, delayed       int64
 	skips              bool // there is a HeaderSkip
+	quiet              bool // there is a HeaderQuiet
 }
 
 // SubjectOf returns the value of HeaderSubject.
 func SubjectOf(headers batch.Headers) []byte {
 	return labelsOf(&Record{Record: batch.Record{Headers: headers}}, "").subject
 }
+
+// Quiet reports whether a record has HeaderQuiet.
+func (r *Record) Quiet() bool { return labelsOf(r, "").quiet }
 
 // labelsOf reads the headers of a record of the topic.
 func labelsOf(r *Record, topic string) (l labels) {
@@ -109,6 +115,8 @@ func labelsOf(r *Record, topic string) (l labels) {
 			l.skips = true
 		case HeaderTTL:
 			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
+		case HeaderQuiet:
+			l.quiet = true
 		case HeaderAppended:
 			l.appended = v
 		case HeaderDelayed:

@@ -43,6 +43,7 @@ type entry struct {
 	doom    Fate // the fate that it gets instead of becoming free; not saved
 	mode    Mode // locked: that of its fetch
 	suspect bool
+	quiet   bool // the record is known to have HeaderQuiet; not saved
 	// unjudged is the fate that is being saved, if it gives the record up without a member's verdict.
 	unjudged Fate
 }
@@ -167,7 +168,7 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if fate == Open && e.count >= p.set.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
-	if fate > Done && e.fate == Open {
+	if fate > Done && e.fate == Open && (fate != Expired || !e.quiet) {
 		e.unjudged = fate
 	}
 	if fate != Open && p.set.DeadLetters == "" {

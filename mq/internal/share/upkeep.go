@@ -64,7 +64,7 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		}
 		l := labelsOf(r, p.Topic)
 		key, ok := p.admits(r, l, false)
-		e := entry{offset: r.Offset, key: key, cohort: 1}
+		e := entry{offset: r.Offset, key: key, cohort: 1, quiet: l.quiet}
 		if now > l.expiresAt(&r.Record) {
 			e.doom, key = Expired, 0 // in a backlog it would wait for a fetch
 		}
@@ -77,6 +77,13 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		}
 	}
 	p.next, p.recall, p.wanted = next, next, true
+}
+
+// NoteQuiet notes that a record has HeaderQuiet, which an entry from the Store does not know.
+func (p *Partition) NoteQuiet(offset int64) {
+	if i := p.index(offset); i < len(p.entries) && p.entries[i].offset == offset {
+		p.entries[i].quiet = true
+	}
 }
 
 // Expire gives up records whose time to live is over. One that is locked or behind its key is given up when it would
