@@ -94,6 +94,20 @@ func TestCutOffGatewayDoesNotRouteByOldBindings(t *testing.T) {
 	})
 }
 
+func TestCutOffGatewaySendsItsClientsAway(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var cfg exchange.Config
+		cfg.Cluster.Zookeeper.SessionTimeout = 10 * time.Second
+		g := s.startWith(cfg)
+		c := g.connect()
+		defer g.cut()()
+		s.pass(9500 * time.Millisecond)
+		require.NoError(s, c.conn.Context().Err(), "the session may still live")
+		s.pass(3 * time.Second)
+		require.Error(s, c.conn.Context().Err())
+	})
+}
+
 func TestSilentGatewayIsTakenForDead(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		var cfg exchange.Config

@@ -133,15 +133,21 @@ func isPermanent(err error) bool {
 }
 
 // WatchSession returns when a ZooKeeper session has ended, or must have for all that the gateway can tell, or when ctx
-// ends. The error says which.
+// ends. The error says which. It probes the ensemble's leader, because the client takes two thirds of the session's
+// timeout to notice a silent server, and longer if the server itself is cut off.
 func WatchSession(ctx context.Context, client *zk.Client) error {
 	for ctx.Err() == nil {
 		select {
 		case <-client.WhileConnected().Done():
+		case <-time.After(client.SessionTimeout() / 5):
 		case <-ctx.Done():
 		}
-		for lost := time.Now(); retry.Sleep(ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected; {
-			if client.State().Final() || time.Since(lost) > client.SessionTimeout() {
+		doubted := time.Now()
+		probing, cancel := context.WithTimeout(ctx, client.SessionTimeout())
+		_ = client.Sync(probing, "/") // the client's state tells the outcome
+		cancel()
+		for retry.Sleep(ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected {
+			if client.State().Final() || time.Since(doubted) > client.SessionTimeout() {
 				return errors.New("the ZooKeeper session is lost")
 			}
 		}
