@@ -12,10 +12,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -294,6 +296,22 @@ func TestRedeliveredAfterAChangeOfLeader(t *testing.T) {
 		s.cluster.Stop(1)
 		s.cluster.Restart(1)
 		require.Equal(s, []string{"held"}, c.another().redelivered("q", "held", "ready"))
+	})
+}
+
+func TestRedeliveredAfterAnUnfinishedRejection(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start()
+		c := g.connect()
+		c.declare("dead")
+		c.declare("q", "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "dead")
+		c.send("q", "a")
+		held := s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.dead", Hold: true})
+		require.NoError(s, c.Nack(s.ctx, c.get("q", false).Tag, false, false))
+		held.Wait(1)
+		g.Close()
+		held.Remove()
+		require.Equal(s, []string{"a"}, s.start().connect().redelivered("q", "a"))
 	})
 }
 

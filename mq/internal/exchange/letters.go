@@ -41,9 +41,14 @@ func (s *source) buryLocked(it *item, reason string, c *Connection) {
 		s.acceptLocked([]*item{it}, c)
 		return
 	}
-	l := &letter{q: s.q, Message: it.Message, reason: reason, done: func() { s.acceptLocked([]*item{it}, nil) }}
+	l := &letter{q: s.q, Message: it.Message, reason: reason, done: func() {
+		delete(s.rejected, it)
+		s.acceptLocked([]*item{it}, nil)
+	}}
 	if it.stored != nil {
-		l.since = time.Now()
+		if l.since = time.Now(); it.deliveries >= it.stored.Deliveries {
+			s.rejected[it] = struct{}{}
+		}
 	}
 	s.q.b.postLocked(l)
 }

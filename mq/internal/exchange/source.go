@@ -63,6 +63,8 @@ type source struct {
 	cancel   context.CancelFunc
 	granted  int64
 	held     int // locks
+	// rejected has the messages that a client has got, while their dead letters are routed.
+	rejected map[*item]struct{}
 	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
 	releasing   int
 	settlements []settlement
@@ -114,7 +116,7 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
-	s := &source{q: q, sourceKey: key, receiver: receiver, cancel: cancel, active: time.Now()}
+	s := &source{q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now()}
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}
 	}
@@ -356,6 +358,9 @@ func (s *source) endLocked(err error) {
 		s.purgeLocked()
 	} else {
 		sendVerdicts(cancelled, s.settlements)
+		for it := range s.rejected { // the receiver's stop would not count the delivery
+			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))
+		}
 		s.cancel()
 	}
 	if s.expiry != nil {
