@@ -93,17 +93,30 @@ func (l *letter) message() *Message {
 }
 
 // targets returns the queues that are to get a dead letter: not those of a cycle, nor those that the user who has
-// declared its queue may not write.
+// declared its queue may neither write nor reach through the bindings of others.
 func (b *backend) targets(ctx context.Context, l *letter, m *Message) (targets []*queue, _ error) {
 	if err := b.fresh(ctx); err != nil {
 		return nil, err
 	}
-	_, routed := b.route(l.q.def.VirtualHost, m, func(topology.Hop) bool { return true })
+	def, lent, ownHop := l.q.def, map[string]bool{}, false
+	_, routed := b.route(def.VirtualHost, m, func(h topology.Hop) bool {
+		if others := h.Lent && h.Principal != def.Principal; h.Queue != nil {
+			lent[h.Queue.ID] = lent[h.Queue.ID] || others
+		} else if !others {
+			ownHop = true // the user may have lost the right to that exchange
+		}
+		return true
+	})
 	for _, q := range routed {
 		if slices.Contains(l.reached, q.def.ID) || topology.Cycles(m.Properties.Headers, q.def.Name) {
 			continue
 		}
-		switch ok, err := b.permits(ctx, b.own, l.q.def.Principal, mq.ACLWrite, q.resource); {
+		borrows := lent[q.def.ID] && !ownHop
+		ok, err := b.decide(ctx, b.own, rightsKey{principal: def.Principal, topic: q.resource}, mq.ACLWrite, borrows)
+		if err == nil && !ok && borrows {
+			ok, err = b.permits(ctx, b.own, def.Principal, mq.ACLWrite, topology.ExchangeTopic(b.cfg.Name, def.VirtualHost, m.Exchange))
+		}
+		switch {
 		case err != nil:
 			return nil, err
 		case ok:

@@ -82,13 +82,21 @@ func TestRights(t *testing.T) {
 			s.refused(denied, "write access", ann.Publish(s.ctx, m, false))
 		}
 
-		// A dead letter has the rights of its queue's user, whoever has made the binding.
+		// A dead letter gets as far as a publication of its queue's user.
 		mine := ann.declareAs(exchange.QueueSpec{Name: "ann.dead", Exclusive: true})
 		ann.bind("ann.x", mine, "")
 		root.bind("ann.x", "secret", "")
 		ann.consume(mine)
 		require.NoError(s, ann.Nack(s.ctx, d.Tag, false, false))
-		ann.expect("b")
+		require.NoError(s, ann.Ack(s.ctx, ann.expect("b")[0].Tag, false))
+		s.pass(time.Second)
+		require.Equal(s, []string{"b"}, root.drain("secret"))
+
+		s.deny(mq.ACLWrite, "amqp.exchange.ann.x")
+		s.pass(6 * time.Second)
+		ann.send("ann.q", "d")
+		require.NoError(s, ann.Nack(s.ctx, ann.get("ann.q", false).Tag, false, false))
+		ann.expect("d")
 		s.pass(time.Second)
 		require.Empty(s, root.drain("secret"))
 	})
