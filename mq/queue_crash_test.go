@@ -296,6 +296,28 @@ func TestNextLeaderWaitsForTheHandOver(t *testing.T) {
 	})
 }
 
+// The only receiver is busy, so no request tells the last leader of the move before another receiver starts.
+func TestLeaderWithoutAWaitingFetchHandsOver(t *testing.T) {
+	withQueues(t, 2, func(t *queueTest) {
+		tp := TopicPartition{"orders", 0}
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: tp.Topic, Assignment: [][]int32{{1, 2}}}))
+		require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{tp: {2, 1}}))
+		busy := t.queue(QueueConfig{Credit: 1})
+		require.NoError(t, busy.Send(t.ctx, numbered(5)...))
+		t.beginHandling(busy, hang)
+		t.pass(200 * time.Millisecond)
+		require.EqualValues(t, 1, t.cluster.Leader(tp.Topic, 0))
+		require.NoError(t, t.c.ElectLeaders(t.ctx, ElectPreferred, tp))
+		var suspects atomic.Int32
+		got := t.receive(t.queue(QueueConfig{}), 2*time.Second, func(_ context.Context, m *Message) error {
+			suspects.Add(int32(btoi(m.Suspect)))
+			return nil
+		})
+		require.NotEmpty(t, got)
+		require.Zero(t, suspects.Load())
+	})
+}
+
 func TestHealthyQueueWritesOnlyItsVerdicts(t *testing.T) {
 	for _, ordered := range []bool{false, true} {
 		withQueues(t, 1, func(t *queueTest) {

@@ -7,8 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// reviewPause is the shortest time between two reviews.
-const reviewPause = 100 * time.Millisecond
+// reviewPause is the shortest time between two reviews. It may delay a handOver, for which awaitHandOver waits twice as
+// long.
+const reviewPause = 50 * time.Millisecond
 
 // Demoted tells the service that a replica does not lead, or no longer. It does not block.
 func (s *Service) Demoted(topic layout.ID) {
@@ -44,6 +45,7 @@ func (s *Service) review() {
 		clear(s.mu.demoted)
 		s.mu.Unlock()
 		for _, p := range due {
+			p.alive() // starts a former leader's handOver, also if no fetch waits
 			p.waitQueue.wakeAll()
 			p.stir() // its duplicate window may have changed
 		}
