@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -379,7 +380,7 @@ func TestConfigSecureEnsemble(t *testing.T) {
 	store, trust := writeCertificate(t, dir)
 	var members strings.Builder
 	for id := range 3 {
-		fmt.Fprintf(&members, "server.%d=localhost:%d:1\n", id+1, freePort(t, 500*id))
+		fmt.Fprintf(&members, "server.%d=localhost:%d:1\n", id+1, testport.Free(t, 1)[0])
 	}
 	var addrs []string
 	for id := range 3 {
@@ -418,18 +419,6 @@ func TestConfigSecureEnsemble(t *testing.T) {
 	require.Error(t, err)
 	_, err = zk.Connect(short, zk.ClientConfig{Servers: addrs})
 	require.Error(t, err)
-}
-
-// freePort returns a port that was free a moment ago, below the ephemeral range, so that nothing takes it by accident.
-func freePort(t *testing.T, salt int) int {
-	const first, last = 15_000, 32_000
-	for port := first + (os.Getpid()*37+salt)%(last-first); ; port = max(first, (port+1)%last) {
-		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-		if err == nil {
-			require.NoError(t, l.Close())
-			return port
-		}
-	}
 }
 
 // writeCertificate makes a self-signed certificate: a store with its key, and one without.

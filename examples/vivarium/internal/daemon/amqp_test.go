@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -142,7 +143,7 @@ func TestAMQPOnSecuredNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes several seconds")
 	}
-	dir, ports, hosts := t.TempDir(), freePorts(t, 12), []string{}
+	dir, ports, hosts := t.TempDir(), testport.Free(t, 12), []string{}
 	ca := testcert.New(dir)
 	keys := ca.Issue("node", "127.0.0.1")
 	secure, err := mq.TLSStores{KeyStore: ca.Issue("shop"), TrustStore: ca.File}.Load()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -35,7 +36,7 @@ func runCommand(t *testing.T, args ...string) (code int, output string) {
 // A KRaft file, and then variables with the same keys, run one node that keeps its records through kill -9 and a
 // recovery.
 func TestKRaftFileRuns(t *testing.T) {
-	dir, ports := t.TempDir(), freePorts(t, 2)
+	dir, ports := t.TempDir(), testport.Free(t, 2)
 	text := kraftProperties(dir, ports[0], ports[1])
 	for line := range strings.Lines(text + "num.partitions=2\nlog.roll.hours=1\n") {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")

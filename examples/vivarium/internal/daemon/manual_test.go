@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 )
 
 var (
@@ -55,7 +57,7 @@ func TestManualRuns(t *testing.T) {
 
 // onFreePorts replaces the ports of the manual, and the default ports of up, which takes three of each in a row.
 func onFreePorts(t *testing.T, script string) string {
-	free, ports := freePorts(t, 60), map[string]string{}
+	free, ports := testport.Free(t, 60), map[string]string{}
 	script = strings.ReplaceAll(script, "vivarium up", "vivarium up -zk-port 2181 -kafka-port 9092")
 	return manualPort.ReplaceAllStringFunc(script, func(port string) string {
 		for ports[port] == "" {

@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -132,7 +133,7 @@ func TestMQTTOnSecuredNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes several seconds")
 	}
-	dir, ports, hosts := t.TempDir(), freePorts(t, 9), []string{}
+	dir, ports, hosts := t.TempDir(), testport.Free(t, 9), []string{}
 	ca := testcert.New(dir)
 	keys := ca.Issue("node", "127.0.0.1")
 	jaas := writeFile(t, dir, "jaas.conf", `Client { org.apache.zookeeper.server.auth.DigestLoginModule required username="kafka" password="0123456789abcdef0123"; };`)

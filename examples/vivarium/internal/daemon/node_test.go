@@ -18,6 +18,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -57,7 +58,7 @@ func TestNodeProcesses(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	ca, ports, hosts := testcert.New(t.TempDir()), freePorts(t, 9), []string{}
+	ca, ports, hosts := testcert.New(t.TempDir()), testport.Free(t, 9), []string{}
 	keys, settings := ca.Issue("node", "127.0.0.1"), writeProperties(t, "zookeeper.session.timeout.ms=1500\n")
 	for i := range 3 {
 		hosts = append(hosts, fmt.Sprintf("127.0.0.1:%d:%d:%d", ports[i], ports[3+i], ports[6+i]))

@@ -24,6 +24,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -52,7 +53,7 @@ func openManual(ctx context.Context, t *testing.T) *manual {
 	bin := t.TempDir()
 	require.NoError(t, os.Symlink(exe, filepath.Join(bin, "vivarium")))
 	t.Chdir(t.TempDir())
-	m := &manual{T: t, ctx: ctx, ports: freePorts(t, 12)}
+	m := &manual{T: t, ctx: ctx, ports: testport.Free(t, 12)}
 	m.env = append(os.Environ(), asVivarium+"=1", "PATH="+bin+":"+os.Getenv("PATH"))
 
 	var hosts, places []string
@@ -302,7 +303,7 @@ func TestOpenZnodesAreReported(t *testing.T) {
 	closed := writeProperties(t, authorizer+"zookeeper.set.acl=true\njava.security.auth.login.config="+jaas+"\n")
 	const module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
 	const client = "Client { " + module + ` username="kafka" password="secret"; };`
-	ports := freePorts(t, 3)
+	ports := testport.Free(t, 3)
 	node := []string{"node", "-id", "1", "-hosts", fmt.Sprintf("127.0.0.1:%d:%d:%d", ports[0], ports[1], ports[2]), "-data", t.TempDir(), "-kafka-config"}
 	for _, c := range []struct {
 		args       []string

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 )
 
 // need skips a test without the programs that it runs.
@@ -66,7 +68,7 @@ func TestNodeUnitRuns(t *testing.T) {
 		line := strings.NewReplacer("/var/lib/"+value("StateDirectory"), state, "$NODE_FLAGS", flags).Replace(value("ExecStart"))
 		return startProcess(t, strings.Fields(line)[1:]...)
 	}
-	manager, ports := serviceManager(t, filepath.Join(t.TempDir(), "notify")), freePorts(t, 3)
+	manager, ports := serviceManager(t, filepath.Join(t.TempDir(), "notify")), testport.Free(t, 3)
 	t.Setenv("WATCHDOG_USEC", "200000")
 	p := start(fmt.Sprintf("-id 1 -hosts 127.0.0.1:%d:%d:%d", ports[0], ports[1], ports[2]))
 	hearUntil(t, manager, "READY=1")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -38,7 +39,7 @@ func install(t *testing.T) (hosts [3]*machine) {
 	require.NoError(t, l.Close())
 	textbook, err := os.ReadFile("../../../../mq/testdata/server.properties")
 	require.NoError(t, err)
-	ports := freePorts(t, 4)
+	ports := testport.Free(t, 4)
 	var zoo strings.Builder
 	fmt.Fprintf(&zoo, "initLimit=10\nsyncLimit=5\nclientPort=%d\nadmin.enableServer=false\n", ports[0])
 	if *textbookTimes {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 )
 
 // SIGTERM and Ctrl-C end a cli that waits for input or for a server.
@@ -74,7 +75,7 @@ func TestCLIOverTLS(t *testing.T) {
 	require.Contains(t, errs.String(), " to "+addr+": ", "the reason, and not only ConnectionLoss")
 
 	// A member's line may name the secure port, which opens no other.
-	ports := freePorts(t, 3)
+	ports := testport.Free(t, 3)
 	text := fmt.Sprintf("dataDir=%s\nsecureClientPort=%d\nsecureClientPortAddress=127.0.0.1\nadmin.enableServer=false\nserver.1=127.0.0.1:%d:%d;%[2]d\n", t.TempDir(), ports[0], ports[1], ports[2])
 	require.NoError(t, os.WriteFile(config, []byte(text+keys), 0o600))
 	require.Equal(t, []string{fmt.Sprint("127.0.0.1:", ports[0])}, startProcess(t, "zk", "-config", config).ready(t))

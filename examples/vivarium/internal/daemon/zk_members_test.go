@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -31,7 +32,7 @@ type growing struct {
 // newGrowing writes the zoo.cfg of three servers. The first knows of itself only.
 func newGrowing(t *testing.T, dynamic bool) *growing {
 	g := &growing{t: t, servers: make([]*process, 3)}
-	ports := freePorts(t, 9)
+	ports := testport.Free(t, 9)
 	for i := range 3 {
 		g.clients = append(g.clients, fmt.Sprintf("127.0.0.1:%d", ports[3*i]))
 		g.lines = append(g.lines, fmt.Sprintf("server.%d=127.0.0.1:%d:%d:participant;%s", i+1, ports[3*i+1], ports[3*i+2], g.clients[i]))

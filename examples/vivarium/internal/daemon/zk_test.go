@@ -24,6 +24,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -101,23 +102,9 @@ func refused(t *testing.T, file string) string {
 	return errs.String()
 }
 
-// freePorts returns ports that were free a moment ago. They are below the ephemeral range, so that no other socket
-// takes one by accident.
-func freePorts(t *testing.T, n int) (ports []int) {
-	const first, last = 15_000, 32_000
-	for port := first + os.Getpid()*37%(last-first); len(ports) < n; port = max(first, (port+1)%last) {
-		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-		if err == nil {
-			ports = append(ports, port)
-			require.NoError(t, l.Close())
-		}
-	}
-	return ports
-}
-
 // writeEnsemble writes a zoo.cfg with its data directory for each of n servers.
 func writeEnsemble(t *testing.T, n int) (files []string) {
-	ports := freePorts(t, 2*n)
+	ports := testport.Free(t, 2*n)
 	var members strings.Builder
 	for i := range n {
 		fmt.Fprintf(&members, "server.%d=127.0.0.1:%d:%d\n", i+1, ports[2*i], ports[2*i+1])
@@ -191,7 +178,7 @@ func TestServerAlone(t *testing.T) {
 	file := filepath.Join(dir, "zoo.cfg")
 	require.NoError(t, os.WriteFile(file, []byte("dataDir="+dir+"\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.serverPort=0\n"+
 		"metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider\nmetricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort="+
-		strconv.Itoa(freePorts(t, 1)[0])+"\n"), 0o600))
+		strconv.Itoa(testport.Free(t, 1)[0])+"\n"), 0o600))
 	mark := filepath.Join(dir, "initialize")
 	require.NoError(t, os.WriteFile(mark, nil, 0o600))
 	p := startProcess(t, "zk", "-config", file)

@@ -2,7 +2,6 @@ package zkcli
 
 import (
 	"io"
-	"net"
 	"os"
 	"regexp"
 	"strconv"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -31,7 +31,7 @@ func startAlone(t *testing.T) string {
 // startThree starts a new ensemble that may be reconfigured, whose super user is
 // super:secret, and returns the address of one server.
 func startThree(t *testing.T) string {
-	ports := freePorts(t, 9)
+	ports := testport.Free(t, 9)
 	address := func(i int) string { return "127.0.0.1:" + strconv.Itoa(ports[i]) }
 	var specs []zk.ServerSpec
 	for i := range 3 {
@@ -229,18 +229,4 @@ func TestHexDump(t *testing.T) {
 		"|00000010| 00 7f ff                                        |...             |",
 		rule,
 	}, "\n"), hexDump([]byte("abcdefghijklmnop\x00\x7f\xff")))
-}
-
-// freePorts returns ports that were free a moment ago. They are below the ephemeral range, so that no other socket
-// takes one by accident.
-func freePorts(t *testing.T, n int) (ports []int) {
-	const first, last = 15_000, 32_000
-	for port := first + os.Getpid()*37%(last-first); len(ports) < n; port = max(first, (port+1)%last) {
-		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-		if err == nil {
-			ports = append(ports, port)
-			require.NoError(t, l.Close())
-		}
-	}
-	return ports
 }

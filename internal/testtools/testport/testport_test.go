@@ -1,4 +1,4 @@
-package harness
+package testport
 
 import (
 	"fmt"
@@ -11,8 +11,8 @@ import (
 
 // Two processes that each take most of a block get no port in common, though neither listens on its ports.
 func TestFreePortsOfTwoProcesses(t *testing.T) {
-	const childVariable = "VIVARIUM_INTEROP_PARENT_PORT"
-	mine := FreePorts(t, portBlock*3/4)
+	const childVariable = "VIVARIUM_TEST_PARENT_PORT"
+	mine := Free(t, portBlock*3/4)
 	if parent := os.Getenv(childVariable); parent != "" {
 		require.NotEqual(t, parent, fmt.Sprint(ports.base))
 		return
@@ -31,8 +31,8 @@ func TestFreePortsOfTwoProcesses(t *testing.T) {
 
 // A port stays with its test while other tests use up the rest of the block, again and again.
 func TestFreePortsAreKeptUntilTheTestEnds(t *testing.T) {
-	kept := FreePorts(t, 1)[0]
+	kept := Free(t, 1)[0]
 	for range 4 {
-		t.Run("other", func(t *testing.T) { require.NotContains(t, FreePorts(t, portBlock/2), kept) })
+		t.Run("other", func(t *testing.T) { require.NotContains(t, Free(t, portBlock/2), kept) })
 	}
 }
