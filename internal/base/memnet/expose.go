@@ -3,6 +3,7 @@ package memnet
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"sync"
@@ -52,6 +53,11 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	if err != nil {
 		return err
 	}
+	if port == 0 && asked.Port != 0 {
+		if err := e.reserve(tcp); err != nil {
+			return errors.Join(err, tcp.Close())
+		}
+	}
 	l.tcp, l.addr = tcp, Addr{loopback, tcp.Addr().(*net.TCPAddr).Port}
 	if asked.Port != 0 {
 		e.ports[asked] = l.addr.Port
@@ -65,6 +71,24 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 			}
 			e.wg.Go(func() { n.carry(e.ctx, outer, l.addr) })
 		}
+	})
+	return nil
+}
+
+// reserve keeps a connection to a new listener open until Expose ends. While the listener is closed, the system then
+// refuses connections to its port, but does not choose that port for another socket.
+func (e *exposure) reserve(tcp net.Listener) error {
+	near, err := net.Dial("tcp", tcp.Addr().String())
+	if err != nil {
+		return err
+	}
+	far, err := tcp.Accept()
+	if err != nil {
+		return errors.Join(err, near.Close())
+	}
+	e.wg.Go(func() {
+		<-e.ctx.Done()
+		_, _ = near.Close(), far.Close()
 	})
 	return nil
 }
