@@ -330,8 +330,11 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		e.mu.Unlock()
 		return fmt.Errorf("zk: no server %d in the ensemble", id)
 	}
-	before, cfg, fs := m.server, m.cfg, m.fs
+	before, cfg, fs, closed := m.server, m.cfg, m.fs, e.closed
 	e.mu.Unlock()
+	if closed { // its ports may belong to others by now
+		return ErrServerClosed
+	}
 	if before != nil {
 		if before.Err() == nil {
 			return fmt.Errorf("zk: server %d runs already", id)
