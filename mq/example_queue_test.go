@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -92,15 +95,20 @@ func ExampleQueue_delay() {
 	// Output: [your tea is ready] early: false
 }
 
+// A receiver waits only a second for a slow broker's response about a higher priority, so this runs in virtual time.
 func ExampleQueue_priority() {
-	ctx := context.Background()
-	client, stop := startOne(ctx)
-	defer stop()
-	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "letters", Priorities: 2})
-	check(err)
-	check(jobs.Send(ctx, slices.Repeat([]*mq.Message{{Value: []byte("newsletter")}}, 1000)...))
-	check(jobs.Send(ctx, &mq.Message{Value: []byte("password reset"), Priority: 1}))
-	fmt.Println(take(ctx, jobs, 2))
+	example.Test(func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			ctx := t.Context()
+			client, stop := startOne(ctx)
+			defer stop()
+			jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "letters", Priorities: 2})
+			check(err)
+			check(jobs.Send(ctx, slices.Repeat([]*mq.Message{{Value: []byte("newsletter")}}, 1000)...))
+			check(jobs.Send(ctx, &mq.Message{Value: []byte("password reset"), Priority: 1}))
+			fmt.Println(take(ctx, jobs, 2))
+		})
+	})
 	// Output: [password reset newsletter]
 }
 

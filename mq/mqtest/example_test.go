@@ -45,13 +45,16 @@ func ExampleCluster_Inject() {
 // A record is written but its response is lost. The idempotent producer sends it again, and it is there once.
 func ExampleCluster_Inject_lostResponse() {
 	example.Test(func(t *testing.T) {
-		c := mqtest.Start(t)
-		c.CreateTopic("orders", 1)
-		sent := c.Inject(kmsg.Produce, mqtest.Fault{}) // only counts
-		c.Inject(kmsg.Produce, mqtest.Fault{LoseResponse: true})
+		synctest.Test(t, func(t *testing.T) {
+			c := mqtest.Start(t)
+			c.CreateTopic("orders", 1)
+			synctest.Wait()                                // until the leader knows the topic
+			sent := c.Inject(kmsg.Produce, mqtest.Fault{}) // only counts
+			c.Inject(kmsg.Produce, mqtest.Fault{LoseResponse: true})
 
-		fmt.Println(order(t.Context(), c.Connect(), "tea"))
-		fmt.Println(sent.Hits(), mqtest.Values(c.Records("orders")))
+			fmt.Println(order(t.Context(), c.Connect(), "tea"))
+			fmt.Println(sent.Hits(), mqtest.Values(c.Records("orders")))
+		})
 	})
 	// Output:
 	// <nil>
