@@ -128,6 +128,8 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 		o := pp.start
 		if scope >= commitConsumed {
 			o = CommittedOffset{Offset: pp.covered.Load(), LeaderEpoch: pp.epoch.Load()}
+		} else if pp.inDoubt {
+			continue
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
 			items = append(items, commitItem{pp, tp, o, pp.start})

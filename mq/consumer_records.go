@@ -32,6 +32,7 @@ type consumerPartition struct {
 	origin      int64           // where an aborted transaction rewinds to; negative: to what next resolves to
 	committed   CommittedOffset // by this consumer, or found; negative: nothing
 	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
+	inDoubt     bool            // a transaction with an unknown outcome may have committed beyond start
 	reset       bool            // the offset that next resolves to becomes start
 	version     int             // counts seeks; responses to earlier fetches are dropped
 	next        int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved

@@ -155,6 +155,8 @@ func (c *Consumer) settled(outcome txnOutcome) {
 		for _, pp := range c.mu.partitions {
 			if pp.consumed() && !pp.revoked.Load() {
 				c.returnLocked(pp, CommittedOffset{Offset: pp.origin, LeaderEpoch: -1})
+			} else if pp.consumed() {
+				c.coverLocked(pp, -1) // OnRevoked may call Commit
 			}
 		}
 	case txnUnknown:
@@ -175,15 +177,17 @@ func (c *Consumer) returnLocked(pp *consumerPartition, o CommittedOffset) {
 }
 
 // reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are
-// stable, and then continue from those.
+// stable, and then continue from those. Meanwhile they commit nothing: their positions would skip the records of an
+// aborted transaction, and their starts would undo the offsets of a committed one.
 func (c *Consumer) reloadOffsetsLocked() {
-	if c.mu.closed {
-		return
-	}
 	versions := make(map[*consumerPartition]int)
 	var partitions []TopicPartition
 	for tp, pp := range c.mu.partitions {
-		if pp.consumed() && !pp.revoked.Load() {
+		if !pp.consumed() {
+			continue
+		}
+		c.coverLocked(pp, -1)
+		if pp.inDoubt = true; !pp.revoked.Load() && !c.mu.closed {
 			c.seekLocked(pp, pp.origin, -1)
 			pp.held = true
 			versions[pp] = pp.version
@@ -203,12 +207,13 @@ func (c *Consumer) reloadOffsetsLocked() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			for pp, version := range versions {
-				pp.held = false
+				pp.held, pp.inDoubt = false, false
 				o, ok := committed[pp.tp]
-				if ok {
-					pp.committed = o
+				if ok && (pp.start.Offset < 0 || o.Offset != pp.committed.Offset) { // not the one that a reset has left
+					pp.committed, pp.start = o, noOffset
 				} else {
 					o = CommittedOffset{Offset: pp.origin, LeaderEpoch: -1}
+					wake.Up(c.found)
 				}
 				if pp.version == version { // else a Seek came between
 					c.returnLocked(pp, o)

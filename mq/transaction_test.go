@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -288,13 +289,88 @@ func TestProcessAfterAnUnknownOutcome(t *testing.T) {
 				ctx, cancel = context.WithCancel(t.Context())
 				done := make(chan error, 1)
 				go func() { done <- p.Process(ctx, k, fn) }()
-				<-all
+				select {
+				case <-all:
+				case <-time.After(time.Minute):
+				}
 				cancel()
 				require.ErrorIs(t, <-done, context.Canceled)
 				require.ElementsMatch(t, []string{"a", "b", "c"}, f.readCommitted("t"))
 			})
 		})
 	}
+}
+
+// The commit of where the group starts has failed, so it is still due when a transaction's outcome is lost.
+func TestNoCommitContradictsAnUnknownOutcome(t *testing.T) {
+	for name, c := range map[string]struct {
+		end  fakeAction
+		want int64
+	}{"committed": {fakeAction{lose: true}, 2}, "aborted": {fakeAction{drop: true}, 0}} {
+		for _, next := range []string{"Close", "Commit", "Transact"} {
+			t.Run(name+"/"+next, func(t *testing.T) {
+				bothProtocols(t, func(t *testing.T, f *fakeCluster) {
+					f.topic("in", 1)
+					f.fill("in", 0, 2)
+					ctx, cancel := context.WithCancel(t.Context())
+					end := c.end
+					f.with(func() {
+						f.hook = func(_ int32, req kmsg.Request) (act fakeAction) {
+							switch req.(type) {
+							case *kmsg.OffsetCommitRequest:
+								act.code = ErrRebalanceInProgress
+							case *kmsg.EndTxnRequest:
+								act, end = end, fakeAction{drop: true}
+								cancel()
+							}
+							return act
+						}
+					})
+					client := f.connect(func(cfg *ClientConfig) { cfg.RequestTimeout = 500 * time.Millisecond })
+					k, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"in"}})
+					require.NoError(t, err)
+					p, in := txnProducer(t, client), TopicPartition{"in", 0}
+					require.ErrorIs(t, p.Process(ctx, k, func(*Transaction, *Record) error { return nil }), ErrUnknownOutcome)
+					synctest.Wait()
+					f.with(func() { f.hook = nil })
+					switch next {
+					case "Commit":
+						require.NoError(t, k.Commit(t.Context()))
+					case "Transact": // ends the doubt, so the start is committed if the group still lacks an offset
+						require.NoError(t, transact(t.Context(), p))
+						time.Sleep(time.Minute)
+						f.with(func() { require.Contains(t, f.committed, in) })
+					}
+					require.NoError(t, k.Close())
+					f.with(func() { require.Equal(t, c.want, f.committed[in]) })
+				})
+			})
+		}
+	}
+}
+
+func TestCommitInOnRevokedLeavesOutAnAbortedTransaction(t *testing.T) {
+	bothProtocols(t, func(t *testing.T, f *fakeCluster) {
+		f.topic("in", 1)
+		f.fill("in", 0, 2)
+		c, committed := f.connect(), make(chan error, 2)
+		k, err := c.NewConsumer(ConsumerConfig{
+			Group: "g", Topics: []string{"in"}, HeartbeatInterval: 10 * time.Millisecond,
+			OnRevoked: func(ctx context.Context, k *Consumer, _ []TopicPartition) { committed <- k.Commit(ctx) },
+		})
+		require.NoError(t, err)
+		failure := errors.New("the work has failed")
+		require.ErrorIs(t, txnProducer(t, c).Transact(t.Context(), func(tx *Transaction) error {
+			for _, err := range tx.Records(k) {
+				require.NoError(t, err)
+			}
+			f.rebalanceNext(ErrRebalanceInProgress)
+			time.Sleep(55 * time.Millisecond)
+			return failure
+		}), failure)
+		require.NoError(t, <-committed)
+		f.with(func() { require.Zero(t, f.committed[TopicPartition{"in", 0}]) })
+	})
 }
 
 // A member gives its partitions up while its offsets are on their way, joins again and reads where the group is. A
