@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"os"
 	"sync"
@@ -283,14 +282,20 @@ func (p *Pool) Interrupt(class Class) {
 
 // CloseClass closes the connections of a class, which must not be used afterwards.
 func (p *Pool) CloseClass(class Class) {
-	for _, c := range p.conns() {
-		if c.key.class == class {
-			c.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
+	var conns []*Conn
+	p.mu.Lock() // once: a dial that ended in between would leave a connection that nobody closes
+	for key, slot := range p.mu.slots {
+		if key.class != class {
+			continue
+		}
+		if delete(p.mu.slots, key); slot.conn != nil {
+			conns = append(conns, slot.conn)
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	maps.DeleteFunc(p.mu.slots, func(k connKey, _ *connSlot) bool { return k.class == class })
+	p.mu.Unlock()
+	for _, c := range conns {
+		c.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
+	}
 }
 
 // Close closes all connections and waits until no goroutine is left.

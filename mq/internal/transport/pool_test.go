@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -107,5 +108,31 @@ func TestConnectionLostAtOnce(t *testing.T) {
 		require.ErrorIs(t, <-errs, net.ErrClosed)
 		_, err := p.Get(context.Background(), key.addr, key.class)
 		require.NoError(t, err)
+	})
+}
+
+// A dial ends while its class is being closed. Close would wait for ever for a connection that the pool has forgotten.
+func TestConnectionMadeWhileItsClassIsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		body := (&kmsg.ApiVersionsResponse{Version: apiVersionsDefault}).AppendTo([]byte{0, 0, 0, 1})
+		p := rawBroker(t, append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...), true)
+		class := p.NewClass()
+		first, err := p.Get(t.Context(), "b1:9092", class)
+		require.NoError(t, err)
+		synctest.Wait()
+		var late *Conn
+		var dialed atomic.Bool
+		onLog := func(_ []string, a slog.Attr) slog.Attr { // first called for "connection lost"
+			if dialed.CompareAndSwap(false, true) {
+				late, err = p.Get(t.Context(), "b1:9092", class)
+			}
+			return a
+		}
+		p.cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: onLog}))
+		p.CloseClass(class)
+		require.NoError(t, err)
+		require.Error(t, first.Err())
+		p.Close()
+		require.Error(t, late.Err())
 	})
 }
