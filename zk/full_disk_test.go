@@ -220,6 +220,10 @@ func TestTreeBytesMax(t *testing.T) {
 			}
 		}
 		require.NoError(e, e.client.Delete(e.ctx, "/old", AnyVersion))
+		// A follower may respond before the leader has counted a write, so through it more than 16 could be in flight.
+		e.client.Abandon()
+		e.client, err = e.connect(int(e.servers[0].Status().Leader), false)
+		require.NoError(e, err)
 		require.InDelta(e, 75, len(e.fill(1000)), 16)
 	})
 }
