@@ -146,6 +146,7 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Request, results func(kmsg.Response) []error) error {
 	var settled []error
 	err := c.retry(ctx, func() error {
+		c.cluster.Confirm(ctx)
 		v := c.cluster.View()
 		if _, ok := v.Brokers[v.Controller]; !ok {
 			if err := c.cluster.Refresh(ctx); err != nil {
@@ -307,6 +308,7 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	var resp *kmsg.MetadataResponse
 	err := c.retry(ctx, func() error {
+		c.cluster.Confirm(ctx)
 		r, err := c.cluster.Metadata(ctx, topics, all)
 		if err != nil {
 			return err
@@ -431,6 +433,7 @@ func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceTy
 	}
 	var entries []ConfigEntry
 	err := c.retry(ctx, func() error {
+		c.cluster.Confirm(ctx)
 		resp, err := send(ctx, build)
 		if err != nil {
 			return err

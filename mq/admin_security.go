@@ -241,6 +241,7 @@ func appendChangeError(errs []error, op, subject string, code int16, detail *str
 // queryController sends a read to the controller, as controllerChange does a write, so a client sees its own changes.
 func queryController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (result T, err error) {
 	err = c.retry(ctx, func() error {
+		c.cluster.Confirm(ctx)
 		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.QuickClass, req, 0)
 		if err != nil {
 			c.cluster.RefreshSoon()

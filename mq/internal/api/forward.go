@@ -47,6 +47,12 @@ func adminTimeout(millis int32) time.Duration {
 
 // forward passes a request to the controller and responds. It returns false if this broker is the controller.
 func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bool {
+	if s.cfg.ClientImage != nil {
+		if _, cutOff := s.cfg.ClientImage(); cutOff { // its idea of the controller is old, even if that is itself
+			fail(kerr.NotController)
+			return true
+		}
+	}
 	if s.backend.Admin.Controls() {
 		return false
 	}

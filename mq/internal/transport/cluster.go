@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,6 +23,8 @@ const (
 	refreshPauseMax = 2 * time.Second
 	// refreshQuietTime without a refresh resets the back-off.
 	refreshQuietTime = time.Second
+	// confirmedTime is how long Confirm trusts the view's brokers and controller.
+	confirmedTime = time.Second
 )
 
 // Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
@@ -52,6 +55,7 @@ type Cluster struct {
 		started   uint64               // the number of the newest attempt
 		finished  uint64               // the number of the last attempt that succeeded
 		rejected  uint64               // the number of the last attempt that failed permanently
+		confirmed time.Time            // when a response last had the view's brokers and controller
 		last      error                // why the last attempt failed; nil if it succeeded
 	}
 }
@@ -124,6 +128,29 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 	}
 	c.mu.Unlock()
 	return nil
+}
+
+// Confirm checks the view's brokers and controller with any broker, unless that was done a moment ago, and refreshes
+// the view if they have changed. Administrative requests need that: a broker that is cut off from its cluster still
+// accepts them, and no error tells an idle client of it. If the check fails, the caller's own request finds out why.
+func (c *Cluster) Confirm(ctx context.Context) {
+	c.mu.Lock()
+	v, age := c.View(), time.Since(c.mu.confirmed)
+	c.mu.Unlock()
+	if len(v.Brokers) <= 1 || age < confirmedTime {
+		return
+	}
+	resp, err := c.Metadata(ctx, nil, false)
+	if err != nil {
+		return
+	}
+	if now, _ := v.merge(resp); now.Controller != v.Controller || !maps.Equal(now.Brokers, v.Brokers) {
+		_ = c.Refresh(ctx)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.confirmed = time.Now()
 }
 
 // run refreshes until the pool's context ends.
@@ -272,7 +299,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.finished, c.mu.last = number, nil
+	c.mu.finished, c.mu.last, c.mu.confirmed = number, nil, time.Now()
 	close(c.mu.updated)
 	c.mu.updated = make(chan struct{})
 	return w, nil
