@@ -55,3 +55,20 @@ func TestIdleClientsLeaveACutOffController(t *testing.T) {
 		require.NotEmpty(m, surely(idle[5].DescribeTopicConfigs(ctx, "t")))
 	})
 }
+
+// The topic is created before the sick node's session ends. That node is its first leader, and never hears of it.
+func TestRecordsWaitForTheSuccessorOfALeaderWithoutItsTopic(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.cfg.Broker.ZookeeperSessionTimeout = 12 * time.Second
+		m.start(1, 2, 3)
+		m.ready(1, 2, 3)
+		controller := surely(m.through(1).Cluster(m.ctx)).Controller
+		c, sick := m.through(controller), controller%3+1
+		if m.nodes[sick].Server().Status().Leader == int64(sick) { // an election would interrupt the creation
+			sick = sick%3 + 1
+		}
+		m.network.Isolate(m.cfg.Hosts[sick-1], m.cfg.Hosts...)
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "t", Assignment: [][]int32{{sick, controller}}}))
+		require.NoError(m, surely(c.NewProducer(ProducerConfig{})).SendSync(m.ctx, &Record{Topic: "t"}))
+	})
+}
