@@ -43,6 +43,18 @@ func TestNodeOnTheDirectoryOfUp(t *testing.T) {
 	}
 }
 
+// Node 1 has never run alone, so its ensemble has three members from its first start as a node.
+func TestClusterOfOneBecomesThreeNodesAtOnce(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		cluster := surely(StartCluster(m.ctx, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: m.disks[1]}))
+		require.NoError(m, surely(cluster.Connect(m.ctx)).CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 1}))
+		require.NoError(m, cluster.Shutdown(m.ctx))
+		m.start(1, 2, 3)
+		m.ready(1, 2, 3)
+		require.Equal(m, map[int32]int{1: 1, 2: 1, 3: 1}, replicasOf(m, m.through(2), "t"))
+	})
+}
+
 func TestNestedFields(t *testing.T) {
 	withMachines(t, func(m *machines) {
 		log, disk := new(logText), vfs.NewMem()

@@ -336,11 +336,25 @@ func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, e
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err
 		}
-		if err = zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err == nil {
-			_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, len(members.Servers)), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
-		}
-		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+		if err := n.createGrown(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return st, err
 		}
 	}
+}
+
+// createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
+// a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
+func (n *Node) createGrown(ctx context.Context, nodes int) error {
+	brokers, _, err := n.super.Children(ctx, layout.IncarnationsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	if len(brokers) > 0 {
+		nodes = min(nodes, len(brokers))
+	}
+	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err != nil {
+		return err
+	}
+	_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
+	return err
 }
