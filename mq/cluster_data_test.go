@@ -152,6 +152,31 @@ func TestGroupWorksAtOnceAfterAKill(t *testing.T) {
 	}
 }
 
+// In the consumer protocol a static member must release its instance id, which a killed one has not done.
+func TestStaticMemberReturnsAfterAKill(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		for run := range 2 {
+			cluster := startTestCluster(m.ctx, m.T, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: m.disks[1]})
+			c := surely(cluster.Connect(m.ctx))
+			if run == 0 {
+				require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 1}))
+			}
+			require.NoError(m, surely(c.NewProducer(ProducerConfig{})).SendSync(m.ctx, &Record{Topic: "t"}))
+			join := func() error {
+				cfg := ConsumerConfig{Group: "g", Topics: []string{"t"}, GroupProtocol: GroupProtocolConsumer, InstanceID: "only"}
+				for _, err := range surely(c.NewConsumer(cfg)).Records(m.ctx) {
+					return err
+				}
+				return m.ctx.Err()
+			}
+			require.NoError(m, join())
+			require.ErrorIs(m, join(), ErrUnreleasedInstanceID, "its holder is alive")
+			require.NoError(m, cluster.Close())
+			_ = c.Close() // it cannot leave its group
+		}
+	})
+}
+
 func TestMemoryBound(t *testing.T) {
 	withMachines(t, func(m *machines) {
 		const bound, size = 6 << 20, 100 << 10

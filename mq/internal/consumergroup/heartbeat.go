@@ -108,7 +108,7 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)
 	case hb.Epoch != JoinEpoch:
 		return nil, kerr.FencedInstanceID, fmt.Sprintf("Static member %.100s with instance id %.100s was fenced by member %.100s.", id, hb.InstanceID, static.id)
-	case static != nil && static.epoch != PauseEpoch && static.id != id && !static.classic():
+	case static != nil && static.id != id && !g.replaceable(static):
 		return nil, kerr.UnreleasedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, static.id)
 	case static != nil && m != nil && m != static:
 		return nil, kerr.InvalidRequest, fmt.Sprintf("Member id %.100s and instance id %.100s belong to two members.", id, hb.InstanceID)
@@ -120,6 +120,12 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 		return nil, kerr.GroupMaxSizeReached, g.cfg.fullMessage()
 	}
 	return g.admit(id), kerr.None, ""
+}
+
+// replaceable reports whether another member may take a static member's instance id. One that has ended with its
+// coordinator's former process had no chance to release it.
+func (g *Group) replaceable(m *member) bool {
+	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.Outlived("", m.clientHost)
 }
 
 // fences says whether the member is taken for another one because of the epoch that it names. One whose last response
