@@ -1,6 +1,7 @@
 package zk
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -27,7 +28,8 @@ type EnsembleConfig struct {
 	// Clients returns the endpoints on which a server listens for clients. Nil: see Network.
 	Clients func(id int64) []Endpoint
 	// Server is the template of every server's configuration: limits and timeouts. Its TickTime defaults to 50 ms, its
-	// SyncLimit to 10.
+	// SyncLimit to 10. Its DataDir and FS take the place of an empty DataDir above; a DataDir that differs from that
+	// one is ignored with a warning.
 	Server Config
 	// Backup is a backup to start from, of Server.WriteBackup or of a whole cluster; see Restore. DataDir must be
 	// empty, or not set. Nil: the ensemble starts from what DataDir holds.
@@ -74,6 +76,13 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	switch nested := cfg.Server.DataDir; {
+	case nested == "" || nested == cfg.DataDir:
+	case cfg.DataDir == "":
+		cfg.DataDir, cfg.FS = nested, cmp.Or(cfg.FS, cfg.Server.FS)
+	default:
+		cfg.Logger.Warn("Server.DataDir has no effect, since EnsembleConfig.DataDir is set", "directory", cfg.DataDir)
 	}
 	e, err := server.StartEnsemble(ctx, cfg.internal())
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -157,4 +158,17 @@ func TestConfigViolationsAllAtOnce(t *testing.T) {
 	for _, want := range []string{"id 300", "id 1 is there twice", "ID 9 is not", "0.0.0.0:2181", "AllowInsecure", `"http"`, "SnapCount"} {
 		require.ErrorContains(t, err, want)
 	}
+}
+
+func TestDataDirOfTheTemplate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		cfg := zk.EnsembleConfig{Servers: 1, Server: zk.Config{DataDir: "nested", FS: disk}}
+		e, err := zk.StartEnsemble(t.Context(), cfg)
+		require.NoError(t, err)
+		require.NoError(t, e.Close())
+		names, err := disk.ReadDir("nested")
+		require.NoError(t, err)
+		require.Equal(t, []string{"zk-1"}, names)
+	})
 }
