@@ -23,7 +23,7 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 		if err := c.cluster.Refresh(ctx); err != nil {
 			return err
 		}
-		for _, id := range slices.Sorted(maps.Keys(c.cluster.View().Brokers)) {
+		return c.eachCoordinator(ctx, func(ctx context.Context, id int32) error {
 			resp, err := c.cluster.Request(ctx, id, transport.QuickClass, kmsg.NewPtrListGroupsRequest(), 0)
 			if err != nil {
 				return err
@@ -35,8 +35,8 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 			for _, g := range r.Groups {
 				all = append(all, GroupListing{Group: g.Group, ProtocolType: g.ProtocolType, State: g.GroupState, Type: g.GroupType})
 			}
-		}
-		return nil
+			return nil
+		})
 	})
 	if err != nil {
 		return nil, &OpError{Op: "list groups", Err: err}

@@ -6,13 +6,16 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	mathrand "math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
@@ -168,6 +171,43 @@ func final(err error) error {
 		return nil
 	}
 	return &finalError{err}
+}
+
+func isFinal(err error) bool {
+	_, ok := errors.AsType[*finalError](err)
+	return ok
+}
+
+// brokerIDs returns the ids of the brokers, sorted. A broker that is not registered yet may list none. That is a
+// temporary error, or a caller that asks every broker would succeed without a response.
+func (c *Client) brokerIDs() ([]int32, error) {
+	ids := slices.Sorted(maps.Keys(c.cluster.View().Brokers))
+	if len(ids) == 0 {
+		c.cluster.RefreshSoon()
+		return nil, fmt.Errorf("the cluster lists no broker: %w", ErrBrokerNotAvailable)
+	}
+	return ids, nil
+}
+
+// eachBroker calls ask for one broker after the other. It returns a final error at once, and otherwise the first one.
+// With spare it passes over a broker that does not respond and leads no partition of the topics.
+func (c *Client) eachBroker(ctx context.Context, topics []string, spare bool, ask func(ctx context.Context, id int32) error) error {
+	ids, first := c.brokerIDs()
+	bystanders := c.newBystanders(ctx, topics, spare)
+	for _, id := range ids {
+		asking, end := bystanders.ask(ctx, id)
+		err := ask(asking, id)
+		if err = end(err, isFinal(err)); isFinal(err) {
+			return err
+		}
+		first = cmp.Or(first, err)
+	}
+	return first
+}
+
+// eachCoordinator is eachBroker for a request about the groups that a broker coordinates.
+func (c *Client) eachCoordinator(ctx context.Context, ask func(ctx context.Context, id int32) error) error {
+	return c.eachBroker(ctx, []string{backend.OffsetsTopic}, true, ask)
 }
 
 // NewProducerID returns an id for SendSequenced that no producer has had. It retries until ctx ends.

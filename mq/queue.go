@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -448,10 +447,13 @@ const (
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
 // broker up to asks times. With spare it passes over a bystander that does not respond.
 func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (configs configsByName, missing []ConfigChange, err error) {
-	brokers := slices.Collect(maps.Keys(q.c.cluster.View().Brokers))
+	brokers, err := q.c.brokerIDs()
+	if err != nil {
+		return nil, nil, err
+	}
 	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
-	bystanders := q.newBystanders(ctx, spare)
+	bystanders := q.c.newBystanders(ctx, q.topics, spare)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
 			ctx, end := bystanders.ask(ctx, id)

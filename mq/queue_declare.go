@@ -69,27 +69,29 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
-	if _, err := q.groupSettings(ctx); err != nil {
+	current, err := q.groupSettings(ctx)
+	if err != nil {
 		return err
 	}
 	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
 	return q.c.retry(ctx, func() error {
 		var behind error
-		for id := range q.c.cluster.View().Brokers {
+		err := q.c.eachBroker(ctx, q.topics, current.combinesWishes(), func(ctx context.Context, id int32) error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
 			switch e, known := configs[share.KeyPaused]; {
 			case err != nil:
-				behind = err
+				return err
 			case !known && (paused || !configs.vivarium()):
 				return final(unsupported("pausing a queue"))
 			case known && e.Value != change.Value:
 				behind = fmt.Errorf("broker %d does not have %s yet", id, change.Name)
 			}
-		}
-		if behind == nil {
 			return nil
+		})
+		if isFinal(err) || err == nil && behind == nil {
+			return err
 		}
-		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, change), behind)
+		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, change), err, behind)
 	})
 }
 
@@ -440,8 +442,11 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	if name == "" {
 		return nil
 	}
+	bystanders := q.c.newBystanders(ctx, q.topics, vivarium)
 	for id := range q.c.cluster.View().Brokers {
-		configs, _ := q.configsAt(ctx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
+		asking, end := bystanders.ask(ctx, id)
+		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
+		_ = end(nil, configs != nil)
 		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
@@ -468,19 +473,19 @@ type bystanders struct {
 	passed  atomic.Pointer[error]
 }
 
-func (q *Queue) newBystanders(ctx context.Context, spare bool) *bystanders {
+func (c *Client) newBystanders(ctx context.Context, topics []string, spare bool) *bystanders {
 	var once wake.Once
 	var leaders []int32
 	return &bystanders{leaders: func() []int32 {
 		if spare {
-			once.Do(func() { leaders = q.leaders(ctx) })
+			once.Do(func() { leaders = c.leadersOf(ctx, topics) })
 		}
 		return leaders
 	}}
 }
 
-func (q *Queue) leaders(ctx context.Context) (ids []int32) {
-	resp, err := q.c.cluster.Metadata(ctx, q.topics, false)
+func (c *Client) leadersOf(ctx context.Context, topics []string) (ids []int32) {
+	resp, err := c.cluster.Metadata(ctx, topics, false)
 	if err != nil {
 		return nil
 	}

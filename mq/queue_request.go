@@ -444,13 +444,11 @@ func encodedHeaders(headers []Header) batch.Headers {
 func (c *Client) responders(ctx context.Context, topic string) (map[string]share.Filter, error) {
 	found := map[string]share.Filter{}
 	err := c.retry(ctx, func() error {
-		for id := range c.cluster.View().Brokers {
-			if err := c.addResponders(ctx, id, topic, found); err != nil {
-				c.cluster.RefreshSoon()
-				return err
-			}
+		err := c.eachCoordinator(ctx, func(ctx context.Context, id int32) error { return c.addResponders(ctx, id, topic, found) })
+		if err != nil {
+			c.cluster.RefreshSoon()
 		}
-		return nil
+		return err
 	})
 	for name := range found {
 		entries, _ := c.DescribeGroupConfigs(ctx, name)

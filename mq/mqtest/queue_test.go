@@ -1,0 +1,94 @@
+package mqtest_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+func newQueue(t *testing.T, client *mq.Client, cfg mq.QueueConfig) *mq.Queue {
+	cfg.Name, cfg.Topic = "q", "t"
+	q, err := client.NewQueue(cfg)
+	require.NoError(t, err)
+	return q
+}
+
+// settleOne gives the queue's next message a verdict.
+func settleOne(t *testing.T, q *mq.Queue, verdict error) {
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for m, err := range q.Messages(ctx) {
+		require.NoError(t, err)
+		require.NoError(t, m.Settle(ctx, verdict))
+		return
+	}
+	t.Fatal("the queue has no message")
+}
+
+// A broker that starts responds before it is registered, and lists no brokers if it is the first.
+func TestQueueWhileNoBrokerIsListed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		c.Produce("t", "a")
+		require.NoError(t, newQueue(t, c.Connect(), mq.QueueConfig{}).Declare(t.Context()))
+		early := func() *mq.Client {
+			fault := c.Inject(kmsg.Metadata, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
+				resp := r.Serve()
+				if listed, ok := resp.(*kmsg.MetadataResponse); ok {
+					listed.Brokers = nil
+				}
+				return resp
+			}})
+			time.AfterFunc(time.Second, fault.Remove)
+			return c.Connect()
+		}
+		settleOne(t, newQueue(t, early(), mq.QueueConfig{}), mq.Postpone(0))
+
+		q := newQueue(t, early(), mq.QueueConfig{})
+		require.NoError(t, q.Pause(t.Context()))
+		info, err := q.Info(t.Context())
+		require.NoError(t, err)
+		require.True(t, info.Paused)
+
+		groups, err := early().ListGroups(t.Context())
+		require.NoError(t, err)
+		require.Len(t, groups, 1)
+	})
+}
+
+// A broker that is cut off from all but ZooKeeper resigns, and stays registered.
+func TestQueueDoesWithoutABrokerThatIsCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Servers: 1})
+		client := c.Connect()
+		q := newQueue(t, client, mq.QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Declare(t.Context()))
+		go q.Receive(t.Context(), func(context.Context, *mq.Message) error { return mq.Reject(nil) })
+		_, err := client.Request(t.Context(), "t", &mq.Message{})
+		require.ErrorIs(t, err, mq.ErrRejected)
+		for _, host := range []string{"", mqtest.Host(1), mqtest.Host(3)} {
+			c.Network.Partition(host, mqtest.Host(2))
+		}
+		time.Sleep(45 * time.Second) // virtual
+
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		require.NoError(t, q.Pause(ctx))
+		require.NoError(t, q.Resume(ctx))
+		for range 5 { // together they have no time to wait for a dial each
+			require.NoError(t, q.Declare(ctx))
+		}
+		_, err = client.Request(ctx, "t", &mq.Message{})
+		require.ErrorIs(t, err, mq.ErrRejected)
+		groups, err := client.ListGroups(ctx)
+		require.NoError(t, err)
+		require.Len(t, groups, 1)
+	})
+}
