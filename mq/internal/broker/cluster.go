@@ -537,6 +537,15 @@ func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
 func (c *Cluster) Shutdown(ctx context.Context) error {
 	c.ending.Store(true)
+	// Queues retire first: the last brokers have too few replicas left to save that their deliveries were no crash.
+	var retiring sync.WaitGroup
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			c.resume(id)
+			retiring.Go(func() { b.queues.Retire(ctx) })
+		}
+	}
+	retiring.Wait()
 	var errs []error
 	for _, id := range c.IDs() {
 		errs = append(errs, c.Stop(ctx, id))
