@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 )
 
 // producerPartition is a producer's queue for one partition.
@@ -268,6 +269,8 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	pp.lastCode = r.code
 	if r.code != ErrUnknownTopicOrPartition {
 		pp.unknown = time.Time{}
+	} else if pp.topic.name == delay.Topic { // the topic that a message is for may be the missing one
+		pp.p.c.cluster.RefreshSoon()
 	}
 	switch {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:

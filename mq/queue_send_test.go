@@ -192,3 +192,18 @@ func TestRightsOfSendIn(t *testing.T) {
 		require.NoError(t, p.Transact(ctx, send))
 	})
 }
+
+// The broker refuses the message in the name of the topic of delays, so that topic's metadata tells nothing.
+func TestDelayedSendCreatesATopicThatAnotherClientHasDeleted(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, &Message{Delay: time.Hour}))
+		t.pass(time.Second)
+		other, err := t.cluster.Connect(t.ctx)
+		require.NoError(t, err)
+		defer other.Close()
+		require.NoError(t, other.DeleteTopics(t.ctx, "orders"))
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("after"), Delay: time.Second}))
+		require.Equal(t, []string{"after/1"}, t.receive(q, 3*time.Second, nil))
+	})
+}
