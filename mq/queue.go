@@ -196,6 +196,8 @@ type Queue struct {
 	delays   onceOK    // the cluster supports delays
 	// stagedDelays: it also supports them in transactions.
 	stagedDelays onceOK
+	// deletesFinished: this Queue has declared QueueConfig.DeleteFinished, so topics that it creates again get that.
+	deletesFinished atomic.Bool
 
 	sending     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
 	topicsAgain redeclarer

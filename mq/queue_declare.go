@@ -132,6 +132,9 @@ func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsB
 	for level := 0; err == nil && cfg.DeleteFinished && level < cfg.Priorities; level++ {
 		err = q.c.deleteFinished(ctx, share.LevelTopic(cfg.Topic, level))
 	}
+	if err == nil {
+		q.deletesFinished.Store(cfg.DeleteFinished)
+	}
 	return configs, err
 }
 
@@ -362,8 +365,12 @@ func (q *Queue) createTopics(ctx context.Context) error {
 		q.created.done.Store(false)
 	}
 	return q.created.do(func() error {
+		var configs map[string]string
+		if q.deletesFinished.Load() {
+			configs = map[string]string{share.KeyDeleteFinished: "true"}
+		}
 		for _, topic := range q.topics {
-			if err := q.c.ensureOwnedTopic(ctx, topic, nil); err != nil {
+			if err := q.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
 				return fmt.Errorf("QueueConfig.Topic: %w", err)
 			}
 		}

@@ -416,3 +416,22 @@ func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
 		require.EqualValues(t, 2, info.Ready)
 	})
 }
+
+func TestSendDeclaresDeleteFinishedAgain(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{DeleteFinished: true})
+		setAfterSend := func() bool {
+			require.NoError(t, q.Send(t.ctx, numbered(1)...))
+			entries, err := t.c.DescribeTopicConfigs(t.ctx, "orders")
+			require.NoError(t, err)
+			return byName(entries)[share.KeyDeleteFinished].Value == "true"
+		}
+		require.False(t, setAfterSend(), "the topic would delete what only its other queues have finished")
+		require.NoError(t, q.Declare(t.ctx))
+		require.NoError(t, t.c.DeleteTopics(t.ctx, "orders"))
+		require.True(t, setAfterSend())
+		_, err := q.Delete(t.ctx)
+		require.NoError(t, err)
+		require.False(t, setAfterSend())
+	})
+}

@@ -293,6 +293,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 		}
 	}
 	q.created.done.Store(false)
+	q.deletesFinished.Store(false)
 	// Without dead letters the client needs no right on the group of redrives.
 	if err := q.deleteRedriven(ctx); err != nil && (queue.DeadLetters != "" || !errors.Is(err, ErrGroupAuthorizationFailed)) {
 		return nil, err
