@@ -154,3 +154,26 @@ func TestDeadlinesInADoze(t *testing.T) {
 		require.Len(t, c.Records("t"), 1)
 	})
 }
+
+// Brokers keep looking at a queue whose records or ids something holds back, and at a priority that it has yet to read.
+func TestQueueThatIsHeldBackLetsTheClusterDoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1})
+		client := c.Connect()
+		q := newQueue(t, client, mq.QueueConfig{DeleteFinished: true, DuplicateWindow: time.Second, DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.Context(), &mq.Message{}, &mq.Message{ID: "a"}, &mq.Message{ID: "b", Delay: time.Hour}))
+		require.NoError(t, client.CommitOffsets(t.Context(), "g", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "t"}: {}}))
+		settleOne(t, q, nil)
+		settleOne(t, q, nil)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{TTL: 15 * time.Minute}))
+		require.NoError(t, newQueue(t, client, mq.QueueConfig{Priorities: 2}).Send(t.Context(), &mq.Message{Priority: 1}))
+		expiry, dozing := time.Now().Add(15*time.Minute), 0
+		for range 16 {
+			if time.Sleep(time.Minute); memnet.Pace(c.Network).Dozing() {
+				dozing++
+			}
+		}
+		require.GreaterOrEqual(t, dozing, 8)
+		require.WithinDuration(t, expiry, c.WaitRecords("dead", 1)[0].Timestamp, 2*time.Second)
+	})
+}

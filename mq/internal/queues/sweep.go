@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"context"
 	"iter"
 	"maps"
 	"slices"
@@ -162,10 +163,29 @@ func (s *Service) sweep() {
 			case <-s.ctx.Done():
 			}
 		}
-		if retry.Sleep(s.ctx, sweepPeriod) != nil {
+		if k.doze(); retry.Sleep(s.ctx, sweepPeriod) != nil {
 			return
 		}
 	}
+}
+
+// doze waits for the next round of a test's cluster that dozes, but not beyond the expiry of a message.
+func (k *sweeper) doze() {
+	if !k.s.cfg.Pace.Dozing() {
+		return
+	}
+	now := millis()
+	end := now + restMillisMax
+	for _, l := range k.logs {
+		for _, w := range l.watches {
+			if w.known {
+				end = min(end, w.dueAt)
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(k.s.ctx, time.Duration(end-now)*time.Millisecond-sweepPeriod)
+	defer cancel()
+	k.s.cfg.Pace.Rest(ctx)
 }
 
 func (s *Service) livePartitions() []*partition {

@@ -11,8 +11,9 @@ const (
 	// busyOffsets is how far a group must have come since the last sweep for its backlog not to be searched. It meets
 	// its expired messages soon enough.
 	busyOffsets = 1000
-	// recallMillis is how often the ids of a queue without receivers are read again, to forget the old ones.
-	recallMillis = 60_000
+	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
+	// from recallMillis to recallMillisMax, because each attempt writes to the store.
+	recallMillis, recallMillisMax = 60_000, 6 * 3_600_000
 	// restMillisMax is the longest time between two looks at the stored progress of a queue that nobody uses. Only an
 	// administrator can change that.
 	restMillisMax = 5 * 60_000
@@ -35,6 +36,7 @@ type watch struct {
 	scanned, dueAt int64
 	checkedStart   int64 // the log start offset at the last look for lost messages
 	recallAt       int64
+	recallPause    int64 // the last one; 0 after any progress
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
 }
@@ -107,7 +109,9 @@ func (w *watch) tend() {
 	}
 	set := cache.of(w.s.cfg.Cluster, w.group)
 	live, code := w.look()
-	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && w.stillDeclared() { // a state is what shows later losses
+	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
+	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.listed(set, w.Topic)
+	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && !unlisted && w.stillDeclared() { // a state is what shows later losses
 		w.visit(func(*partition) {})
 		live, code = w.look()
 	}
@@ -128,6 +132,9 @@ func (w *watch) tend() {
 	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
 	if live {
 		w.recallAt = now + heldMillis
+	}
+	if w.state.Recall != before.Recall || w.state.Next != before.Next {
+		w.recallPause = 0
 	}
 	if !fresh && !lost && !recalls {
 		w.checkedStart = w.start
@@ -227,7 +234,8 @@ func (w *watch) act(p *partition, due []int64) {
 		}
 	}
 	if w.recallAt = max(c.ForgetAt(), now) + transitMillis; c.ForgetAt() <= now-transitMillis {
-		w.recallAt = now + recallMillis // if the sweep cannot forget them now, a delayed message holds them
+		w.recallPause = min(max(2*w.recallPause, recallMillis), recallMillisMax)
+		w.recallAt = now + w.recallPause // if the sweep cannot forget them now, a delayed message holds them
 	} else if c.ForgetAt() == share.Never {
 		w.recallAt = 0
 	}
