@@ -17,9 +17,9 @@ import (
 
 // ListGroups lists the groups of all brokers, sorted by name.
 func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
-	var all []GroupListing
+	all := map[string]GroupListing{}
 	err := c.retry(ctx, func() error {
-		all = nil
+		clear(all)
 		if err := c.cluster.Refresh(ctx); err != nil {
 			return err
 		}
@@ -33,7 +33,7 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 				return err
 			}
 			for _, g := range r.Groups {
-				all = append(all, GroupListing{Group: g.Group, ProtocolType: g.ProtocolType, State: g.GroupState, Type: g.GroupType})
+				all[g.Group] = GroupListing{Group: g.Group, ProtocolType: g.ProtocolType, State: g.GroupState, Type: g.GroupType}
 			}
 			return nil
 		})
@@ -41,8 +41,7 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 	if err != nil {
 		return nil, &OpError{Op: "list groups", Err: err}
 	}
-	slices.SortFunc(all, func(a, b GroupListing) int { return cmp.Compare(a.Group, b.Group) })
-	return all, nil
+	return slices.SortedFunc(maps.Values(all), func(a, b GroupListing) int { return cmp.Compare(a.Group, b.Group) }), nil
 }
 
 // DescribeGroup describes a group. As with Kafka, a group that does not exist has State "Dead" and no members. Members

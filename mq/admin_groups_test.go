@@ -1,7 +1,9 @@
 package mq
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -46,5 +48,19 @@ func TestDescribeGroupOfTheConsumerProtocol(t *testing.T) {
 		groups, err := client.ListGroups(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, "consumer", groups[0].Type)
+	})
+}
+
+// The first broker may have taken over the groups of the second after it has responded.
+func TestBrokersAreAskedAgainAfterOneIsPassedOver(t *testing.T) {
+	withQueues(t, 2, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
+		t.pass(time.Second)
+		var asked []int32
+		require.NoError(t, t.c.eachBroker(t.ctx, []string{"orders"}, true, func(_ context.Context, id int32) error {
+			asked = append(asked, id)
+			return map[int32]error{2: ErrBrokerNotAvailable}[id]
+		}))
+		require.Equal(t, []int32{1, 2, 1}, asked)
 	})
 }
