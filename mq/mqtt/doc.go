@@ -47,8 +47,10 @@
 //
 // Brokers recognize a repeated publication of QoS 2 for producer.id.expiration.ms, a day by default. That matters only
 // if a client's connection or gateway failed during the write, and the client returns later than that. The publication
-// may then be doubled, or lost if a second such client has returned before. A gateway that was cut off from the brokers
-// may write a publication after its client has repeated it elsewhere; if that is retained, it replaces a newer one.
+// may then be doubled, or lost if a second such client has returned before.
+//
+// A gateway that was cut off or paused may write an unacknowledged publication after its client has gone on elsewhere.
+// That replaces a newer retained message only if its write began before the fault, or within half a second of it.
 // Will delays and expiry go by the gateways' clocks, so one that is ahead shortens them.
 //
 // A shared subscription is an [mq.Queue], so it is granted QoS 1 at most, and keeps no order. Each gateway that has

@@ -80,6 +80,37 @@ func TestLateWillReplacesNoRetainedMessage(t *testing.T) {
 	}
 }
 
+// The first gateway is cut off when it gets a publication, or reads it only after the client has gone on elsewhere.
+func TestLatePublicationReplacesNoRetainedMessage(t *testing.T) {
+	for _, unreachable := range []string{"mq-1", "zk-1"} {
+		t.Run(unreachable, func(t *testing.T) {
+			withStage(t, 1, func(s *stage) {
+				status := func(payload string) *packet.Publish {
+					return &packet.Publish{Topic: "status", Payload: []byte(payload), QoS: 1, ID: 9, Retain: true}
+				}
+				a, b := s.start(1, mqtt.Config{}), s.start(2, mqtt.Config{})
+				old := a.connect(clean("c"))
+				old.publishWith(status("first"))
+				s.cluster.Network.Partition(a.host, unreachable)
+				old.quiet(time.Second / 2)
+				if unreachable == "mq-1" {
+					old.send(status("late"))
+				}
+				c := b.connect(clean("c"))
+				c.publishWith(status("last"))
+				if unreachable == "zk-1" {
+					old.send(status("late"))
+				}
+				synctest.Wait()
+				s.cluster.Heal()
+				c.quiet(5 * time.Second)
+				c.subscribe("status", 1)
+				c.receive("status", "last")
+			})
+		})
+	}
+}
+
 // A client says its last words and returns at once, while its first gateway is still writing them.
 func TestTakeoverLetsADisconnectArrive(t *testing.T) {
 	withStage(t, 1, func(s *stage) {

@@ -55,9 +55,7 @@ func (c *conn) publish(p *packet.Publish) error {
 	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case p.Retain && !repeated: // first, so that a new subscription gets either the retained message or the publication
-		if err = c.b.retained.checkRoom(&pub.record); err == nil {
-			err = c.b.retained.write(c.ctx, &pub.record)
-		}
+		err = c.retain(&pub.record)
 	}
 	if err == nil && p.QoS == 2 && (c.durable || repeated) {
 		err = c.writeOnce(pub, ticket)
@@ -76,6 +74,21 @@ var (
 	// errDraining means that a publication is left to the client's next gateway.
 	errDraining = errors.New("draining")
 )
+
+// retain writes a retained message. The producer cannot take a record back, and one that arrives after the client has
+// gone on elsewhere would replace a newer one for good. So a gateway that is cut off or was paused must not begin.
+func (c *conn) retain(r *mq.Record) error {
+	if err := c.b.retained.checkRoom(r); err != nil {
+		return err
+	}
+	if err := c.b.retained.probe(c.ctx); err != nil {
+		return err
+	}
+	if err := c.lock.verify(c.ctx); err != nil {
+		return err
+	}
+	return c.b.retained.write(c.ctx, r)
+}
 
 func (c *conn) resolveAlias(p *packet.Publish) error {
 	switch alias := p.Properties.TopicAlias; {

@@ -28,6 +28,8 @@ type retained struct {
 	log    string
 	ends   ends
 	loaded atomic.Bool // the copy has what the topic had at the start
+	// probed is when the last probe began that the topic's leader has responded to.
+	probed atomic.Pointer[time.Time]
 
 	mu struct {
 		sync.RWMutex
@@ -216,6 +218,23 @@ func (t *retained) checkRoom(r *mq.Record) error {
 		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", t.mu.bytes, t.b.cfg.RetainedBytesMax)
 	}
 	return nil
+}
+
+// probe waits until the topic's leader responds, unless that has just done so. It leaves other errors to the write.
+func (t *retained) probe(ctx context.Context) error {
+	if last := t.probed.Load(); last != nil && time.Since(*last) < leaseTime {
+		return nil
+	}
+	for attempts := 1; ; attempts++ {
+		began := time.Now()
+		_, err := t.b.kafka.ListOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest)
+		if err == nil {
+			t.probed.Store(&began)
+		}
+		if !errors.Is(err, mq.ErrLeaderNotAvailable) || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
+			return ctx.Err()
+		}
+	}
 }
 
 // write makes a publication its topic's retained message, or deletes that if the payload is empty.

@@ -31,6 +31,9 @@ const (
 // handoverWait is how long a connection waits for the one with its client id to save the session and leave.
 const handoverWait = time.Second
 
+// leaseTime is how long a gateway relies on a check of a lock or a leader. The rest of handoverWait is for the write.
+const leaseTime = handoverWait / 2
+
 // errUnreadable wraps the failure to decode a session, which a later release may have written.
 var errUnreadable = errors.New("the stored session cannot be read")
 
@@ -75,9 +78,13 @@ type lock struct {
 	owner       string // as in session.State
 	held        atomic.Bool
 	stored      bool // whether the session's znode exists, as far as the holder knows
+	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
+	uncontested time.Time
 }
 
-func (s *store) newLock(name string) *lock { return &lock{s: s, name: name, fence: rand.Text()} }
+func (s *store) newLock(name string) *lock {
+	return &lock{s: s, name: name, fence: rand.Text(), uncontested: time.Now()}
+}
 
 // creation returns the operations that create the lock's znodes.
 func (l *lock) creation(info ClientInfo) []zk.Op {
@@ -181,6 +188,25 @@ func (l *lock) do(ctx context.Context, op zk.Op) error {
 		}
 		return err
 	})
+}
+
+// verify returns errTakenOver if the lock is no longer held. It is for writes that cannot check the fence themselves.
+func (l *lock) verify(ctx context.Context) error {
+	began, fence := time.Now(), l.s.Path(fencesDir, l.fence)
+	if began.Sub(l.uncontested) < leaseTime {
+		return nil
+	}
+	if err := gateway.Again(ctx, func() error { return l.s.Client.Sync(ctx, l.s.Root) }); err != nil {
+		return err
+	}
+	result, err := l.s.Do(ctx, zk.ExistsOp(fence))
+	if errors.Is(err, zk.ErrNoNode) {
+		return errTakenOver
+	}
+	if err == nil && result.Stat.Version == 0 {
+		l.uncontested = began
+	}
+	return err
 }
 
 // load returns the stored session, or nil if there is none.
