@@ -45,9 +45,9 @@
 // partition, and its messages, wait until it has one. So do the retained messages, if it is theirs. Meanwhile that
 // gateway disconnects a client that asks for a shared subscription which no session has yet.
 //
-// Brokers recognize a repeated publication of QoS 2 for producer.id.expiration.ms, a day by default. That matters only
-// if a client's connection or gateway failed during the write, and the client returns later than that. The publication
-// may then be doubled, or lost if a second such client has returned before.
+// If a client's connection or gateway fails during a write of QoS 2, a gateway asks the brokers for the outcome after
+// 30 s. They know it for producer.id.expiration.ms, 7 days by default. If no gateway reaches them in that time, the
+// publication may be doubled, or lost if a second such client has returned before.
 //
 // A gateway that was cut off or paused may write an unacknowledged publication after its client has gone on elsewhere.
 // That replaces a newer retained message only if its write began before the fault, or within half a second of it.

@@ -42,6 +42,34 @@ func TestTicketOfALostPartitionLocksNobodyOut(t *testing.T) {
 	})
 }
 
+// A gateway has died while it wrote three publications of QoS 2. Their clients return when the brokers have forgotten
+// the producer.
+func TestQoS2OutlastsItsProducerID(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: slog.New(slog.DiscardHandler)}
+		cfg.Broker.Properties = map[string]string{"producer.id.expiration.ms": "40000", "producer.id.expiration.check.interval.ms": "1000"}
+		cluster := mqtest.Start(t, cfg)
+		s := &stage{t, t.Context(), cluster, cluster.Connect(), cluster.Addrs(), cluster.Ensemble().Addrs()}
+		s.start(1, mqtt.Config{}).kill()
+		producer, err := s.kafka.NewProducerID(s.ctx)
+		require.NoError(s, err)
+		ids := []string{"passed", "written", "unwritten"}
+		for i, id := range ids {
+			ticket := &session.Ticket{Topic: "mqtt.messages", Producer: producer, Sequence: int32(i)}
+			s.plant(session.State{ClientID: id, Expiry: 3600, Received: map[uint16]*session.Ticket{1: ticket}})
+			if id != "unwritten" {
+				require.NoError(s, s.kafka.SendSequenced(s.ctx, &mq.Record{Topic: ticket.Topic, Value: []byte(id)}, producer, ticket.Sequence))
+			}
+		}
+		g := s.start(2, mqtt.Config{})
+		g.connect(clean("bystander")).quiet(50 * time.Second)
+		for _, id := range []string{"passed", "unwritten", "written"} {
+			g.connect(durable(id)).publish("t", id, 2)
+		}
+		require.Equal(s, ids, s.values())
+	})
+}
+
 // The gateway that saw the clients leave has a clock that is ahead, and could not finish.
 func TestWhatIsDueAtOnceNeedsNoClock(t *testing.T) {
 	withStage(t, 1, func(s *stage) {

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -81,6 +84,40 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.T
 		next.Sequence++
 	}
 	return err
+}
+
+// clearTickets removes the tickets of a session's publications that are written, and reports whether it did. The
+// client may stay away for longer than the brokers remember a producer, and they would then append the record again.
+func (b *backend) clearTickets(ctx context.Context, state *session.State) (cleared bool) {
+	for id, ticket := range state.Received {
+		if ticket != nil && b.isWritten(ctx, ticket) {
+			state.Received[id], cleared = nil, true
+		}
+	}
+	return cleared
+}
+
+// isWritten reports whether all in-sync replicas say that they have a ticket's record. A failure counts as no.
+func (b *backend) isWritten(ctx context.Context, t *session.Ticket) bool {
+	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
+	defer cancel()
+	info, _ := b.kafka.DescribeTopic(ctx, t.Topic) // after an error it has no partitions
+	reached := func(p kmsg.DescribeProducersResponseTopicPartitionActiveProducer) bool {
+		return p.ProducerID == t.Producer && p.LastSequence >= t.Sequence
+	}
+	lacks := func(broker int32) bool {
+		resp, err := b.kafka.RoundTrip(ctx, broker, &kmsg.DescribeProducersRequest{
+			Topics: []kmsg.DescribeProducersRequestTopic{{Topic: t.Topic, Partitions: []int32{t.Partition}}},
+		})
+		if err != nil {
+			return true
+		}
+		topics := resp.(*kmsg.DescribeProducersResponse).Topics
+		return len(topics) != 1 || len(topics[0].Partitions) != 1 || !slices.ContainsFunc(topics[0].Partitions[0].ActiveProducers, reached)
+	}
+	return slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool {
+		return p.Partition == t.Partition && p.Leader >= 0 && !slices.ContainsFunc(p.ISR, lacks)
+	})
 }
 
 // partitions returns the number of a topic's partitions, or 0 if it is none of the gateway's.

@@ -25,6 +25,9 @@ const (
 	sweepPause = 100 * time.Millisecond
 	// tidyPeriod is how often a gateway removes what has no use any more.
 	tidyPeriod = 30 * time.Second
+	// ticketWait is how long a client has been away when a sweeper first checks its tickets. Most return before that.
+	// The pauses then double up to ticketWaitMax, since a paused gateway may still write the record.
+	ticketWait, ticketWaitMax = 30 * time.Second, time.Hour
 )
 
 // sweeper sends the wills and ends the sessions of clients that are not connected. Every gateway has one, and the
@@ -138,9 +141,7 @@ func (s *sweeper) schedule(name string, due int64) {
 func (s *sweeper) visit(name string) {
 	b := s.b
 	state, err := b.store.session(b.ctx, name)
-	if state != nil && state.Due() > time.Now().UnixMilli() {
-		s.schedule(name, state.Due())
-	} else if state != nil {
+	if state != nil && !s.postpone(name, state) {
 		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
 			err = b.settleAbsent(name, state.ClientID)
 		}
@@ -151,6 +152,22 @@ func (s *sweeper) visit(name string) {
 			s.schedule(name, time.Now().Add(checkPeriod).UnixMilli())
 		}
 	}
+}
+
+// postpone schedules the next visit of a session, or returns false if the session must be changed now.
+func (s *sweeper) postpone(name string, state *session.State) bool {
+	now, due := time.Now().UnixMilli(), state.Due()
+	if due <= now {
+		return false
+	}
+	if away := now - state.Left; state.HasTickets() {
+		if away >= ticketWait.Milliseconds() && s.b.clearTickets(s.b.ctx, state) {
+			return false
+		}
+		due = min(due, max(state.Left+ticketWait.Milliseconds(), now+min(away, ticketWaitMax.Milliseconds())))
+	}
+	s.schedule(name, due)
+	return true
 }
 
 func (b *backend) settleAbsent(name, clientID string) error {
@@ -165,7 +182,9 @@ func (b *backend) settleAbsent(name, clientID string) error {
 	if err == nil {
 		state, err = l.load(ctx)
 	}
-	if state != nil {
+	if state != nil && state.Due() > time.Now().UnixMilli() && b.clearTickets(ctx, state) { // no will waits for this
+		err = l.save(ctx, state)
+	} else if state != nil {
 		_, err = b.settle(ctx, l, state, false)
 	}
 	if err = gateway.Ignore(err, errTakenOver); err != nil {

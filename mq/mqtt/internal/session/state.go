@@ -180,6 +180,16 @@ func (s *State) Due() int64 {
 	return s.Ends()
 }
 
+// HasTickets reports whether a publication of QoS 2 may not be in its log.
+func (s *State) HasTickets() bool {
+	for _, ticket := range s.Received {
+		if ticket != nil {
+			return true
+		}
+	}
+	return false
+}
+
 // Forget drops all that only a resumption needs, except the subscriptions whose filter keep selects.
 func (s *State) Forget(keep func(filter string) bool) {
 	s.Subscriptions = slices.DeleteFunc(s.Subscriptions, func(sub Subscription) bool { return !keep(sub.Filter) })
