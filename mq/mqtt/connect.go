@@ -175,7 +175,7 @@ func (c *conn) open(p *packet.Connect) error {
 	}
 	var from session.Offsets
 	if slices.ContainsFunc(state.Subscriptions, func(sub session.Subscription) bool { return !isShared(sub.Filter) }) {
-		from, c.place.absent = b.feed.locate(state.Next)
+		from, c.place.absent = b.feed.locate(ctx, state.Next)
 	}
 	if state.Cluster != "" && state.Cluster != b.clusterID { // since the backup the client may have used the ids again
 		state.Received = nil
@@ -338,7 +338,10 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		if at.Log == b.retained.log {
 			ends = b.retained.ends.find()
 		}
-		offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= endIn(ends, at.Log, at.Partition) })
+		last := session.Position{Log: at.Log, Partition: at.Partition, Offset: slices.Max(offsets)}
+		if end := endIn(ends, at.Log, at.Partition); end <= last.Offset && b.hasLost(ctx, last) {
+			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
+		}
 		slices.Sort(offsets)
 		err := b.readAt(ctx, mq.TopicPartition{Topic: topics[at.Log], Partition: at.Partition}, slices.Compact(offsets), func(r *mq.Record) {
 			name := nameOf(r)

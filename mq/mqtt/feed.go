@@ -522,7 +522,7 @@ func (f *feed) endReplay(r *reader) {
 }
 
 // locate returns the offsets from which a stored session goes on in today's logs, and those of start.
-func (f *feed) locate(saved session.Offsets) (from, start session.Offsets) {
+func (f *feed) locate(ctx context.Context, saved session.Offsets) (from, start session.Offsets) {
 	from, found := saved.Clone(), f.ends.find()
 	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew
 		current, known := f.logs[topicOf(log)]
@@ -533,7 +533,10 @@ func (f *feed) locate(saved session.Offsets) (from, start session.Offsets) {
 			from[log] = slices.Clone(f.origin[log])
 		}
 		for p, offset := range from[log] {
-			from[log][p] = min(offset, endIn(found, log, int32(p))) // the log may have lost records
+			last := session.Position{Log: log, Partition: int32(p), Offset: offset - 1}
+			if end := endIn(found, log, last.Partition); end < offset && f.b.hasLost(ctx, last) {
+				from[log][p] = end
+			}
 		}
 	}
 	return from, f.startAt(found)

@@ -8,10 +8,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
 func TestSessionResumesBesideLeaderlessPartition(t *testing.T) {
@@ -46,6 +49,57 @@ func TestSessionResumesBesideLeaderlessPartition(t *testing.T) {
 		s.cluster.Restart(3)
 		c.receive("t", "late")
 		c.quiet(2 * time.Second)
+	})
+}
+
+// A leader that is cut off does not know yet that it has been replaced, and gives an end that the session has passed.
+func TestSessionResumesBesideReplacedLeader(t *testing.T) {
+	for _, inFlight := range []bool{false, true} {
+		t.Run(fmt.Sprint("in flight ", inFlight), func(t *testing.T) {
+			withStage(t, 3, func(s *stage) {
+				require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: "mqtt.messages", Assignment: [][]int32{{3, 1}}}))
+				a, b := s.start(1, mqtt.Config{}), s.start(2, mqtt.Config{})
+				c, publisher := a.connect(durable("c")), a.connect(clean("p"))
+				c.subscribe("t", 2)
+				s.cluster.Isolate(3)
+				s.cluster.WaitLeader("mqtt.messages", 0, 3)
+				publisher.publish("t", "once", 2)
+				if inFlight {
+					expect[*packet.Publish](c)
+				} else {
+					c.receive("t", "once")
+				}
+				c.disconnect()
+				for _, id := range []int32{1, 2} { // so that the gateway hears from broker 3 who leads
+					s.cluster.Inject(kmsg.Metadata, mqtest.Fault{Broker: id, Drop: true, Times: mqtest.Always, Optional: true})
+				}
+				c = b.dial(packet.V5)
+				c.send(durable("c"))
+				synctest.Wait()
+				s.cluster.Heal()
+				if require.True(s, expect[*packet.Connack](c).SessionPresent); inFlight {
+					c.receive("t", "once")
+				}
+				publisher.publish("t", "next", 2)
+				c.receive("t", "next")
+			})
+		})
+	}
+}
+
+func TestSessionResumesInALogThatHasLostRecords(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		info, err := s.kafka.DescribeTopic(s.ctx, "mqtt.messages")
+		require.NoError(s, err)
+		log := fmt.Sprintf("%s@%x", info.Name, info.ID[:6])
+		s.plant(session.State{
+			ClientID: "c", Expiry: 60, Subscriptions: []session.Subscription{{Filter: "t", QoS: 1}},
+			Next: session.Offsets{log: {10}}, Sent: []session.Sent{{Position: session.Position{Log: log, Offset: 9}, ID: 1, QoS: 1}},
+		})
+		c := g.connect(durable("c"))
+		g.connect(clean("p")).publish("t", "new", 1)
+		c.receive("t", "new")
 	})
 }
 

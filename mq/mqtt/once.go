@@ -115,9 +115,8 @@ func (b *backend) isWritten(ctx context.Context, t *session.Ticket) bool {
 		topics := resp.(*kmsg.DescribeProducersResponse).Topics
 		return len(topics) != 1 || len(topics[0].Partitions) != 1 || !slices.ContainsFunc(topics[0].Partitions[0].ActiveProducers, reached)
 	}
-	return slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool {
-		return p.Partition == t.Partition && p.Leader >= 0 && !slices.ContainsFunc(p.ISR, lacks)
-	})
+	replicas := inSync(info, t.Partition)
+	return len(replicas) > 0 && !slices.ContainsFunc(replicas, lacks)
 }
 
 // partitions returns the number of a topic's partitions, or 0 if it is none of the gateway's.

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
@@ -245,6 +247,43 @@ func endIn(found session.Offsets, log string, partition int32) int64 {
 		return list[partition]
 	}
 	return math.MaxInt64
+}
+
+// hasLost reports whether a partition ends before a record that a session has read, as after an unclean election.
+// One low end does not show that, since it may come from a leader that is cut off and has been replaced. The successor
+// is among that one's in-sync replicas, so hasLost asks them all. A failure counts as no.
+func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) {
+	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
+	defer cancel()
+	info, _ := b.kafka.DescribeTopic(ctx, topicOf(at.Log)) // after an error it has no partitions
+	for _, broker := range inSync(info, at.Partition) {
+		resp, err := b.kafka.RoundTrip(ctx, broker, &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{
+			Topic: info.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: at.Partition, Timestamp: mq.OffsetLatest}},
+		}}})
+		if err != nil {
+			return false
+		}
+		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range topic.Partitions {
+				if p.ErrorCode == 0 && p.Offset <= at.Offset {
+					lost = true
+				} else if mq.Error(p.ErrorCode) != mq.ErrNotLeaderOrFollower {
+					return false
+				}
+			}
+		}
+	}
+	return lost
+}
+
+// inSync returns a partition's in-sync replicas, or nil if it has no leader.
+func inSync(info mq.TopicInfo, partition int32) []int32 {
+	for _, p := range info.Partitions {
+		if p.Partition == partition && p.Leader >= 0 {
+			return p.ISR
+		}
+	}
+	return nil
 }
 
 func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
