@@ -92,6 +92,11 @@ var differenceScenes = map[string][]step{
 		declareQueue("q", "durable", table{"x-max-priority": int32(10)}), publish("", "q", "", message{Priority: 9}), publish("", "q", "", message{Priority: 10}),
 		peek("q", func(d amqp091.Delivery) any { return d.Priority }).but("they share eight levels", "uint8(10)", "uint8(9)"),
 	},
+	"priorities in a quorum queue": {
+		declareQueue("q", "durable", table{"x-queue-type": "quorum"}), publish("", "q", "", message{Priority: 1}), publish("", "q", "", message{Priority: 4}),
+		publish("", "q", "", message{Priority: 5}),
+		peek("q", func(d amqp091.Delivery) any { return d.Priority }).but("RabbitMQ prefers those above 4", "uint8(5)", "uint8(1)"),
+	},
 	"CC in a dead letter with a new key": {
 		declareQueue("q", "durable", table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}), declareQueue("dead", "durable", nil),
 		publish("", "q", "", message{Headers: table{"CC": []any{"a"}}}), get("q", ""), settle(0, "reject"),
