@@ -265,3 +265,18 @@ func TestExpiryIsNoWarning(t *testing.T) {
 		s.eventually("the broker reports the message of an mq.Queue", func() bool { return strings.Contains(out.String(), "gives up") })
 	})
 }
+
+// The former leader does not know yet that it has been replaced, and counts no message.
+func TestDeletionIfEmptyBelievesNoReplacedLeader(t *testing.T) {
+	withStage(t, 3, func(s *stage) {
+		c := s.start().connect()
+		require.NoError(s, s.cluster.Connect().CreateTopic(s.ctx, mq.TopicSpec{Name: "amqp.q", Assignment: [][]int32{{3, 1, 2}}}))
+		c.declare("q")
+		s.cluster.Isolate(3)
+		defer s.cluster.Heal()
+		s.cluster.WaitLeader("amqp.q", 0, 3)
+		s.cluster.Produce("amqp.q", "a")
+		_, err := c.DeleteQueue(s.ctx, "q", false, true)
+		s.refused(exchange.PreconditionFailed, "not empty", err)
+	})
+}

@@ -133,6 +133,8 @@ func (r *Result) merge(other *Result) {
 
 // finish sorts a result's parts, joins those that two brokers claim, and notes the first that is missing.
 func (c *Cluster) finish(r *Result) {
+	// The last claim counts, and that must not be the one of a leader that is cut off and has been replaced.
+	slices.SortStableFunc(r.Parts, func(a, b Part) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	parts := map[Place]Part{}
 	for _, p := range r.Parts {
 		p.Changed += parts[p.Place].Changed

@@ -199,6 +199,8 @@ type Place struct {
 // Part is the result of an operation in one partition.
 type Part struct {
 	Place
+	// Epoch is the leader epoch in which the broker has done its part. Earlier releases give none.
+	Epoch int32 `json:"epoch,omitempty"`
 	// Unfinished asks the caller to repeat the operation.
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Counts     Counts `json:"counts,omitzero"`

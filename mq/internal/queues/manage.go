@@ -134,7 +134,7 @@ func (s *Service) eachPart(img *meta.Image, op manage.Op, queues []*managed, dea
 			logs, q.result.Sizes[topic] = s.ledOf(img, topic, settings[i].Committed)
 			for _, l := range logs {
 				t := &task{led: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
-				t.part, tasks = manage.Part{Place: manage.Place{Topic: topic, Index: l.Index}, Unfinished: true}, append(tasks, t)
+				t.part, tasks = manage.Part{Place: manage.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}, append(tasks, t)
 				running.Go(func() error { do(t); return nil })
 			}
 		}

@@ -49,7 +49,7 @@ func (s *Service) countDelayed(img *meta.Image, queues []*managed, deadline int6
 					counts.Delayed++
 				}
 			}
-			q.result.Parts = append(q.result.Parts, manage.Part{Place: manage.Place{Topic: delay.Topic, Index: l.Index}, Counts: counts})
+			q.result.Parts = append(q.result.Parts, manage.Part{Place: manage.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Counts: counts})
 		}
 	})
 }
@@ -58,7 +58,7 @@ func (s *Service) countDelayed(img *meta.Image, queues []*managed, deadline int6
 func (s *Service) changeDelayed(ctx context.Context, img *meta.Image, op manage.Op, q *managed, deadline int64) {
 	q.kept = true // a long log takes several requests
 	s.eachDelayIndex(img, []*managed{q}, func(l *led, x *delayIndex) {
-		part := manage.Part{Place: manage.Place{Topic: delay.Topic, Index: l.Index}, Cursor: -1}
+		part := manage.Part{Place: manage.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
 		switch {
 		case op == manage.ListDelayed && q.Cursor[l.Index] >= 0:
 			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part)
