@@ -161,12 +161,14 @@ func (pp *producerPartition) suspectLeaderLocked() {
 
 // unknownForLongLocked reports whether the leader has not known the partition for longer than UnknownTopicTimeout.
 // Time in which the metadata has the partition does not count: the leader may be cut off, and is then replaced.
-func (pp *producerPartition) unknownForLongLocked(code Error) bool {
-	if code != ErrUnknownTopicOrPartition {
+func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
+	if r.code != ErrUnknownTopicOrPartition {
 		return false
 	}
 	tv := pp.p.c.cluster.View().Topics.Get(pp.topic.name)
-	if pp.unknown.IsZero() || tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions) {
+	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
+	aboutTarget := pp.topic.name == delay.Topic && r.message != "" // the broker names a delayed message's own topic
+	if pp.unknown.IsZero() || exists && !aboutTarget {
 		pp.unknown = time.Now()
 	}
 	return time.Since(pp.unknown) > pp.p.cfg.UnknownTopicTimeout

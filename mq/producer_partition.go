@@ -279,7 +279,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 		pp.finishLocked(i, r.base, r.appendTime, nil)
 	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
-	case r.code.Retriable() && !pp.unknownForLongLocked(r.code):
+	case r.code.Retriable() && !pp.unknownForLongLocked(r):
 		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
 		pp.recovering = true
 		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {

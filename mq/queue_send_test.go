@@ -207,3 +207,20 @@ func TestDelayedSendCreatesATopicThatAnotherClientHasDeleted(t *testing.T) {
 		require.Equal(t, []string{"after/1"}, t.receive(q, 3*time.Second, nil))
 	})
 }
+
+// The topic of delays exists, so its metadata must not make the producer wait for DeliveryTimeout.
+func TestDelayedRecordForAMissingTopicIsRefused(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, &Message{Delay: time.Hour}))
+		p := surely(t.c.NewProducer(ProducerConfig{UnknownTopicTimeout: time.Second}))
+		ctx, cancel := context.WithTimeout(t.ctx, 30*time.Second)
+		defer cancel()
+		err := p.SendSync(ctx, &Record{Topic: delay.Topic, Headers: []Header{
+			{Key: "vivarium.delay.topic", Value: []byte("missing")},
+			{Key: "vivarium.delay.partition", Value: []byte("0")},
+			{Key: "vivarium.delay.ms", Value: []byte("1000")},
+		}})
+		require.ErrorIs(t, err, ErrUnknownTopicOrPartition)
+		require.ErrorContains(t, err, `topic "missing"`)
+	})
+}
