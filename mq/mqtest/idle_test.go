@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/table"
 )
 
 const trouble = "WARN|ERROR|role|session|ISR| moved|a broker"
@@ -175,5 +176,18 @@ func TestQueueThatIsHeldBackLetsTheClusterDoze(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, dozing, 8)
 		require.WithinDuration(t, expiry, c.WaitRecords("dead", 1)[0].Timestamp, 2*time.Second)
+	})
+}
+
+func TestOpenTableLetsTheClusterDoze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1})
+		prices, err := table.Open(t.Context(), c.Connect(), table.Config[int]{Topic: "prices"})
+		require.NoError(t, err)
+		defer prices.Close()
+		time.Sleep(10 * time.Minute)
+		require.True(t, memnet.Pace(c.Network).Dozing())
+		require.NoError(t, prices.Err())
+		require.NoError(t, prices.Put(t.Context(), "tea", 3))
 	})
 }

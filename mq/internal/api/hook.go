@@ -19,7 +19,7 @@ import (
 // routine reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
 func routine(req kmsg.Request) bool {
 	switch req := req.(type) {
-	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.HeartbeatRequest:
+	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.ListOffsetsRequest, *kmsg.HeartbeatRequest:
 		return true
 	case *kmsg.WriteShareGroupStateRequest: // sweepers read with it; one that writes ends the doze by its append
 		return true
