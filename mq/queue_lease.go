@@ -392,12 +392,29 @@ func (w *workers) run() {
 	r.q.handlers.run(func() {
 		for l, _ := r.next(false); l != nil; l, _ = r.next(true) {
 			if r.q.cfg.HandlerTimeout == 0 {
-				l.settle(guarded(&l.ctx, r.q.c, w.handle, &l.message), nil)
+				l.settle(w.call(l), nil)
 			} else if replaced = w.handleOrLeave(l); replaced {
 				return
 			}
 		}
 	})
+}
+
+var errHandlerExited = errors.New("a handler has called runtime.Goexit")
+
+// call returns the handler's result. A handler that ends its goroutine instead, as t.Fatal does, fails its message and
+// stops the receiver, which would otherwise renew the lock for ever.
+func (w *workers) call(l *lease) error {
+	returned := false
+	defer func() {
+		if !returned {
+			l.settle(errHandlerExited, nil)
+			w.r.fail(errHandlerExited)
+		}
+	}()
+	err := guarded(&l.ctx, w.r.q.c, w.handle, &l.message)
+	returned = true
+	return err
 }
 
 // handleOrLeave handles a message under a time limit, and reports whether the handler overran it and was replaced.
@@ -411,7 +428,7 @@ func (w *workers) handleOrLeave(l *lease) bool {
 			go w.run()
 		}
 	}).Stop()
-	l.settle(guarded(&l.ctx, r.q.c, w.handle, &l.message), nil)
+	l.settle(w.call(l), nil)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	returned, w.abandoned = true, w.abandoned-btoi(replaced)

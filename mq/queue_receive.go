@@ -33,7 +33,8 @@ import (
 //
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
 // to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
-// ErrInvalidConfig or ErrGroupAuthorizationFailed.
+// ErrInvalidConfig or ErrGroupAuthorizationFailed. A handler that calls runtime.Goexit, as t.Fatal does, fails its
+// message and ends Receive with an error.
 func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m *Message) error) error {
 	if handle == nil {
 		return errors.New("mq: Receive needs a handler")
