@@ -2,6 +2,7 @@ package mqtest_test
 
 import (
 	"context"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -91,4 +92,35 @@ func TestQueueDoesWithoutABrokerThatIsCutOff(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, groups, 1)
 	})
+}
+
+// A sender of the next release adds a priority while no receiver runs.
+func TestAddedPriorityKeepsUnfinishedJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		retention := mq.Config{LogRetention: time.Minute}
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: retention})
+		client := c.Connect()
+		require.NoError(t, newQueue(t, client, mq.QueueConfig{DeleteFinished: true}).Declare(t.Context()))
+		require.NoError(t, newQueue(t, client, mq.QueueConfig{Priorities: 2}).Send(t.Context(), &mq.Message{Priority: 1}))
+		time.Sleep(time.Hour)
+		require.Len(t, c.Records("t.priority1"), 1)
+	})
+}
+
+// t.Fatal in a handler ends its goroutine in this way.
+func TestHandlerThatExitsEndsReceive(t *testing.T) {
+	for _, timeout := range []time.Duration{0, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+			q := newQueue(t, c.Connect(), mq.QueueConfig{Concurrency: 2, HandlerTimeout: timeout, DeliveriesMax: 1, DeadLetters: "dead"})
+			require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("job")}))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			require.ErrorContains(t, q.Receive(ctx, func(context.Context, *mq.Message) error {
+				runtime.Goexit()
+				return nil
+			}), "runtime.Goexit")
+			require.Equal(t, "job", string(c.WaitRecords("dead", 1)[0].Value))
+		})
+	}
 }

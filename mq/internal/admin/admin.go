@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -19,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
@@ -178,7 +180,7 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
-		Config: t.Config, ValidateOnly: t.ValidateOnly, Internal: backend.InternalTopic(t.Name),
+		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: backend.InternalTopic(t.Name),
 	}
 	if t.Partitions == -1 {
 		spec.Partitions = int(a.cfg.NumPartitions)
@@ -192,6 +194,18 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 		a.awaitTopic(ctx, t.Name, true)
 	}
 	return out
+}
+
+// initialConfig returns a new topic's configuration. The topic of a queue's priority takes share.KeyDeleteFinished from
+// that of priority 0: a sender may add it while no receiver runs, and retention would then remove its jobs.
+func (a *Admin) initialConfig(t backend.NewTopic) map[string]string {
+	base := a.Image().Topics.Get(share.BaseTopic(t.Name))
+	if base == nil || base.Name == t.Name || !share.DeletesFinished(base.Config) {
+		return t.Config
+	}
+	config := map[string]string{share.KeyDeleteFinished: "true"}
+	maps.Copy(config, t.Config)
+	return config
 }
 
 // CreatePartitions implements backend.Topics.
