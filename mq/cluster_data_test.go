@@ -244,3 +244,17 @@ func TestCopyOfAClusterLeavesTheOriginalAlone(t *testing.T) {
 		require.NotContains(m, dialed.String()[len(before):], "original")
 	})
 }
+
+func TestClusterWarnsOfBrokersThatItDoesNotStart(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		start := func(brokers int) string {
+			log := new(logText)
+			cfg := ClusterConfig{Brokers: brokers, Servers: 1, DataDir: "data", FS: m.disks[1], Logger: log.logger()}
+			require.NoError(m, surely(StartCluster(m.ctx, cfg)).Shutdown(m.ctx))
+			return log.String()
+		}
+		start(3)
+		require.Contains(m, start(1), `brokers=1 directories="mq-2, mq-3"`)
+		require.NotContains(m, start(3), "directories=")
+	})
+}

@@ -19,6 +19,7 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	if c.cfg.Backup != nil {
 		restored, err = c.restore(ctx)
 	} else {
+		c.warnOfOtherBrokers()
 		err = c.join(ctx, nil)
 	}
 	for i := 0; i < c.cfg.Brokers && err == nil; i++ {

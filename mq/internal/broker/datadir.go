@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
@@ -40,6 +41,23 @@ func dataRoots(disk vfs.FS, dir string) (servers, brokers string) {
 		return filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
 	}
 	return dir, dir
+}
+
+// warnOfOtherBrokers logs the directories of brokers beyond those that the cluster starts. They are no error, since
+// those brokers may have been drained, or may follow by AddBroker.
+func (c *Cluster) warnOfOtherBrokers() {
+	if c.brokerRoot == "" || c.cfg.Logger == nil {
+		return
+	}
+	names, _ := cmp.Or(c.cfg.FS, vfs.OS).ReadDir(c.brokerRoot) // the start reports a directory that cannot be read
+	names = slices.DeleteFunc(names, func(name string) bool {
+		id, _ := strconv.Atoi(strings.TrimPrefix(name, "mq-"))
+		return id <= c.cfg.Brokers || name != hostName(int32(id))
+	})
+	if len(names) > 0 {
+		c.cfg.Logger.Warn("the data is of more brokers than are started, and their replicas stay offline",
+			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "))
+	}
 }
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
