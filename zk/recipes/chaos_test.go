@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -73,6 +74,8 @@ type chaos struct {
 	rng  *rand.Rand
 	stop chan struct{}
 	wg   sync.WaitGroup
+	// produced is set after the last Put, which may still wait for a leader at the stop.
+	produced atomic.Bool
 
 	mu      sync.Mutex
 	tally   map[string]int
@@ -243,6 +246,7 @@ func (c *chaos) produce(ctx context.Context, cl *zk.Client) error {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+	c.produced.Store(true)
 	return nil
 }
 
@@ -250,9 +254,10 @@ func (c *chaos) produce(ctx context.Context, cl *zk.Client) error {
 func (c *chaos) consume(ctx context.Context, cl *zk.Client) error {
 	q := recipes.NewQueue(cl, "/queue")
 	for n := 0; ; n++ {
+		last := c.produced.Load() && cl.Sync(ctx, "/") == nil // so this server has the last item
 		it, err := q.TryClaim(ctx)
 		switch {
-		case errors.Is(err, recipes.ErrNone) && c.stopped():
+		case errors.Is(err, recipes.ErrNone) && last:
 			return nil
 		case errors.Is(err, recipes.ErrNone):
 			time.Sleep(10 * time.Millisecond)
