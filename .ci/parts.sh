@@ -4,7 +4,7 @@ set -uo pipefail
 # With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
 
-all_parts=(checks tests race proofs mutants fuzz examples interop faults bench)
+all_parts=(checks tests race proofs chaos mutants fuzz examples interop faults bench)
 # The commit's hash chooses the samples of .ci/run, so that a second run on one commit runs the same ones.
 commit=$(git rev-parse --short=8 HEAD)
 pick=$((16#${commit:0:8}))
@@ -104,6 +104,33 @@ part_proofs() {
   simulate ./mq/internal/mqsim/txnsim 100 25
   simulate ./mq/internal/mqsim/groupsim 100 25
   simulate ./mq/internal/mqsim/queuesim 100 25
+}
+
+# These tests take whole clusters through random faults. The part "tests" runs only their first few seeds.
+part_chaos() {
+  $full || { echo 'skip further seeds: left to .ci/full'; return 0; }
+  chaos ./mq TestQueueUnderFaults -queue.seeds
+  chaos ./mq TestRequestsInChaos -request.seeds
+  chaos ./mq TestReassignInChaos -reassign.seeds
+  chaos ./mq TestNodesGrowInChaos -node-seeds
+  chaos ./mq TestNodesGrowAndShrinkInChaos -node-seeds
+  chaos ./mq/internal/broker TestChaos -chaos.seeds
+  chaos ./mq/internal/broker TestTopicChaos -chaos.seeds
+  chaos ./mq/internal/broker TestDirectoriesInChaos -disks.seeds
+  chaos ./mq/internal/exchange TestUnderFaults -exchange.seeds
+  chaos ./mq/mqtt TestUnderFaults -mqtt.seeds
+  chaos ./mq/periodic TestEachTickOnceUnderKills -periodic.seeds
+  chaos ./examples/vivarium/internal/transfer TestDelayedMessagesThroughCrashes -seeds
+  chaos ./zk TestClientChaos -chaos-seeds
+  chaos ./zk/internal/server TestBeginningsInChaos -begin-seeds
+  chaos ./zk/recipes TestChaos -chaos.seeds
+  chaos ./zk/zktest TestChaos -chaos.seeds
+}
+
+# chaos PACKAGE TEST FLAG runs a test whose flag is its number of seeds.
+chaos() {
+  report=(-want "$2")
+  gotest -vet=off "$1" -run "^$2\$" "$3" 25
 }
 
 # .ci/run builds all mutants of wal and a twentieth of each other package's, rounded up.
