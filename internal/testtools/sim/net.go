@@ -99,11 +99,20 @@ func NewNet[M any](e *Engine, n int, f NetFaults, to Receiver[M]) *Net[M] {
 // Faults returns the faults in force, to be changed.
 func (n *Net[M]) Faults() *NetFaults { return &n.f }
 
-// Calm ends all faults but the delay, which becomes short, and all partitions and pauses.
+// calmStallMax is the longest that a slow message may still hold up its connection after Calm.
+const calmStallMax = 3 * time.Second
+
+// Calm ends all faults but the delay, which becomes short, and all partitions and pauses. It resets the connections
+// that slow messages would block for long, since their delays have no bound.
 func (n *Net[M]) Calm() {
 	n.f = NetFaults{Delay: min(n.f.Delay, time.Millisecond)}
 	n.Heal()
 	clear(n.paused)
+	for i := range n.links {
+		if n.links[i].last > n.e.now+calmStallMax {
+			n.ResetConn(i/n.n, i%n.n)
+		}
+	}
 }
 
 // Send sends m. If the receiver is down or crashes while m is in flight, the sender gets a reset, unless the receiver

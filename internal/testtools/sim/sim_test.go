@@ -86,6 +86,16 @@ func TestNetFIFO(t *testing.T) {
 	require.Positive(t, e.Marked("net.slow"))
 }
 
+func TestCalmLeavesNoConnectionBlocked(t *testing.T) {
+	e := NewEngine(3)
+	in := &inbox{e: e}
+	n := NewNet[int](e, 2, NetFaults{Slow: 1, SlowDelay: time.Hour}, in)
+	n.Send(0, 1, 1)
+	n.Calm()
+	n.Send(0, 1, 2)
+	require.Equal(t, "1!0 0!1 1<0:2", in.run(time.Second))
+}
+
 func TestNetFaultsAndHeal(t *testing.T) {
 	e := NewEngine(3)
 	in := &inbox{e: e}
