@@ -132,6 +132,18 @@ func (g *Groups) Expire(now int64) {
 	}
 }
 
+// catchUp is the check that follows loading. It leaves an empty group without offsets to a later check if the group was
+// in use within the last interval: Kafka has no check at that time, so clients expect to find the group.
+func (g *Groups) catchUp() {
+	g.caughtUp = true
+	newer := g.committing()
+	for _, e := range g.ordered {
+		if !e.blank() || g.now-e.group.stateTime >= g.cfg.ExpiryPeriod() {
+			g.expire(e, newer)
+		}
+	}
+}
+
 func (g *Groups) expire(e *entry, newer map[groupPartition]bool) {
 	old := g.expired(e)
 	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.pending[tp]) > 0 })

@@ -38,6 +38,8 @@ type Groups struct {
 	// txns holds the producers with offsets that are pending or in flight.
 	txns     map[int64]*txn
 	expireAt int64
+	// caughtUp is set by the first check for expiry.
+	caughtUp bool
 	// keepers finds groups of other protocols; it may be nil.
 	keepers func(group string) Keeper
 	// deleted holds the deletion time of topics that still have offsets here, because those were being replaced.
@@ -154,7 +156,11 @@ func (g *Groups) Tick(now int64) {
 		}
 	}
 	if now >= g.expireAt {
-		g.Expire(now)
+		if g.caughtUp {
+			g.Expire(now)
+		} else {
+			g.catchUp()
+		}
 		g.expireAt = now + g.cfg.ExpiryPeriod()
 	}
 	if len(g.deleted) > 0 && now >= g.forgetAt {

@@ -140,3 +140,22 @@ func TestCommitUnderWay(t *testing.T) {
 	c.write(1, kerr.CoordinatorNotAvailable)
 	require.Equal(t, "0: 5 false; 1: 7 false; ", fetch("g", true))
 }
+
+// The check that follows an election only catches up: a group that was in use a moment ago can still be listed and
+// deleted, as on Apache Kafka.
+func TestFirstCheckKeepsAGroupThatJustBecameEmpty(t *testing.T) {
+	period := new(group.Config).ExpiryPeriod()
+	stateAt := func(c *carrier, now int64) group.State {
+		c.groups.Tick(now)
+		c.take()
+		c.write(len(c.queue), kerr.None)
+		return c.groups.Describe("g").State
+	}
+	emptied := group.Snapshot{ProtocolType: "consumer", Generation: 2, StateTimestamp: 1}
+	log := []fsm.Record{{Key: group.AppendGroupKey(nil, "g"), Value: group.AppendGroupValue(nil, emptied)}}
+
+	c := carry(log, 1)
+	require.Equal(t, group.Empty, stateAt(c, 1+group.ExpiryGrace))
+	require.Equal(t, group.Dead, stateAt(c, 1+group.ExpiryGrace+period), "the first regular check")
+	require.Equal(t, group.Dead, stateAt(carry(log, period), period+group.ExpiryGrace), "a short-lived coordinator")
+}
