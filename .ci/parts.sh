@@ -11,7 +11,7 @@ pick=$((16#${commit:0:8}))
 
 # main [PART...] runs the parts, all by default, and prints a summary. It fails if one of them failed.
 main() {
-  local part start result status=0 summary=
+  local part status=0 summaries=()
   [ $# -gt 0 ] || set -- "${all_parts[@]}"
   for part; do
     declare -F "part_$part" >/dev/null || { echo "usage: $0 [PART...], of: ${all_parts[*]}" >&2; exit 2; }
@@ -21,17 +21,41 @@ main() {
   # With -trimpath staticcheck's cache answers for every checkout alike, and its findings have the paths of the first.
   export STATICCHECK_CACHE=$work/staticcheck
   go build -C .ci/tools -o "$work/report" ./report || exit
+  if $full && [[ " $* " = *' interop '* ]]; then run_beside_interop "$@"; fi
   for part; do
-    printf '\n== %s (%ds)\n' "$part" $SECONDS
-    start=$SECONDS result=ok
-    run_part "$part" 2>&1 | tee "$work/$part.log"
-    [ "${PIPESTATUS[0]}" = 0 ] || { result=FAIL status=1; }
-    summary+=$(printf '\n%-4s %-8s %5ds, %d skipped\n' $result "$part" $((SECONDS - start)) "$(grep -c '^skip ' "$work/$part.log")"
-      if $full; then grep -E '^(skip|FAIL) ' "$work/$part.log" | sed 's/^/       /'; fi)
+    [ -e "$work/$part.summary" ] || record_part "$part"
+    summaries+=("$work/$part.summary")
+    grep -q "^ok " "$work/$part.summary" || status=1
     [ $status = 0 ] || $full || break
   done
-  printf '\n== summary of %s (%ds)%s\n' "$commit" $SECONDS "$summary"
+  printf '\n== summary of %s (%ds)\n' "$commit" $SECONDS
+  cat "${summaries[@]}"
   return $status
+}
+
+# run_beside_interop PART... runs interop, whose long tests mostly wait. Those of the parts that mostly compute run
+# meanwhile, at a lower priority, and their output follows.
+run_beside_interop() {
+  local part
+  {
+    renice -n 15 -p $BASHPID >/dev/null
+    for part; do
+      case $part in proofs | mutants | fuzz) record_part "$part" ;; esac
+    done
+  } >"$work/beside.log" | record_part interop </dev/null # a pipeline, unlike a background job, ends with Ctrl-C
+  cat "$work/beside.log"
+}
+
+# record_part NAME runs a part, and writes its lines of the summary.
+record_part() {
+  local start=$SECONDS result=ok log=$work/$1.log
+  printf '\n== %s (%ds)\n' "$1" $SECONDS
+  run_part "$1" 2>&1 | tee "$log"
+  [ "${PIPESTATUS[0]}" = 0 ] || result=FAIL
+  {
+    printf '%-4s %-8s %5ds, %d skipped\n' $result "$1" $((SECONDS - start)) "$(grep -c '^skip ' "$log")"
+    if $full; then grep -E '^(skip|FAIL) ' "$log" | sed 's/^/       /'; fi
+  } >"$work/$1.summary"
 }
 
 # run_part NAME: a step that fails makes the part fail. Only .ci/full goes on to the next step.
@@ -72,7 +96,10 @@ part_checks() {
   (cd .ci/tools && gotest ./...)
 }
 
-part_tests() { gotest ./...; }
+part_tests() {
+  install_packages zsh # the command's completion
+  gotest ./...
+}
 
 # internal/tidy only reads source.
 part_race() {
