@@ -86,7 +86,7 @@ type Config struct {
 	// controller. 0: 200,000.
 	ClusterPartitionsMax int
 	// DefaultReplicationFactor (default.replication.factor) of topics created without one. 0: three, or the number of
-	// live brokers if fewer.
+	// live brokers if fewer. In a cluster of nodes, those that are down count too.
 	DefaultReplicationFactor int16
 	// MinInsyncReplicas (min.insync.replicas) is how many replicas must hold a batch sent with acks=all before it is
 	// acknowledged. 0: 2 for topics with three replicas or more, else 1.

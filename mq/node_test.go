@@ -361,8 +361,33 @@ func TestNodesCompleteInternalTopics(t *testing.T) {
 		topics := m.nodes[3].Broker().Stats().Topics
 		require.Contains(m, topics, "__consumer_offsets")
 		require.Contains(m, topics, "__transaction_state")
-		require.NotContains(m, topics, "t")
 		l.finish()
+	})
+}
+
+// A new release creates its topics during the deploy, while a node is down. That must not cost a replica for good.
+func TestTopicOfADeployGetsThreeReplicas(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		require.NoError(m, m.nodes[3].Shutdown(m.ctx))
+		m.kill(3)
+		c := m.through(1)
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "two", Replicas: 2}))
+		q := surely(c.NewQueue(QueueConfig{Name: "workers", Topic: "jobs"}))
+		defer q.Close()
+		require.NoError(m, q.Send(m.ctx, &Message{Value: []byte("job")}))
+		l := m.load()
+		m.start(3)
+		m.ready(3)
+		require.Len(m, replicasOf(m, c, "t"), 3)
+		require.Len(m, replicasOf(m, c, "jobs"), 3)
+		require.Equal(m, map[int32]int{1: 1, 2: 1}, replicasOf(m, c, "two"))
+		l.finish()
+
+		require.NoError(m, c.RemoveNode(m.ctx, 3))
+		m.removed(3)
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "later"}))
+		require.Equal(m, map[int32]int{1: 1, 2: 1}, replicasOf(m, c, "later"), "a removed node does not count")
 	})
 }
 

@@ -176,6 +176,22 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
 }
 
+// defaultReplicas returns the replication factor of a topic that asks for none. Nodes that are down count, since a new
+// release creates its topics while they restart. Other brokers that are down may have been retired, and do not.
+func (a *Admin) defaultReplicas() int {
+	factor := int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
+	if a.cfg.DefaultReplicationFactor > 0 || a.cfg.Owner.IsNode == nil {
+		return factor
+	}
+	nodes := 0
+	for id := range a.Image().Features { // every broker that has ever registered
+		if a.cfg.Owner.IsNode(id) {
+			nodes++
+		}
+	}
+	return max(factor, min(brokercfg.DefaultReplicas, nodes))
+}
+
 // CreateTopic implements backend.Topics.
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	spec := controller.TopicSpec{
@@ -187,7 +203,7 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 	}
 	a.awaitBrokers(ctx)
 	if t.Replicas == -1 {
-		spec.Replicas = int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
+		spec.Replicas = a.defaultReplicas()
 	}
 	out := outcome(a.ask(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {

@@ -64,7 +64,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	if n.hosts, err = n.cfg.complete(n.password); err != nil {
 		return nil, err
 	}
-	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), RemoveNode: n.remove}
+	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove}
 	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())

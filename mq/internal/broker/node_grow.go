@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -85,6 +86,12 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 		return n.reconfigure(ctx, members, now)
 	}
 	return err
+}
+
+// isNode implements brokercfg.Owner.IsNode.
+func (n *Node) isNode(id int32) bool {
+	_, member := memberOf(n.Server.Membership(), kafkacfg.ServerID(id))
+	return member && !n.departures.Load().has(id)
 }
 
 // liveNodes are the members whose brokers run, without those that are being removed.

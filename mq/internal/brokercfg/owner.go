@@ -14,6 +14,8 @@ type Owner struct {
 	Cluster bool
 	// OwnNetwork says that the network in memory, and so each client on it, ends with the owner.
 	OwnNetwork bool
+	// IsNode reports whether a broker, alive or not, belongs to a node that is not being removed. It may be nil.
+	IsNode func(id int32) bool
 	// RemoveNode and MemoryFull are those of api.Config, and may be nil.
 	RemoveNode func(ctx context.Context, id int32) backend.Outcome
 	MemoryFull func(bytes int) string
