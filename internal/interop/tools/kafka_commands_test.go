@@ -147,6 +147,7 @@ var scriptValues = []scriptMask{
 	masking(`(successfully: .*), '\n`, "$1\n"),            // a slip of 3.9.1
 	masking(`"log_dirs":\["/[^"]*"`, `"log_dirs":["any"`), // we do not name them
 	masking(`(Cluster ID): \S+`, "$1"),
+	masking(`\t[\d ]{10}(\tCompleteCommit)`, "\tPRODUCER$1"),
 	masking(`Time:\d{13}`, "Time:NOW"),
 	masking(`(member|static)-[-0-9a-f]{32,36}`, "$1-ID"),
 	masking(`(?m)^(\S+ +(?:\S+ +)*?)[-\w+/=]{22,24}( +/127)`, "${1}ID$2"),
