@@ -6,6 +6,7 @@ import java.io.File;
 import java.io.IOException;
 import java.io.PrintWriter;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import org.apache.zookeeper.client.FourLetterWordMain;
 
@@ -60,6 +61,18 @@ public final class Server {
 
     void awaitUp() {
         assertTrue(ClientBase.waitForServerUp("127.0.0.1:" + port, ClientBase.CONNECTION_TIMEOUT), "waiting for server up");
+        // Apache's client takes 100 ms to clean up a lost connection, and then fails the requests made meanwhile. Its
+        // tests count on a restart that takes longer than that.
+        for (Thread client : Thread.getAllStackTraces().keySet()) {
+            while (cleansUp(client)) {
+                Thread.yield();
+            }
+        }
+    }
+
+    private static boolean cleansUp(Thread thread) {
+        return Arrays.stream(thread.getStackTrace())
+            .anyMatch(call -> call.getClassName().endsWith("ClientCnxn$SendThread") && call.getMethodName().equals("cleanup"));
     }
 
     /** What srvr says after "Mode: ", or nothing. */
