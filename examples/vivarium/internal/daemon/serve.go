@@ -33,7 +33,9 @@ func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) e
 	unfollow := s.manager.follow(s.state)
 	if addrs, err := s.ready(); err == nil {
 		fmt.Fprintln(stdout, "ready", addrs)
+		unfollow()
 		s.manager.notify("READY=1")
+		unfollow = s.manager.follow(s.state) // replaces the status of the start at once
 		select {
 		case <-ctx.Done():
 		case <-s.Done():
