@@ -68,6 +68,8 @@ var curatorTestsFail = map[string]string{}
 var curatorRaces = []harness.Race{
 	// It reads a counter while the last callback is still queued. On Apache's server 13 of 200 runs fail.
 	{Class: "org.apache.curator.framework.recipes.leader.TestLeaderLatch", Method: "testCallbackNotifyLeader", Failure: "expected: <16> but was: <17>"},
+	// Its listener wakes the test before it counts the election. On Apache's server 74 of 334 runs fail under load.
+	{Class: "org.apache.curator.framework.recipes.leader.TestLeaderLatch", Method: "testNoServerAtStart", Failure: "Elected too many times ==> expected: <0> but was: <1>"},
 	// It expects the cache to be reloaded before the old session's znode goes. On Apache's server 6 of 38 runs fail.
 	{Class: "org.apache.curator.framework.recipes.cache.TestTreeCache", Method: "testKilledSession", Failure: "TreeCacheEvent{type=NODE_REMOVED, data=ChildData{path='/test/me'"},
 }
