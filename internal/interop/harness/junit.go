@@ -3,7 +3,6 @@ package harness
 import (
 	"context"
 	"encoding/xml"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,30 +15,27 @@ import (
 )
 
 // JUnit runs tests of others in which a server is a process of ours, but for the methods that the regular expression without matches.
-type JUnit struct {
-	Server, Classpath, Without string
-	Races                      []Race
-}
-
-// Race is a test that has been seen to fail by chance on Apache's own server too. After a failure that contains the
-// text Failure it runs again, and must pass within raceRepeats more runs.
-type Race struct{ Class, Method, Failure string }
-
-const raceRepeats = 3
+type JUnit struct{ Server, Classpath, Without string }
 
 // Run has one JVM run the classes. Those tests must fail of which fail says why, and
 // no others.
 func (u *JUnit) Run(t *testing.T, options, classes []string, fail map[string]string) {
 	t.Helper()
-	failed := u.execute(t, options, "--select-class=", classes...)
-	for _, race := range u.Races {
-		name := shortName(race.Class, race.Method)
-		for i := 0; i < raceRepeats && strings.Contains(failed[name], race.Failure); i++ {
-			t.Logf("%s has lost its race, and runs again", name)
-			delete(failed, name)
-			maps.Copy(failed, u.execute(t, options, "--select-method=", race.Class+"#"+race.Method))
-		}
+	dir := t.TempDir()
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+	defer cancel()
+	args := append(slices.Clone(options), "-Dserver="+u.Server, "-Dserver.log="+filepath.Join(dir, "log"), "-Dbuild.test.dir="+filepath.Join(dir, "data"),
+		"-cp", u.Classpath, "org.junit.platform.console.ConsoleLauncher", "execute", "--details=none", "--reports-dir="+dir)
+	if u.Without != "" {
+		args = append(args, "--exclude-methodname="+u.Without)
 	}
+	for _, class := range classes {
+		args = append(args, "--select-class="+class)
+	}
+	out, runErr := exec.CommandContext(ctx, "java", args...).CombinedOutput()
+	ran, failed := junitReport(t, dir, out)
+	t.Logf("%d tests, %d fail", ran, len(failed))
+	require.Equal(t, len(failed) == 0, runErr == nil, "%s", out)
 	for name, why := range failed {
 		if fail[name] == "" {
 			t.Errorf("%s: %s", name, why)
@@ -53,32 +49,6 @@ func (u *JUnit) Run(t *testing.T, options, classes []string, fail map[string]str
 			}
 		}
 	}
-}
-
-// execute has one JVM run the classes or methods, and returns the failures by shortName.
-func (u *JUnit) execute(t *testing.T, options []string, selector string, names ...string) map[string]string {
-	t.Helper()
-	dir := t.TempDir()
-	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
-	defer cancel()
-	args := append(slices.Clone(options), "-Dserver="+u.Server, "-Dserver.log="+filepath.Join(dir, "log"), "-Dbuild.test.dir="+filepath.Join(dir, "data"),
-		"-cp", u.Classpath, "org.junit.platform.console.ConsoleLauncher", "execute", "--details=none", "--reports-dir="+dir)
-	if u.Without != "" {
-		args = append(args, "--exclude-methodname="+u.Without)
-	}
-	for _, name := range names {
-		args = append(args, selector+name)
-	}
-	out, runErr := exec.CommandContext(ctx, "java", args...).CombinedOutput()
-	ran, failed := junitReport(t, dir, out)
-	t.Logf("%d tests, %d fail", ran, len(failed))
-	require.Equal(t, len(failed) == 0, runErr == nil, "%s", out)
-	return failed
-}
-
-// shortName is Class.method, without the package.
-func shortName(class, method string) string {
-	return class[strings.LastIndexByte(class, '.')+1:] + "." + method
 }
 
 // junitReport returns how many tests ran, and what those say that failed, by
@@ -101,7 +71,7 @@ func junitReport(t *testing.T, dir string, out []byte) (ran int, failed map[stri
 		method, _, _ := strings.Cut(c.Name, "(")
 		for _, why := range []*string{c.Failure, c.Error} {
 			if why != nil {
-				failed[shortName(c.Class, method)] = *why
+				failed[c.Class[strings.LastIndexByte(c.Class, '.')+1:]+"."+method] = *why
 			}
 		}
 	}

@@ -48,32 +48,26 @@ func TestFranzTests(t *testing.T) {
 	//
 	//	go test -run TestFranzTests -v -timeout 0 -franz.apache -franz.deliveries 5 -franz.records 2000 -franz.share 200
 	const limit = "group.share.delivery.count.limit"
-	start := func(brokers int) []string {
-		if *franzApache {
-			return harness.StartKraftKafkasWith(t, "4.4.0", brokers, harness.KraftOptions{Newest: true, More: limit + "=" + *franzDeliveries + "\n"}).Addrs
-		}
-		return harness.StartOurKafka(t, brokers, false, func(cfg *mq.ClusterConfig) { cfg.Broker.Properties = map[string]string{limit: *franzDeliveries} }).Seeds
+	var seeds []string
+	if *franzApache {
+		seeds = harness.StartKraftKafkasWith(t, "4.4.0", 3, harness.KraftOptions{Newest: true, More: limit + "=" + *franzDeliveries + "\n"}).Addrs
+	} else {
+		seeds = harness.StartOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) { cfg.Broker.Properties = map[string]string{limit: *franzDeliveries} }).Seeds
 	}
-	seeds := start(3)
-	run := func(seeds []string, args ...string) []byte {
+	run := func(args ...string) []byte {
 		cmd := exec.Command("go", append([]string{"test", "-v", "github.com/twmb/franz-go/pkg/kgo"}, args...)...)
-		cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(seeds, ","), fmt.Sprint("KGO_TEST_RF=", len(seeds)),
-			"KGO_TEST_RECORDS="+*franzRecords, "KGO_LOG_LEVEL=none")
+		cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(seeds, ","), "KGO_TEST_RECORDS="+*franzRecords, "KGO_LOG_LEVEL=none")
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", harness.LastLines(out, 100))
 		return out
 	}
 	if *franzShare > 0 {
 		for range *franzShare {
-			t.Logf("%s", regexp.MustCompile(`max dc \d+|--- .*`).FindAll(run(seeds, "-count=1", "-run=^TestShareGroupETL$"), -1))
+			t.Logf("%s", regexp.MustCompile(`max dc \d+|--- .*`).FindAll(run("-count=1", "-run=^TestShareGroupETL$"), -1))
 		}
 		return
 	}
-	// This test stops polling once it has records of two topics, and counts __consumer_offsets as one. Its own two must
-	// therefore arrive in one response. On three brokers of Apache Kafka 4.4 it fails one run in five.
-	const oneBroker = "Test848RegexBrokerResolves"
-	require.Contains(t, string(run(start(1), "-count=1", "-run=^"+oneBroker+"$")), "--- PASS: "+oneBroker)
-	out := run(seeds, "-count=1", "-run="+franzClusterTests(t), "-skip=^"+oneBroker+"$")
+	out := run("-count=1", "-run="+franzClusterTests(t))
 	require.Contains(t, string(out), "--- PASS: TestGroupETL")
 	require.Contains(t, string(out), "--- PASS: TestTxnEtl")
 	t.Log(strings.Join(regexp.MustCompile(`--- .*`).FindAllString(string(out), -1), "\n"))

@@ -44,7 +44,6 @@ func TestCuratorTests(t *testing.T) {
 		t.Skip("takes minutes")
 	}
 	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.7.1", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
-	u.Races = curatorRaces
 	for _, classes := range []string{
 		"imps.TestEnsureContainers imps.TestTransactionsNew imps.TestWatchesBuilder imps.TestWithCluster",
 		"recipes.barriers.TestDistributedBarrier recipes.barriers.TestDistributedDoubleBarrier recipes.leader.TestLeaderLatch recipes.leader.TestLeaderSelector",
@@ -64,15 +63,6 @@ func TestCuratorTests(t *testing.T) {
 
 // curatorTestsFail are those that fail, and why.
 var curatorTestsFail = map[string]string{}
-
-var curatorRaces = []harness.Race{
-	// It reads a counter while the last callback is still queued. On Apache's server 13 of 200 runs fail.
-	{Class: "org.apache.curator.framework.recipes.leader.TestLeaderLatch", Method: "testCallbackNotifyLeader", Failure: "expected: <16> but was: <17>"},
-	// Its listener wakes the test before it counts the election. On Apache's server 74 of 334 runs fail under load.
-	{Class: "org.apache.curator.framework.recipes.leader.TestLeaderLatch", Method: "testNoServerAtStart", Failure: "Elected too many times ==> expected: <0> but was: <1>"},
-	// It expects the cache to be reloaded before the old session's znode goes. On Apache's server 6 of 38 runs fail.
-	{Class: "org.apache.curator.framework.recipes.cache.TestTreeCache", Method: "testKilledSession", Failure: "TreeCacheEvent{type=NODE_REMOVED, data=ChildData{path='/test/me'"},
-}
 
 const curatorTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>interop</groupId><artifactId>curator-tests</artifactId><version>1</version><packaging>pom</packaging><dependencies>
