@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"testing"
 	"time"
 
@@ -137,6 +138,30 @@ func BenchmarkConsume(b *testing.B) {
 		require.NoError(b, k.Close())
 	}
 	b.ReportMetric(n*float64(b.N)/b.Elapsed().Seconds(), "records/s")
+}
+
+// BenchmarkConsumeAmongIdle sends a record at a time to a consumer whose other partitions are idle.
+func BenchmarkConsumeAmongIdle(b *testing.B) {
+	for _, partitions := range []int{6, 4000} {
+		b.Run(strconv.Itoa(partitions), func(b *testing.B) {
+			c := benchCluster(b, partitions)
+			p, err := c.NewProducer(ProducerConfig{})
+			require.NoError(b, err)
+			k, err := c.NewConsumer(ConsumerConfig{Topics: []string{"t"}})
+			require.NoError(b, err)
+			roundTrip := func() {
+				require.NoError(b, p.Send(b.Context(), &Record{Topic: "t", Key: []byte("k")}, nil))
+				for _, err := range k.Records(b.Context()) {
+					require.NoError(b, err)
+					break
+				}
+			}
+			roundTrip()
+			for b.Loop() {
+				roundTrip()
+			}
+		})
+	}
 }
 
 // BenchmarkDecode yields the records of a fetched chunk: the consumer's own work for a record.

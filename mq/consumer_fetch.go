@@ -53,6 +53,11 @@ type fetchItem struct {
 	offset  int64
 }
 
+// sortByPartition puts items in the order in which currentLocked searches them.
+func sortByPartition(items []fetchItem) {
+	slices.SortFunc(items, func(a, b fetchItem) int { return compareTopicPartitions(a.pp.tp, b.pp.tp) })
+}
+
 // wakeLocked tells the partition's fetcher that it has work.
 func (c *Consumer) wakeLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
@@ -302,6 +307,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
+	sortByPartition(items)
 	f.items, f.fetching = items, len(items) > 0
 	return req, items, pause, starved
 }
@@ -351,13 +357,17 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 }
 
 // currentLocked returns the partition of items that a response names, or nil if the response is stale for it: meanwhile
-// it may have been sought, revoked, or fetched further from another leader.
+// it may have been sought, revoked, or fetched further from another leader. items are sorted by partition.
 func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partition int32) *consumerPartition {
-	for _, it := range items {
-		if pp := it.pp; pp.tp.Partition == partition && pp.tp.Topic == topic &&
-			pp.version == it.version && pp.next == it.offset && pp.source() == f.broker && !pp.revoked.Load() {
-			return pp
-		}
+	i, found := slices.BinarySearchFunc(items, TopicPartition{topic, partition}, func(it fetchItem, tp TopicPartition) int {
+		return compareTopicPartitions(it.pp.tp, tp)
+	})
+	if !found {
+		return nil
+	}
+	it := items[i]
+	if pp := it.pp; pp.version == it.version && pp.next == it.offset && pp.source() == f.broker && !pp.revoked.Load() {
+		return pp
 	}
 	return nil
 }

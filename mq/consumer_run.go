@@ -333,6 +333,8 @@ func (f *consumerFetcher) locate() bool {
 	if len(search)+len(validate) == 0 {
 		return false
 	}
+	sortByPartition(search)
+	sortByPartition(validate)
 	var err error
 	if len(search) > 0 {
 		err = f.search(search)
