@@ -3,6 +3,8 @@
 set -uo pipefail
 # With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
+# Compiling is half of a run from an empty cache. No debugger reads these builds, and the compiler may use more memory.
+GOFLAGS+=" -gcflags=all=-dwarf=false -ldflags=-w '-toolexec=env GOGC=400'"
 
 all_parts=(checks tests race proofs chaos mutants fuzz examples interop faults bench)
 # The commit's hash chooses the samples of .ci/run, so that a second run on one commit runs the same ones.
@@ -11,7 +13,7 @@ pick=$((16#${commit:0:8}))
 
 # main [PART...] runs the parts, all by default, and prints a summary. It fails if one of them failed.
 main() {
-  local part status=0 summaries=()
+  local part status=0
   [ $# -gt 0 ] || set -- "${all_parts[@]}"
   for part; do
     declare -F "part_$part" >/dev/null || { echo "usage: $0 [PART...], of: ${all_parts[*]}" >&2; exit 2; }
@@ -21,29 +23,47 @@ main() {
   # With -trimpath staticcheck's cache answers for every checkout alike, and its findings have the paths of the first.
   export STATICCHECK_CACHE=$work/staticcheck
   go build -C .ci/tools -o "$work/report" ./report || exit
-  if $full && [[ " $* " = *' interop '* ]]; then run_beside_interop "$@"; fi
-  for part; do
-    [ -e "$work/$part.summary" ] || record_part "$part"
-    summaries+=("$work/$part.summary")
-    grep -q "^ok " "$work/$part.summary" || status=1
-    [ $status = 0 ] || $full || break
-  done
+  for part; do printf '%-4s %-8s did not run\n' - "$part" >"$work/$part.summary"; done
+  schedule "$@"
   printf '\n== summary of %s (%ds)\n' "$commit" $SECONDS
-  cat "${summaries[@]}"
+  for part; do
+    cat "$work/$part.summary"
+    grep -q '^ok ' "$work/$part.summary" || status=1
+  done
   return $status
 }
 
-# run_beside_interop PART... runs interop, whose long tests mostly wait. Those of the parts that mostly compute run
-# meanwhile, at a lower priority, and their output follows.
-run_beside_interop() {
+# schedule PART... runs checks first and faults last, each alone. In between, the parts that only compute run beside
+# the others at a lower priority, in the time in which those wait, and their output follows.
+schedule() {
+  local part first=() ahead=() behind=() last=()
+  for part; do
+    case $part in
+    checks) first+=("$part") ;;
+    proofs | mutants | fuzz) behind+=("$part") ;;
+    faults) last+=("$part") ;;
+    *) ahead+=("$part") ;;
+    esac
+  done
+  record_parts "${first[@]}"
+  if [ ${#ahead[@]} = 0 ]; then
+    record_parts "${behind[@]}"
+  else
+    {
+      renice -n 15 -p $BASHPID >/dev/null
+      record_parts "${behind[@]}"
+    } >"$work/behind.log" | record_parts "${ahead[@]}" </dev/null # a pipeline, unlike a background job, ends with Ctrl-C
+    cat "$work/behind.log"
+  fi
+  record_parts "${last[@]}"
+}
+
+# record_parts PART... runs the parts in turn. .ci/run starts none after a failure.
+record_parts() {
   local part
-  {
-    renice -n 15 -p $BASHPID >/dev/null
-    for part; do
-      case $part in proofs | mutants | fuzz) record_part "$part" ;; esac
-    done
-  } >"$work/beside.log" | record_part interop </dev/null # a pipeline, unlike a background job, ends with Ctrl-C
-  cat "$work/beside.log"
+  for part; do
+    if $full || ! grep -q '^FAIL ' "$work"/*.summary; then record_part "$part"; fi
+  done
 }
 
 # record_part NAME runs a part, and writes its lines of the summary.
@@ -67,12 +87,13 @@ run_part() (
   exit $failed
 )
 
-# gotest ARG... is go test, condensed by tools/report, which takes its flags from the array $report.
+# gotest ARG... is go test, condensed by tools/report, which takes its flags from the array $report. It does not vet:
+# checks and lint_nested do, and go test would analyze every dependency again.
 report=()
-gotest() { go test -json -count=1 -timeout "$(by_depth 30m 3h)" "$@" | "$work/report" "${report[@]}"; }
+gotest() { go test -json -vet=off -count=1 -timeout "$(by_depth 30m 3h)" "$@" | "$work/report" "${report[@]}"; }
 # by_depth RUN FULL prints the value for the script that is running.
 by_depth() { if $full; then echo "$2"; else echo "$1"; fi; }
-tool() { go tool -modfile="$root/.ci/tools/go.mod" "$@"; }
+tool() { GOGC=400 GOMEMLIMIT=4GiB go tool -modfile="$root/.ci/tools/go.mod" "$@"; }
 # none TITLE COMMAND... fails if the command fails or prints anything.
 none() {
   local out
@@ -81,19 +102,20 @@ none() {
 root=$PWD
 
 part_checks() {
-  local files os
+  local files os per_os=(./wal/... ./mq/internal/{burst,pack} ./internal/base/sendfile)
   mapfile -t files < <(git ls-files '*.go')
   none 'not gofumpt-ed' tool gofumpt -l "${files[@]}"
   go mod tidy -diff
   go mod verify
   go vet ./...
+  if $full; then per_os=(./...); fi
   for os in darwin windows; do
-    if $full; then GOOS=$os go vet ./...; else GOOS=$os go vet ./wal/... ./mq/internal/{burst,pack} ./internal/base/sendfile; fi
+    GOOS=$os go vet -gcflags='all=-N -l -dwarf=false' "${per_os[@]}" # vet needs only the types of what it compiles
   done
   none 'go fix would change' go fix -diff ./...
   tool staticcheck ./...
   none 'dead code' tool deadcode -test ./...
-  (cd .ci/tools && gotest ./...)
+  (cd .ci/tools && go vet ./... && gotest ./...)
 }
 
 part_tests() {
@@ -113,8 +135,8 @@ simulate() {
   local times fresh=$(($(date +%s) * 10000))
   times=$(by_depth 1 6)
   echo "$1: seeds 1-$(($2 * times)), and $(($3 * times)) from $fresh"
-  gotest -vet=off "$1" -run 'TestSim$' -seeds "1-$(($2 * times))"
-  gotest -vet=off "$1" -run 'TestSim$' -seeds "$fresh-$((fresh + $3 * times - 1))"
+  gotest "$1" -run 'TestSim$' -seeds "1-$(($2 * times))"
+  gotest "$1" -run 'TestSim$' -seeds "$fresh-$((fresh + $3 * times - 1))"
 }
 
 # Each package's DESIGN.md has the commands for longer runs.
@@ -122,9 +144,9 @@ part_proofs() {
   export GOGC=400
   echo 'wal: every crash, every bit flip, every failed operation, killed processes'
   if $full; then
-    gotest -vet=off ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9|KilledThenCrash|Soak)$' -full -kills 200 -soak 10000
+    gotest ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9|KilledThenCrash|Soak)$' -full -kills 200 -soak 10000
   else
-    gotest -vet=off ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9)$' -full -kills 99
+    gotest ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9)$' -full -kills 99
   fi
   simulate ./zk/internal/zab 1000 250
   simulate ./mq/internal/mqsim 500 150
@@ -157,7 +179,7 @@ part_chaos() {
 # chaos PACKAGE TEST FLAG runs a test whose flag is its number of seeds.
 chaos() {
   report=(-want "$2")
-  gotest -vet=off "$1" -run "^$2\$" "$3" 25
+  gotest "$1" -run "^$2\$" "$3" 25
 }
 
 # .ci/run builds all mutants of wal and a twentieth of each other package's, rounded up.
@@ -167,7 +189,7 @@ part_mutants() {
   report=(-each -show 'found by')
   mapfile -t packages < <(git ls-files '*.mutant' | sed 's|^|./|; s|/testdata/.*||' | sort -u)
   if $full; then
-    gotest -vet=off "${packages[@]}" -run 'TestMutants$' -mutants all
+    gotest "${packages[@]}" -run 'TestMutants$' -mutants all
     return 0
   fi
   for package in "${packages[@]}"; do
@@ -175,7 +197,7 @@ part_mutants() {
     chosen=
     for ((i = 0; i * 20 < ${#names[@]}; i++)); do chosen+=${names[(pick + i) % ${#names[@]}]},; done
     [ "$package" != ./wal ] || chosen=all
-    gotest -vet=off "$package" -run 'TestMutants$' -mutants "$chosen"
+    gotest "$package" -run 'TestMutants$' -mutants "$chosen"
   done
 }
 

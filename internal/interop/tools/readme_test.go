@@ -38,7 +38,7 @@ func TestREADME(t *testing.T) {
 	}
 	env = []string{
 		"GOPROXY=file://" + publish(t) + ",file://" + sh(t, "go env GOMODCACHE") + "/cache/download," + sh(t, "go env GOPROXY"),
-		"GOMODCACHE=" + home + "/modules", "GOBIN=" + home, "GOSUMDB=off", "GOFLAGS=-modcacherw -trimpath",
+		"GOMODCACHE=" + home + "/modules", "GOBIN=" + home, "GOSUMDB=off", "GOFLAGS=-modcacherw -trimpath " + os.Getenv("GOFLAGS"),
 	}
 	sh(t, "go mod init example.com/app")
 	sh(t, get)
