@@ -3,7 +3,7 @@
 set -uo pipefail
 # With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
-# Compiling is half of a run from an empty cache. No debugger reads these builds, and the compiler may use more memory.
+# Compiling is much of a run from an empty cache. No debugger reads these builds, and the compiler may use more memory.
 GOFLAGS+=" -gcflags=all=-dwarf=false -ldflags=-w '-toolexec=env GOGC=400'"
 
 all_parts=(checks tests race proofs chaos mutants fuzz examples interop faults bench)
@@ -278,7 +278,10 @@ part_interop() {
   lint_nested
   if $full; then
     report=(-slow 20s)
-    gotest -skip '^TestSickNode$' ./...
+    gotest -skip '^Test(SickNode|CuratorTests)$' ./...
+    # Curator's tests race with their own threads on a busy machine, against Apache's server too.
+    report=(-slow 20s -want TestCuratorTests)
+    gotest ./zkclients -run '^TestCuratorTests$'
   else
     gotest -short -skip '^TestSickNode$' ./... | tee "$work/short.log"
     run_long_tests
