@@ -164,6 +164,36 @@ func BenchmarkConsumeAmongIdle(b *testing.B) {
 	}
 }
 
+// BenchmarkManyTopics sends a record to each topic, and consumes them all.
+func BenchmarkManyTopics(b *testing.B) {
+	for _, n := range []int{1, 20, 4000} {
+		b.Run(strconv.Itoa(n), func(b *testing.B) {
+			c := benchCluster(b, 1)
+			topics, specs := make([]string, n), make([]TopicSpec, n)
+			for i := range n {
+				topics[i] = fmt.Sprintf("tenant-%04d", i)
+				specs[i] = TopicSpec{Name: topics[i], Partitions: 1, Replicas: 1}
+			}
+			require.NoError(b, c.CreateTopics(b.Context(), specs...))
+			p, err := c.NewProducer(ProducerConfig{})
+			require.NoError(b, err)
+			k, err := c.NewConsumer(ConsumerConfig{Topics: topics})
+			require.NoError(b, err)
+			round := func() {
+				for _, topic := range topics {
+					require.NoError(b, p.Send(b.Context(), &Record{Topic: topic}, nil))
+				}
+				take(b, k, n)
+			}
+			round()
+			b.ReportAllocs()
+			for b.Loop() {
+				round()
+			}
+		})
+	}
+}
+
 // BenchmarkDecode yields the records of a fetched chunk: the consumer's own work for a record.
 func BenchmarkDecode(b *testing.B) {
 	var builder batch.Builder

@@ -53,7 +53,7 @@ type fetchItem struct {
 	offset  int64
 }
 
-// sortByPartition puts items in the order in which currentLocked searches them.
+// sortByPartition groups items by topic, in the order in which currentLocked searches them.
 func sortByPartition(items []fetchItem) {
 	slices.SortFunc(items, func(a, b fetchItem) int { return compareTopicPartitions(a.pp.tp, b.pp.tp) })
 }
@@ -295,15 +295,17 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	slices.SortFunc(items, func(a, b fetchItem) int { // those with less buffered first
 		return cmp.Or(cmp.Compare(a.pp.chunks, b.pp.chunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
+	topics := make(map[string]int) // the index in req.Topics
 	for _, it := range items {
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition, rp.FetchOffset = it.pp.tp.Partition, it.offset
 		rp.CurrentLeaderEpoch, rp.PartitionMaxBytes = it.pp.leaderEpoch, int32(c.cfg.PartitionBytesMax)
-		i := slices.IndexFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
-		if i < 0 {
+		i, ok := topics[it.pp.tp.Topic]
+		if !ok {
 			t := wire.Extend(&req.Topics)
 			t.Topic, t.Partitions = it.pp.tp.Topic, t.Partitions[:0]
 			i = len(req.Topics) - 1
+			topics[t.Topic] = i
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}

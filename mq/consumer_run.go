@@ -359,10 +359,10 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	for _, it := range items {
-		i := slices.IndexFunc(req.Topics, func(t kmsg.ListOffsetsRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
-		if i < 0 {
+		i := len(req.Topics) - 1
+		if i < 0 || req.Topics[i].Topic != it.pp.tp.Topic {
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: it.pp.tp.Topic})
-			i = len(req.Topics) - 1
+			i++
 		}
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
 		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the protocol also uses -1 and -2
@@ -390,10 +390,10 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	for _, it := range items {
-		i := slices.IndexFunc(req.Topics, func(t kmsg.OffsetForLeaderEpochRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
-		if i < 0 {
+		i := len(req.Topics) - 1
+		if i < 0 || req.Topics[i].Topic != it.pp.tp.Topic {
 			req.Topics = append(req.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: it.pp.tp.Topic})
-			i = len(req.Topics) - 1
+			i++
 		}
 		rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 		rp.Partition, rp.LeaderEpoch = it.pp.tp.Partition, epochs[it.pp]

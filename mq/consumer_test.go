@@ -617,3 +617,75 @@ func (n *gatedNetwork) DialContext(ctx context.Context, network, addr string) (n
 	}
 	return n.Network.DialContext(ctx, network, addr)
 }
+
+// Requests name each topic once, and responses may list the topics in any order.
+func TestTopicsInAnyOrder(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		topics := []string{"b", "c", "a"}
+		f := newFakeCluster(t, 1)
+		var records []*Record
+		for partition := range 3 {
+			for _, topic := range topics {
+				f.topic(topic, 1)
+				f.fill(topic, partition, len(records)) // so that each record gets another offset
+				records = append(records, &Record{Topic: topic, Partition: int32(partition)})
+			}
+		}
+		var inProduce, inOffsets, inFetch int // the most topics in one response
+		reverse := func(resp kmsg.Response) {
+			f.with(func() {
+				switch r := resp.(type) {
+				case *kmsg.ProduceResponse:
+					slices.Reverse(r.Topics)
+					inProduce = max(inProduce, len(r.Topics))
+				case *kmsg.ListOffsetsResponse:
+					slices.Reverse(r.Topics)
+					inOffsets = max(inOffsets, len(r.Topics))
+				case *kmsg.FetchResponse:
+					slices.Reverse(r.Topics)
+					inFetch = max(inFetch, len(r.Topics))
+				}
+			})
+		}
+		queued := make(chan struct{})
+		f.hook = func(_ int32, req kmsg.Request) fakeAction {
+			if _, ok := req.(*kmsg.ProduceRequest); ok {
+				return fakeAction{edit: reverse, hold: queued}
+			}
+			return fakeAction{edit: reverse}
+		}
+		c := f.connect()
+		p, err := c.NewProducer(ProducerConfig{Partitioner: ManualPartitioner, InFlightMax: 1})
+		require.NoError(t, err)
+		errs := make([]error, len(records))
+		for i, r := range records {
+			require.NoError(t, p.Send(t.Context(), r, func(_ *Record, err error) { errs[i] = err }))
+			synctest.Wait()
+		}
+		close(queued)
+		require.NoError(t, p.Flush(t.Context()))
+		require.Equal(t, 2, f.requests("Produce"), "the first record, then the others")
+		want, total := map[TopicPartition]int{}, 0
+		for i, r := range records {
+			require.NoError(t, errs[i])
+			require.EqualValues(t, i, r.Offset)
+			want[TopicPartition{r.Topic, r.Partition}] = i + 1
+			total += i + 1
+		}
+
+		k, err := c.NewConsumer(ConsumerConfig{Topics: topics})
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		got := map[TopicPartition]int{}
+		for r, err := range k.Records(ctx) {
+			require.NoError(t, err)
+			got[TopicPartition{r.Topic, r.Partition}]++
+			if total--; total == 0 {
+				break
+			}
+		}
+		require.Equal(t, want, got)
+		f.with(func() { require.Equal(t, []int{3, 3, 3}, []int{inProduce, inOffsets, inFetch}) })
+	})
+}

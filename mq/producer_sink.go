@@ -285,6 +285,10 @@ type sinkItem struct {
 	attempt int
 }
 
+func (it sinkItem) compare(tp TopicPartition) int {
+	return compareTopicPartitions(TopicPartition{it.pp.topic.name, it.pp.number}, tp)
+}
+
 // push adds a partition. The partition's mutex is held.
 func (s *producerSink) push(pp *producerPartition) {
 	s.mu.Lock()
@@ -454,6 +458,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		req.Acks = 0
 	}
 	number, total := s.p.requests.Add(1), 0
+	topics := make(map[string]int) // the index in req.Topics
 	for i, pp := range ready {
 		if total > 0 && total+cfg.BatchBytesMax > requestBytesMax {
 			return items, slices.Clone(ready[i:])
@@ -471,14 +476,11 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		items = append(items, sinkItem{pp, b, b.attempt})
 		part := kmsg.NewProduceRequestTopicPartition()
 		part.Partition, part.Records = pp.number, b.bytes
-		if n := len(req.Topics); n > 0 && req.Topics[n-1].Topic == pp.topic.name {
-			req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, part)
-			continue
-		}
-		if j := slices.IndexFunc(req.Topics, func(t kmsg.ProduceRequestTopic) bool { return t.Topic == pp.topic.name }); j >= 0 {
+		if j, ok := topics[pp.topic.name]; ok {
 			req.Topics[j].Partitions = append(req.Topics[j].Partitions, part)
 			continue
 		}
+		topics[pp.topic.name] = len(req.Topics)
 		t := wire.Extend(&req.Topics)
 		t.Topic, t.Partitions = pp.topic.name, append(t.Partitions[:0], part)
 	}
@@ -534,28 +536,24 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 		s.settle(items, producerResult{lost: err, sent: true})
 		return
 	}
-	next := 0
+	slices.SortStableFunc(items, func(a, b sinkItem) int { return a.compare(TopicPartition{b.pp.topic.name, b.pp.number}) })
 	for ti := range resp.Topics {
 		t := &resp.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			i := next // partitions usually come in the order of the request
-			if i >= len(items) || items[i].pp == nil || items[i].pp.number != part.Partition || items[i].pp.topic.name != t.Topic {
-				i = slices.IndexFunc(items, func(it sinkItem) bool {
-					return it.pp != nil && it.pp.number == part.Partition && it.pp.topic.name == t.Topic
-				})
-				if i < 0 {
-					continue
+			tp := TopicPartition{t.Topic, part.Partition}
+			i, _ := slices.BinarySearchFunc(items, tp, sinkItem.compare)
+			for ; i < len(items) && items[i].compare(tp) == 0; i++ {
+				if it := items[i]; it.b != nil {
+					items[i].b = nil
+					it.pp.handleResult(it.b, it.attempt, resultOf(part))
+					break
 				}
 			}
-			it := items[i]
-			items[i].pp = nil
-			next = i + 1
-			it.pp.handleResult(it.b, it.attempt, resultOf(part))
 		}
 	}
 	for _, it := range items {
-		if it.pp != nil { // missing from the response
+		if it.b != nil { // missing from the response
 			it.pp.handleResult(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
 		}
 	}

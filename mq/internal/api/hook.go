@@ -218,8 +218,9 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 		return
 	}
 	defer r.beginFetch().finish() // the turn protects f.parts
-	named := map[partitionRef]bool{}
-	for _, t := range req.Topics {
+	named, topics := map[partitionRef]bool{}, map[topicRef]int{}
+	for i, t := range slices.Backward(req.Topics) {
+		topics[topicRef{t.Topic, t.TopicID}] = i
 		for _, p := range t.Partitions {
 			named[partitionRef{topicRef{t.Topic, t.TopicID}, p.Partition}] = true
 		}
@@ -233,8 +234,9 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 		if named[part.partitionRef] {
 			continue
 		}
-		i := slices.IndexFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return part.topicRef == topicRef{t.Topic, t.TopicID} })
-		if i < 0 {
+		i, ok := topics[part.topicRef]
+		if !ok {
+			topics[part.topicRef] = len(req.Topics)
 			i, req.Topics = len(req.Topics), append(req.Topics, kmsg.FetchRequestTopic{Topic: part.name, TopicID: part.id})
 		}
 		p, read := kmsg.NewFetchRequestTopicPartition(), &part.read
