@@ -24,6 +24,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
@@ -193,7 +194,7 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
 		return cfg, err
 	}
-	if err := transport.CheckString("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
+	if err := wire.CheckString("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
 		return cfg, err
 	}
 	if cfg.Network == nil {

@@ -95,7 +95,7 @@ func TestLongNamesAreRefused(t *testing.T) {
 				return firstMessage(ctx, client, QueueConfig{Name: "q", Topic: "t", DeadLetters: n})
 			},
 		} {
-			refused(what, do, 250, 40_000, 70_000)
+			refused(what, do, 250, 32_767, 40_000, 70_000)
 		}
 		for what, do := range map[string]call{
 			"group":           consume(func(cfg *ConsumerConfig, n string) { cfg.Group = n }),

@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // ConsumerConfig configures a Consumer: what it consumes, and how.
@@ -340,7 +341,7 @@ func (c *Consumer) Close() error {
 
 // checkNames rejects names that are too long.
 func (cfg *ConsumerConfig) checkNames() error {
-	err := cmp.Or(transport.CheckString("Group", cfg.Group), transport.CheckString("InstanceID", cfg.InstanceID), transport.CheckString("Rack", cfg.Rack))
+	err := cmp.Or(wire.CheckString("Group", cfg.Group), wire.CheckString("InstanceID", cfg.InstanceID), wire.CheckString("Rack", cfg.Rack))
 	if err != nil {
 		return fmt.Errorf("mq: ConsumerConfig.%w", err)
 	}

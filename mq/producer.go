@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not
@@ -82,7 +82,7 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond):
 		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
 	}
-	if err := transport.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
+	if err := wire.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
 		return cfg, err
 	}
 	if cfg.Partitioner == nil {

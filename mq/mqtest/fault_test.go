@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -313,4 +314,18 @@ func TestRealPorts(t *testing.T) {
 	require.Zero(t, seen.Hits())
 	c.Heal()
 	seen.Wait(1)
+}
+
+func TestResponseThatCannotBeEncodedEndsItsConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := startLogged(t)
+		c.CreateTopic("orders", 1)
+		c.Inject(kmsg.Produce, mqtest.Fault{Handle: func(r *mqtest.Request) kmsg.Response {
+			r.Serve()
+			return &kmsg.ProduceResponse{Topics: []kmsg.ProduceResponseTopic{{Topic: strings.Repeat("n", 40_000)}}}
+		}})
+		require.NoError(t, order(t.Context(), c.Connect(), "a"))
+		require.Equal(t, []string{"a"}, mqtest.Values(c.Records("orders")))
+		require.Regexp(t, "connection closed.*Produce: the string .* has 40000 bytes", log.Take())
+	})
 }

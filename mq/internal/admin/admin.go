@@ -107,15 +107,18 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	if c == nil || c.ID == a.cfg.BrokerID {
 		return nil, &noControllerError{img.Controller}
 	}
+	sealed, sent := img.Features[c.ID].Envelopes, req
+	if sealed {
+		var err error
+		if sent, err = backend.Seal(req); err != nil {
+			return nil, err
+		}
+	}
 	conn, err := a.dialer.DialBroker(ctx, img, c.ID, forwardClientID, peer.ResponseBytesMax)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	sealed, sent := img.Features[c.ID].Envelopes, req
-	if sealed {
-		sent = backend.Seal(req)
-	}
 	unguard := conn.Guard(ctx, a.Image, c.ID)
 	resp, err := conn.Ask(sent)
 	unguard()

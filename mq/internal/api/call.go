@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -182,9 +183,20 @@ func (cl *call) reply(resp kmsg.Response) {
 		cl.metered.setThrottle(resp)
 	}
 	if cl.forwarded != nil {
-		resp = &kmsg.EnvelopeResponse{ResponseData: resp.AppendTo(nil)}
+		resp = &kmsg.EnvelopeResponse{ResponseData: cl.appendResponse([]byte{}, resp)}
 	}
-	cl.end(resp.AppendTo(cl.begin()))
+	cl.end(cl.appendResponse(cl.begin(), resp))
+}
+
+// appendResponse appends resp to dst. If resp cannot be encoded it closes the connection, so that dst is not sent.
+func (cl *call) appendResponse(dst []byte, resp kmsg.Response) []byte {
+	b, err := wire.AppendResponse(dst, resp)
+	if err != nil {
+		cl.c.s.connLog.log(slog.LevelWarn, "connection closed", "remote", cl.c.remote, "err", err)
+		cl.c.close()
+		return dst
+	}
+	return b
 }
 
 // replyNothing completes a request that has no response, so that later responses can be sent.

@@ -97,13 +97,17 @@ type OnBehalf struct {
 
 // Seal wraps a request for the controller in an Envelope. For an OnBehalf request it adds the client's principal and
 // host as text. For the broker's own requests it leaves them empty.
-func Seal(req kmsg.Request) kmsg.Request {
+func Seal(req kmsg.Request) (kmsg.Request, error) {
+	frame := kmsg.NewRequestFormatter().AppendRequest(nil, req, 0)
+	if frame == nil {
+		return nil, wire.EncodeError(req)
+	}
 	from, _ := req.(OnBehalf)
 	const sizeBytes = 4
 	return &kmsg.EnvelopeRequest{
-		RequestData:      kmsg.NewRequestFormatter().AppendRequest(nil, req, 0)[sizeBytes:],
+		RequestData:      frame[sizeBytes:],
 		RequestPrincipal: []byte(from.Client.Principal), ClientHostAddress: []byte(from.Client.Host),
-	}
+	}, nil
 }
 
 // Unseal returns the response to req, which the Envelope response holds without a header.

@@ -251,9 +251,14 @@ func TestPrincipalsTravel(t *testing.T) {
 		created := answerOn[*kmsg.CreateTopicsResponse](t, ann, both).Topics
 		require.Equal(t, "hers 0 his 29", fmt.Sprint(created[0].Topic, " ", created[0].ErrorCode, " ", created[1].Topic, " ", created[1].ErrorCode))
 
+		seal := func(req kmsg.Request) kmsg.Request {
+			envelope, err := backend.Seal(req)
+			require.NoError(t, err)
+			return envelope
+		}
 		sealed := func(sender string, to int32, principal string) (kerr.Code, error) {
 			req := backend.OnBehalf{Request: creating("his", 1), Client: acl.Client{Principal: principal}}
-			resp, err := backend.Unseal(req, answerOn[kmsg.Response](t, g.dial(to, anybody(sender)), backend.Seal(req)))
+			resp, err := backend.Unseal(req, answerOn[kmsg.Response](t, g.dial(to, anybody(sender)), seal(req)))
 			if err != nil {
 				return 0, err
 			}
@@ -265,7 +270,7 @@ func TestPrincipalsTravel(t *testing.T) {
 		require.Equal(t, kerr.TopicAuthorizationFailed, code, "the controller checks for itself")
 		code, _ = sealed("broker", 3-controller, acl.Anonymous)
 		require.Equal(t, kerr.NotController, code, "nothing is forwarded twice")
-		g.cutOff(g.dial(controller, anybody("broker")), backend.Seal(&kmsg.CreateACLsRequest{}), "an envelope without")
+		g.cutOff(g.dial(controller, anybody("broker")), seal(&kmsg.CreateACLsRequest{}), "an envelope without")
 		require.EqualValues(t, kerr.ClusterAuthorizationFailed, answerOn[*kmsg.ControlledShutdownResponse](t, ann, &kmsg.ControlledShutdownRequest{Version: 3}).ErrorCode)
 
 		for _, op := range []acl.Operation{acl.Create, acl.Describe, acl.All} {

@@ -97,8 +97,10 @@ func (c *Conn) Send(req kmsg.Request) error {
 			return err
 		}
 	}
+	if c.out = c.Format.AppendRequest(c.out[:0], req, c.corr+1); c.out == nil {
+		return wire.EncodeError(req)
+	}
 	c.corr++
-	c.out = c.Format.AppendRequest(c.out[:0], req, c.corr)
 	if c.Patience == 0 || len(c.out) <= smallBytes && !c.writeLimited {
 		_, err := c.Net.Write(c.out)
 		return err

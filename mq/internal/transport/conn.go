@@ -77,9 +77,9 @@ type pendingCall struct {
 	done           func(body []byte, err error)
 }
 
-// Send queues a frame. If the connection has already failed, Send returns that error and does not call done. Otherwise
-// done is called once, with the body that follows the correlation id or with an error. If the response takes longer
-// than timeout, the connection fails.
+// Send queues a frame. If the encoding or the connection has already failed, Send returns that error and does not call
+// done. Otherwise done is called once, with the body that follows the correlation id or with an error. If the response
+// takes longer than timeout, the connection fails.
 //
 // done owns body and must not block. It runs on the reading goroutine, or on the goroutine that fails the connection.
 func (c *Conn) Send(f *Frame, timeout time.Duration, done func(body []byte, err error)) error {
@@ -126,6 +126,9 @@ func (c *Conn) start() {
 // itself if prompt is set or no other request is in flight.
 func (c *Conn) submit(s outgoing, prompt bool) error {
 	f := s.f
+	if f.err != nil {
+		return f.err
+	}
 	binary.BigEndian.PutUint32(f.b, uint32(len(f.b)-frameHeaderBytes))
 	now := time.Now()
 	c.mu.Lock()

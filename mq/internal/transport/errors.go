@@ -3,15 +3,14 @@ package transport
 import (
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"os"
-	"reflect"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // Errors that package mq exports under the same names.
@@ -25,7 +24,6 @@ var (
 var (
 	errBrokerFull      = errors.New("the broker has all the connections that max.connections or max.connections.per.ip allows, or its limit of descriptors")
 	errRequestTooLarge = errors.New("vivarium's brokers take requests of 4 MiB at most, Apache's of socket.request.max.bytes")
-	errStringTooLong   = errors.New("a string of the protocol has 32767 bytes at most")
 )
 
 // CodeError is an error code of the protocol as an error. Package mq declares the type, because users compare with it.
@@ -56,7 +54,7 @@ func Temporary(err error) bool {
 		return code.Retriable() || code == kerr.BrokerNotAvailable
 	}
 	return !errors.Is(err, kerr.ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errors.ErrUnsupported) &&
-		!errors.Is(err, errRequestTooLarge) && !errors.Is(err, errStringTooLong) && !tlsconn.Refused(err)
+		!errors.Is(err, errRequestTooLarge) && !errors.Is(err, wire.ErrTooLong) && !tlsconn.Refused(err)
 }
 
 // AuthenticationFailed reports whether the broker rejected the client's credentials, or the client the broker's.
@@ -82,42 +80,4 @@ func blameSize(err error, req kmsg.Request, size int) error {
 		return err
 	}
 	return fmt.Errorf("%s of %d bytes: %w: %w", kmsg.NameForKey(req.Key()), size, errRequestTooLarge, err)
-}
-
-// CheckString returns an error, which begins with what, if s is too long for a string of the protocol.
-func CheckString(what, s string) error {
-	if len(s) > math.MaxInt16 {
-		return fmt.Errorf("%s %.40q… has %d bytes: %w", what, s, len(s), errStringTooLong)
-	}
-	return nil
-}
-
-// checkStrings applies CheckString to every string in req, whose encoding has size bytes: a broker would close the
-// connection on each attempt. It skips Fetch requests, whose names were checked when the consumer was created.
-func checkStrings(req kmsg.Request, size int) error {
-	if size <= math.MaxInt16 || req.Key() == int16(kmsg.Fetch) {
-		return nil
-	}
-	return CheckString("mq: "+kmsg.NameForKey(req.Key())+": the string", overlongString(reflect.ValueOf(req)))
-}
-
-// overlongString returns the first string within v that is too long for the protocol, "" if there is none.
-func overlongString(v reflect.Value) (s string) {
-	switch v.Kind() {
-	case reflect.String:
-		if v.Len() > math.MaxInt16 {
-			return v.String()
-		}
-	case reflect.Pointer:
-		return overlongString(v.Elem())
-	case reflect.Struct:
-		for i := 0; i < v.NumField() && s == ""; i++ {
-			s = overlongString(v.Field(i))
-		}
-	case reflect.Slice:
-		for i := 0; i < v.Len() && s == "" && v.Type().Elem().Kind() != reflect.Uint8; i++ {
-			s = overlongString(v.Index(i))
-		}
-	}
-	return s
 }

@@ -60,7 +60,8 @@ func (c *Conn) SetVersion(req kmsg.Request) error {
 
 // Frame is an encoded request. Sending it passes ownership to the connection, also if the send fails.
 type Frame struct {
-	b []byte
+	b   []byte
+	err error // why the request could not be encoded; sending the frame returns it
 	// These are set only if the request has no response.
 	written func(error)   // called once, when the frame has been written or never will be
 	timeout time.Duration // for the write; after it the connection counts as dead
@@ -82,6 +83,9 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 		b = append(b, 0)
 	}
 	f.b, f.timeout = req.AppendTo(b), 0
+	if f.b == nil {
+		return &Frame{err: wire.EncodeError(req)}
+	}
 	return f
 }
 
@@ -189,9 +193,6 @@ func newMailbox() mailbox {
 func (box mailbox) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow, timeout time.Duration) ([]byte, error) {
 	f := c.Encode(req)
 	size := len(f.b) - frameHeaderBytes
-	if err := checkStrings(req, size); err != nil {
-		return nil, NotSent(err)
-	}
 	if err := c.submit(outgoing{f, slow, timeout, box.put}, false); err != nil {
 		return nil, NotSent(err)
 	}

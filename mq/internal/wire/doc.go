@@ -10,4 +10,7 @@
 // What Apache Kafka refuses is refused: a null where none may be, a string of more than 32767 bytes, an array or a
 // tagged field that is longer than what is left. What it lets pass is let pass: bytes behind the last field of a
 // message, unknown tagged fields.
+//
+// kmsg encodes a message as nil if a string is too long. Strings that were decoded fit. Code that encodes any other
+// calls [AppendResponse], or checks for nil and returns [EncodeError].
 package wire
