@@ -278,10 +278,10 @@ part_interop() {
   lint_nested
   if $full; then
     report=(-slow 20s)
-    gotest -skip '^Test(SickNode|CuratorTests)$' ./...
-    # Curator's tests race with their own threads on a busy machine, against Apache's server too.
-    report=(-slow 20s -want TestCuratorTests)
-    gotest ./zkclients -run '^TestCuratorTests$'
+    gotest -skip '^Test(SickNode|PahoSuite|CuratorTests)$' ./...
+    # These suites have races of their own, which a busy machine makes likelier: see CONTRIBUTING.md.
+    report=(-slow 20s -each)
+    gotest -p 1 ./mqtt ./zkclients -run '^Test(PahoSuite|CuratorTests)$'
   else
     gotest -short -skip '^TestSickNode$' ./... | tee "$work/short.log"
     run_long_tests
