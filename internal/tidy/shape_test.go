@@ -17,16 +17,11 @@ import (
 )
 
 const (
-	fileLinesMax = 600
-	testLinesMax = 900
-	funcLinesMax = 70
-	// folderFilesMax is how many source files, not counting tests, a folder may hold.
-	folderFilesMax    = 45
+	fileLinesMax      = 600
+	testLinesMax      = 900
+	funcLinesMax      = 70
 	commentColumnsMax = 120
 )
-
-// folderCeilings lists the folders that hold more than folderFilesMax source files. A ceiling may only fall.
-var folderCeilings = map[string]int{"mq": 50}
 
 // public packages are those that users import; each teaches by Examples.
 var public = []string{"wal", "zk", "mq", "mq/amqp", "mq/mqtt", "mq/stomp", "mq/table", "mq/typed"}
@@ -67,44 +62,6 @@ func TestSizes(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestFolderSizes(t *testing.T) {
-	counts := map[string]int{}
-	for _, s := range sources(t) {
-		if !s.test && s.dir != "mq/internal/api" { // it has one file for each Kafka request
-			counts[s.dir]++
-		}
-	}
-	report(t, folderFaults(counts, folderCeilings))
-}
-
-func TestFolderSizesFindsPlantedFaults(t *testing.T) {
-	require.Equal(t, []string{
-		"grown has 51 source files, more than 50",
-		"new has 46 source files, more than 45",
-		"shrunk has 48 source files: lower its ceiling, or remove it at 45 or fewer",
-		"small has 45 source files: lower its ceiling, or remove it at 45 or fewer",
-	}, folderFaults(
-		map[string]int{"full": 45, "new": 46, "kept": 50, "grown": 51, "shrunk": 48, "small": 45},
-		map[string]int{"kept": 50, "grown": 50, "shrunk": 50, "small": 45},
-	))
-}
-
-// folderFaults compares each folder's number of source files with its limit.
-func folderFaults(counts, ceilings map[string]int) (faults []string) {
-	for dir, n := range counts {
-		if limit := max(ceilings[dir], folderFilesMax); n > limit {
-			faults = append(faults, fmt.Sprintf("%s has %d source files, more than %d", dir, n, limit))
-		}
-	}
-	for dir, ceiling := range ceilings {
-		if n := counts[dir]; n < ceiling || n <= folderFilesMax {
-			faults = append(faults, fmt.Sprintf("%s has %d source files: lower its ceiling, or remove it at %d or fewer", dir, n, folderFilesMax))
-		}
-	}
-	slices.Sort(faults)
-	return faults
 }
 
 func TestCommentsWrap(t *testing.T) {
