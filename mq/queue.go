@@ -233,6 +233,10 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	return q, nil
 }
 
+// Config returns the queue's configuration, with the defaults of NewQueue filled in. The caller must not change what it
+// refers to.
+func (q *Queue) Config() QueueConfig { return q.cfg }
+
 const (
 	// handlerGrace is how long a handler has to return after Close or its time limit has ended its context.
 	handlerGrace = 5 * time.Second

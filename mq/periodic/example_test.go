@@ -30,7 +30,11 @@ func ExampleRun() {
 
 	done := make(chan error)
 	go func() { // every instance of the program does this
-		done <- periodic.Run(ctx, client, jobs, periodic.Config{Name: "sweep", Cron: "* * * * * *", Message: mq.Message{Subject: "sweep"}})
+		done <- periodic.Run(ctx, client, jobs, periodic.Config{
+			Name: "sweep", Cron: "* * * * * *",
+			// Without a TTL, all the ticks of a pause or an outage of the receivers would start at once afterwards.
+			Message: mq.Message{Subject: "sweep", TTL: 10 * time.Second},
+		})
 	}()
 	for m, err := range jobs.Messages(ctx) {
 		if err != nil {

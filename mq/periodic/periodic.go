@@ -17,7 +17,8 @@ import (
 
 // Config describes a schedule. It needs a Name, and either Every or Cron.
 type Config struct {
-	// Name identifies the schedule in the cluster. It has the characters of a topic's name, and 240 at most.
+	// Name identifies the schedule in the cluster. It has the characters of a topic's name, and 240 at most. Two
+	// different schedules with one Name take ticks from each other, and the log says so.
 	Name string
 	// Every is an interval of 100 ms or more. Its ticks are its multiples since 1970, so restarts do not shift them.
 	Every time.Duration
@@ -31,9 +32,10 @@ type Config struct {
 	Location *time.Location
 	// Missed says what is sent when a tick is over a minute late, because no process ran or the cluster was down.
 	Missed Missed
-	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt.
+	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. Give it a TTL if ticks
+	// must not pile up while no receiver runs. It needs no ID, with which a DuplicateWindow would skip later ticks.
 	Message mq.Message
-	// Logger reports missed ticks, and failures that are retried. Nil: slog.Default.
+	// Logger reports missed ticks, doubtful settings, and failures that are retried. Nil: slog.Default.
 	Logger *slog.Logger
 }
 
@@ -89,7 +91,9 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	r := &runner{
 		cfg: cfg, schedule: s, queue: queue, store: store{client, topicPrefix + cfg.Name}, started: time.Now(),
 		log: cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
+		job: jobOf(queue.Config().Topic, &cfg.Message),
 	}
+	r.warnOfConfig()
 	defer r.resign()
 	if err := r.run(ctx); ctx.Err() == nil {
 		return fmt.Errorf("periodic: schedule %s: %w", cfg.Name, err)
@@ -105,6 +109,8 @@ type runner struct {
 	store    store
 	log      *slog.Logger
 	started  time.Time
+	job      string       // see state.Job
+	rival    string       // the other schedule of this name that was last logged
 	checked  bool         // the queue has taken the message in a trial
 	producer *mq.Producer // nil while another process is believed to send
 }
@@ -198,6 +204,7 @@ func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	if err != nil || stored == nil {
 		return last, false
 	}
+	r.warnOfRival(stored)
 	last = r.resumeAfter(stored)
 	return last, !dueBy(r.schedule.next(last), asked.Add(-standby))
 }
@@ -240,6 +247,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if err != nil {
 		return through, false, err
 	}
+	r.warnOfRival(stored)
 	var ticks []time.Time
 	if through = time.Now(); stored != nil {
 		last := r.resumeAfter(stored)
@@ -248,7 +256,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 			return last, false, nil
 		}
 	}
-	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text})
+	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.job})
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
 	}

@@ -24,7 +24,8 @@ const (
 
 // parser reads the day fields as Vixie cron does, and refuses dates that never come.
 var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
-	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.DSTSkip).WithMaxSearchYears(searchYears)
+	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.DSTSkip | cron.LenientSteps).
+	WithMaxSearchYears(searchYears)
 
 // schedule is a sequence of ticks. It has either every or spec.
 type schedule struct {
@@ -56,6 +57,9 @@ func newSchedule(cfg *Config) (*schedule, error) {
 func parseCron(text string, zone *time.Location) (*schedule, error) {
 	if text = strings.Join(strings.Fields(text), " "); strings.Contains(text, "TZ=") {
 		return nil, errors.New("the time zone belongs in Config.Location")
+	}
+	if err := checkDialect(text); err != nil {
+		return nil, err
 	}
 	parsed, err := parser.Parse(text)
 	if err != nil {

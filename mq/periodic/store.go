@@ -27,6 +27,8 @@ type state struct {
 	// Through is the time up to which every tick is sent or skipped.
 	Through  time.Time `json:"through"`
 	Schedule string    `json:"schedule"`
+	// Job is what the writer sends, as jobOf describes it. It serves only to warn of two schedules with one name.
+	Job string `json:"job,omitempty"`
 }
 
 // store is the topic of one schedule. It has one partition, and each transaction appends one record.

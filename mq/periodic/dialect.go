@@ -1,0 +1,75 @@
+package periodic
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// The fields of a cron expression that has seconds.
+const (
+	fieldSecond = iota
+	fieldMinute
+	fieldHour
+	fieldDayOfMonth
+	fieldMonth
+	fieldDayOfWeek
+	fieldCount
+)
+
+// cronFields has each field's name and its number of values.
+var cronFields = [fieldCount]struct {
+	name   string
+	values int
+}{{"second", 60}, {"minute", 60}, {"hour", 24}, {"day of the month", 31}, {"month", 12}, {"day of the week", 7}}
+
+// checkDialect returns an error for an expression that the parser would read otherwise than its author means.
+func checkDialect(text string) error {
+	fields := strings.Fields(text)
+	switch len(fields) {
+	case fieldCount - 1:
+		fields = append([]string{"0"}, fields...)
+	case fieldCount:
+		// AWS requires a ? in one of its day fields, which stand where the hour and the month stand here.
+		if fields[fieldHour] == "?" || fields[fieldMonth] == "?" {
+			return errors.New("this is AWS's form, which ends with the year, but six fields begin with the second here; " +
+				"leave out the year, and write days of the week as names")
+		}
+	case fieldCount + 1:
+		return errors.New("a seventh field, for the year, is not supported; leave it out, and write days of the week as names")
+	default:
+		return nil // a descriptor, or the parser reports the number of fields
+	}
+
+	for i, field := range cronFields {
+		for item := range strings.SplitSeq(fields[i], ",") {
+			if strings.HasPrefix(item, "*-") || strings.HasPrefix(item, "?-") {
+				return fmt.Errorf("the range %q has no first %s", item, field.name)
+			}
+			_, stepText, _ := strings.Cut(item, "/")
+			if step, err := strconv.Atoi(stepText); err == nil && step > field.values {
+				return fmt.Errorf("the step of %q exceeds the %d values of the %s, and cron does not count on into the next field; "+
+					"such an interval belongs in Config.Every", item, field.values, field.name)
+			}
+		}
+	}
+	return nil
+}
+
+// hasQuartzWeekday reports whether an expression numbers the days of the week, and has the ? that Quartz and AWS
+// require. Those two count from 1 for Sunday. Spring has the same form, and counts from 0 as a crontab does.
+func hasQuartzWeekday(text string) bool {
+	fields := strings.Fields(text)
+	n := len(fields)
+	if n < fieldCount-1 || fields[n-fieldCount+fieldDayOfMonth] != "?" {
+		return false
+	}
+	for item := range strings.SplitSeq(fields[n-1], ",") {
+		days, _, _ := strings.Cut(strings.ReplaceAll(item, "#", "/"), "/")
+		if strings.ContainsAny(days, "1234567") {
+			return true
+		}
+	}
+	return false
+}
