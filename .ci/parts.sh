@@ -158,28 +158,28 @@ part_proofs() {
 # These tests take whole clusters through random faults. The part "tests" runs only their first few seeds.
 part_chaos() {
   $full || { echo 'skip further seeds: left to .ci/full'; return 0; }
-  chaos ./mq TestQueueUnderFaults -queue.seeds
-  chaos ./mq TestRequestsInChaos -request.seeds
-  chaos ./mq TestReassignInChaos -reassign.seeds
-  chaos ./mq TestNodesGrowInChaos -node-seeds
-  chaos ./mq TestNodesGrowAndShrinkInChaos -node-seeds
-  chaos ./mq/internal/broker TestChaos -chaos.seeds
-  chaos ./mq/internal/broker TestTopicChaos -chaos.seeds
-  chaos ./mq/internal/broker TestDirectoriesInChaos -disks.seeds
-  chaos ./mq/internal/exchange TestUnderFaults -exchange.seeds
-  chaos ./mq/mqtt TestUnderFaults -mqtt.seeds
-  chaos ./mq/periodic TestEachTickOnceUnderKills -periodic.seeds
-  chaos ./examples/vivarium/internal/transfer TestDelayedMessagesThroughCrashes -seeds
-  chaos ./zk TestClientChaos -chaos-seeds
-  chaos ./zk/internal/server TestBeginningsInChaos -begin-seeds
-  chaos ./zk/recipes TestChaos -chaos.seeds
-  chaos ./zk/zktest TestChaos -chaos.seeds
+  chaos ./mq TestQueueUnderFaults
+  chaos ./mq TestRequestsInChaos
+  chaos ./mq TestReassignInChaos
+  chaos ./mq TestNodesGrowInChaos
+  chaos ./mq TestNodesGrowAndShrinkInChaos
+  chaos ./mq/internal/broker TestChaos
+  chaos ./mq/internal/broker TestTopicChaos
+  chaos ./mq/internal/broker TestDirectoriesInChaos
+  chaos ./mq/internal/exchange TestUnderFaults
+  chaos ./mq/mqtt TestUnderFaults
+  chaos ./mq/periodic TestEachTickOnceUnderKills
+  chaos ./examples/vivarium/internal/transfer TestDelayedMessagesThroughCrashes
+  chaos ./zk TestClientChaos
+  chaos ./zk/internal/server TestBeginningsInChaos
+  chaos ./zk/recipes TestChaos
+  chaos ./zk/zktest TestChaos
 }
 
-# chaos PACKAGE TEST FLAG runs a test whose flag is its number of seeds.
+# chaos PACKAGE TEST runs a test on 25 seeds.
 chaos() {
   report=(-want "$2")
-  gotest "$1" -run "^$2\$" "$3" 25
+  gotest "$1" -run "^$2\$" -seeds 0-24
 }
 
 # .ci/run builds all mutants of wal and a twentieth of each other package's, rounded up.
@@ -316,8 +316,8 @@ run_long_tests() {
 # TestSickNode judges how long clients pause, so it runs alone. .ci/run has one fixed schedule, with a fault of each
 # family. .ci/full has every kind, with the victims that the commit's hash chooses.
 part_faults() {
-  local flags=(-seed 1 -faults kill-all,stop,drop,reject-kafka-in,full,freeze,wipe,damage-segment)
-  if $full; then flags=(-seed "$pick" -faults all); fi
+  local flags=(-seeds 1 -faults kill-all,stop,drop,reject-kafka-in,full,freeze,wipe,damage-segment)
+  if $full; then flags=(-seeds "$pick" -faults all); fi
   install_packages nftables iproute2 e2fsprogs util-linux mount
   cd internal/interop || exit
   report=(-want TestSickNode -show ' s  ')

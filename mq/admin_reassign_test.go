@@ -2,7 +2,6 @@ package mq
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -13,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
-
-var reassignSeeds = flag.Uint64("reassign.seeds", 3, "seeds of TestReassignInChaos")
 
 var moved = TopicPartition{"t", 0}
 
@@ -99,7 +98,7 @@ func TestReassignThrottled(t *testing.T) {
 			}
 			setRate("20000")
 			require.NoError(t, moveTo(ctx, client, 1, 2))
-			<-time.After(10 * time.Second) // virtual time
+			testwait.Sleep(10 * time.Second) // virtual time
 			dirs, err := client.LogDirs(ctx, 2)
 			require.NoError(t, err)
 			require.InDelta(t, 220_000, dirs[0].Replicas[moved].Bytes, 30_000, side)
@@ -118,9 +117,9 @@ func TestReassignThrottled(t *testing.T) {
 // A partition and its group's offsets are reassigned, canceled and redirected while brokers lose power. The producer
 // sees no error, and the log has each record once.
 func TestReassignInChaos(t *testing.T) {
-	for seed := range *reassignSeeds {
+	for _, seed := range sim.Seeds(t, "1-3", "1-3") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) { reassignInChaos(ctx, t, seed+1) })
+			inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) { reassignInChaos(ctx, t, seed) })
 		})
 	}
 }
@@ -141,7 +140,7 @@ func reassignInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	writer.Go(func() (err error) {
 		for ; err == nil && writing.Err() == nil; sent++ {
 			err = p.SendSync(ctx, &Record{Topic: "t", Value: []byte(strconv.Itoa(sent))})
-			<-time.After(10 * time.Millisecond)
+			testwait.Sleep(10 * time.Millisecond)
 		}
 		return err
 	})
@@ -156,7 +155,7 @@ func reassignInChaos(ctx context.Context, t *testing.T, seed uint64) {
 			require.NoError(t, c.Kill(victim))
 			require.NoError(t, c.Restart(ctx, victim))
 		}
-		<-time.After(time.Duration(rng.IntN(3)) * 20 * time.Millisecond)
+		testwait.Sleep(time.Duration(rng.IntN(3)) * 20 * time.Millisecond)
 	}
 	eventually(t, ctx, "the last reassignment", func() bool {
 		return client.Reassign(ctx, map[TopicPartition][]int32{moved: {5, 1}, offsets: {2}}) == nil

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // A client that has long been missing a topic refreshes its metadata rarely, but must refresh at once when a broker
@@ -18,7 +20,7 @@ func TestFailoverWhileATopicIsMissing(t *testing.T) {
 		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t"}))
 		_, err = client.NewConsumer(ConsumerConfig{Topics: []string{"missing"}})
 		require.NoError(t, err)
-		<-time.After(40 * time.Second)
+		testwait.Sleep(40 * time.Second)
 		view := client.cluster.View()
 		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.cluster.View() != view })
 

@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // sickBroker is what broker 1 of a fake cluster does after it has lost its partition and its groups to broker 2.
@@ -71,9 +73,9 @@ func TestConsumerLeavesASickLeader(t *testing.T) {
 				client := f.connect(onlySeed("b1:9092"))
 				k, err := client.NewConsumer(ConsumerConfig{Topics: []string{"t"}})
 				require.NoError(t, err)
-				<-time.After(time.Second)
+				testwait.Sleep(time.Second)
 				f.sicken(sick)
-				<-time.After(time.Second)
+				testwait.Sleep(time.Second)
 				p, err := f.connect(onlySeed("b2:9092")).NewProducer(ProducerConfig{})
 				require.NoError(t, err)
 				require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Value: []byte("new")}))
@@ -82,7 +84,7 @@ func TestConsumerLeavesASickLeader(t *testing.T) {
 				awaitValue(soon, t, k, "new")
 
 				for range 200 {
-					<-time.After(100 * time.Millisecond)
+					testwait.Sleep(100 * time.Millisecond)
 					leader, _, _ := client.cluster.View().Leader("t", 0)
 					require.EqualValues(t, 2, leader, "the client has gone back to the old leader")
 				}

@@ -10,6 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // pipelineLoad writes numbers to the topic in, and copies them to out in transactions. The function that it returns
@@ -70,7 +73,7 @@ func pipelineLoad(ctx context.Context, t *testing.T, client *Client) (check func
 
 // Under load every broker is restarted, has its replicas moved between its directories, and is replaced by a new one.
 func TestAdministrationUnderLoad(t *testing.T) {
-	for seed := range *reassignSeeds {
+	for _, seed := range sim.Seeds(t, "0-2", "0-2") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cfg := ClusterConfig{Servers: 1, Seed: seed + 1, Broker: Config{ExtraDataDirs: []string{"b"}, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}}
 			withClient(t, cfg, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
@@ -78,7 +81,7 @@ func TestAdministrationUnderLoad(t *testing.T) {
 				check := pipelineLoad(ctx, t, client)
 				began := time.Now()
 				amidRound := func() {
-					<-time.After(time.Duration(1+rng.IntN(3))*50*time.Millisecond - time.Since(began)%(50*time.Millisecond))
+					testwait.Sleep(time.Duration(1+rng.IntN(3))*50*time.Millisecond - time.Since(began)%(50*time.Millisecond))
 				}
 				require.ErrorIs(t, c.RemoveBroker(ctx, 1), ErrInvalidReplicationFactor)
 				require.ErrorContains(t, c.RemoveBroker(ctx, 9), "no broker 9")

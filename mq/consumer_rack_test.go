@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -92,7 +93,7 @@ func TestConsumerReadsInItsRack(t *testing.T) {
 				near.cut.Store(r.Offset == 2)
 			case 3:
 				near.cut.Store(false)
-				<-time.After(followerLease + time.Second)
+				testwait.Sleep(followerLease + time.Second)
 			case 4:
 				require.NoError(t, brokers[1].Close())
 			}

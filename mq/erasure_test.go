@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -56,7 +57,7 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 	}
 	require.NoError(t, p.SendSync(ctx, &Record{Topic: "compacted", Key: []byte("a")}))
 	require.NotEmpty(t, filesWith(disk, "data", "private"))
-	<-time.After(12 * time.Second)
+	testwait.Sleep(12 * time.Second)
 	require.NoError(t, client.DeleteTopics(ctx, "deleted"))
 	_, err = client.DeleteRecords(ctx, "cut", map[int32]int64{0: 1})
 	require.NoError(t, err)
@@ -72,7 +73,7 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 		require.NoError(t, c.Restart(ctx, id))
 		require.NoError(t, c.Settle(ctx))
 	}
-	<-time.After(15 * time.Second)
+	testwait.Sleep(15 * time.Second)
 	for _, gone := range []string{"private", "public expired", "public deleted"} {
 		require.Empty(t, filesWith(disk, "data", gone), gone)
 	}

@@ -179,7 +179,7 @@ func ExampleQueue_timeToLiveAndDuplicates() {
 		&mq.Message{Value: []byte("tea"), ID: "order-1"},
 		&mq.Message{Value: []byte("cake"), ID: "order-2"},
 	))
-	<-time.After(5 * time.Millisecond) // the ice melts
+	time.Sleep(5 * time.Millisecond) // the ice melts
 	fmt.Println(take(ctx, jobs, 2))
 	// Output: [tea cake]
 }

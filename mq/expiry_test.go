@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // expiringCluster starts a broker that keeps offsets for a minute, with one record in the topic t.
@@ -49,7 +51,7 @@ func TestAgesOutliveRestarts(t *testing.T) {
 			require.NoError(t, k.Commit(ctx))
 			members = append(members, k)
 		}
-		<-time.After(70 * time.Second) // retention counts from when the members go, not from their commits
+		testwait.Sleep(70 * time.Second) // retention counts from when the members go, not from their commits
 		for _, k := range members {
 			require.NoError(t, k.Close())
 		}
@@ -78,7 +80,7 @@ func TestAgesOutliveRestarts(t *testing.T) {
 			for range n {
 				require.NoError(t, c.Kill(1))
 				require.NoError(t, c.Restart(ctx, 1))
-				<-time.After(20 * time.Second)
+				testwait.Sleep(20 * time.Second)
 			}
 		}
 		runs(2)
@@ -122,7 +124,7 @@ func TestRunningConsumersKeepTheirPositions(t *testing.T) {
 		for range 30 {
 			require.NoError(t, running["restarted"].Close())
 			running["restarted"] = start("restarted", 0)
-			<-time.After(5 * time.Second)
+			testwait.Sleep(5 * time.Second)
 			for group := range running {
 				offsets, err := client.CommittedOffsets(ctx, group)
 				require.NoError(t, err)
@@ -134,9 +136,9 @@ func TestRunningConsumersKeepTheirPositions(t *testing.T) {
 			errs = append(errs, k.Close())
 		}
 		require.NoError(t, errors.Join(errs...))
-		<-time.After(40 * time.Second)
+		testwait.Sleep(40 * time.Second)
 		require.ElementsMatch(t, slices.Collect(maps.Keys(running)), groupNames(ctx, t, client))
-		<-time.After(25 * time.Second)
+		testwait.Sleep(25 * time.Second)
 		require.Empty(t, groupNames(ctx, t, client))
 	})
 }
@@ -165,7 +167,7 @@ func TestCloseInterruptsRenewal(t *testing.T) {
 			require.NoError(t, other.enlist())
 			require.NoError(t, other.commitIn(ctx, tx))
 			defer other.settled(txnAborted)
-			<-time.After(20 * time.Second) // a renewal begins after 15 s
+			testwait.Sleep(20 * time.Second) // a renewal begins after 15 s
 			require.NoError(t, k.Close())
 			return abort
 		}), abort)

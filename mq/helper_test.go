@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // inBubble runs a test in a bubble, with a bound in the bubble's time.
@@ -46,13 +48,5 @@ func withClient(t *testing.T, cfg ClusterConfig, fn func(ctx context.Context, t 
 // eventually polls until ok holds, in the time of the test's bubble.
 func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	for !ok() {
-		select {
-		case <-time.After(20 * time.Millisecond):
-		case <-ctx.Done():
-			require.Fail(t, what)
-		}
-	}
+	testwait.Until(t, what, ok)
 }

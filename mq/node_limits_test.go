@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -84,7 +85,7 @@ func TestNodeWaitsForItsFormerSessionWhileTheQuorumIsAway(t *testing.T) {
 		first := make(chan error, 1)
 		go func() { first <- m.tryAll(2*time.Minute, 1) }()
 		require.Error(m, m.tryAll(3*time.Second, 2), "node 2 waits for its own former session")
-		<-time.After(30 * time.Second)
+		testwait.Sleep(30 * time.Second)
 		m.start(2, 3)
 		require.NoError(m, <-first)
 		m.ready(1, 2, 3)
@@ -125,7 +126,7 @@ func TestNodesWithFullDisks(t *testing.T) {
 		session, err := zk.Connect(m.ctx, zk.ClientConfig{Servers: []string{"a:2181"}, Network: m.network})
 		require.NoError(m, err)
 		for _, size := range []int{50_000, 500} {
-			for err = nil; err == nil; <-time.After(20 * time.Millisecond) {
+			for err = nil; err == nil; testwait.Sleep(20 * time.Millisecond) {
 				_, err = session.Create(m.ctx, "/n", make([]byte, size), zk.PersistentSequential)
 			}
 			require.ErrorIs(m, err, zk.ErrQuotaExceeded)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -215,7 +216,7 @@ func TestNodesMoveInChaos(t *testing.T) {
 	withMachines(t, func(m *machines) {
 		m.start(1, 2, 3)
 		m.put(1, "before")
-		for round := range int(*nodeSeeds) {
+		for round := range sim.Seeds(t, "0-1", "0-1") {
 			m.kill(1, 2, 3)
 			m.cfg.Hosts = slices.Clone(m.cfg.Hosts)
 			for i := range m.cfg.Hosts[:2+round%2] {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -41,7 +42,7 @@ func replicasOf(m *machines, c *Client, topic string) map[int32]int {
 
 // Three nodes become five, three and one under load. Each step is begun, cut short by a kill, and then completed.
 func TestNodesGrowAndShrinkInChaos(t *testing.T) {
-	for seed := range max(*nodeSeeds/2, 1) {
+	for _, seed := range sim.Seeds(t, "0", "0") {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			withMachines(t, func(m *machines) {
 				m.rng = rand.New(rand.NewPCG(seed, 0))

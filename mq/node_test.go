@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -18,13 +17,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-var nodeSeeds = flag.Uint64("node-seeds", 2, "how many clusters TestNodesGrowInChaos grows")
 
 // machines are nodes in memory.
 type machines struct {
@@ -284,7 +282,7 @@ func TestNodesGrow(t *testing.T) {
 
 // Starts are cut short, and power fails, at any moment of the growth.
 func TestNodesGrowInChaos(t *testing.T) {
-	for seed := range *nodeSeeds {
+	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			withMachines(t, func(m *machines) {
 				m.rng = rand.New(rand.NewPCG(seed, 0))

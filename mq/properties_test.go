@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
@@ -86,7 +87,7 @@ func TestPropertiesOfBalancing(t *testing.T) {
 		withProperties(t, map[string]string{"auto.leader.rebalance.enable": enable, "leader.imbalance.check.interval.seconds": "2"}, func(t *testing.T, cluster *mqtest.Cluster, _ *mq.Client) {
 			cluster.Stop(1)
 			cluster.Restart(1)
-			<-time.After(5 * time.Second)
+			testwait.Sleep(5 * time.Second)
 			require.Equal(t, leader, cluster.Leader("t", 0))
 		})
 	}
@@ -100,7 +101,7 @@ func TestCleanerThatIsOff(t *testing.T) {
 			require.NoError(t, err)
 			for range 4 {
 				require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t", Key: []byte("k"), Value: []byte("v")}))
-				<-time.After(6 * time.Second)
+				testwait.Sleep(6 * time.Second)
 			}
 			first, err := client.ListOffsets(t.Context(), "t", 0)
 			require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -195,7 +196,7 @@ func TestSuspectRunsWithoutTheOtherQueuesOfItsClient(t *testing.T) {
 			begun.Add(1)
 			running.Add(1)
 			defer running.Add(-1)
-			<-time.After(300 * time.Millisecond)
+			testwait.Sleep(300 * time.Millisecond)
 			return nil
 		})
 		var company, during, later int32

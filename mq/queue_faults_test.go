@@ -14,13 +14,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 )
 
-var (
-	queueSeeds   = flag.Uint64("queue.seeds", 2, "how many seeds TestQueueUnderFaults runs")
-	queueDelayed = flag.Int("queue.delayed", 3000, "how many messages wait in TestDelayedMessagesOutlastTheBrokers")
-)
+var queueDelayed = flag.Int("queue.delayed", 3000, "how many messages wait in TestDelayedMessagesOutlastTheBrokers")
 
 // queueLedger is what the receivers of TestQueueUnderFaults have seen. A message's value is its number.
 type queueLedger struct {
@@ -90,7 +88,7 @@ func (l *queueLedger) send(t *queueTest, q *Queue, r *rand.Rand) {
 // Delays, waits, priorities, order, a filter, duplicates and dead letters together, while brokers are killed and
 // stopped and receivers come and go.
 func TestQueueUnderFaults(t *testing.T) {
-	for seed := range *queueSeeds {
+	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { withQueues(t, 3, func(t *queueTest) { queueUnderFaults(t, seed) }) })
 	}
 }

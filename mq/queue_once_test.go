@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -30,13 +32,13 @@ func (n slowNetwork) DialContext(ctx context.Context, network, address string) (
 }
 
 func (c slowConn) Write(b []byte) (int, error) {
-	<-time.After(5 * time.Millisecond)
+	testwait.Sleep(5 * time.Millisecond)
 	return c.Conn.Write(b)
 }
 
 // Brokers die while delayed messages fall due, are rejected and dead-lettered, and while requests get replies.
 func TestQueueWritesOnceUnderFaults(t *testing.T) {
-	for seed := range *queueSeeds {
+	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withQueuesOn(t, 3, slowNetwork{zk.NewMemoryNetwork()}, func(t *queueTest) { writesOnce(t, seed) })
 		})

@@ -3,7 +3,6 @@ package mq
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync/atomic"
@@ -13,15 +12,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-var requestSeeds = flag.Uint64("request.seeds", 2, "seeds of TestRequestsInChaos")
 
 // Brokers lose power or are cut off, and responders come and go. Each stored request gets a reply from each of two
 // queues, and no reply to another request.
 func TestRequestsInChaos(t *testing.T) {
-	for seed := range *requestSeeds {
+	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inBubble(t, 20*time.Minute, func(ctx context.Context, t *testing.T) { requestsInChaos(ctx, t, seed+1) })
 		})
@@ -45,7 +44,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 			for err == nil && answering.Err() == nil {
 				shift, end := context.WithTimeout(answering, 7*time.Second)
 				err = q.Receive(shift, func(ctx context.Context, m *Message) error {
-					<-time.After(50 * time.Millisecond) // virtual time, so that faults hit requests in progress
+					testwait.Sleep(50 * time.Millisecond) // virtual time, so that faults hit requests in progress
 					return m.Reply(ctx, &Message{Subject: shop, Value: m.Value})
 				})
 				end()
@@ -81,7 +80,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	}
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 8 {
-		<-time.After(time.Duration(rng.IntN(2000)) * time.Millisecond)
+		testwait.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
 		victim, over := 1+rng.Int32N(3), time.After(time.Duration(rng.IntN(8000))*time.Millisecond)
 		if rng.IntN(2) == 0 {
 			require.NoError(t, c.Kill(victim))
@@ -151,7 +150,8 @@ func TestRejectedRequest(t *testing.T) {
 			return Reject(errors.New("no such article"))
 		})
 		respond(QueueConfig{Name: "south", Filter: Filter{Subjects: []string{"south.*"}}}, func(ctx context.Context, m *Message) error {
-			switch <-time.After(time.Second); m.Subject {
+			testwait.Sleep(time.Second)
+			switch m.Subject {
 			case "south.rejects":
 				return Reject(errors.New("sold out"))
 			case "south.replies":
@@ -160,7 +160,7 @@ func TestRejectedRequest(t *testing.T) {
 			return nil
 		})
 		respond(QueueConfig{Name: "west", Filter: Filter{Headers: map[string]string{"size": "large"}}}, func(ctx context.Context, m *Message) error {
-			<-time.After(time.Second)
+			testwait.Sleep(time.Second)
 			return m.Reply(ctx, &Message{})
 		})
 		_, err := t.c.Request(t.ctx, "orders", &Message{Headers: []Header{{"size", []byte("large")}}})

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // TestBacklogBesideSilence reads a backlog from a broker whose other partition is empty: no fetch waits for that one
@@ -42,7 +44,7 @@ func TestSendStampsEachRecord(t *testing.T) {
 		p, err := client.NewProducer(ProducerConfig{Linger: time.Second})
 		require.NoError(t, err)
 		for range 30 {
-			<-time.After(300 * time.Microsecond)
+			testwait.Sleep(300 * time.Microsecond)
 			r := &Record{Topic: "t"}
 			require.NoError(t, p.Send(ctx, r, nil))
 			require.Equal(t, time.UnixMilli(time.Now().UnixMilli()), r.Timestamp)

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // longLog has records 1 to 5 of 150 KB on the disk, two in a segment.
@@ -78,7 +80,7 @@ func TestAppendHeadTrustsRecentAppendsOnly(t *testing.T) {
 		require.NoError(t, err)
 		_, _, err = l.NewReader(2).AppendNext(nil, RecordBytesMax)
 		require.ErrorIs(t, err, ErrCorrupt)
-		<-time.After(recentMillis * time.Millisecond)
+		testwait.Sleep(recentMillis * time.Millisecond)
 		_, _, _, err = l.NewReader(2).AppendHead(nil, RecordBytesMax)
 		require.ErrorIs(t, err, ErrCorrupt)
 		_, _, _, err = l.NewReader(4).AppendHead(nil, RecordBytesMax)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -78,9 +79,9 @@ func TestPurge(t *testing.T) {
 				disk := vfs.NewMem()
 				l := leaveSecret(t, disk, leave)
 				requirePurge(t, openT(t, disk.Clone(), Config{}), time.Hour, false)
-				<-time.After(59 * time.Second)
+				testwait.Sleep(59 * time.Second)
 				requirePurge(t, l, time.Minute, true)
-				<-time.After(time.Second)
+				testwait.Sleep(time.Second)
 				requirePurge(t, l, time.Minute, false)
 				require.NoError(t, l.Append(recs(0, 8, 9)...))
 				require.NoError(t, l.Sync())

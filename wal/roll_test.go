@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -60,7 +61,8 @@ func TestFirstAppend(t *testing.T) {
 		for key := range uint64(4) {
 			require.NoError(t, l.Append(recs(0, 50, key)...))
 			require.NoError(t, l.Sync())
-			if <-time.After(time.Minute); key == 1 {
+			testwait.Sleep(time.Minute)
+			if key == 1 {
 				require.NoError(t, l.Roll())
 			}
 		}

@@ -14,14 +14,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-var (
-	seeds      = flag.Int("crash.seeds", 60, "wal: how many seeds TestRandomCrashes runs")
-	soakImages = flag.Int("soak", 0, "wal: how many random crash images TestSoak checks; 0: it is skipped")
-	soakFrom   = flag.Uint64("soakfrom", 1000, "wal: the first seed of TestSoak")
-)
+var soakImages = flag.Int("soak", 0, "wal: how many random crash images TestSoak checks; 0: it is skipped")
 
 // crashRun runs random operations on a log until a random fault, crashes, checks the possible outcomes, and continues
 // with the recovered log.
@@ -171,19 +168,16 @@ func counts(m map[string]int) string {
 func TestRandomCrashes(t *testing.T) {
 	smallIndexes(t)
 	noWait(t)
-	n := *seeds
-	if testing.Short() {
-		n = min(n, 30)
-	}
+	seeds := sim.Seeds(t, "0-59", "0-29")
 	c := newCrashRun()
-	for seed := range n {
-		require.NoError(t, c.seed(uint64(seed), 1), "go test ./wal -run TestRandomCrashes -seeds %d", seed+1)
+	for _, seed := range seeds {
+		require.NoError(t, c.seed(seed, 1), "go test ./wal -run TestRandomCrashes -seeds 0-%d", seed)
 	}
-	t.Logf("%d seeds, %d images; %s; %s", n, c.images, counts(c.faults), counts(c.events))
+	t.Logf("%d seeds, %d images; %s; %s", len(seeds), c.images, counts(c.faults), counts(c.events))
 	require.Empty(t, c.missed(), "events that matter were never reached")
 }
 
-// TestSoak checks as many random crash images as it is told to, and says what it has met:
+// TestSoak checks as many random crash images as it is told to, from the first of -seeds on, and says what it has met:
 //
 //	go test ./wal -run 'TestSoak$' -timeout 0 -v -soak 1000000
 func TestSoak(t *testing.T) {
@@ -194,10 +188,11 @@ func TestSoak(t *testing.T) {
 	noWait(t)
 	c := newCrashRun()
 	var failed []uint64
-	start, seed := time.Now(), *soakFrom
+	first := sim.Seeds(t, "1000", "1000")[0]
+	start, seed := time.Now(), first
 	for said := 0; c.images < *soakImages; seed++ {
 		if err := c.seed(seed, 10); err != nil {
-			t.Errorf("seed %d: go test ./wal -run 'TestSoak$' -v -soak 100 -soakfrom %d: %v", seed, seed, err)
+			t.Errorf("seed %d: go test ./wal -run 'TestSoak$' -v -soak 100 -seeds %d: %v", seed, seed, err)
 			failed = append(failed, seed)
 		}
 		if c.images/50_000 > said {
@@ -209,7 +204,7 @@ func TestSoak(t *testing.T) {
 	if len(failed) > 0 {
 		failures = fmt.Sprintf("%d: seeds %v", len(failed), failed[:min(len(failed), 10)])
 	}
-	t.Logf("seeds %d to %d in %s: %d images; %s; %s; failures: %s", *soakFrom, seed-1, time.Since(start).Round(time.Second), c.images,
+	t.Logf("seeds %d to %d in %s: %d images; %s; %s; failures: %s", first, seed-1, time.Since(start).Round(time.Second), c.images,
 		counts(c.faults), counts(c.events), failures)
 	require.Empty(t, c.missed(), "events that matter were never reached")
 }

@@ -3,7 +3,6 @@ package zk_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -14,31 +13,23 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
-)
-
-var (
-	chaosSeeds = flag.Int("chaos-seeds", 3, "how many seeds TestClientChaos runs")
-	chaosSeed  = flag.Uint64("chaos-seed", 1, "the first of them")
 )
 
 // TestClientChaos has clients read, write and watch one ensemble while servers
 // die, are cut off and come back, and checks what P4, P5, P7, P8 and P9 promise.
 // Time is virtual; the seed decides the faults but not the goroutines.
 func TestClientChaos(t *testing.T) {
-	seeds := *chaosSeeds
-	if testing.Short() {
-		seeds = 1
-	}
-	for i := range seeds {
-		seed := *chaosSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-3", "1") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				(&chaos{t: t, seed: seed}).run()
 			})
 			if t.Failed() {
-				t.Logf("again: go test ./zk -run TestClientChaos -chaos-seeds 20 -chaos-seed %d", seed)
+				t.Logf("again: go test ./zk -run TestClientChaos -count 20 -seeds %d", seed)
 			}
 		})
 	}
@@ -110,7 +101,7 @@ func (c *chaos) nemesis() {
 	c.slow(rng)
 	begun := time.Now()
 	for time.Since(begun) < chaosTime {
-		<-time.After(time.Duration(rng.IntN(700)) * time.Millisecond)
+		testwait.Sleep(time.Duration(rng.IntN(700)) * time.Millisecond)
 		id := c.e.IDs()[rng.IntN(3)]
 		if rng.IntN(3) == 0 {
 			if leader := c.e.Leader(); leader != 0 {
@@ -123,15 +114,15 @@ func (c *chaos) nemesis() {
 		switch rng.IntN(5) {
 		case 0, 1:
 			c.e.Kill(id)
-			<-time.After(away)
+			testwait.Sleep(away)
 			c.e.Restart(id)
 		case 2:
 			c.e.Isolate(id)
-			<-time.After(away)
+			testwait.Sleep(away)
 			c.slow(rng)
 		case 3:
 			c.e.Memory.Isolate(host) // from clients, too
-			<-time.After(away)
+			testwait.Sleep(away)
 			c.slow(rng)
 		case 4:
 			c.e.Memory.CutAfter(fmt.Sprintf("client-%d", rng.IntN(chaosClients)), host, int64(rng.IntN(2000)))
@@ -165,7 +156,7 @@ func (c *chaos) sessions(i uint64) {
 		}
 		life := 2*time.Second + time.Duration(rng.IntN(8000))*time.Millisecond
 		for begun := time.Now(); time.Since(begun) < life && !c.stop.Load() && cl.Err() == nil; {
-			<-time.After(10 * time.Millisecond)
+			testwait.Sleep(10 * time.Millisecond)
 		}
 		s.over.Store(true)
 		if rng.IntN(2) == 0 {
@@ -204,7 +195,7 @@ func (s *chaosSessionRun) failed(err error) bool {
 	return true
 }
 
-func chaosPause(rng *rand.Rand) { <-time.After(time.Duration(1+rng.IntN(20)) * time.Millisecond) }
+func chaosPause(rng *rand.Rand) { testwait.Sleep(time.Duration(1+rng.IntN(20)) * time.Millisecond) }
 
 // writes sets /reg, whose version tells the order of writes, and creates.
 func (s *chaosSessionRun) writes(rng *rand.Rand) {
@@ -359,7 +350,7 @@ func (c *chaos) check() {
 			_, err := cl.Exists(ctx, path)
 			require.NoError(c.t, err, "server %d", id)
 		}
-		for begun := time.Now(); ; <-time.After(50 * time.Millisecond) {
+		for begun := time.Now(); ; testwait.Sleep(50 * time.Millisecond) {
 			names, _, err := cl.Children(ctx, "/live")
 			require.NoError(c.t, err)
 			if len(names) == 0 {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -405,7 +406,7 @@ func TestClientPings(t *testing.T) {
 			s.send(fakeReply(jute.XidPing, 1, 0))
 		}
 		// A request is as good as a ping.
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		got := async(func() error { _, err := c.Exists(t.Context(), "/x"); return err })
 		s.replyTo(s.expect(jute.OpExists), 1, &jute.Stat{})
 		require.NoError(t, got())

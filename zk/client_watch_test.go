@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -43,7 +44,7 @@ func TestWatchBeforeReply(t *testing.T) {
 		var fired atomic.Bool
 		watched(t, c, s, func(ev Event) {
 			require.Equal(t, Event{EventDataChanged, StateConnected, "/v", 5}, ev)
-			<-time.After(50 * time.Millisecond)
+			testwait.Sleep(50 * time.Millisecond)
 			fired.Store(true)
 		})
 		got := async(func() bool {
@@ -143,7 +144,7 @@ func TestWatchOtherGoroutines(t *testing.T) {
 		watched(t, c, s, func(Event) {
 			_, err := c.Exists(t.Context(), "/inner")
 			require.NoError(t, err)
-			<-time.After(30 * time.Millisecond)
+			testwait.Sleep(30 * time.Millisecond)
 			close(returned)
 		})
 		s.event(5, EventDataChanged, "/v")
@@ -421,7 +422,7 @@ func TestWatchBeforeReplyUnderLoad(t *testing.T) {
 		go d.run()
 		var fired atomic.Int64
 		w := &watcher{func(Event) {
-			<-time.After(40 * time.Millisecond)
+			testwait.Sleep(40 * time.Millisecond)
 			fired.Add(1)
 		}}
 		var wg sync.WaitGroup
@@ -434,7 +435,7 @@ func TestWatchBeforeReplyUnderLoad(t *testing.T) {
 					t.Errorf("reply %d came when %d events had been told", i, n)
 				}
 			})
-			<-time.After(30 * time.Millisecond)
+			testwait.Sleep(30 * time.Millisecond)
 		}
 		wg.Wait()
 		d.close()

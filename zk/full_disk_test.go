@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -83,7 +84,7 @@ func (e *smallEnsemble) connect(server int, reserved bool) (*Client, error) {
 // refusal can itself let a compaction finish, and so make room for the next round.
 func (e *smallEnsemble) fill(size int) (paths []string) {
 	var mu sync.Mutex
-	for refused := 0; refused < 3; <-time.After(2 * time.Second) {
+	for refused := 0; refused < 3; testwait.Sleep(2 * time.Second) {
 		before := len(paths)
 		var wg sync.WaitGroup
 		for range 16 {
@@ -129,7 +130,7 @@ func TestClientsFillTheDisksWithZnodes(t *testing.T) {
 		for _, path := range paths {
 			require.NoError(e, e.client.Delete(e.ctx, path, AnyVersion))
 		}
-		<-time.After(3 * time.Second)
+		testwait.Sleep(3 * time.Second)
 		for _, disk := range e.disks {
 			_, free, err := vfs.Space(disk, "data")
 			require.NoError(e, err)
@@ -151,7 +152,7 @@ func TestWritesGoOnOnFullDisks(t *testing.T) {
 		for range 600 {
 			_, err := e.client.Set(e.ctx, "/status", make([]byte, 10_000), AnyVersion)
 			require.NoError(e, err)
-			<-time.After(50 * time.Millisecond)
+			testwait.Sleep(50 * time.Millisecond)
 		}
 		e.stop()
 		e.start()
@@ -169,7 +170,7 @@ func TestClientsCannotUseUpTheReserveWithoutPurging(t *testing.T) {
 		for _, disk := range e.disks {
 			disk.Fill()
 		}
-		<-time.After(2 * time.Second) // the followers have reported it
+		testwait.Sleep(2 * time.Second) // the followers have reported it
 		paths := e.fill(100_000)
 		e.fill(1000)
 		before := e.servers[0].Status().Zxid
@@ -262,7 +263,7 @@ func TestLongSyncLimitDoesNotDelayHealing(t *testing.T) {
 		for _, host := range hosts {
 			network.Isolate(host, hosts...)
 		}
-		<-time.After(16 * time.Second)
+		testwait.Sleep(16 * time.Second)
 		network.Heal()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()

@@ -101,11 +101,15 @@ func wideComments(s *source) (faults []string) {
 // olderFiles is the number of files in nested modules that staticcheck leaves out. It may only fall.
 const olderFiles = 157
 
-func TestOlderFilesOnlyShrink(t *testing.T) {
+func olderFileList(t *testing.T) []string {
 	data, err := os.ReadFile(filepath.Join(root, ".ci/older-files.txt"))
 	require.NoError(t, err)
 	_, list, _ := strings.Cut(string(data), "\n") // the first line is a comment
-	files := strings.Fields(list)
+	return strings.Fields(list)
+}
+
+func TestOlderFilesOnlyShrink(t *testing.T) {
+	files := olderFileList(t)
 	require.Equal(t, olderFiles, len(files), "lower the constant for a file that leaves the list; none may join it")
 	for _, file := range files {
 		require.FileExists(t, filepath.Join(root, file))
@@ -206,29 +210,19 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// Tests wait for events and never sleep, and pure packages take their randomness from a seed.
-func TestNoSleepNoGlobalRandomness(t *testing.T) {
+// Pure packages take their randomness from a seed.
+func TestNoGlobalRandomness(t *testing.T) {
 	for _, s := range sources(t) {
-		ast.Inspect(s.ast, func(n ast.Node) bool {
-			sel, ok := n.(*ast.SelectorExpr)
-			if !ok {
-				return true
+		if s.test || !slices.Contains(pure, s.dir) {
+			continue
+		}
+		for n := range ast.Preorder(s.ast) {
+			if globalRand[selected(n, "rand")] {
+				t.Errorf("%s: global randomness in a pure package", s.at(n))
 			}
-			pkg, ok := sel.X.(*ast.Ident)
-			switch {
-			case !ok:
-			case s.test && pkg.Name == "time" && sel.Sel.Name == "Sleep" && !inBubble(s):
-				t.Errorf("%s: a test sleeps", s.at(sel))
-			case pkg.Name == "rand" && slices.Contains(pure, s.dir) && !s.test && globalRand[sel.Sel.Name]:
-				t.Errorf("%s: global randomness in a pure package", s.at(sel))
-			}
-			return true
-		})
+		}
 	}
 }
-
-// inBubble reports whether a file uses synctest, where a sleep only advances virtual time.
-func inBubble(s *source) bool { return strings.Contains(s.text, `"testing/synctest"`) }
 
 var globalRand = map[string]bool{
 	"Int": true, "IntN": true, "Int64": true, "Int64N": true, "Uint32": true, "Uint64": true, "Uint64N": true,

@@ -75,6 +75,18 @@ func parse(t *testing.T, fset *token.FileSet, path, text string) *source {
 	}
 }
 
+// selected returns the name that a node such as time.Sleep selects from a package, or "" for any other node.
+func selected(n ast.Node, pkg string) string {
+	sel, ok := n.(*ast.SelectorExpr)
+	if !ok {
+		return ""
+	}
+	if id, ok := sel.X.(*ast.Ident); !ok || id.Name != pkg {
+		return ""
+	}
+	return sel.Sel.Name
+}
+
 // report fails t once for each fault.
 func report(t *testing.T, faults []string) {
 	t.Helper()

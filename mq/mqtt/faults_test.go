@@ -2,7 +2,6 @@ package mqtt_test
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -18,12 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
-)
-
-var (
-	faultSeed  = flag.Uint64("mqtt.seed", 0, "the first seed of TestUnderFaults")
-	faultSeeds = flag.Uint64("mqtt.seeds", 2, "how many seeds TestUnderFaults runs")
 )
 
 // device is a client that keeps its side of the session, as the specification asks, and connects to any gateway. It
@@ -186,11 +181,7 @@ func checkNumbers(s *stage, what string, got []int, n int, repetitions bool) {
 
 // No acknowledged message is lost, none of QoS 2 is doubled, each topic keeps its order, and each will is written once.
 func TestUnderFaults(t *testing.T) {
-	seeds := *faultSeeds
-	if testing.Short() {
-		seeds = 1
-	}
-	for seed := *faultSeed; seed < *faultSeed+seeds; seed++ {
+	for _, seed := range sim.Seeds(t, "0-1", "0") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { withStage(t, 3, func(s *stage) { underFaults(s, seed) }) })
 	}
 }

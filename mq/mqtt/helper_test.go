@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
@@ -102,9 +103,7 @@ func (g *gateway) metric(name string) int {
 // eventually waits for a condition, two minutes at most.
 func (s *stage) eventually(what string, holds func() bool) {
 	s.Helper()
-	for began := time.Now(); !holds(); time.Sleep(50 * time.Millisecond) {
-		require.Less(s, time.Since(began), 2*time.Minute, "waiting until %s", what)
-	}
+	testwait.Until(s, what, holds)
 }
 
 func (s *stage) zookeeper() *zk.Client {

@@ -2,7 +2,6 @@ package periodic
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -12,11 +11,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
-
-var seeds = flag.Uint64("periodic.seeds", 1, "seeds of TestEachTickOnceUnderKills")
 
 func jobs(t *testing.T, client *mq.Client) *mq.Queue {
 	q, err := client.NewQueue(mq.QueueConfig{Name: "reports", Topic: "jobs"})
@@ -57,7 +56,7 @@ func sent(t *testing.T, c *mqtest.Cluster, isolation mq.Isolation) (ticks []time
 }
 
 func TestEachTickOnceUnderKills(t *testing.T) {
-	for seed := range *seeds {
+	for _, seed := range sim.Seeds(t, "0", "0") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { underKills(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
@@ -71,7 +70,7 @@ func underKills(t *testing.T, rng *rand.Rand) {
 	}
 	kills := []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
 	for round := range 12 {
-		<-time.After(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + time.Duration(rng.IntN(80))*time.Millisecond)))
+		testwait.Sleep(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + time.Duration(rng.IntN(80))*time.Millisecond)))
 		if victim := rng.IntN(3); round == 5 { // as if all ran in one process
 			for i := range kills {
 				c.Kill(int32(i + 1))
@@ -83,14 +82,14 @@ func underKills(t *testing.T, rng *rand.Rand) {
 			kills = []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
 		} else if round%4 == 3 {
 			c.Kill(int32(victim + 1))
-			<-time.After(2 * time.Second)
+			testwait.Sleep(2 * time.Second)
 			c.Restart(int32(victim + 1))
 		} else {
 			kills[victim]()
 			kills[victim] = start(t, c, cfg)
 		}
 	}
-	<-time.After(15*time.Second + time.Until(time.Now().Truncate(time.Second).Add(900*time.Millisecond)))
+	testwait.Sleep(15*time.Second + time.Until(time.Now().Truncate(time.Second).Add(900*time.Millisecond)))
 	end := time.Now().Truncate(time.Second)
 	for _, kill := range kills {
 		kill()
@@ -105,13 +104,13 @@ func underKills(t *testing.T, rng *rand.Rand) {
 func TestOneProcessSendsOnTimeAndAnotherTakesOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, cfg := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), Config{Cron: "*/10 * * * * *"}
-		<-time.After(time.Until(time.Now().Truncate(10 * time.Second).Add(11 * time.Second)))
+		testwait.Sleep(time.Until(time.Now().Truncate(10 * time.Second).Add(11 * time.Second)))
 		killFirst := start(t, c, cfg)
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		killSecond := start(t, c, cfg)
-		<-time.After(23 * time.Second)
+		testwait.Sleep(23 * time.Second)
 		killSecond()
-		<-time.After(20 * time.Second)
+		testwait.Sleep(20 * time.Second)
 		killFirst()
 		_, late := sent(t, c, mq.ReadUncommitted)
 		require.Len(t, late, 4, "no trial and no aborted copy is written")
@@ -134,7 +133,7 @@ func TestRestartAfterAnOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
-				<-time.After(2 * time.Minute)
+				testwait.Sleep(2 * time.Minute)
 				hour, s := time.Now().Truncate(time.Hour), store{cluster.Connect(), topicPrefix + "report"}
 				stored, _, err := s.read(t.Context())
 				require.NoError(t, err)
@@ -146,7 +145,7 @@ func TestRestartAfterAnOutage(t *testing.T) {
 				}))
 				for range 2 {
 					kill := start(t, cluster, c.after)
-					<-time.After(3 * time.Second)
+					testwait.Sleep(3 * time.Second)
 					kill()
 				}
 				var got []time.Duration
@@ -182,12 +181,12 @@ func TestChangedScheduleCanMissItsFirstTick(t *testing.T) {
 		tick := time.Now().Add(time.Minute).Truncate(2 * time.Minute).Add(2 * time.Minute)
 		run := func(every time.Duration) {
 			defer start(t, c, Config{Every: every})()
-			<-time.After(3 * time.Second)
+			testwait.Sleep(3 * time.Second)
 		}
-		<-time.After(time.Until(tick) - time.Minute)
+		testwait.Sleep(time.Until(tick) - time.Minute)
 		run(1000 * time.Hour)
 		run(2 * time.Minute)
-		<-time.After(time.Until(tick) + 40*time.Second)
+		testwait.Sleep(time.Until(tick) + 40*time.Second)
 		run(2 * time.Minute)
 		ticks, _ := sent(t, c, mq.ReadCommitted)
 		require.Equal(t, []time.Time{tick.UTC()}, ticks)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -226,7 +227,7 @@ func TestCacheStaleBehindCallback(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrNoNode)
 		require.False(t, k.Stale())
 		require.NoError(t, admin.EnsurePath(w.ctx, "/config"))
-		<-time.After(c.SessionTimeout())
+		testwait.Sleep(c.SessionTimeout())
 		require.True(t, k.Stale())
 		w.Heal()
 		require.NoError(t, c.Sync(w.ctx, "/"))
@@ -253,7 +254,7 @@ func TestCacheOutlivesConnections(t *testing.T) {
 			}
 		})
 		require.NoError(t, admin.EnsurePath(w.ctx, "/t/a"))
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.Equal(t, 12, broken)
 		require.Equal(t, []string{"a"}, k.Children("/t"))
 		k.Close()
@@ -341,7 +342,7 @@ func TestCacheConverges(t *testing.T) {
 // server, and the client has to come back.
 func settle(k *recipes.Cache) {
 	for synctest.Wait(); k.Stale(); synctest.Wait() {
-		<-time.After(time.Millisecond)
+		testwait.Sleep(time.Millisecond)
 	}
 }
 
@@ -396,7 +397,7 @@ func TestCacheLossDuringScan(t *testing.T) {
 		}
 		go func() { _ = k.Start(w.ctx) }()
 		<-back
-		<-time.After(time.Second) // for the rest of the look
+		testwait.Sleep(time.Second) // for the rest of the look
 		n, _ := k.Node("/t")
 		require.True(t, k.Stale() || string(n.Data) == "2", "it has %q", n.Data)
 		close(release)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,14 +15,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
-)
-
-var (
-	chaosSeed  = flag.Uint64("chaos.seed", 1, "first seed of TestChaos")
-	chaosSeeds = flag.Int("chaos.seeds", 2, "how many seeds TestChaos tries")
 )
 
 const (
@@ -45,12 +40,11 @@ const (
 // Seeds choose the faults; goroutines still race, so a seed is no replay.
 func TestChaos(t *testing.T) {
 	sum := make(map[string]int)
-	seeds, duration := *chaosSeeds, chaosTime
+	seeds, duration := sim.Seeds(t, "1-2", "1"), chaosTime
 	if testing.Short() {
-		seeds, duration = 1, chaosTime/3
+		duration = chaosTime / 3
 	}
-	for i := range seeds {
-		seed := *chaosSeed + uint64(i)
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newChaos(t, seed)

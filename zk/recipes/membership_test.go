@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -195,7 +196,7 @@ func TestMembershipJoinGivenUpTwice(t *testing.T) {
 		}
 		require.Len(t, w.children("/g"), 2)
 		w.Heal()
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.NoError(t, other.Err())
 		require.Equal(t, []string{"other"}, w.children("/g"))
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -314,7 +315,7 @@ func TestMutexWatchOutlivesConnections(t *testing.T) {
 		})
 		_, err := admin.Set(w.ctx, g.Path(), []byte("x"), zk.AnyVersion)
 		require.NoError(t, err)
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.NoError(t, g.Err())
 		require.Equal(t, 12, broken)
 		require.NoError(t, admin.Delete(w.ctx, g.Path(), zk.AnyVersion))

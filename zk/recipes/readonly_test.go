@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -76,7 +77,7 @@ func TestReadOnlyGivesBack(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "back", string(data))
 		require.NoError(t, c.Sync(w.ctx, "/"))
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		require.Empty(t, w.children("/s/leases"))
 		require.Empty(t, w.children("/q/items"))
 		require.Equal(t, []string{zk.BaseName(other.Path())}, w.children("/other"), "who gave up waiting has left")
@@ -138,10 +139,10 @@ func TestReadOnlyPersistentEphemeral(t *testing.T) {
 		}
 		w.loseQuorum(c)
 		<-first.Done()
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		require.NoError(t, p.Err(), "the session lives")
 		w.Heal()
-		<-time.After(10 * time.Second)
+		testwait.Sleep(10 * time.Second)
 		require.Equal(t, []string{"p", "zookeeper"}, w.children("/"))
 		require.NoError(t, p.Grant().Confirm(w.ctx))
 		require.NoError(t, p.Stop(w.ctx))
@@ -171,7 +172,7 @@ func TestReadOnlyRejoin(t *testing.T) {
 		again, err := m.Join(w.ctx, "name", nil)
 		require.NoError(t, err)
 		require.Greater(t, again.Token(), first.Token())
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.NoError(t, again.Err())
 	})
 }

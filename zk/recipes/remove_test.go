@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -32,7 +33,7 @@ func TestReleaseSparesSuccessor(t *testing.T) {
 		w.LoseReply(a)
 		require.NoError(t, item.Release(w.ctx))
 		nextMember, nextItem := join.get(t), claim.get(t)
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		synctest.Wait()
 		require.NoError(t, nextMember.Err())
 		require.NoError(t, nextItem.Err())
@@ -55,7 +56,7 @@ func TestReleaseGivenUpSparesSuccessor(t *testing.T) {
 		require.ErrorIs(t, member.Release(ctx), context.DeadlineExceeded)
 		next := join.get(t)
 		w.Heal()
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		synctest.Wait()
 		require.NoError(t, a.Err())
 		require.NoError(t, next.Err())
@@ -119,7 +120,7 @@ func TestLeaveAndComeBack(t *testing.T) {
 				cancel()
 				w.Heal()
 			}
-			<-time.After(time.Minute)
+			testwait.Sleep(time.Minute)
 			synctest.Wait()
 			if c.Err() == nil { // it may have been cut off for too long
 				member.check(w, seed, "/g")
@@ -168,7 +169,7 @@ func TestReleaseWithoutConnectionSparesSuccessor(t *testing.T) {
 		w.Heal()
 		<-leave.done
 		require.ErrorIs(t, leave.err, recipes.ErrLost)
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		synctest.Wait()
 		require.NoError(t, next.Err())
 	})

@@ -3,7 +3,6 @@ package zktest_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -14,13 +13,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
-)
-
-var (
-	chaosSeed  = flag.Uint64("chaos.seed", 1, "first seed of TestChaos")
-	chaosSeeds = flag.Int("chaos.seeds", 2, "how many seeds TestChaos tries")
 )
 
 const (
@@ -36,8 +31,7 @@ const (
 // Seeds choose the faults; goroutines still race, so a seed is no replay.
 func TestChaos(t *testing.T) {
 	var total tallies
-	for i := range *chaosSeeds {
-		seed := *chaosSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-2", "1-2") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { total.add(chaos(t, seed)) })
 		})

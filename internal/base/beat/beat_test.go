@@ -6,19 +6,21 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 func TestTimersFireTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const period = 25 * time.Millisecond
 		begin, early := time.Now(), New(period)
-		<-time.After(7 * time.Millisecond)
+		testwait.Sleep(7 * time.Millisecond)
 		late := New(period)
 		for i := range time.Duration(3) {
 			require.Equal(t, (i+1)*period, (<-early.C).Sub(begin))
 			require.Equal(t, (i+1)*period, (<-late.C).Sub(begin))
 			early.Again()
-			<-time.After(time.Millisecond)
+			testwait.Sleep(time.Millisecond)
 			late.Again()
 		}
 	})
@@ -31,7 +33,7 @@ func TestWithin(t *testing.T) {
 			got := Within(d)
 			require.True(t, d-Rest < got && got <= d, "%v for %v", got, d)
 			require.Zero(t, time.Now().Add(got).UnixNano()%int64(Rest))
-			<-time.After(d)
+			testwait.Sleep(d)
 		}
 	})
 }

@@ -2,6 +2,6 @@
 // both servers. Under -short only the tutorials run, on the gateway.
 //
 //	go test ./amqp
-//	go test ./amqp -run 'TestAMQPScripts$' -diff.seed 100 -diff.sequences 50
+//	go test ./amqp -run 'TestAMQPScripts$' -seeds 100-149
 //	go test ./amqp -run 'TestKombuSuite$'    # needs root, for a network namespace
 package amqp

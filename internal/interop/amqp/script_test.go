@@ -1,7 +1,6 @@
 package amqp_test
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -9,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 var settleTime = flag.Duration("diff.settle", patience, "how long the servers may disagree after a step")
@@ -18,10 +17,9 @@ var settleTime = flag.Duration("diff.settle", patience, "how long the servers ma
 // difference.
 func TestAMQPScripts(t *testing.T) {
 	rabbitMQ := startRabbitMQ(t)
-	for i := range cmp.Or(*harness.DiffSeqs, 10) {
-		seed := *harness.DiffSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-10", "1-10") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Logf("replay: -run 'TestAMQPScripts$' -diff.seed %d -diff.sequences 1", seed)
+			t.Logf("replay: -run 'TestAMQPScripts$' -seeds %d", seed)
 			compare(t, rabbitMQ, startGateway(t), drawScript(seed, 150))
 		})
 	}

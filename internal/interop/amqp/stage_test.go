@@ -13,6 +13,8 @@ import (
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // The channels of a stage. All but inTx have confirms. The first three share a connection.
@@ -259,20 +261,24 @@ func compare(t *testing.T, rabbitMQ, gateway string, steps []step) {
 			continue
 		}
 		require.Equal(t, want, got, history)
-		for agreed, deadline := "none", time.Now().Add(*settleTime); ; {
-			want, commitReference := reference.observe()
-			got, commitOurs := ours.observe()
-			if want == got && want == agreed {
-				commitReference()
-				commitOurs()
-				break
-			}
-			if agreed = want; want != got {
+		agreed := "none"
+		settled := testwait.Holds(*settleTime, func() bool {
+			var commitReference, commitOurs func()
+			want, commitReference = reference.observe()
+			got, commitOurs = ours.observe()
+			switch {
+			case want != got:
 				agreed = "none"
-				if <-time.After(5 * time.Millisecond); time.Now().After(deadline) {
-					require.Equal(t, want, got, history)
-				}
+				return false
+			case want != agreed:
+				agreed = want
+				return false
 			}
-		}
+			commitReference()
+			commitOurs()
+			return true
+		})
+		require.Equal(t, want, got, history)
+		require.True(t, settled, "the servers keep changing. %s", history)
 	}
 }

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 type (
@@ -252,11 +252,13 @@ func recoverAll(f flags) step {
 // awaitCount waits until so many messages are ready in a queue.
 func awaitCount(queue string, n int) step {
 	return step{text: fmt.Sprint("wait until ", queue, " has ", n), do: func(a *actor) (string, error) {
-		for deadline := time.Now().Add(patience); ; <-time.After(5 * time.Millisecond) {
-			if q, err := a.QueueDeclarePassive(queue, false, false, false, false, nil); q.Messages == n || err != nil || time.Now().After(deadline) {
-				return fmt.Sprint(q.Messages, " ready"), err
-			}
-		}
+		var q amqp091.Queue
+		var err error
+		testwait.Holds(patience, func() bool {
+			q, err = a.QueueDeclarePassive(queue, false, false, false, false, nil)
+			return q.Messages == n || err != nil
+		})
+		return fmt.Sprint(q.Messages, " ready"), err
 	}}
 }
 

@@ -2,7 +2,6 @@ package faults
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -13,13 +12,9 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
-)
-
-var (
-	histSeeds = flag.Int("history.seeds", 0, "histories that TestHistory makes; 0: 200, or 40 with -short")
-	histSeed  = flag.Uint64("history.seed", 1, "the first of them")
 )
 
 const (
@@ -40,16 +35,9 @@ type histRun struct {
 // TestHistory checks histories of our servers under faults by their zxids, and
 // asks porcupine for a second opinion.
 func TestHistory(t *testing.T) {
-	n := *histSeeds
-	if n == 0 {
-		n = 200
-		if testing.Short() {
-			n = 40
-		}
-	}
+	seeds := sim.Seeds(t, "1-200", "1-40")
 	faults, sum := map[string]int{}, map[string]int{}
-	for i := range n {
-		seed := *histSeed + uint64(i)
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			r := &histRun{seed: seed, faults: faults}
 			synctest.Test(t, func(t *testing.T) {

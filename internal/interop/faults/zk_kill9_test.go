@@ -21,13 +21,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-var (
-	killTimes = flag.Int("kills", 0, "how many times TestKill9 kills; 0: 300, or 40 with -short")
-	killSeed  = flag.Uint64("kills.seed", 1, "the seed of its first ensemble")
-)
+var killTimes = flag.Int("kills", 0, "how many times TestKill9 kills; 0: 300, or 40 with -short")
 
 // The environment that makes this test binary one server: its zoo.cfg.
 const killChild = "VIVARIUM_INTEROP_ZOO_CFG"
@@ -181,7 +179,7 @@ func TestKill9(t *testing.T) {
 	var mu sync.Mutex
 	sum, size := map[string]int{}, min(killsARound, (kills+1)/2)
 	t.Run("round", func(t *testing.T) {
-		for seed := *killSeed; kills > 0; seed++ {
+		for seed := sim.Seeds(t, "1", "1")[0]; kills > 0; seed++ {
 			n := min(kills, size)
 			kills -= n
 			t.Run(fmt.Sprint(seed), func(t *testing.T) {

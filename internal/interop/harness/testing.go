@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // Logger logs into the test's output, with -v, and not after its end.
@@ -35,10 +35,10 @@ func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 
 var _ io.Writer = writerFunc(nil)
 
-// Eventually waits until ok returns true.
+// Eventually is testwait.Until.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	require.Eventually(t, ok, 30*time.Second, 10*time.Millisecond, what)
+	testwait.Until(t, what, ok)
 }
 
 // Context bounds a flow.
@@ -59,21 +59,16 @@ func Escaped(name string) string {
 	return string(b)
 }
 
-// WaitFor polls a condition.
+// WaitFor is testwait.Until.
 func WaitFor(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	WaitUpTo(t, 30*time.Second, what, ok)
+	testwait.Until(t, what, ok)
 }
 
-// WaitUpTo is WaitFor with another timeout.
+// WaitUpTo is testwait.Within.
 func WaitUpTo(t testing.TB, patience time.Duration, what string, ok func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v for: %s", patience, what)
-		}
-		<-time.After(5 * time.Millisecond)
-	}
+	testwait.Within(t, patience, what, ok)
 }
 
 // LastLines returns the last n lines of a program's output.

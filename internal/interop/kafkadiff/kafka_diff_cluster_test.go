@@ -1,7 +1,6 @@
 package kafkadiff
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestKafkaDiffCluster does as TestKafkaDiff, with three brokers on either side. In the midst of the sequences a broker is killed, or
@@ -26,11 +26,12 @@ func TestKafkaDiffCluster(t *testing.T) {
 	d := newKafkaDiff(t, harness.StartDiffBrokers(t, 3))
 	j := d.judge(t, release, harness.StartKraftKafkas(t, release, 3), nil)
 	const atOnce = 24
-	n := cmp.Or(*harness.DiffSeqs, atOnce*2)
+	seeds := sim.Seeds(t, "1-48", "1-48")
+	n := len(seeds)
 	for first := 0; first < n; first += atOnce {
 		sequences := make([]kafkaSequence, min(atOnce, n-first))
 		for i := range sequences {
-			seed := *harness.DiffSeed + uint64(first+i)
+			seed := seeds[first+i]
 			sequences[i] = kafkaSequence{fmt.Sprintf("seed %d", seed), j, generateKafkaCluster(j.versions, seed, outagePart*3)}
 		}
 		d.outage(t, sequences, 2+int32(first/atOnce%2), first/atOnce%4 < 2)

@@ -1,7 +1,6 @@
 package kafkadiff
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // kafkaReleases are those of Apache Kafka that decide what is right, each for the versions that no newer one serves.
@@ -69,14 +69,10 @@ func (s *kafkaSequence) needsBrokers() bool {
 // TestKafkaDiff sends random sequences of requests, in every version that we serve, to a broker of ours and to Apache Kafka, and
 // compares every field of every answer. kafkaDiffRules has the differences that are allowed. More sequences, and others:
 //
-//	go test -run 'TestKafkaDiff$' -v -timeout 0 -diff.sequences 5000 -diff.seed 1001 .
+//	go test -run 'TestKafkaDiff$' -v -timeout 0 -seeds 1001-6000 .
 func TestKafkaDiff(t *testing.T) {
 	d := startKafkaDiff(t)
-	n := 120
-	if testing.Short() {
-		n = 40
-	}
-	n = cmp.Or(*harness.DiffSeqs, n)
+	seeds := sim.Seeds(t, "1-120", "1-40")
 	d.check(t, func(yield func(kafkaSequence) bool) {
 		for _, j := range d.judges {
 			for version := range int16(20) {
@@ -88,8 +84,7 @@ func TestKafkaDiff(t *testing.T) {
 				}
 			}
 		}
-		for i := range n {
-			seed := *harness.DiffSeed + uint64(i)
+		for _, seed := range seeds {
 			j := d.judges[0]
 			if seed%10 == 0 {
 				j = d.judges[1]

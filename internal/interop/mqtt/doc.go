@@ -2,6 +2,6 @@
 // that needs nothing but MQTT runs on both servers.
 //
 //	go test -short ./mqtt
-//	go test ./mqtt -run 'TestScripts$' -diff.seed 100 -diff.sequences 500
+//	go test ./mqtt -run 'TestScripts$' -seeds 100-599
 //	go test ./mqtt -run 'TestPahoSuite$'    # needs root, for a network namespace
 package mqtt

@@ -1,7 +1,6 @@
 package mqtt_test
 
 import (
-	"cmp"
 	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
@@ -11,16 +10,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestScripts plays seeded scripts on Mosquitto and on the gateway. After each step, every client must have received
 // the same from both, but for the differences below.
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	for i := range cmp.Or(*harness.DiffSeqs, 6) {
-		seed := *harness.DiffSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-6", "1-6") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			reference, gateway := newStage(t, servers[0].start(t, freePort(t))), newStage(t, servers[1].start(t, freePort(t)))
 			script, met := drawScript(seed, 120), map[string]int{}
@@ -34,7 +32,7 @@ func TestScripts(t *testing.T) {
 				}
 				met["repeated messages"] += strings.Count(got.String(), "dup=true")
 				require.Equal(t, want.String(), got.String(), "Mosquitto is expected. Replay: -run 'TestScripts$' "+
-					"-diff.seed %d -diff.sequences 1\n%v", seed, script[:i+1])
+					"-seeds %d\n%v", seed, script[:i+1])
 			}
 			t.Log("met:", met)
 		})

@@ -12,8 +12,8 @@
 // process. Without root, nft or loop devices, the test skips the faults that need them, and runs the others on loopback
 // and in plain directories.
 //
-//	go test -v ./sicknode                                    two minutes of faults; it prints the seed
-//	go test -v ./sicknode -seed 7 -duration 1h -timeout 0    an hour
+//	go test -v ./sicknode                                    two minutes of faults, with seed 1
+//	go test -v ./sicknode -seeds 7 -duration 1h -timeout 0   an hour
 //	go test -v ./sicknode -faults all -timeout 0             every kind once
 //	go test -v ./sicknode -faults 'freeze,drop-*' -victim controller -logs /tmp/logs
 //

@@ -40,7 +40,7 @@ func testGateways(t *testing.T, faults string, deploy fault, start func(*run) ga
 		load := start(r)
 		r.awaitWhole(patience)
 		left := len(slices.Concat(families...))
-		for s := range schedule(*flagSeed, families, *flagVictim) {
+		for s := range schedule(scheduleSeed(r.t), families, *flagVictim) {
 			load.inject(r, s)
 			if left--; left == 0 {
 				break

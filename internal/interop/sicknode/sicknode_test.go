@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,11 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
 var (
-	flagSeed     = flag.Uint64("seed", 0, "chooses the schedule; 0: a random one")
 	flagFaults   = flag.String("faults", "", "`names` or patterns of faults, separated by commas, or all; each runs once unless -duration is set")
 	flagDuration = flag.Duration("duration", 0, "how long new faults begin; 0: 100 s, or as -faults says")
 	flagVictim   = flag.String("victim", "", "one of "+strings.Join(victims, ", ")+"; empty: the seed chooses for each fault")
@@ -30,9 +29,16 @@ var (
 	flagLogs     = flag.String("logs", "", "a `directory` for the nodes' whole logs, which after a failure end with their goroutines")
 )
 
+// scheduleSeed returns the seed that chooses the schedule: the one that -seeds names, or else 1.
+func scheduleSeed(t *testing.T) uint64 {
+	seeds := sim.Seeds(t, "1", "1")
+	require.Len(t, seeds, 1, "-seeds: a schedule has one seed")
+	return seeds[0]
+}
+
 // ownFlags returns the test's flags as arguments.
 func ownFlags() (args []string) {
-	for _, name := range []string{"seed", "faults", "duration", "victim", "hold", "logs"} {
+	for _, name := range []string{"seeds", "faults", "duration", "victim", "hold", "logs"} {
 		args = append(args, fmt.Sprintf("-%s=%s", name, flag.Lookup(name).Value))
 	}
 	return args
@@ -66,7 +72,7 @@ func inSandbox(t *testing.T, families [][]fault, test func(*run, [][]fault)) {
 	begin := func(program, dir string, have privilege) {
 		r := newRun(t, program, dir, have)
 		defer r.report() // before any cleanup, while the nodes are still as sick as they were
-		r.logf("seed %d", *flagSeed)
+		r.logf("seed %d", scheduleSeed(t))
 		test(r, possible(families, have))
 	}
 	if program := os.Getenv(envProgram); program != "" {
@@ -78,9 +84,6 @@ func inSandbox(t *testing.T, families [][]fault, test func(*run, [][]fault)) {
 	}
 	if deadline, ok := t.Deadline(); ok {
 		require.Less(t, *flagDuration, time.Until(deadline), "-duration needs a longer -timeout")
-	}
-	for *flagSeed == 0 {
-		*flagSeed = uint64(rand.Uint32())
 	}
 	have := privileges(t)
 	if len(possible(families, have)) == 0 {
@@ -146,7 +149,7 @@ func runFaults(r *run, families [][]fault) {
 		duration = defaultDuration
 	}
 	start := time.Now()
-	for s := range schedule(*flagSeed, families, *flagVictim) {
+	for s := range schedule(scheduleSeed(r.t), families, *flagVictim) {
 		r.spreadLeaders()
 		load.register.spreadSessions()
 		r.inject(s, load)

@@ -2,5 +2,5 @@
 // their responses has a name. stomp.py runs one story on both.
 //
 //	go test ./stomp -run 'TestStompPy$'
-//	go test ./stomp -run 'TestStompAsRabbitMQ$' -diff.seed 100 -diff.sequences 200
+//	go test ./stomp -run 'TestStompAsRabbitMQ$' -seeds 100-299
 package stomp

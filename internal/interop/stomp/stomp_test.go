@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"testing"
@@ -9,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/stomp"
 )
@@ -59,8 +59,7 @@ func TestStompAsRabbitMQ(t *testing.T) {
 			require.NotContains(t, got, s.rabbit)
 		})
 	}
-	for i := range cmp.Or(*harness.DiffSeqs, 12) {
-		seed := *harness.DiffSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-12", "1-12") {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { require.Equal(t, playSeed(t, rabbit, seed), playSeed(t, ours, seed)) })
 	}
 }

@@ -1,7 +1,6 @@
 package zkdiff
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 const diffSteps = 60
@@ -106,13 +106,9 @@ func (p *diffPair) one(t *testing.T) {
 
 // random sends sequences: n of them, or fewer with -short.
 func (p *diffPair) random(t *testing.T, n, short int) {
-	if testing.Short() {
-		n = short
-	}
-	n = cmp.Or(*harness.DiffSeqs, n)
+	seeds := sim.Seeds(t, fmt.Sprint("1-", n), fmt.Sprint("1-", short))
 	found := map[string]bool{}
-	for i := range n {
-		seed := *harness.DiffSeed + uint64(i)
+	for _, seed := range seeds {
 		steps := p.generate(seed, diffSteps)
 		d := p.run(steps)
 		if d == nil {

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -10,14 +9,11 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 )
-
-var seedsFlag = flag.String("seeds", "", "simulated seeds, first-last or one alone, instead of each test's few")
 
 // largeSample is the multiple of Batch.RequiredSeeds from which a missed mark is no longer put down to chance.
 const largeSample = 30
@@ -172,22 +168,4 @@ func (r *Report) marks() string {
 		fmt.Fprintf(&b, "%s=%d", k, r.Marks[k])
 	}
 	return b.String()
-}
-
-// ParseSeeds parses "first-last" or a single seed, in any base that Go writes.
-func ParseSeeds(s string) (first, last uint64, err error) {
-	a, z, isRange := strings.Cut(s, "-")
-	if first, err = strconv.ParseUint(a, 0, 64); err != nil {
-		return 0, 0, fmt.Errorf("seeds %q: %w", s, err)
-	}
-	if !isRange {
-		return first, first, nil
-	}
-	if last, err = strconv.ParseUint(z, 0, 64); err != nil {
-		return 0, 0, fmt.Errorf("seeds %q: %w", s, err)
-	}
-	if last < first {
-		return 0, 0, fmt.Errorf("seeds %q: the last is below the first", s)
-	}
-	return first, last, nil
 }

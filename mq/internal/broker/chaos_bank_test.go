@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
@@ -92,7 +93,7 @@ func (k *teller) work(ctx, open context.Context) {
 		for left := 30; left > 0 && open.Err() == nil && k.doubt == nil; left-- {
 			n++
 			k.transfer(ctx, p, fmt.Sprint(k.name, "-", n))
-			<-time.After(time.Duration(k.rng.IntN(200)) * time.Millisecond)
+			testwait.Sleep(time.Duration(k.rng.IntN(200)) * time.Millisecond)
 		}
 		_ = p.Close() // may have records of an aborted transaction
 	}

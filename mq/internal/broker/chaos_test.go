@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -12,13 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
-)
-
-var (
-	chaosSeeds = flag.Int("chaos.seeds", 3, "how many seeds TestChaos and TestTopicChaos run")
-	chaosSeed  = flag.Uint64("chaos.seed", 1, "the first of them")
 )
 
 // ledger records the results that a producer got.
@@ -34,16 +29,11 @@ func TestChaos(t *testing.T) { eachChaosSeed(t, chaos) }
 
 // eachChaosSeed runs fn in a bubble of its own for each seed.
 func eachChaosSeed(t *testing.T, fn func(ctx context.Context, t *testing.T, seed uint64)) {
-	count := *chaosSeeds
-	if testing.Short() {
-		count = min(count, 1)
-	}
-	for i := range count {
-		seed := *chaosSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-3", "1") {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			defer func() {
 				if t.Failed() {
-					t.Logf("again: go test ./mq/internal/broker -run '%s' -chaos.seeds 1 -chaos.seed %d", t.Name(), seed)
+					t.Logf("again: go test ./mq/internal/broker -run '%s' -seeds %d", t.Name(), seed)
 				}
 			}()
 			inBubble(t, 30*time.Minute, func(ctx context.Context, t *testing.T) { fn(ctx, t, seed) })

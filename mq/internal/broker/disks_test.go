@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"path"
@@ -18,14 +17,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
-
-var diskSeeds = flag.Uint64("disks.seeds", 4, "seeds of TestDirectoriesInChaos")
 
 var errDeadDisk = errors.New("input/output error")
 
@@ -389,10 +387,7 @@ func TestMoveIsResumed(t *testing.T) {
 // Directories fail, are wiped, left out and brought back, while replicas move between them and power is lost. A
 // partition has a leader with every acknowledged record, or none.
 func TestDirectoriesInChaos(t *testing.T) {
-	for seed := range *diskSeeds {
-		if testing.Short() && seed != 2 {
-			continue
-		}
+	for _, seed := range sim.Seeds(t, "0-3", "2") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withShelf(t, 1+int(seed%2), func(t *testing.T, s *shelf) {
 				rng, dirs := rand.New(rand.NewPCG(seed, 0)), []string{"a", "b", "c"}

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -248,13 +249,7 @@ func (r *rawClient) readAll(id int32, topic string, partition int32) map[int64]s
 // what ok sees on one broker has also reached that broker's replicas, and the others that are connected.
 func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	pause(ctx, 0)
-	for !ok() {
-		pause(ctx, 20*time.Millisecond)
-		require.NoError(t, ctx.Err(), what)
-	}
+	testwait.Until(t, what, ok)
 }
 
 // startTestCluster starts a cluster that ends with the test's bubble.

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -28,7 +29,7 @@ type disk struct {
 func (d *disk) all() (err error) {
 	d.whole.Add(1)
 	upTo := d.written.Load()
-	<-time.After(d.takes)
+	testwait.Sleep(d.takes)
 	if err, d.fail = d.fail, nil; err == nil {
 		d.durable.Store(upTo)
 	}
@@ -44,12 +45,12 @@ func (d *disk) chains(t *testing.T, callers int, covered bool) {
 	for i := range callers {
 		wg.Go(func() {
 			for range chainLength {
-				<-time.After(time.Duration(i) * 20 * time.Microsecond)
+				testwait.Sleep(time.Duration(i) * 20 * time.Microsecond)
 				write, own := d.written.Add(1), false
 				r.changed()
 				assert.NoError(t, r.sync(func() error {
 					d.single.Add(1)
-					<-time.After(5 * time.Millisecond)
+					testwait.Sleep(5 * time.Millisecond)
 					own = true
 					return nil
 				}, func() bool { return covered }))
@@ -88,7 +89,7 @@ func TestGroupIsBounded(t *testing.T) {
 				if n == descriptors.Burst() {
 					full.Add(1)
 				}
-				<-time.After(time.Second)
+				testwait.Sleep(time.Second)
 				running.Add(-1)
 				done.Add(1)
 			})
@@ -110,7 +111,7 @@ func TestGroupExpects(t *testing.T) {
 			begin := time.Now()
 			g.Expect(calls)
 			for range calls {
-				g.Go(func() { <-time.After(time.Second) })
+				g.Go(func() { testwait.Sleep(time.Second) })
 			}
 			g.Wait()
 			require.Equal(t, want, time.Since(begin))

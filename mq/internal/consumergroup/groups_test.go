@@ -1,7 +1,6 @@
 package consumergroup
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -9,28 +8,24 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
-)
-
-var (
-	seeds = flag.Int("groups.seeds", 100, "random histories")
-	first = flag.Uint64("groups.seed", 1, "the first one's seed")
 )
 
 // Members come, go, die and change what they subscribe to, topics too, coordinators are replaced, writes fail and
 // responses are lost. No partition ever has two owners, epochs never go back, every partition has an owner in the end,
 // and whoever reads the log finds the groups as they are.
 func TestHistories(t *testing.T) {
-	for seed := *first; seed < *first+uint64(*seeds); seed++ {
+	for _, seed := range sim.Seeds(t, "1-100", "1-100") {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { history(t, seed) }) {
-			t.Fatalf("go test ./mq/internal/consumergroup -run TestHistories -groups.seeds 1 -groups.seed %d", seed)
+			t.Fatalf("go test ./mq/internal/consumergroup -run TestHistories -seeds %d", seed)
 		}
 	}
 }
 
 func history(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 0))
-	s := newSim(t, rng, testTopics{"a": 1 + rng.IntN(10), "b": rng.IntN(5), "other": 3})
+	s := newWorld(t, rng, testTopics{"a": 1 + rng.IntN(10), "b": rng.IntN(5), "other": 3})
 	s.faults = rng.IntN(3) * 5
 	for n := range 60 {
 		switch rng.IntN(12) {
@@ -98,7 +93,7 @@ func history(t *testing.T, seed uint64) {
 }
 
 // any returns one of the clients that are alive, or nil.
-func (s *sim) any() *simClient {
+func (s *world) any() *simClient {
 	alive := slices.DeleteFunc(slices.Clone(s.clients), func(c *simClient) bool { return c.dead })
 	if len(alive) == 0 {
 		return nil
@@ -137,7 +132,7 @@ func compacted(log []fsm.Record) []fsm.Record {
 // A thousand members are settled again after another one has joined once each of them has sent the next heartbeat that
 // it was to send anyway, and one more if it had to give something back.
 func TestThousandMembersSettleWithinAnInterval(t *testing.T) {
-	s := newSim(t, rand.New(rand.NewPCG(1, 1)), testTopics{"a": 3000})
+	s := newWorld(t, rand.New(rand.NewPCG(1, 1)), testTopics{"a": 3000})
 	for i := range 1000 {
 		s.client(fmt.Sprintf("m%03d", i), "g", "a")
 	}

@@ -15,7 +15,7 @@ import (
 var groupConfig = group.Config{}
 
 // ask sends a request, and returns its reply once all is written.
-func ask[R any](s *sim, request func(token fsm.Token)) (reply R) {
+func ask[R any](s *world, request func(token fsm.Token)) (reply R) {
 	s.token++
 	answered := false
 	s.replies[s.token] = func(v any) { reply, answered = v.(R), true }
@@ -28,7 +28,7 @@ func ask[R any](s *sim, request func(token fsm.Token)) (reply R) {
 	return reply
 }
 
-func (s *sim) beat(hb Heartbeat) HeartbeatReply {
+func (s *world) beat(hb Heartbeat) HeartbeatReply {
 	return ask[HeartbeatReply](s, func(token fsm.Token) {
 		hb.Token = token
 		s.m.ConsumerHeartbeat(s.now, "g", hb)
@@ -43,12 +43,12 @@ func going(id string, epoch int32, owned ...Partition) Heartbeat {
 	return Heartbeat{MemberID: id, Epoch: epoch, RebalanceTimeout: -1, Owned: owned}
 }
 
-func quietSim(t *testing.T, topics testTopics) *sim {
-	return newSim(t, rand.New(rand.NewPCG(1, 1)), topics)
+func quietWorld(t *testing.T, topics testTopics) *world {
+	return newWorld(t, rand.New(rand.NewPCG(1, 1)), topics)
 }
 
 func TestPartitionMovesOnceItIsGivenBack(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	a0, a1 := Partition{topicID("a"), 0}, Partition{topicID("a"), 1}
 	r := s.beat(joining("m1", "a"))
 	require.Equal(t, HeartbeatReply{MemberID: "m1", Epoch: 1, Interval: 1000, SessionTimeout: 45_000, Assignment: []Partition{a0, a1}}, r)
@@ -69,7 +69,7 @@ func TestPartitionMovesOnceItIsGivenBack(t *testing.T) {
 }
 
 func TestSlowMemberLosesItsPlace(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	s.beat(joining("m1", "a"))
 	s.now += 10
 	s.beat(joining("m2", "a"))
@@ -84,7 +84,7 @@ func TestSlowMemberLosesItsPlace(t *testing.T) {
 }
 
 func TestStaticMembers(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	static := func(hb Heartbeat) Heartbeat {
 		hb.InstanceID = "i"
 		return hb
@@ -104,7 +104,7 @@ func TestStaticMembers(t *testing.T) {
 }
 
 func TestRefusedHeartbeats(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	bad, worse, assignor := "a(", "", "sticky"
 	for _, c := range []struct {
 		code kerr.Code
@@ -130,7 +130,7 @@ func TestRefusedHeartbeats(t *testing.T) {
 }
 
 func TestOneNameIsOneGroup(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	classic := func() group.JoinReply {
 		return ask[group.JoinReply](s, func(token fsm.Token) {
 			s.m.Join(s.now, "g", group.Join{Token: token, NewMemberID: "c1", SessionTimeout: 10_000, RebalanceTimeout: 1000, ProtocolType: "consumer", Protocols: []group.Protocol{{Name: "range"}}})
@@ -160,7 +160,7 @@ func TestOneNameIsOneGroup(t *testing.T) {
 }
 
 func TestCommits(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	commit := func(member string, epoch int32, partition int32) kerr.Code {
 		return ask[kerr.Code](s, func(token fsm.Token) {
 			s.m.Commit(s.now, token, group.Commit{Group: "g", Member: member, Generation: epoch, Epochs: true, Offsets: []group.OffsetCommit{
@@ -205,7 +205,7 @@ func TestSessionTimeoutsAreBounded(t *testing.T) {
 	cfg := testConfig
 	cfg.SessionTimeoutMin, cfg.SessionTimeoutMax = 500, 60_000
 	for asked, want := range map[int64]int64{0: 45_000, 499: 0, 500: 500, 60_001: 60_000, 100_001: 0} {
-		s := quietSim(t, testTopics{"a": 1})
+		s := quietWorld(t, testTopics{"a": 1})
 		s.m = NewGroups(cfg, group.Config{SessionTimeoutMin: 1000, SessionTimeoutMax: 100_000})
 		s.m.SetTopics(new(s.topics))
 		hb := joining("m", "a")
@@ -219,7 +219,7 @@ func TestSessionTimeoutsAreBounded(t *testing.T) {
 // The time at which a group became empty is read from its record. The first coordinator to find none, in a record of an
 // earlier release, stores its own.
 func TestEmptySinceIsStored(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	sinceAfterRestart := func() int64 {
 		s.now += 1000
 		s.load()

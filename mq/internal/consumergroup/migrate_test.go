@@ -23,7 +23,7 @@ func assignment(userData string, partitions ...int32) []byte {
 }
 
 // classicGroup makes g a stable classic group of the member c.
-func (s *sim) classicGroup(protocolType string, p group.Protocol, assigned []byte) {
+func (s *world) classicGroup(protocolType string, p group.Protocol, assigned []byte) {
 	require.Zero(s.t, ask[group.JoinReply](s, func(token fsm.Token) {
 		s.m.Join(s.now, "g", group.Join{Token: token, NewMemberID: "c", SessionTimeout: 10_000, RebalanceTimeout: 1000, ProtocolType: protocolType, Protocols: []group.Protocol{p}})
 	}).Code)
@@ -41,7 +41,7 @@ func TestGroupsThatStayClassic(t *testing.T) {
 		{"consumer", "no usable subscription", []byte("?"), nil},
 		{"consumer", "more than partitions", subscription, assignment("tasks", 0)},
 	} {
-		s := quietSim(t, testTopics{"a": 2})
+		s := quietWorld(t, testTopics{"a": 2})
 		s.classicGroup(c.protocolType, group.Protocol{Name: "custom", Metadata: c.metadata}, c.assigned)
 		r := s.beat(joining("m", "a"))
 		require.Equal(t, kerr.GroupIDNotFound, r.Code)
@@ -55,7 +55,7 @@ func FuzzUpgrade(f *testing.F) {
 	f.Add(subscription, assignment("", 0, 1))
 	f.Add(subscription, assignment("x", 1, 1, -1, 7))
 	f.Fuzz(func(t *testing.T, metadata, assigned []byte) {
-		s := quietSim(t, testTopics{"a": 2})
+		s := quietWorld(t, testTopics{"a": 2})
 		s.classicGroup("consumer", group.Protocol{Name: "range", Metadata: metadata}, assigned)
 		s.beat(joining("m", "a"))
 		require.Equal(t, dump(s.m), dump(s.reload(s.log)))
@@ -63,7 +63,7 @@ func FuzzUpgrade(f *testing.F) {
 }
 
 func TestClassicMemberMustJoinAgain(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	s.classicGroup("consumer", group.Protocol{Name: "range", Metadata: subscription}, assignment("", 0, 1))
 	r := s.beat(joining("m", "a"))
 	require.Empty(t, r.Assignment)
@@ -93,7 +93,7 @@ func TestTagsOfMembers(t *testing.T) {
 // A member that has not chosen the protocol waits for others as a classic one does, and tools that know only classic
 // groups see it.
 func TestClassicRange(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	s.m.cfg.classic.InitialRebalanceDelay = 3000
 	hb := joining("m", "a")
 	hb.Assignor = new(wire.ClassicRange)
@@ -123,7 +123,7 @@ func TestTopicsThatGrowTogetherAreNoticed(t *testing.T) {
 }
 
 func TestTornTargetIsComputedAgain(t *testing.T) {
-	s := quietSim(t, testTopics{"a": 2})
+	s := quietWorld(t, testTopics{"a": 2})
 	r := s.beat(joining("m", "a"))
 	s.topics = testTopics{"a": 3}
 	s.m.SetTopics(new(s.topics))

@@ -33,8 +33,8 @@ func (t testTopics) TopicNames() []string { return slices.Sorted(maps.Keys(t)) }
 
 var testConfig = Config{SessionTimeout: 45_000, HeartbeatInterval: 5000}
 
-// sim has a machine, its log, and clients. It is stepped by time.
-type sim struct {
+// world has a machine, its log, and clients. It is stepped by time.
+type world struct {
 	t      *testing.T
 	rng    *rand.Rand
 	now    int64
@@ -53,14 +53,14 @@ type sim struct {
 	beats int
 }
 
-func newSim(t *testing.T, rng *rand.Rand, topics testTopics) *sim {
-	s := &sim{t: t, rng: rng, now: 1_000_000, topics: topics, replies: map[fsm.Token]func(any){}, epochs: map[string]int32{}}
+func newWorld(t *testing.T, rng *rand.Rand, topics testTopics) *world {
+	s := &world{t: t, rng: rng, now: 1_000_000, topics: topics, replies: map[fsm.Token]func(any){}, epochs: map[string]int32{}}
 	s.load()
 	return s
 }
 
 // load begins with what the log holds.
-func (s *sim) load() {
+func (s *world) load() {
 	s.m = s.reload(s.log)
 	s.queue = nil
 	for _, token := range slices.Sorted(maps.Keys(s.replies)) {
@@ -70,7 +70,7 @@ func (s *sim) load() {
 }
 
 // reload returns a machine that has read a log.
-func (s *sim) reload(log []fsm.Record) *Groups {
+func (s *world) reload(log []fsm.Record) *Groups {
 	m := NewGroups(testConfig, group.Config{})
 	for i, r := range log {
 		require.NoError(s.t, m.Load(int64(i), r.Key, r.Value))
@@ -81,7 +81,7 @@ func (s *sim) reload(log []fsm.Record) *Groups {
 }
 
 // act does what the machine wants.
-func (s *sim) act() {
+func (s *world) act() {
 	for rd, ok := s.m.Ready(); ok; rd, ok = s.m.Ready() {
 		s.queue = append(s.queue, rd.Writes...)
 		for _, r := range rd.Replies {
@@ -94,7 +94,7 @@ func (s *sim) act() {
 }
 
 // write has some writes of the queue reach the log.
-func (s *sim) write(n int) {
+func (s *world) write(n int) {
 	for ; n > 0 && len(s.queue) > 0; n-- {
 		w := s.queue[0]
 		s.queue = s.queue[1:]
@@ -111,7 +111,7 @@ func (s *sim) write(n int) {
 }
 
 // step moves time by some milliseconds.
-func (s *sim) step(ms int64) {
+func (s *world) step(ms int64) {
 	s.now += ms
 	s.m.Tick(s.now)
 	s.act()
@@ -125,7 +125,7 @@ func (s *sim) step(ms int64) {
 }
 
 // check checks what always holds.
-func (s *sim) check() {
+func (s *world) check() {
 	type owned struct {
 		group string
 		Partition
@@ -149,7 +149,7 @@ func (s *sim) check() {
 }
 
 // settled says whether all groups are stable, and each partition is with a member that subscribes to it.
-func (s *sim) settled() bool {
+func (s *world) settled() bool {
 	owned := map[string]map[Partition]bool{}
 	for _, c := range s.clients {
 		if owned[c.group] == nil {
@@ -180,7 +180,7 @@ func (s *sim) settled() bool {
 
 // simClient is a member as clients are: it takes its time to give partitions back, and says so at once.
 type simClient struct {
-	s                   *sim
+	s                   *world
 	id, instance, group string
 	topics              []string
 	regex               string
@@ -195,7 +195,7 @@ type simClient struct {
 	last           HeartbeatReply
 }
 
-func (s *sim) client(id, group string, topics ...string) *simClient {
+func (s *world) client(id, group string, topics ...string) *simClient {
 	c := &simClient{s: s, id: id, group: group, topics: topics, next: s.now, whole: true}
 	s.clients = append(s.clients, c)
 	return c

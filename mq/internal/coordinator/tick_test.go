@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 )
 
@@ -23,7 +24,7 @@ func TestTicksGoByNeed(t *testing.T) {
 		inASecond := func() time.Duration {
 			synctest.Wait()
 			ticks.Store(0)
-			<-time.After(time.Second)
+			testwait.Sleep(time.Second)
 			synctest.Wait()
 			return time.Duration(ticks.Load())
 		}

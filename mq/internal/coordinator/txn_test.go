@@ -5,10 +5,10 @@ import (
 	"log/slog"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
@@ -163,7 +163,7 @@ func TestReportsWaitForTheMachine(t *testing.T) {
 		}
 		for s.Available() != kerr.None {
 			synctest.Wait()
-			<-time.After(coordinator.TickPeriod)
+			testwait.Sleep(coordinator.TickPeriod)
 		}
 		s.Report(func(j *journal, _ int64) { j.note("report 2") })
 		require.Equal(t, []string{"0 ends 0, commit false", "report 0", "report 1", "report 2"}, told(s))

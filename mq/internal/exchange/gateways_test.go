@@ -1,7 +1,6 @@
 package exchange_test
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
@@ -359,12 +359,10 @@ func TestHalfDoneAndUnreadableZnodes(t *testing.T) {
 	})
 }
 
-var seeds = flag.Int("exchange.seeds", 1, "how many seeds TestUnderFaults runs")
-
 // TestUnderFaults has messages rejected, wait in a queue with a time to live, and be acknowledged in a third, while
 // gateways and brokers are killed.
 func TestUnderFaults(t *testing.T) {
-	for seed := range uint64(*seeds) {
+	for _, seed := range sim.Seeds(t, "0", "0") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withStage(t, 3, func(s *stage) { runUnderFaults(s, rand.New(rand.NewPCG(seed, 1))) })
 		})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/field"
@@ -64,9 +65,7 @@ func (s *stage) pass(d time.Duration) {
 // eventually waits for a condition, two minutes at most.
 func (s *stage) eventually(what string, holds func() bool) {
 	s.Helper()
-	for began := time.Now(); !holds(); time.Sleep(min(time.Millisecond+time.Since(began)/4, 250*time.Millisecond)) {
-		require.Less(s, time.Since(began), 2*time.Minute, "waiting until %s", what)
-	}
+	testwait.Within(s, 2*time.Minute, what, holds)
 }
 
 // awaitZnodes waits until the directories under the root have n znodes together.

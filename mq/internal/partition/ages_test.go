@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -22,7 +23,7 @@ const year = 365 * 24 * hour
 func millis() int64 { return time.Now().UnixMilli() }
 
 // pass lets virtual time pass.
-func pass(ms int64) { <-time.After(time.Duration(ms) * time.Millisecond) }
+func pass(ms int64) { testwait.Sleep(time.Duration(ms) * time.Millisecond) }
 
 // expireIn expires producers that are idle for over an hour, as it will be in so many milliseconds.
 func (b *bench) expireIn(ms int64) { require.NoError(b.tb, b.ExpireProducers(millis()+ms, hour)) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -231,11 +232,11 @@ type compactedHistory struct {
 // else has taken its place, tombstones stay as long as they must, and epochs and producers are those of the log as it
 // was, for a replica that copies it too.
 //
-// One history again: go test ./mq/internal/partition -run TestCompactionHistories -seed N -histories 1
+// One history again: go test ./mq/internal/partition -run TestCompactionHistories -seeds N
 func TestCompactionHistories(t *testing.T) {
 	marks := map[string]int{}
-	for i := range *seeds {
-		seed := *firstOne + uint64(i)
+	seeds := sim.Seeds(t, "1-40", "1-40")
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := &compactedHistory{
 				t: t, rng: rand.New(rand.NewPCG(seed, 2)), mem: vfs.NewMem(), marks: marks, starts: map[int32]int64{}, passed: map[int64]int64{},
@@ -248,7 +249,7 @@ func TestCompactionHistories(t *testing.T) {
 			}
 		})
 	}
-	if *seeds >= 20 && !t.Failed() {
+	if len(seeds) >= 20 && !t.Failed() {
 		for _, m := range []string{"removed", "erased", "empty batch", "crash", "truncated", "started over", "caught up", "duplicate"} {
 			require.Positive(t, marks[m], "no history saw: %s", m)
 		}

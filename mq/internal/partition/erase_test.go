@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -341,9 +342,9 @@ func TestEraseWaits(t *testing.T) {
 		}
 		b.eraseAll()
 		waits(10)
-		<-time.After(19 * time.Second)
+		testwait.Sleep(19 * time.Second)
 		waits(20) // which does not put off the first ones
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		b.eraseAll()
 		waits(30)
 		b.cfg.Settings.DeleteDelay = math.MaxInt64
@@ -372,7 +373,7 @@ func TestEraseOfABusyLogCopiesLittle(t *testing.T) {
 					require.NoError(t, b.DeleteRecordsBefore(max(0, i-kept)))
 					_, err := b.Erase(meter)
 					require.NoError(t, err)
-					<-time.After(time.Second)
+					testwait.Sleep(time.Second)
 				}
 				require.LessOrEqual(t, meter.reserved, c.copiedMax)
 				require.Less(t, b.Size(), int64((kept+13)*batchBytes))

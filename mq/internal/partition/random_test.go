@@ -3,7 +3,6 @@ package partition
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -12,13 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
-)
-
-var (
-	seeds    = flag.Int("histories", 40, "how many random histories TestRandomHistories plays")
-	firstOne = flag.Uint64("seed", 1, "the first of them")
 )
 
 // history plays random operations on a partition and keeps beside it what the
@@ -49,11 +44,11 @@ type sentBatch struct {
 // appended and not cut, its state is what a replay of the log gives (K22), and
 // after a crash everything that had been reported as synced is there.
 //
-// One history again: go test ./mq/internal/partition -run TestRandomHistories -seed N -histories 1
+// One history again: go test ./mq/internal/partition -run TestRandomHistories -seeds N
 func TestRandomHistories(t *testing.T) {
 	marks := map[string]int{}
-	for i := range *seeds {
-		seed := *firstOne + uint64(i)
+	seeds := sim.Seeds(t, "1-40", "1-40")
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := &history{
 				t: t, rng: rand.New(rand.NewPCG(seed, 1)), mem: vfs.NewMem(), marks: marks,
@@ -70,7 +65,7 @@ func TestRandomHistories(t *testing.T) {
 			}
 		})
 	}
-	if *seeds >= 20 && !t.Failed() {
+	if len(seeds) >= 20 && !t.Failed() {
 		for _, m := range []string{"crash", "lost tail", "kept unsynced", "truncate", "duplicate", "clean reopen", "delete records", "checkpoint used", "aborted", "unstable"} {
 			require.Positive(t, marks[m], "no history saw: %s", m)
 		}

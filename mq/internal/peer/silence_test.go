@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -42,7 +43,7 @@ func TestPatienceLastsWhileBytesArrive(t *testing.T) {
 			require.NoError(t, c.Net.SetReadDeadline(time.Now().Add(c.Patience)))
 			go func() {
 				for part := range slices.Chunk(frame[:sent], 8) {
-					<-time.After(2 * time.Second)
+					testwait.Sleep(2 * time.Second)
 					_, _ = far.Write(part)
 				}
 			}()

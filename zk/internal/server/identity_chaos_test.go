@@ -3,7 +3,6 @@ package server_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,14 +15,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
-)
-
-var (
-	beginSeeds = flag.Int("begin-seeds", 8, "how many seeds TestBeginningsInChaos runs")
-	beginSeed  = flag.Uint64("begin-seed", 1, "the first of them")
 )
 
 // Three or five servers that know where they are begin an ensemble, some of them with the data
@@ -32,13 +27,12 @@ var (
 // new. No acknowledged write is lost, nobody is served from an empty tree, and in the end all
 // serve the same.
 func TestBeginningsInChaos(t *testing.T) {
-	for i := range *beginSeeds {
-		seed := *beginSeed + uint64(i)
+	for _, seed := range sim.Seeds(t, "1-8", "1-8") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			synctest.Test(t, func(t *testing.T) { newBeginning(t, seed).run() })
 			if t.Failed() {
-				t.Logf("again: go test ./zk/internal/server -run TestBeginningsInChaos -begin-seeds 1 -begin-seed %d", seed)
+				t.Logf("again: go test ./zk/internal/server -run TestBeginningsInChaos -seeds %d", seed)
 			}
 		})
 	}

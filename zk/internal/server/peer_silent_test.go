@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -49,7 +50,7 @@ func TestLinkToAPeerWithoutHeartbeats(t *testing.T) {
 			for range 5 * seconds {
 				l.send(true, nil, func(dst []byte) []byte { return append(dst, 0) })
 				l.flush(true)
-				<-time.After(200 * time.Millisecond)
+				testwait.Sleep(200 * time.Millisecond)
 			}
 		}
 		sendFor(30)

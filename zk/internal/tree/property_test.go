@@ -3,7 +3,6 @@ package tree
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,10 +12,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
-
-var seeds = flag.Int("seeds", 60, "seeds of the tree's property test")
 
 // encode returns all bytes of a snapshot.
 func encode(s *Snapshot, chunkBytes int) []byte {
@@ -106,7 +104,7 @@ type pinned struct {
 // snapshots taken at any time, published or not, and encoded later. Recovery is Z17 and Z18: a snapshot and the
 // transactions above it make the live tree.
 func TestModel(t *testing.T) {
-	for seed := range uint64(*seeds) {
+	for _, seed := range sim.Seeds(t, "0-59", "0-59") {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runModel(t, seed) })
 	}
 }

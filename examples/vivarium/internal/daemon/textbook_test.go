@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -103,23 +104,12 @@ func (h *machine) topics(t *testing.T, flags string) string {
 func (h *machine) describes(t *testing.T, partitions int, isr string) {
 	t.Helper()
 	want := fmt.Sprintf(`^Topic: test\t.*PartitionCount: %[1]d\tReplicationFactor: 2\t.*\n(\tTopic: test\tPartition: \d\tLeader: \d\tReplicas: \d,\d\tIsr: %[2]s(\t.*)?\n){%[1]d}$`, partitions, isr)
-	until(t, func() (bool, any) {
-		text := h.topics(t, "--describe --topic test")
-		return regexp.MustCompile(want).MatchString(text), text
+	var text string
+	described := testwait.Holds(time.Minute, func() bool {
+		text = h.topics(t, "--describe --topic test")
+		return regexp.MustCompile(want).MatchString(text)
 	})
-}
-
-// until polls for up to a minute, and then fails with the last value seen.
-func until(t *testing.T, look func() (ok bool, seen any)) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for tick := time.Tick(20 * time.Millisecond); ; <-tick {
-		ok, seen := look()
-		if ok {
-			return
-		}
-		require.True(t, time.Now().Before(deadline), seen)
-	}
+	require.True(t, described, text)
 }
 
 func (h *machine) connect(t *testing.T) *mq.Client {
@@ -132,9 +122,9 @@ func (h *machine) connect(t *testing.T) *mq.Client {
 // stored waits until the topic has so many records.
 func (h *machine) stored(t *testing.T, records int) {
 	c := h.connect(t)
-	until(t, func() (bool, any) {
+	testwait.Within(t, time.Minute, "the records are stored", func() bool {
 		ends, err := c.ListOffsets(t.Context(), "test", mq.OffsetLatest)
-		return err == nil && ends[0].Offset+ends[1].Offset+ends[2].Offset == int64(records), ends
+		return err == nil && ends[0].Offset+ends[1].Offset+ends[2].Offset == int64(records)
 	})
 }
 
@@ -172,9 +162,8 @@ func lesson(t *testing.T, hosts [3]*machine, midway func()) {
 	hosts[0].describes(t, 6, `\d(,\d)?`)
 	hosts[1].stored(t, len(lines))
 	require.Contains(t, hosts[0].topics(t, "--delete --topic test"), "Topic test is marked for deletion.")
-	until(t, func() (bool, any) {
-		left := hosts[1].topics(t, "--list")
-		return left == "__consumer_offsets\n", left
+	testwait.Within(t, time.Minute, "the topic is gone", func() bool {
+		return hosts[1].topics(t, "--list") == "__consumer_offsets\n"
 	})
 }
 
@@ -197,9 +186,9 @@ func TestTextbookWithAHostKilled(t *testing.T) {
 		require.Equal(t, -1, hosts[2].server.end(t, syscall.SIGKILL))
 	})
 	boot(t, hosts[2])
-	until(t, func() (bool, any) {
+	testwait.Within(t, time.Minute, "the logs of the deleted topic are gone", func() bool {
 		logs, err := filepath.Glob(hosts[2].dir + "/kafka/topics/*/*/*.seg")
-		return err == nil && len(logs) == 0, logs // of the topic that was deleted meanwhile
+		return err == nil && len(logs) == 0
 	})
 
 	// After SIGTERM no partition waits for a session to expire.

@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -63,7 +65,7 @@ func TestDelayedMessagesKeepTheirTime(t *testing.T) {
 		p.copy()
 		require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte("k"), Value: []byte("later"), Subject: "s", Delay: 2 * time.Minute}))
 		p.post(q, time.Second, "soon")
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		p.fails(Verify, "left behind (delayed, count 1): delayed messages for topic t: they were not copied")
 		p.Accept = []Kind{Delayed}
 		sum, err := Verify(t.Context(), p.Config)
@@ -77,7 +79,7 @@ func TestDelayedMessagesKeepTheirTime(t *testing.T) {
 		original, copied := p.waiting(p.Source)[0], p.waiting(p.Target)[0]
 		require.WithinRange(t, copied.Due, original.Due, original.Due.Add(100*time.Millisecond))
 		require.Equal(t, []string{"soon"}, p.values(p.Target, ""))
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		p.verified()
 		delivered := p.records(p.Target, "")
 		later := delivered[slices.IndexFunc(delivered, func(r *mq.Record) bool { return r.Key != nil })]
@@ -99,7 +101,7 @@ func TestDeliveryInAnotherOrder(t *testing.T) {
 		p.copy()
 		p.post(q, 0, "m", "b") // equal to the delayed message, and early
 		require.Len(t, p.receive(q, nil), 3)
-		<-time.After(20 * time.Second)
+		testwait.Sleep(20 * time.Second)
 		p.post(q, 0, "c")
 		for offset := range int64(6) {
 			p.commit(p.Source, fmt.Sprint(offset), offset)
@@ -124,7 +126,7 @@ func TestDeliveryInAnotherOrderWithFilter(t *testing.T) {
 		p.copy()
 		require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("b"), Subject: "wanted"}))
 		require.Len(t, p.receive(q, nil), 1)
-		<-time.After(20 * time.Second)
+		testwait.Sleep(20 * time.Second)
 		require.Len(t, p.copy().Left, 1)
 		p.fails(Verify, `(queues, count 1): what queue "mail" knows of messages that it reads again`)
 		require.Equal(t, []string{"b/1"}, p.receive(p.queue(p.Target, cfg), nil))
@@ -141,7 +143,7 @@ func TestMovedMessageIsHandedOverOnce(t *testing.T) {
 		p.post(q, 2*time.Hour, "twin")
 		for _, n := range []int{10_100, 1} {
 			p.post(q, time.Millisecond, make([]string, n)...)
-			<-time.After(2 * time.Second)
+			testwait.Sleep(2 * time.Second)
 		}
 		require.True(t, p.waiting(p.Source)[0].Moved)
 		require.Equal(t, 1, p.copy().Delayed)
@@ -158,7 +160,7 @@ func TestDelayedMessagesAfterStartingOver(t *testing.T) {
 		require.Equal(t, 2, p.copy().Delayed)
 		for _, state := range []vfs.FS{p.FS, vfs.NewMem()} {
 			require.NoError(t, p.Target.DeleteTopics(t.Context(), "t"))
-			<-time.After(11 * time.Second)
+			testwait.Sleep(11 * time.Second)
 			if p.FS == state {
 				p.fails(Verify, "delayed messages that the target lacks: 1")
 			}
@@ -166,7 +168,7 @@ func TestDelayedMessagesAfterStartingOver(t *testing.T) {
 			require.Equal(t, Summary{Topics: 1, Partitions: 1, Records: 1}, p.copy())
 			require.Equal(t, 1, p.verified().Delayed)
 		}
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.Zero(t, p.copy().Records)
 		require.Equal(t, []string{"dropped", "kept"}, p.values(p.Target, ""))
 	})
@@ -175,7 +177,7 @@ func TestDelayedMessagesAfterStartingOver(t *testing.T) {
 // The copier follows, and loses power at every kind of step, while delayed messages fall due in both clusters. Some
 // are equal to one another and to plain records.
 func TestDelayedMessagesThroughCrashes(t *testing.T) {
-	for seed := range uint64(*seeds) {
+	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
 		withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 			p.create(p.Source, 2, nil)
 			q, rng := p.queue(p.Source, mq.QueueConfig{}), rand.New(rand.NewPCG(seed, 1))
@@ -183,7 +185,7 @@ func TestDelayedMessagesThroughCrashes(t *testing.T) {
 			var writer sync.WaitGroup
 			var stop atomic.Bool
 			writer.Go(func() {
-				for rng := rand.New(rand.NewPCG(seed, 2)); !stop.Load(); <-time.After(time.Duration(rng.IntN(3)) * 250 * time.Millisecond) {
+				for rng := rand.New(rand.NewPCG(seed, 2)); !stop.Load(); testwait.Sleep(time.Duration(rng.IntN(3)) * 250 * time.Millisecond) {
 					value := []string{"same", fmt.Sprint(len(sent))}[rng.IntN(2)]
 					p.post(q, time.Duration(rng.IntN(2)*rng.IntN(100))*250*time.Millisecond, value)
 					sent = append(sent, value)
@@ -205,14 +207,14 @@ func TestDelayedMessagesThroughCrashes(t *testing.T) {
 					require.ErrorContains(t, err, "no power", "seed %d", seed)
 				}
 				p.FS = disk.CrashClone(rng)
-				<-time.After(time.Duration(rng.IntN(4)) * time.Second)
+				testwait.Sleep(time.Duration(rng.IntN(4)) * time.Second)
 			}
 			stop.Store(true)
 			writer.Wait()
 			t.Log("seed", seed)
 			require.Empty(t, p.copy().Left)
 			p.verified()
-			<-time.After(30 * time.Second)
+			testwait.Sleep(30 * time.Second)
 			require.Equal(t, slices.Sorted(slices.Values(sent)), slices.Sorted(slices.Values(p.values(p.Target, ""))))
 			require.Greater(t, handed, 10)
 			p.verified()
@@ -232,7 +234,7 @@ func TestDeliveryAmidWrites(t *testing.T) {
 		writer.Go(func() {
 			for range 100 {
 				p.post(q, 0, "x")
-				<-time.After(250 * time.Millisecond)
+				testwait.Sleep(250 * time.Millisecond)
 			}
 		})
 		sum, err := Copy(ctx, p.Config)
@@ -251,7 +253,7 @@ func TestOtherRecordsBesideDeliveries(t *testing.T) {
 		p.post(q, 20*time.Second, "removed")
 		p.post(q, time.Hour, "later")
 		p.copy()
-		<-time.After(21 * time.Second)
+		testwait.Sleep(21 * time.Second)
 		_, err := p.Target.DeleteRecords(t.Context(), "t", map[int32]int64{0: 1})
 		require.NoError(t, err)
 		require.Zero(t, p.copy().Records)
@@ -271,7 +273,7 @@ func TestRefusedDelayedMessageIsCounted(t *testing.T) {
 		require.Equal(t, []Left{{Delayed, "delayed messages for topic t", "the target refuses them: INVALID_RECORD", 1}}, sum.Left)
 		require.Equal(t, 2, sum.Delayed)
 		p.fails(Verify, "(delayed, count 1)")
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.EqualValues(t, 1, p.copy().Records)
 		p.verified()
 	})
@@ -306,7 +308,7 @@ func TestDeliveryIsNotTakenForACopy(t *testing.T) {
 		p.send(p.Source, record)
 		_, err := with(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
 		require.NoError(t, err)
-		<-time.After(21 * time.Second)
+		testwait.Sleep(21 * time.Second)
 		require.Equal(t, record.Timestamp, p.records(p.Target, "")[0].Timestamp)
 		require.EqualValues(t, 1, p.copy().Records)
 		require.Equal(t, []string{"same", "same"}, p.values(p.Target, ""))
@@ -326,7 +328,7 @@ func TestDeliveryInAnotherOrderOfACompactedTopic(t *testing.T) {
 		send("alone", "last", 20*time.Second)
 		p.copy()
 		send("overtaken", "first", 0)
-		<-time.After(21 * time.Second)
+		testwait.Sleep(21 * time.Second)
 		p.copy()
 		p.fails(Verify, "(records, count 1): the newest values of keys in topic t")
 		send("overtaken", "last", 0)

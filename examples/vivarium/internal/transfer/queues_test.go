@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -78,7 +79,7 @@ func TestQueueGoesOnInTheTarget(t *testing.T) {
 
 		q = p.queue(p.Target, cfg)
 		require.Equal(t, []string{"new/1", "urgent too/1"}, p.receive(q, nil))
-		<-time.After(time.Minute)
+		testwait.Sleep(time.Minute)
 		require.Equal(t, []string{"blocked/1", "retried/2"}, p.receive(q, nil))
 		n, err = q.Redrive(t.Context())
 		require.NoError(t, err)
@@ -120,7 +121,7 @@ func TestWhatMayNotBeRead(t *testing.T) {
 		require.NoError(t, p.Source.CreateACLs(t.Context(),
 			mq.ACL{Principal: "User:other", Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "secret"},
 			mq.ACL{Principal: "User:*", Operation: mq.ACLDescribe, Resource: mq.ACLGroup, Name: "mail"}))
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		want := []Left{
 			{Delayed, "the source's delayed messages", "reading __delayed_messages takes Read on every topic", 0},
 			{Queues, `settings of queue "mail"`, "source: GROUP_AUTHORIZATION_FAILED", 0},
@@ -130,7 +131,7 @@ func TestWhatMayNotBeRead(t *testing.T) {
 		p.fails(Verify, "left behind (delayed, count unknown)")
 
 		require.NoError(t, p.Source.CreateACLs(t.Context(), mq.ACL{Principal: "User:*", Operation: mq.ACLAll, Permission: mq.ACLDeny, Resource: mq.ACLTopic, Name: delayTopic}))
-		<-time.After(time.Second)
+		testwait.Sleep(time.Second)
 		want[2].Count++
 		require.Equal(t, want, p.copy().Left, "a topic that is hidden is not taken for one that is missing")
 	})
@@ -145,7 +146,7 @@ func TestDeadLettersStayClosed(t *testing.T) {
 		defer cancel()
 		var receiver sync.WaitGroup
 		receiver.Go(func() {
-			<-time.After(10 * time.Second)
+			testwait.Sleep(10 * time.Second)
 			p.post(q, 0, "a")
 			p.receive(q, func(*mq.Message) error { return mq.Reject(nil) })
 		})
@@ -181,7 +182,7 @@ func TestCopyKeepsTheTimesOfSending(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		cfg := mq.QueueConfig{DeadLetters: "t.dead", DuplicateWindow: 2 * time.Second}
 		// Not whole seconds, or the copy would begin just as the source's sweep gives the queue its first state.
-		q, pass := p.queue(p.Source, cfg), func() { <-time.After(3200 * time.Millisecond) } // of virtual time
+		q, pass := p.queue(p.Source, cfg), func() { testwait.Sleep(3200 * time.Millisecond) } // of virtual time
 		require.NoError(t, q.Declare(t.Context()))
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("first")}, &mq.Message{Value: []byte("expires"), TTL: 8 * time.Second}))
 		pass()

@@ -3,7 +3,6 @@ package transfer
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -16,12 +15,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
-
-var seeds = flag.Int("seeds", 2, "how many runs TestDelayedMessagesThroughCrashes makes")
 
 // pair is two clusters and a copy between them.
 type pair struct {
@@ -158,7 +156,7 @@ func TestSettings(t *testing.T) {
 			p.send(p.Source, numbered(0, 0, 150)...)
 			p.send(p.Source, &mq.Record{Topic: "t", Value: make([]byte, 20_000)}) // fits only when compressed
 			p.send(p.Source, numbered(0, 0, 150)...)
-			<-time.After(3 * time.Second)
+			testwait.Sleep(3 * time.Second)
 			require.EqualValues(t, 301, p.copy().Records, round)
 			p.equal()
 		}
@@ -190,7 +188,7 @@ func TestCompactedTopic(t *testing.T) {
 		require.Equal(t, []Left{{Records, "records without a key in topic t", "the topic is compacted", 1}}, copied.Left)
 		p.fails(Verify, copied.Left[0].String())
 		p.Accept = []Kind{Records}
-		<-time.After(11 * time.Second)
+		testwait.Sleep(11 * time.Second)
 		sum, err := Verify(t.Context(), p.Config)
 		require.NoError(t, err)
 		require.EqualValues(t, 401, sum.Records+sum.Removed)
@@ -209,7 +207,7 @@ func TestCrashes(t *testing.T) {
 		writer.Go(func() {
 			for i := 0; !stop.Load(); i += 10 {
 				p.send(p.Source, append(numbered(0, i, i+10), numbered(1, i, i+3)...)...)
-				<-time.After(150 * time.Millisecond)
+				testwait.Sleep(150 * time.Millisecond)
 			}
 		})
 		for round := range 45 {
@@ -274,7 +272,7 @@ func TestWhatIsRefused(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		drop := func(c *mq.Client) {
 			require.NoError(t, c.DeleteTopics(t.Context(), "t"))
-			<-time.After(time.Second)
+			testwait.Sleep(time.Second)
 		}
 		p.fails(Copy, "no topic")
 		p.create(p.Source, 1, map[string]string{"retention.ms": "999999"})
