@@ -33,10 +33,11 @@ type Cluster struct {
 
 	t      testing.TB
 	log    *slog.Logger
-	faults inject.Set[*Request, Fault]
 	client atomic.Pointer[mq.Client] // see own
+	// faults and fetchEnders are pointers so that a Cluster stays comparable.
+	faults *inject.Set[*Request, Fault]
 	// fetchEnders has what intercept.Hook.Started was given, by broker.
-	fetchEnders sync.Map
+	fetchEnders *sync.Map
 	gateways    gatewayCounts
 }
 
@@ -72,7 +73,7 @@ func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, exposed bool) {
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
 	c, exposed := configOf(cfg)
-	tc := &Cluster{t: t}
+	tc := &Cluster{t: t, faults: new(inject.Set[*Request, Fault]), fetchEnders: new(sync.Map)}
 	switch n := c.Network.(type) {
 	case nil:
 		tc.Network = zk.NewMemoryNetwork()
