@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -31,7 +32,23 @@ func TestRun(t *testing.T) {
 		require.Contains(t, out.String(), fmt.Sprintf("%d", 4*300+6+4))
 		require.NotContains(t, out.String(), "differs")
 		require.NotContains(t, out.String(), "NO")
+		for line := range strings.Lines(outputInREADME(t)) {
+			require.Contains(t, withoutFigures(errs.String()+out.String()), withoutFigures(line))
+		}
 	}
+}
+
+// outputInREADME returns the lines that the README shows of this program's output.
+func outputInREADME(t *testing.T) string {
+	readme, err := os.ReadFile("../../README.md")
+	require.NoError(t, err)
+	block := regexp.MustCompile("(?s)\n\n```\n(.+?)```").FindSubmatch(readme)
+	require.NotNil(t, block)
+	return string(block[1])
+}
+
+func withoutFigures(text string) string {
+	return regexp.MustCompile(`[ \d]+`).ReplaceAllString(text, " ")
 }
 
 func TestBadInput(t *testing.T) {
@@ -62,4 +79,17 @@ func TestDifferencesAreNamed(t *testing.T) {
 		require.Contains(t, differences, want)
 	}
 	require.Contains(t, out.String(), "differs")
+}
+
+// The report on a whole repository fits on a screen, and still names a file that differs.
+func TestReportOfManyFiles(t *testing.T) {
+	in := &input{files: []file{{name: "damaged", words: 1}}}
+	for i := range 1000 {
+		in.files = append(in.files, file{name: fmt.Sprint("whole", i)})
+	}
+	var out bytes.Buffer
+	(&result{sending: 1, tally: newTally(in)}).print(&out, in)
+	require.Contains(t, out.String(), "damaged")
+	require.Contains(t, out.String(), "all 1001 files")
+	require.NotContains(t, out.String(), "whole")
 }

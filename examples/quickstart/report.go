@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// listedFilesMax is how many files the report lists one by one. Of more it lists only those that differ.
+const listedFilesMax = 10
+
 // print writes the table and returns what is not as it should be.
 func (r *result) print(w io.Writer, in *input) (differences []string) {
 	differ := func(format string, args ...any) { differences = append(differences, fmt.Sprintf(format, args...)) }
@@ -36,9 +39,11 @@ func (r *result) print(w io.Writer, in *input) (differences []string) {
 			mark = "differs"
 			differ("%s: %d words came through the bus, the file has %d", f.name, got, f.words)
 		}
-		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%s\n", short(f.name), len(f.lines), got, f.words, mark)
+		if mark != "" || len(in.files) <= listedFilesMax {
+			fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%s\n", short(f.name), len(f.lines), got, f.words, mark)
+		}
 	}
-	fmt.Fprintf(t, "total\t%d\t%d\t%d\t\n", in.lines, through, direct)
+	fmt.Fprintf(t, "all %d files\t%d\t%d\t%d\t\n", len(in.files), in.lines, through, direct)
 	_ = t.Flush() // a closed standard output is nobody's loss
 
 	if r.sent != in.lines || r.acked != r.sent {

@@ -23,8 +23,8 @@ func TestREADME(t *testing.T) {
 	readme, err := os.ReadFile(harness.Root + "/README.md")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(readme), -1)
-	require.Len(t, blocks, 3)
-	get, program, commands := blocks[0][1], blocks[1][1], strings.Split(strings.TrimSpace(blocks[2][1]), "\n")
+	require.Len(t, blocks, 4) // the first is for a clone
+	get, program, commands := blocks[1][1], blocks[2][1], strings.Split(strings.TrimSpace(blocks[3][1]), "\n")
 	require.Len(t, commands, 2)
 
 	dir, home := t.TempDir(), t.TempDir()
