@@ -45,7 +45,10 @@ spec:
             matchLabels: {app: mq}
       containers:
         - name: node
-          image: vivarium
+          image: vivarium:local # built and loaded as containers.md shows; with a registry, name that here
+          imagePullPolicy: IfNotPresent
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
           env:
             - name: ID
               valueFrom:
