@@ -80,6 +80,8 @@ var layers = map[string][]string{
 	"mq/amqp":                     {"mq", "zk", "mq/internal/exchange", "mq/internal/field", "mq/internal/gateway", "internal/amqp", "internal/base"},
 	"internal/testtools/testamqp": {"internal/amqp/frame"},
 
+	"internal/testtools/gatewaystate": {"internal/amqp/frame", "internal/mqtt/packet", "internal/testtools"},
+
 	"mq/internal/exchange":          {"mq", "zk", "mq/internal/exchange/topology", "mq/internal/field", "mq/internal/gateway", "internal/base"},
 	"mq/internal/exchange/topology": {"mq/internal/field"},
 

@@ -1,24 +1,16 @@
 package faults
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
-
-// releases are the commits that users may have running. Clusters of each are
-// upgraded to what is here.
-var releases = []string{
-	"d40ad9c14c2b37cf3efe7bd43e3b49e0cc7df098",
-	"3e8eee3a82367205f8085cb9321824b81e1b1f07",
-	"93ff1dd22e3cee5b9a5e3231aba22e58432642f5",
-	"9b918ced98a8ee6330100b7149ffeb2d9d33864d",
-	"e6da48dbeda04da02f966cb287a871881a664dea",
-}
 
 // build is one version's programs.
 type build struct {
@@ -36,6 +28,9 @@ type upgradeStory struct {
 // at a time and all at once, under load: clients keep their sessions, and what was
 // acknowledged is there.
 func TestUpgrade(t *testing.T) {
+	list, err := os.ReadFile(harness.Root + "/.ci/releases.txt")
+	require.NoError(t, err)
+	releases := strings.Fields(string(list))
 	now := buildPrograms(t, harness.Root)
 	for _, commit := range releases {
 		t.Run(commit[:7], func(t *testing.T) {

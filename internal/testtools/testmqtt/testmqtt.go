@@ -3,6 +3,7 @@
 package testmqtt
 
 import (
+	"io"
 	"net"
 	"testing"
 	"time"
@@ -41,6 +42,22 @@ func Connect(t testing.TB, conn net.Conn, id, user, password string) *Client {
 func (c *Client) Publish(topic, payload string) packet.ReasonCode {
 	c.t.Helper()
 	return exchange[*packet.Puback](c, &packet.Publish{Topic: topic, Payload: []byte(payload), ID: 1, QoS: 1}).Code
+}
+
+// Retain is Publish with the retain flag.
+func (c *Client) Retain(topic, payload string) packet.ReasonCode {
+	c.t.Helper()
+	return exchange[*packet.Puback](c, &packet.Publish{Topic: topic, Payload: []byte(payload), ID: 1, QoS: 1, Retain: true}).Code
+}
+
+// Disconnect ends the connection, and waits until the gateway has closed it.
+func (c *Client) Disconnect() {
+	c.t.Helper()
+	c.write(&packet.Disconnect{})
+	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+	if _, err := io.Copy(io.Discard, c.conn); err != nil {
+		c.t.Fatalf("testmqtt: after a DISCONNECT: %v", err)
+	}
 }
 
 // Subscribe returns the code of the SUBACK.
