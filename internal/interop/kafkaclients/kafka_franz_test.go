@@ -67,7 +67,7 @@ func TestFranzTests(t *testing.T) {
 		}
 		return
 	}
-	out := run("-count=1", "-run="+franzClusterTests(t))
+	out := run("-count=1", "-run="+franzClusterTests(t), "-skip=^"+franzRace+"$")
 	require.Contains(t, string(out), "--- PASS: TestGroupETL")
 	require.Contains(t, string(out), "--- PASS: TestTxnEtl")
 	t.Log(strings.Join(regexp.MustCompile(`--- .*`).FindAllString(string(out), -1), "\n"))

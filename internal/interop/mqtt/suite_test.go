@@ -1,7 +1,9 @@
 package mqtt_test
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +21,10 @@ import (
 // envSuite holds the folder of Paho's test binary during the second run of TestPahoSuite, inside the namespace.
 const envSuite = "MQTT_PAHO_SUITE"
 
+// pahoRace is the test of Paho that fails by chance on Mosquitto too. It expects a publish to fail, but the publish can
+// complete before the client disconnects.
+const pahoRace = "Test_cleanUpMids_2"
+
 // TestPahoSuite runs the tests of paho.mqtt.golang that need a server. They dial the ports 1883 and 10000 of loopback
 // and look up a name, so they run in a network namespace that leads nowhere.
 func TestPahoSuite(t *testing.T) {
@@ -33,6 +39,7 @@ func TestPahoSuite(t *testing.T) {
 				runPahoSuite(t, dir)
 			})
 		}
+		t.Run(pahoRace, func(t *testing.T) { comparePahoRace(t, dir) })
 		return
 	}
 	isolated := &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
@@ -59,17 +66,38 @@ func runPahoSuite(t *testing.T, dir string) {
 	require.NoError(t, err)
 	var names []string
 	for _, match := range regexp.MustCompile(`(?m)^func (Test\w+)`).FindAllSubmatch(source, -1) {
-		names = append(names, string(match[1]))
+		if name := string(match[1]); name != pahoRace {
+			names = append(names, name)
+		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*patience)
-	defer cancel()
-	suite := exec.CommandContext(ctx, filepath.Join(dir, "suite"), "-test.v", "-test.run=^("+strings.Join(names, "|")+")$")
-	suite.Env = []string{"GODEBUG=netdns=go"} // no proxy, no other address, and no resolver outside the namespace
-	suite.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := suite.CombinedOutput()
+	out, err := runPaho(t, dir, "-test.run=^("+strings.Join(names, "|")+")$")
 	require.NoError(t, err, harness.LastLines(out, 100))
 	passed := len(regexp.MustCompile(`(?m)^--- PASS`).FindAll(out, -1))
 	require.NotEmpty(t, names)
 	require.Equal(t, len(names), passed, harness.LastLines(out, 100))
 	t.Logf("%d of %d passed", passed, len(names))
+}
+
+func comparePahoRace(t *testing.T, dir string) {
+	repeatOn := func(start func(*testing.T, int) string) func(*testing.T, int) int {
+		return func(t *testing.T, runs int) int {
+			start(t, 1883)
+			out, _ := runPaho(t, dir, "-test.run=^"+pahoRace+"$", fmt.Sprint("-test.count=", runs))
+			passes, failures := bytes.Count(out, []byte("--- PASS")), bytes.Count(out, []byte("--- FAIL"))
+			require.Equal(t, runs, passes+failures, harness.LastLines(out, 100))
+			return failures
+		}
+	}
+	mosquitto, gateway := servers[0], servers[1]
+	harness.CompareRacingTest(t, 100, repeatOn(gateway.start), repeatOn(mosquitto.start))
+}
+
+// runPaho runs Paho's test binary, and returns its output.
+func runPaho(t *testing.T, dir string, flags ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*patience)
+	defer cancel()
+	suite := exec.CommandContext(ctx, filepath.Join(dir, "suite"), append(flags, "-test.v")...)
+	suite.Env = []string{"GODEBUG=netdns=go"} // no proxy, no other address, and no resolver outside the namespace
+	suite.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return suite.CombinedOutput()
 }

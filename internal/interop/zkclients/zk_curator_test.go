@@ -44,6 +44,7 @@ func TestCuratorTests(t *testing.T) {
 		t.Skip("takes minutes")
 	}
 	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.7.1", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
+	u.Without = curatorRacesPattern()
 	for _, classes := range []string{
 		"imps.TestEnsureContainers imps.TestTransactionsNew imps.TestWatchesBuilder imps.TestWithCluster",
 		"recipes.barriers.TestDistributedBarrier recipes.barriers.TestDistributedDoubleBarrier recipes.leader.TestLeaderLatch recipes.leader.TestLeaderSelector",

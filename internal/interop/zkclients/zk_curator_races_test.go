@@ -1,0 +1,49 @@
+package zkclients
+
+import (
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/vivarium-go/vivarium/internal/interop/harness"
+)
+
+// curatorRaces are Curator's tests that fail by chance on Apache ZooKeeper too. TestCuratorTests leaves them out.
+var curatorRaces = []string{
+	// These two read a counter before the callback that raises it has run.
+	"recipes.leader.TestLeaderLatch#testCallbackNotifyLeader",
+	"recipes.leader.TestLeaderLatch#testNoServerAtStart",
+	// NODE_REMOVED can arrive earlier than the test expects.
+	"recipes.cache.TestTreeCache#testKilledSession",
+	// The client takes its new session for lost too, and the cache gets no more events.
+	"recipes.cache.TestPathChildrenCache#testKilledSession",
+}
+
+const curatorPackage = "org.apache.curator.framework."
+
+// curatorRacesPattern matches the methods of curatorRaces.
+func curatorRacesPattern() string {
+	var methods []string
+	for _, method := range curatorRaces {
+		methods = append(methods, regexp.QuoteMeta(curatorPackage+method))
+	}
+	return "^(" + strings.Join(methods, "|") + ")$"
+}
+
+func TestCuratorRaces(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes minutes")
+	}
+	jars := harness.MavenJars(t, "curator-tests-5.7.1", curatorTestsPOM)
+	ours := newJUnit(t, jars, "testdata/curator/org/apache/curator/test/*.java")
+	apache := &harness.JUnit{Classpath: filepath.Join(jars, "*")} // Curator starts Apache's server in the test's JVM
+
+	for _, method := range curatorRaces {
+		t.Run(method, func(t *testing.T) {
+			harness.CompareRacingTest(t, 20,
+				func(t *testing.T, runs int) int { return ours.Repeat(t, curatorPackage+method, runs) },
+				func(t *testing.T, runs int) int { return apache.Repeat(t, curatorPackage+method, runs) })
+		})
+	}
+}
