@@ -1,17 +1,44 @@
 name: ci
-on: [push, pull_request]
+on:
+  push:
+    branches: [main]
+  pull_request:
 permissions:
   contents: read
 jobs:
-  test:
+  parts:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    outputs:
+      names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # clusters of released versions are upgraded
-      - uses: actions/setup-go@v5
-        with: { go-version-file: go.mod }
-      - run: .ci/run
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: { go-version: stable, cache: false }
+      - id: list
+        run: echo "names=$(.ci/run -list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+  part:
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+        go: [oldstable, stable]
+    runs-on: ubuntu-latest
+    timeout-minutes: 25
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      - uses: actions/checkout@v5
+        with: { fetch-depth: 0 } # the releases are commits of this repository
+      - uses: actions/setup-go@v6
+        with:
+          go-version: ${{ matrix.go }}
+          cache-dependency-path: "**/go.sum"
+      - run: | # network namespaces and loop devices need root
+          case $PART in
+          faults) sudo env "PATH=$PATH" CI=true .ci/run "$PART" ;;
+          *) .ci/run "$PART" ;;
+          esac
   other-systems:
     strategy:
       fail-fast: false
@@ -19,14 +46,14 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with: { go-version-file: go.mod }
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: { go-version: stable }
       - run: go test -short ./...
   vulnerabilities:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with: { go-version-file: go.mod }
-      - run: go run golang.org/x/vuln/cmd/govulncheck@latest ./...
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: { go-version: stable, check-latest: true } # govulncheck also judges the standard library
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...

@@ -1,17 +1,41 @@
 name: full
 on:
   schedule:
-    - cron: "17 2 * * 0"
+    - cron: "17 2 * * *"
   workflow_dispatch:
 permissions:
   contents: read
 jobs:
-  full:
+  parts:
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    outputs:
+      names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # clusters of released versions are upgraded
-      - uses: actions/setup-go@v5
-        with: { go-version-file: go.mod }
-      - run: .ci/full
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: { go-version: stable, cache: false }
+      - id: list
+        run: echo "names=$(.ci/full -list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+  part:
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+        go: [stable]
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      - uses: actions/checkout@v5
+        with: { fetch-depth: 0 } # the releases are commits of this repository
+      - uses: actions/setup-go@v6
+        with:
+          go-version: ${{ matrix.go }}
+          cache-dependency-path: "**/go.sum"
+      - run: | # network namespaces and loop devices need root
+          case $PART in
+          faults | processes | gateways) sudo env "PATH=$PATH" CI=true .ci/full "$PART" ;;
+          *) .ci/full "$PART" ;;
+          esac

@@ -1,3 +1,3 @@
-// Package tidy holds tests of the repository's structure: imports, layers, sizes, documentation and the exported API.
+// Package tidy holds tests of the repository's structure: imports, layers, sizes and documentation.
 // It has no code of its own.
 package tidy

@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -118,10 +119,12 @@ func TestOlderFilesOnlyShrink(t *testing.T) {
 
 // The main module's ./... does not reach a nested one.
 func TestCIEntersEveryModule(t *testing.T) {
-	parts, err := os.ReadFile(filepath.Join(root, ".ci/parts.sh"))
+	parts, err := os.ReadFile(filepath.Join(root, ".ci/full"))
 	require.NoError(t, err)
 	for _, dir := range nestedModules(t) {
-		require.True(t, strings.Contains(string(parts), "cd "+dir+" "), "no part of .ci/parts.sh tests %s", dir)
+		if path.Dir(dir) != "examples" { // the part "examples" finds those itself
+			require.True(t, strings.Contains(string(parts), "cd "+dir+" "), "no part of .ci/full tests %s", dir)
+		}
 	}
 }
 
