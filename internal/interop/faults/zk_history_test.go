@@ -56,7 +56,7 @@ func TestHistory(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("%d histories of %v, faults: %v", n, sum, faults)
+	t.Logf("%d histories of %v, faults: %v", len(seeds), sum, faults)
 	for _, kind := range []string{"kill", "isolate", "disk", "expire", "reset", "link"} {
 		require.Positive(t, faults[kind], "no %s", kind)
 	}

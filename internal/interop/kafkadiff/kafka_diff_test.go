@@ -94,7 +94,7 @@ func TestKafkaDiff(t *testing.T) {
 			}
 		}
 	})
-	d.report(t, n >= 1000) // as many meet all that is listed
+	d.report(t, len(seeds) >= 1000) // as many meet all that is listed
 }
 
 func startKafkaDiff(t *testing.T) *kafkaDiff {

@@ -108,7 +108,7 @@ func (p *diffPair) one(t *testing.T) {
 func (p *diffPair) random(t *testing.T, n, short int) {
 	seeds := sim.Seeds(t, fmt.Sprint("1-", n), fmt.Sprint("1-", short))
 	found := map[string]bool{}
-	for _, seed := range seeds {
+	for i, seed := range seeds {
 		steps := p.generate(seed, diffSteps)
 		d := p.run(steps)
 		if d == nil {
