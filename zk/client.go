@@ -122,6 +122,7 @@ type Client struct {
 
 	servers    atomic.Int32 // the servers' featureLevel
 	unanswered int          // connections closed during detectFeatures; owned by the session goroutine
+	leases     bool         // some server has sent leases; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns
 	sessionID atomic.Int64

@@ -65,6 +65,7 @@ type clientConn struct {
 	lastRead, lastWrite atomic.Int64 // ns since begun; lastWrite is when the write began
 	writing             atomic.Bool  // that write has not returned
 	pingDue             atomic.Bool
+	lease               clientLease
 
 	// Owned by whoever has the turn to write: the writer goroutine, or a caller that found it idle; see writeNow.
 	wake   chan struct{} // passes the turn to the writer goroutine
@@ -207,12 +208,13 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 
 // keepAlive runs until the connection ends. It pings when nothing was written for a third of the session timeout, and
 // fails the connection when nothing was read, or a write has blocked, for two thirds. It also fails a connection that
-// stays silent although the network has returned from an outage.
+// stays silent although the network has returned from an outage. With leases, it also pings when the lease is a third
+// of the timeout old, and ends the connection at two thirds.
 func (cn *clientConn) keepAlive(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
 	early := min(beat.Rest, ping/2) // how early a ping may be sent, to share a timer beat
-	t := time.NewTimer(min(ping, lookPeriod))
+	t := time.NewTimer(min(ping-cn.leaseAge(cn.age(), 0), lookPeriod))
 	defer t.Stop()
 	var probe redial.Probe
 	defer probe.Stop()
@@ -241,6 +243,13 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
 			return
 		}
+		left := 2*third - unheard
+		if leaseLeft := 2*third - cn.leaseAge(now, resumed); leaseLeft > 0 {
+			left = min(left, leaseLeft)
+		} else if cn.endLease() {
+			return
+		}
+		idle = max(idle, cn.leaseAge(now, pinged))
 		read := cn.lastRead.Load()
 		if read != probed {
 			probe.Stop()
@@ -259,7 +268,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			cn.wakeIdle()
 			idle = 0
 		}
-		dozed = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), 2*third-unheard))
+		dozed = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), left))
 	}
 }
 
@@ -327,8 +336,6 @@ func (cn *clientConn) wakeIdle() {
 	}
 }
 
-var pingFrame = jute.EndFrame((&jute.RequestHeader{Xid: jute.XidPing, Op: jute.OpPing}).Append(jute.BeginFrame(nil)), 0)
-
 // collect moves requests from the queue to the output. If there is nothing to write it returns false, and the caller's
 // turn to write ends.
 func (cn *clientConn) collect() (more bool) {
@@ -339,7 +346,7 @@ func (cn *clientConn) collect() (more bool) {
 		return false // the connection has ended
 	}
 	if cn.pingDue.Swap(false) {
-		cn.out = append(cn.out, pingFrame...)
+		cn.out = cn.appendPing(cn.out)
 	}
 	for len(cn.out) < writeBatchBytes {
 		r := c.mu.queue.pop()

@@ -12,7 +12,8 @@ import (
 // first, ClickHouse Keeper not at all. Every other request in flight is lost too. It is tempting to detect that with
 // the first create, but without a response the client cannot know whether the create was executed. So on its first
 // connection the client sends a harmless probe, checkWatches, which came to ZooKeeper together with create2. If that
-// fails, the client keeps to the requests of older servers.
+// fails, the client keeps to the requests of older servers. The probe also asks for leases, so a client that has got
+// them once sends it on every connection.
 
 // featureLevel says which requests a client's servers support.
 type featureLevel = int32
@@ -35,22 +36,24 @@ const (
 
 var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 
-// detectFeatures sends the probe, unless the feature level is known. A server that does not support the probe closes
-// the connection, so detectFeatures then fails and the client uses the next connection.
+// detectFeatures sends the probe, unless the servers are known to send no leases. A server that does not support the
+// probe closes the connection, so detectFeatures then fails and the client uses the next connection.
 func (cn *clientConn) detectFeatures() error {
 	c := cn.c
-	if c.servers.Load() != unasked {
+	known := c.servers.Load() != unasked
+	if known && !c.leases {
 		return nil
 	}
 	cn.xid++
 	q := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
-	q = (&jute.PathTypeRequest{Path: "/", Type: int32(AnyWatches)}).Append(q)
+	q = (&jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(AnyWatches)}).Append(q)
+	asked := cn.age()
 	_, err := cn.nc.Write(jute.EndFrame(q, 0))
 	var response []byte
 	if err == nil {
 		response, err = cn.readFrame()
 	}
-	if nowait.HungUp(err) {
+	if !known && nowait.HungUp(err) {
 		cn.keepSession()
 		if c.unanswered++; c.unanswered == unansweredMax {
 			c.servers.Store(knowsSome)
@@ -74,7 +77,7 @@ func (cn *clientConn) detectFeatures() error {
 	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
-	return nil
+	return cn.startLeases(asked, &d)
 }
 
 // keepSession makes the next connection resume the session instead of starting another.

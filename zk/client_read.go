@@ -1,6 +1,7 @@
 package zk
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -36,9 +37,7 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 				cn.bufBytes = min(2*cn.bufBytes, readBytesMax)
 			}
 			cn.replied = false
-			if perr := cn.parse(); perr != nil {
-				err = perr
-			}
+			err = cmp.Or(cn.parse(), err, cn.checkLease())
 			if cn.replied || len(cn.in) > 0 || cn.skip > 0 {
 				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
 			}
@@ -170,6 +169,9 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 			return fmt.Errorf("watches were not armed again: %w", Error(h.Err))
 		}
 		return nil
+	}
+	if h.Xid == jute.XidPing && cn.lease.on && cn.extendLease(d) {
+		return nil // a lease may overtake setWatches, so its zxid says nothing of events
 	}
 	c.mu.answeredZxid = max(c.mu.answeredZxid, h.Zxid)
 	switch h.Xid {

@@ -134,7 +134,8 @@ func (c *Client) run(ctx context.Context) {
 	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
 			failed, rounds = 0, rounds+1
-			_ = retry.Sleep(ctx, retry.Jitter(backoff.Delay(rounds), rng.Int64N))
+			pause := min(backoff.Delay(rounds), c.SessionTimeout()/6) // a leader that returns waits only one timeout
+			_ = retry.Sleep(ctx, retry.Jitter(pause, rng.Int64N))
 		}
 		server := servers[next%len(servers)]
 		cn, err := c.connect(ctx, server, &wait)

@@ -24,14 +24,17 @@ import (
 const (
 	chaosTime    = 20 * time.Second // virtual
 	chaosSession = 2 * time.Second
-	chaosHosts   = 9
+	chaosHosts   = 12
+	// The hosts from this one on campaign.
+	chaosCandidates = 9
 )
 
-// Programs use recipes while servers die and are cut off, connections break,
-// answers are lost and sessions expire.
+// Programs use recipes while servers die, links of every kind are cut in one direction or both, connections break,
+// responses are lost and sessions expire. With an even seed, servers take longer to notice a silent peer than a session
+// lasts.
 //
-//   - Mutex: of two holders at most one takes itself for certain of it; and what
-//     holders write under their Check is in the order of their tokens.
+//   - Mutex, Election: no two grants' contexts are live together; and what holders
+//     write under their Check is in the order of their tokens.
 //   - Queue: every item that was put is taken; none is taken again once its
 //     acknowledgement was; none is taken that was not put.
 //   - Counter: it is the sum of what was acknowledged, and of the unknown at most.
@@ -56,7 +59,7 @@ func TestChaos(t *testing.T) {
 		})
 	}
 	t.Log(sum)
-	for _, k := range []string{"grants", "fenced writes", "items put", "items taken", "adds"} {
+	for _, k := range []string{"grants", "leaderships", "fenced writes", "items put", "items taken", "adds"} {
 		require.NotZero(t, sum[k], k)
 	}
 }
@@ -73,7 +76,8 @@ type chaos struct {
 
 	mu      sync.Mutex
 	tally   map[string]int
-	holding map[*recipes.Grant]string // whoever takes itself for the holder
+	holding map[string][]holder // by the recipe's path
+	leader  int                 // the host that has last led
 	writes  []write
 	put     map[string]bool // true: acknowledged; false: unknown
 	acked   map[string]bool
@@ -82,15 +86,25 @@ type chaos struct {
 	unknown int64
 }
 
+// holder is a grant and a context that it has given.
+type holder struct {
+	grant *recipes.Grant
+	work  context.Context
+}
+
 // write is one that the resource has accepted.
 type write struct{ token, mzxid int64 }
 
 func newChaos(t *testing.T, seed uint64) *chaos {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Hour)
 	t.Cleanup(cancel)
+	cfg := zk.EnsembleConfig{Seed: seed}
+	if seed%2 == 0 {
+		cfg.Server.SyncLimit = 60 // 3 s
+	}
 	return &chaos{
-		t: t, e: zktest.Start(t, zk.EnsembleConfig{Seed: seed}), ctx: ctx, rng: rand.New(rand.NewPCG(seed, 3)), stop: make(chan struct{}),
-		tally: make(map[string]int), holding: make(map[*recipes.Grant]string),
+		t: t, e: zktest.Start(t, cfg), ctx: ctx, rng: rand.New(rand.NewPCG(seed, 3)), stop: make(chan struct{}),
+		tally: make(map[string]int), holding: make(map[string][]holder),
 		put: make(map[string]bool), acked: make(map[string]bool), taken: make(map[string]int),
 	}
 }
@@ -116,6 +130,9 @@ func (c *chaos) run(duration time.Duration) {
 		c.program(i, c.increment)
 	}
 	c.program(8, c.member)
+	for i := chaosCandidates; i < chaosHosts; i++ {
+		c.program(i, func(ctx context.Context, cl *zk.Client) error { return c.campaign(ctx, cl, i) })
+	}
 	c.disturb(duration)
 	c.e.WaitLeader()
 	close(c.stop)
@@ -169,7 +186,8 @@ func (c *chaos) lock(ctx context.Context, cl *zk.Client) error {
 		case err != nil:
 			return err
 		}
-		c.hold(g)
+		c.count("grants")
+		_, stop := c.hold(ctx, g)
 		for range 5 {
 			res, err := cl.Multi(ctx, g.Check(), zk.SetOp("/resource", fmt.Append(nil, g.Token()), zk.AnyVersion))
 			if err == nil {
@@ -181,40 +199,55 @@ func (c *chaos) lock(ctx context.Context, cl *zk.Client) error {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
-		c.mu.Lock()
-		delete(c.holding, g)
-		c.mu.Unlock()
-		if err := g.Release(ctx); err != nil && cl.Err() == nil && !errors.Is(err, recipes.ErrLost) {
+		err = g.Release(ctx)
+		stop()
+		if err != nil && cl.Err() == nil && !errors.Is(err, recipes.ErrLost) {
 			return err
 		}
 	}
 	return nil
 }
 
-// hold checks that nobody else takes itself for the holder without a doubt.
-func (c *chaos) hold(g *recipes.Grant) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.tally["grants"]++
-	if certain(g) {
-		for other := range c.holding {
-			if certain(other) {
-				c.t.Errorf("%s (token %x) and %s (token %x) are both held", g.Path(), g.Token(), other.Path(), other.Token())
-			} else {
-				c.tally["holders in doubt"]++
+// campaign leads for as long as it can. It reads meanwhile, since any server can respond to a read.
+func (c *chaos) campaign(ctx context.Context, cl *zk.Client, host int) error {
+	for !c.stopped() {
+		g, err := recipes.NewElection(cl, "/leader").Campaign(ctx)
+		if err != nil {
+			return err
+		}
+		c.mu.Lock()
+		c.tally["leaderships"]++
+		c.leader = host
+		c.mu.Unlock()
+		work, stop := c.hold(ctx, g)
+		for work.Err() == nil && !c.stopped() {
+			if host != chaosCandidates { // that one only pings
+				_, _ = g.Data(work)
 			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		err = g.Release(ctx)
+		stop()
+		if err != nil && cl.Err() == nil && !errors.Is(err, recipes.ErrLost) {
+			return err
 		}
 	}
-	c.holding[g] = g.Path()
+	return nil
 }
 
-func certain(g *recipes.Grant) bool {
-	select {
-	case <-g.Doubt():
-		return false
-	default:
-		return g.Err() == nil
+// hold returns a context of a new grant, and checks that no other holder's context is live together with it.
+func (c *chaos) hold(ctx context.Context, g *recipes.Grant) (context.Context, context.CancelFunc) {
+	work, stop := g.Context(ctx)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	path := zk.ParentPath(g.Path())
+	live := slices.DeleteFunc(c.holding[path], func(h holder) bool { return h.work.Err() != nil })
+	if len(live) > 0 && work.Err() == nil {
+		other := live[0].grant
+		c.t.Errorf("%s (token %x) and %s (token %x) are both held", g.Path(), g.Token(), other.Path(), other.Token())
 	}
+	c.holding[path] = append(live, holder{g, work})
+	return work, stop
 }
 
 // produce puts items with numbers.
@@ -339,7 +372,7 @@ func (c *chaos) disturb(duration time.Duration) {
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		id := e.IDs()[rng.IntN(3)]
 		host := chaosHost(rng.IntN(chaosHosts))
-		switch rng.IntN(7) {
+		switch rng.IntN(10) {
 		case 0:
 			e.Kill(id)
 			c.count("kills")
@@ -358,12 +391,47 @@ func (c *chaos) disturb(duration time.Duration) {
 		case 3:
 			e.Memory.Reset(host, zktest.Host(id))
 			c.count("resets")
+		case 4, 5, 6:
+			c.partition()
 		default:
 			e.Memory.CutAfter(zktest.Host(id), host, int64(rng.IntN(200)))
 			c.count("answers lost")
 		}
 	}
 	e.Heal()
+}
+
+// partition cuts links in up to three steps, and then heals them. Each step separates one host from some servers, in
+// one direction or both: a server, or the election's leader. A cut link holds its bytes, so they may arrive late.
+func (c *chaos) partition() {
+	c.mu.Lock()
+	leader := chaosHost(c.leader)
+	c.mu.Unlock()
+	for range 1 + c.rng.IntN(3) {
+		if c.rng.IntN(3) == 0 {
+			c.e.Heal()
+		}
+		host := leader
+		if c.rng.IntN(3) > 0 {
+			host = zktest.Host(1 + c.rng.Int64N(3))
+		}
+		directions := 1 + c.rng.IntN(3) // bit 0: from the host; bit 1: to it
+		for _, id := range c.e.IDs() {
+			other := zktest.Host(id)
+			if other == host || c.rng.IntN(6) == 0 {
+				continue
+			}
+			if directions&1 != 0 {
+				c.e.Memory.PartitionOneWay(host, other)
+			}
+			if directions&2 != 0 {
+				c.e.Memory.PartitionOneWay(other, host)
+			}
+		}
+		c.count("partitions")
+		time.Sleep(time.Duration(c.rng.Int64N(int64(3 * chaosSession / 2))))
+	}
+	c.e.Heal()
 }
 
 func (c *chaos) check(admin *zk.Client) {
@@ -384,7 +452,7 @@ func (c *chaos) check(admin *zk.Client) {
 	require.NoError(c.t, err)
 	require.GreaterOrEqual(c.t, v, c.adds)
 	require.LessOrEqual(c.t, v, c.adds+c.unknown)
-	for _, dir := range []string{"/lock", "/queue/items", "/queue/claims", "/group"} {
+	for _, dir := range []string{"/lock", "/leader", "/queue/items", "/queue/claims", "/group"} {
 		names, _, err := admin.Children(c.ctx, dir)
 		if err != nil {
 			require.ErrorIs(c.t, err, zk.ErrNoNode)

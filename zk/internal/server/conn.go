@@ -95,6 +95,7 @@ type conn struct {
 	heard    atomic.Bool // since the last touch at the leader
 	ids      atomic.Pointer[[]jute.ID]
 	hold     outputHold
+	lease    lease
 	lastSeq  uint64 // of its newest write; the loop owns it
 
 	queue struct {
@@ -229,9 +230,7 @@ func (c *conn) standIn() (stop func()) {
 		if stopped.Load() || c.ended() {
 			return
 		}
-		if full, _ := c.serveRead(jute.XidPing, jute.OpPing, new(jute.Reader), false); !full {
-			c.hear() // not if the client has hung up, or reads nothing
-		}
+		c.ping(new(jute.Reader))
 		c.flush(false)
 		again()
 	}

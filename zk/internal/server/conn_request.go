@@ -195,6 +195,9 @@ func (q *requestReader) handle(frame []byte) error {
 		}
 	}
 	q.c.s.pace.Heard(q.c.session, q.c.timeout)
+	if q.c.asksForLeases(&h, body) {
+		return q.startLeases(&h)
+	}
 	if q.c.s.hook != nil {
 		if taken, err := q.intercept(&h, &body); taken {
 			return err
@@ -210,7 +213,7 @@ func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
 	}
 	switch h.Op {
 	case jute.OpPing:
-		if full, _ := q.c.serveRead(jute.XidPing, h.Op, &body, false); full { // ignore the client's xid, as Apache does
+		if full := q.c.ping(&body); full {
 			q.flush()
 			q.c.waitForRoom()
 		}

@@ -42,6 +42,7 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 	}
 	answer := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
 	var timeout int32
+	c.lease.opened = time.Since(s.started)
 	if err = foreign; err == nil {
 		timeout, err = s.negotiate(ctx, c, hello)
 	}

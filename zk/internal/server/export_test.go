@@ -155,3 +155,6 @@ func PeerHello(from, to zab.ServerID, address string, hasSecret bool) []byte {
 
 // Ticks is how often the loop's timer has woken it.
 func (s *loop) Ticks() int { return s.ticks }
+
+// FenceAsOlderLeader repeats the leader's response to the fence, as an earlier release sends it.
+func (s *loop) FenceAsOlderLeader() { s.onAnswer(&peerWork{Kind: workFenced, Zxid: s.fence.zxid}) }

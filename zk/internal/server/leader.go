@@ -22,6 +22,7 @@ type leadership struct {
 	history   zab.Zxid               // the last entry of earlier epochs
 	origins   map[zab.ServerID]*origin
 	barriers  map[uint64]admitted // by token
+	renewals  map[uint64]admitted // touches that wait for a quorum, by token
 	token     uint64
 	backlog   []admitted // waits for space in the protocol's queue
 	lastTime  int64      // ms, of the newest entry
@@ -51,6 +52,7 @@ func (s *loop) becomeLeader() {
 		owners:   make(map[int64]zab.ServerID),
 		origins:  make(map[zab.ServerID]*origin),
 		barriers: make(map[uint64]admitted),
+		renewals: make(map[uint64]admitted),
 		history:  s.peer.Status().LastZxid,
 	}
 	s.ledger.Lead()
@@ -66,6 +68,8 @@ func (s *loop) becomeLeader() {
 	s.ensureIdentity()
 	s.ensureSecret()
 	s.resubmit()
+	s.oldLeader = false
+	s.touchAgain()
 	s.checkServing()
 	s.offerSnapshots()
 }
@@ -112,7 +116,7 @@ func (l *leadership) removeSession(id int64) {
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 	if w.Kind == workFence {
 		l.origins[from] = &origin{nonce: w.Nonce, next: 1}
-		s.sendWork(from, &peerWork{Kind: workFenced, Nonce: w.Nonce, Zxid: s.peer.Status().LastZxid})
+		s.sendWork(from, &peerWork{Kind: workFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.peer.Status().LastZxid})
 		return
 	}
 	o := l.origins[from]
@@ -120,17 +124,11 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 		return // stale, or after a lost message that the sender will learn of
 	}
 	o.next++
-	if w.Kind == workTouch { // touches do not wait behind writes
-		l.touch(w.Sessions, s.now())
+	if w.Kind == workTouch {
+		s.renew(from, w)
 		return
 	}
 	s.admit(from, w)
-}
-
-func (l *leadership) touch(sessions []int64, now int64) {
-	for _, id := range sessions {
-		l.sessions.Touch(id, now)
-	}
 }
 
 // admit handles work for the leader in order of arrival.
@@ -238,9 +236,14 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 	return !mustWait(err)
 }
 
-// onBarrier responds to a sync, once it is confirmed that this server was the leader when the sync arrived.
+// onBarrier responds to a sync or a touch, once it is confirmed that this server was the leader when that arrived.
 func (s *loop) onBarrier(b zab.Barrier) {
 	if s.lead == nil {
+		return
+	}
+	if a, ok := s.lead.renewals[b.Token]; ok {
+		delete(s.lead.renewals, b.Token)
+		s.confirmRenewal(&a)
 		return
 	}
 	a, ok := s.lead.barriers[b.Token]
@@ -266,29 +269,6 @@ func (s *loop) reply(to zab.ServerID, asked *peerWork, response peerWork) {
 func (s *Server) sendWork(to zab.ServerID, w *peerWork) {
 	if l := s.link(to); l != nil {
 		l.sendWork(w)
-	}
-}
-
-// touchSessions tells the leader which of this server's clients have been heard from.
-func (s *loop) touchSessions() {
-	if s.lead == nil && !s.fence.passed {
-		return // keep the marks until there is a leader
-	}
-	s.heard.Store(false)
-	s.pub.RLock()
-	s.touched = s.touched[:0]
-	for _, c := range s.clients {
-		if !c.local.Load() && c.heard.Swap(false) { // touchLocals handles local sessions
-			s.touched = append(s.touched, c.session)
-		}
-	}
-	s.pub.RUnlock()
-	switch {
-	case len(s.touched) == 0:
-	case s.lead != nil:
-		s.lead.touch(s.touched, s.now())
-	case s.fence.passed:
-		s.sendToLeader(&peerWork{Kind: workTouch, Sessions: s.touched})
 	}
 }
 
@@ -429,23 +409,4 @@ func (s *loop) warnOfQuota() {
 	}
 	s.quotaWarned = now
 	s.log.Warn("quota exceeded", "path", s.res.OverQuota)
-}
-
-// touchLocals keeps the timers of local sessions.
-func (s *loop) touchLocals() {
-	if s.locals.len() == 0 {
-		return
-	}
-	s.pub.RLock()
-	var heard []int64
-	for _, c := range s.clients {
-		if c.local.Load() && c.heard.Swap(false) {
-			heard = append(heard, c.session)
-		}
-	}
-	s.pub.RUnlock()
-	for _, id := range s.locals.touch(heard, s.now()) {
-		s.log.Info("local session expired", "session", sessionID(id))
-		s.endSession(id, errSessionClosed)
-	}
 }

@@ -237,6 +237,9 @@ func (s *loop) onTick() {
 	s.advanceClock(now)
 	s.reap(now)
 	if now-s.housekept < s.cfg.TickTime/2 {
+		if s.touchesDue() {
+			s.touchSessions()
+		}
 		return
 	}
 	s.housekept = now
@@ -251,7 +254,6 @@ func (s *loop) onTick() {
 	s.explainWaiting(now)
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
 	s.forgetClosed()
-	s.touchLocals()
 	s.touchSessions()
 	s.expireSessions()
 	s.dropStranded(now)
@@ -335,7 +337,7 @@ func (e *event) signOfLife() bool {
 	case eventMessage:
 		return e.message.Type == zab.MsgPing || e.message.Type == zab.MsgPong
 	case eventWork:
-		return e.work.Kind == workTouch
+		return e.work.Kind == workTouch || e.work.Kind == workRenewed
 	}
 	return e.kind == eventClientHeard
 }

@@ -37,6 +37,7 @@ type loop struct {
 	moveState
 	asideState
 	spaceState
+	renewalState
 
 	clock   stepClock
 	gathers int // rounds that will still begin by yielding; see gather

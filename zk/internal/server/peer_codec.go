@@ -53,12 +53,13 @@ const (
 	workSync                         // → leader: confirm that you lead
 	workRejected                     // ← leader: Seq was not proposed, because of Code
 	workSynced                       // ← leader: Seq is answered once Zxid is applied
-	workTouch                        // → leader: Sessions were heard of
+	workTouch                        // → leader: Sessions were heard of; Seq is the sender's time
 	workReconfig                     // → leader: propose the configuration that Data, a transaction with the request, asks for, as Seq
 	workPoll                         // → anybody: my tree's digest at Zxid is Seq, what is yours?
 	workDigest                       // ← it is Seq
 	workNoDigest                     // ← I do not know any more
 	workMembers                      // → who looks for a leader and knows an older configuration: Data is the one in force
+	workRenewed                      // ← leader: Sessions were renewed by the touch Seq, and a quorum has followed since
 
 	workKindEnd
 )

@@ -88,6 +88,7 @@ func (s *loop) passFence() {
 	}
 	s.fence.passed = true
 	s.resubmit()
+	s.touchAgain()
 	s.checkServing()
 }
 
@@ -113,7 +114,12 @@ func (s *loop) onWork(from zab.ServerID, w *peerWork) {
 func (s *loop) onAnswer(w *peerWork) {
 	if w.Kind == workFenced {
 		s.fence.fenced, s.fence.zxid = true, w.Zxid
+		s.oldLeader = w.Session != confirmsTouches
 		s.passFence()
+		return
+	}
+	if w.Kind == workRenewed {
+		s.onRenewed(w)
 		return
 	}
 	r := s.requests[w.Seq]

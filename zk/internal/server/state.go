@@ -48,6 +48,7 @@ type Server struct {
 
 	sessionClock atomic.Int64 // ns, see now
 	heard        atomic.Bool  // some conn.heard was set since touchSessions looked
+	pinged       atomic.Bool  // some client has pinged since then
 
 	ctx        context.Context // ends when the server does
 	stop       context.CancelCauseFunc

@@ -354,7 +354,7 @@ func (p *Peer) MayRest(n int) bool {
 			return false
 		}
 	}
-	return !p.ld.draining && len(p.ld.asked) == 0 && p.quorate(func(at int) bool {
+	return !p.ld.draining && p.quorate(func(at int) bool {
 		return at == self || p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable
 	})
 }

@@ -1,0 +1,92 @@
+package zk
+
+import (
+	"encoding/binary"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+)
+
+// A response proves only that its server lived when it sent the response. The server may have lost its leader, and the
+// response may have been under way for long. So our servers send leases (R26; see jute.LeasePath): times on this
+// client's clock at which the session was renewed. The client gives a connection up when its lease is two thirds of the
+// session timeout old. With other servers it counts from the last response.
+
+var errLeaseOver = errors.New("the server has not confirmed the session for two thirds of its timeout")
+
+// clientLease is a connection's lease. Its times are nanoseconds since clientConn.begun.
+type clientLease struct {
+	on     bool  // the server sends leases; the handshake sets on and origin
+	origin int64 // when the client asked for leases: the zero of times on the wire
+
+	renewed atomic.Int64
+	over    atomic.Bool // the connection ends behind the response that is arriving
+	midway  atomic.Bool // the reader has a part of a frame
+}
+
+// extendLease takes a lease from the body of a response, and reports whether the body is one.
+func (cn *clientConn) extendLease(body *jute.Reader) bool {
+	if body.Len() != jute.LeaseBytes {
+		return false
+	}
+	renewed := min(cn.lease.origin+body.Int64(), cn.age())
+	cn.lease.renewed.Store(max(cn.lease.renewed.Load(), renewed))
+	return true
+}
+
+// leaseAge returns the time since the last renewal, or since floor if that is later. It is 0 without leases.
+func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
+	if !cn.lease.on {
+		return 0
+	}
+	return time.Duration(now - max(cn.lease.renewed.Load(), floor))
+}
+
+// startLeases handles the server's consent to send leases, which the client asked for at the given time.
+func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
+	cn.lease.origin = asked
+	cn.lease.on = cn.extendLease(body)
+	cn.c.leases = cn.c.leases || cn.lease.on
+	if cn.leaseAge(cn.age(), 0) >= 2*cn.timeout/3 {
+		return errLeaseOver
+	}
+	return nil
+}
+
+// endLease makes the client unsure of its session at once, and reports whether it has ended the connection. It lets a
+// response finish that is arriving. Leases wait behind a large response, so on a slow link every retry would fail too.
+func (cn *clientConn) endLease() (ended bool) {
+	cn.c.goOffline()
+	cn.lease.over.Store(true)
+	if cn.lease.midway.Load() {
+		return false
+	}
+	cn.fail(errLeaseOver)
+	return true
+}
+
+// checkLease returns an error if the connection was waiting for the end of a frame to end. The reader calls it after
+// parsing.
+func (cn *clientConn) checkLease() error {
+	midway := len(cn.in) > 0 || cn.skip > 0
+	cn.lease.midway.Store(midway)
+	if cn.lease.over.Load() && (cn.replied || !midway) {
+		return errLeaseOver
+	}
+	return nil
+}
+
+var pingFrame = jute.EndFrame((&jute.RequestHeader{Xid: jute.XidPing, Op: jute.OpPing}).Append(jute.BeginFrame(nil)), 0)
+
+// appendPing appends a ping, which tells a server that sends leases the client's time.
+func (cn *clientConn) appendPing(out []byte) []byte {
+	start := len(out)
+	out = append(out, pingFrame...)
+	if !cn.lease.on {
+		return out
+	}
+	out = binary.BigEndian.AppendUint64(out, uint64(cn.age()-cn.lease.origin))
+	return jute.EndFrame(out, start)
+}
