@@ -315,6 +315,7 @@ func ClientConfigFromProperties(properties map[string]string) (ClientConfig, err
 // A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
 // concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and
 // must support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
+// Package zk/networktest checks an implementation, and zk/docs/transports.md has an example.
 type Network interface {
 	// Listen announces on address. network is "tcp" for every call this package makes.
 	Listen(ctx context.Context, network, address string) (net.Listener, error)

@@ -15,14 +15,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/internal/base/memnet/nettest"
+	"github.com/vivarium-go/vivarium/zk/networktest"
 )
 
 func TestConformance(t *testing.T) {
-	t.Run("Memory", func(t *testing.T) { nettest.Test(t, memnet.New(), "zk1") })
-	t.Run("MemoryHost", func(t *testing.T) { nettest.Test(t, memnet.New().Host("zk1"), "") })
+	t.Run("Memory", func(t *testing.T) { networktest.Test(t, memnet.New(), "zk1") })
+	t.Run("MemoryHost", func(t *testing.T) { networktest.Test(t, memnet.New().Host("zk1"), "") })
 	t.Run("TCP", func(t *testing.T) {
-		nettest.Test(t, struct {
+		networktest.Test(t, struct {
 			*net.Dialer
 			*net.ListenConfig
 		}{&net.Dialer{}, &net.ListenConfig{}}, "127.0.0.1")

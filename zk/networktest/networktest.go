@@ -1,6 +1,6 @@
-// Package nettest is the conformance suite of a Network: what servers and
-// clients of zk and mq rely on. Each rule says why it is there.
-package nettest
+// Package networktest is the conformance suite of a Network: what servers, brokers and clients of zk and mq rely on.
+// Each rule says why it is there. The manual is zk/docs/transports.md.
+package networktest
 
 import (
 	"bytes"
@@ -17,13 +17,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Network is what is tested; see zk.Network.
+// Network is what is tested; zk.Network and mq.Network have the same methods.
 type Network interface {
 	Listen(ctx context.Context, network, address string) (net.Listener, error)
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Test runs every rule on n, listening on port 0 of host.
+// Test runs every rule on n as a subtest, listening on port 0 of host. It accepts a connection only after its dial has
+// returned, so a listener needs a backlog.
 func Test(t *testing.T, n Network, host string) {
 	for _, r := range rules {
 		t.Run(r.name, func(t *testing.T) {
