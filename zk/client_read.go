@@ -186,7 +186,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	}
 	r.err = nil
 	if h.Err != jute.CodeOK {
-		r.err = Error(h.Err)
+		r.err = responseError(h.Err, *d)
 	}
 	if r.abandoned && r.typ != jute.OpRemoveWatches { // a removal of watches takes effect even if nobody waits
 		return nil
@@ -198,6 +198,19 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 		return ErrClosed
 	}
 	return nil
+}
+
+// responseError returns the error of a response. The body names a limit if our server found a result too large.
+func responseError(code jute.Code, body jute.Reader) error {
+	if code != jute.CodeBadArguments || body.Len() == 0 {
+		return Error(code)
+	}
+	var limit jute.TooLarge
+	limit.Decode(&body)
+	if body.Err() != nil {
+		return Error(code)
+	}
+	return fmt.Errorf("%w: reply %w: the server's %s is %d", Error(code), ErrTooLarge, limit.Limit, limit.Bytes)
 }
 
 // answeredLocked removes and returns the request that a reply answers, which must be the oldest.

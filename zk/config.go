@@ -88,7 +88,7 @@ type Config struct {
 	// OutstandingBytesMax bounds the bytes of the outstanding requests that are larger than 64 KiB; 64 MiB. Four times
 	// as many such requests may be arriving.
 	OutstandingBytesMax int
-	OutputBytesMax      int // unread bytes at which a client is disconnected; 64 MiB
+	OutputBytesMax      int // of one response, and of other unread output before a client is disconnected; 64 MiB
 	// OutputBytesTotalMax bounds the unread output of all clients together, beyond 64 KiB for each; 256 MiB. Above half
 	// of it large reads wait while the server disconnects clients that read nothing for 2 s. Events do not wait: a
 	// client whose events would exceed the limit is disconnected.

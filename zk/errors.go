@@ -56,8 +56,9 @@ const (
 var ErrClosed = server.ErrClosed
 
 // ErrTooLarge is returned for a request above ClientConfig.RequestBytesMax,
-// which is not sent, and for a reply above ReplyBytesMax, which is skipped. The
-// connection stays.
+// which is not sent, and for a reply above ReplyBytesMax, which is skipped. Our
+// servers refuse a read with it, and with ErrBadArguments, if the result is above
+// their Config.OutputBytesMax. The error names the limit, and the connection stays.
 var ErrTooLarge = errors.New("too large")
 
 var errorText = map[Error]string{

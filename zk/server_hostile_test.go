@@ -167,7 +167,7 @@ func TestAnswersHaveALimit(t *testing.T) {
 	}{
 		"multiRead":            {requests: request(0, jute.OpMultiRead, multi)},
 		"reads":                {requests: reads(0), goesOn: true},
-		"reads behind a write": {requests: append(request(0, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}), reads(1)...)},
+		"reads behind a write": {requests: append(request(0, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}), reads(1)...), goesOn: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -186,6 +186,9 @@ func TestAnswersHaveALimit(t *testing.T) {
 				require.Less(t, used, uint64(2*5*(limit+size)))
 				for i := range int32(count) {
 					b, err := w.tryFrame()
+					for err == nil && int32(binary.BigEndian.Uint32(b)) == jute.XidPing { // sent while the reads waited
+						b, err = w.tryFrame()
+					}
 					if !of.goesOn && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)) {
 						return // cut off
 					}

@@ -69,6 +69,7 @@ type conn struct {
 		spare   []byte
 
 		paid        int   // capacity of buf covered by its share and Server.budget
+		largest     int   // the largest response to a read in buf, which does not count towards OutputBytesMax
 		sent, bytes int64 // replies and events
 		cond        sync.Cond
 		granted     int64 // from Server.budget, for a reply that waited for it
@@ -76,7 +77,7 @@ type conn struct {
 		last, least, most int32 // bytes of a reply; 0: none
 	}
 
-	watchRefused bool // a refusal was logged; guarded by output
+	watchRefused, readRefused bool // a refusal was logged; guarded by output
 
 	net net.Conn
 	id  uint64
@@ -103,6 +104,7 @@ type conn struct {
 		idle       sync.Cond // head became nil, or the connection closed
 		head, tail *operation
 		closed     bool
+		backlog    backlog
 	}
 }
 
@@ -113,6 +115,7 @@ type operation struct {
 	op   jute.OpCode
 	read []byte // the body of a read that waits; nil for a write
 
+	bytes int  // of a write, or expected of a read's response; see backlog
 	large bool // it also holds a slot of Server.large
 	at    time.Duration
 }
@@ -203,6 +206,7 @@ func (c *conn) enqueueLocked(op *operation) bool {
 		c.queue.tail.next = op
 	}
 	c.queue.tail = op
+	c.queue.backlog.add(op)
 	return true
 }
 
@@ -272,6 +276,7 @@ func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 
 func (c *conn) popLocked() {
 	c.s.releaseSlots(c.queue.head)
+	c.queue.backlog.remove(c.queue.head)
 	c.queue.head = c.queue.head.next
 	if c.queue.head == nil {
 		c.queue.tail = nil

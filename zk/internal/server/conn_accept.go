@@ -211,13 +211,6 @@ func (s *Server) endSession(session int64, why error) {
 	}
 }
 
-// finishing reports whether the connection ends once its output is sent.
-func (c *conn) finishing() bool {
-	c.output.Lock()
-	defer c.output.Unlock()
-	return c.output.finish
-}
-
 // waitClosed waits until the writer has sent the last reply, or given up.
 func (c *conn) waitClosed() {
 	c.output.Lock()

@@ -46,25 +46,6 @@ func (k *clientClock) at(t time.Duration) time.Duration {
 	return k.client + d - d.Abs()/driftShare
 }
 
-// asksForLeases reports whether a request is the one by which our client asks for leases; see jute.LeasePath. A
-// read-only session has no leader to renew it.
-func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
-	return h.Op == jute.OpCheckWatches && !c.readOnly && body.String() == jute.LeasePath
-}
-
-// startLeases responds to that request with the first lease.
-func (q *requestReader) startLeases(h *jute.RequestHeader) error {
-	c := q.c
-	clock := &clientClock{server: time.Since(c.s.started)}
-	q.flush()
-	if !c.waitIdle() {
-		return errClosing
-	}
-	c.reply(h.Xid, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(c.lease.opened))})
-	c.lease.clock.Store(clock)
-	return nil
-}
-
 // deferPing leaves the response to a ping to the next renewal. It reports whether the client has too much to read.
 func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	if body.Len() == jute.LeaseBytes {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
 // notify queues a watch event. Events are never dropped: a client that does not read them is cut off.
@@ -34,7 +35,7 @@ func (c *conn) appendReply(frame []byte, last bool) {
 
 // wroteLocked follows whatever was added to buf. Sending it is for flush.
 func (c *conn) wroteLocked() {
-	if len(c.output.buf) > c.s.cfg.OutputBytesMax {
+	if len(c.output.buf)-c.output.largest > c.s.cfg.OutputBytesMax {
 		c.cutOffLocked(errSlowClient)
 	}
 	if cap(c.output.buf) > c.output.paid {
@@ -108,7 +109,7 @@ func (c *conn) takeLocked() (out []byte, taken int64) {
 	o := &c.output
 	out, taken = o.buf, int64(o.paid-outputShare)
 	o.buf, o.spare, o.paid = o.spare, nil, outputShare
-	o.writing, o.full = true, false
+	o.writing, o.full, o.largest = true, false, 0
 	return out, taken
 }
 
@@ -190,4 +191,29 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 	out, taken = c.takeLocked()
 	o.cond.Broadcast() // there is space
 	return out, taken, true
+}
+
+// finishing reports whether the connection ends once its output is sent.
+func (c *conn) finishing() bool {
+	c.output.Lock()
+	defer c.output.Unlock()
+	return c.output.finish
+}
+
+// reply appends a frame at the published zxid.
+func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
+	c.s.pub.RLock()
+	defer c.s.pub.RUnlock()
+	c.replyAt(c.s.tree.Load().Published(), xid, code, body)
+}
+
+// replyAt appends a reply with the given zxid. The caller holds pub, unless the zxid does not describe data that was
+// read.
+func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
+	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
+	frame := header.Append(jute.BeginFrame(nil))
+	if body != nil {
+		frame = body.Append(frame)
+	}
+	c.append(jute.EndFrame(frame, 0))
 }

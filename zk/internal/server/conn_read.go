@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -13,9 +14,10 @@ const noZxid = -1 // of an event whose zxid nobody knows any more
 // reader is a read in progress: its connection, the tree, and the reply so far.
 // It holds Server.pub for reading and the connection's output.
 type reader struct {
-	c    *conn
-	tree *tree.Tree
-	out  []byte
+	c     *conn
+	tree  *tree.Tree
+	out   []byte
+	start int // of the reply in out
 
 	canWait bool  // see serveRead
 	lacks   int64 // of room for out
@@ -83,7 +85,7 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	if c.output.closed || !r.hasRoom() {
 		return true, r.lacks
 	}
-	c.output.buf = r.out
+	c.output.buf, c.output.largest = r.out, max(c.output.largest, bytes)
 	c.sentLocked(bytes, false)
 	c.wroteLocked()
 	return c.fullLocked(), 0
@@ -92,6 +94,9 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 // hasRoom takes room for the reply so far, if it is a large one that can wait. A
 // one-shot watch is left only behind a reply that has it.
 func (r *reader) hasRoom() bool {
+	if r.exceeded() != nil {
+		return false
+	}
 	if !r.canWait || cap(r.out) <= r.c.output.paid || len(r.out)-len(r.c.output.buf) <= outputSmall {
 		return true
 	}
@@ -108,18 +113,44 @@ func (r *reader) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 		r.renewWatches(op, body)
 	}
 	start := len(r.out)
+	r.start = start
 	header := jute.ReplyHeader{Xid: xid, Zxid: r.tree.Published()}
 	r.out = header.Append(jute.BeginFrame(r.out))
 	code := r.body(op, body)
 	if body.Err() != nil {
 		code = jute.CodeMarshallingError
 	}
-	if code != jute.CodeOK {
+	if limit := r.exceeded(); limit != nil {
+		r.logRefusal(op, limit)
+		header.Err = jute.CodeBadArguments // a client that is cut off instead asks again
+		r.out = limit.Append(header.Append(jute.BeginFrame(slices.Clone(r.out[:start]))))
+	} else if code != jute.CodeOK {
 		header.Err = code
 		r.out = header.Append(r.out[:start+4])
 	}
 	r.out = jute.EndFrame(r.out, start)
 	return len(r.out) - start
+}
+
+// exceeded returns the limit that the reply so far can never meet, or nil.
+func (r *reader) exceeded() *jute.TooLarge {
+	s, bytes := r.c.s, len(r.out)-r.start
+	switch {
+	case bytes <= outputSmall:
+	case bytes > s.cfg.OutputBytesMax:
+		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(s.cfg.OutputBytesMax)}
+	case int64(cap(r.out)-outputShare) > s.budget.max:
+		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.budget.max}
+	}
+	return nil
+}
+
+// logRefusal logs the first read of a connection whose result is too large.
+func (r *reader) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
+	if c := r.c; !c.readRefused {
+		c.readRefused = true
+		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes)
+	}
 }
 
 // allowed says whether the client has one of the permissions perm on n.
@@ -296,11 +327,10 @@ func (r *reader) multiRead(body *jute.Reader) jute.Code {
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
 	}
-	start := len(r.out)
 	for i := range q.Ops {
 		r.readOne(&q.Ops[i])
-		if len(r.out)-start > r.c.s.cfg.OutputBytesMax {
-			return jute.CodeBadArguments // to be cut off would have the client ask again
+		if r.exceeded() != nil {
+			return jute.CodeBadArguments
 		}
 	}
 	r.out = jute.AppendMultiEnd(r.out)

@@ -245,24 +245,6 @@ func (q *requestReader) answer(h *jute.RequestHeader, code jute.Code) error {
 	return nil
 }
 
-// reply appends a frame at the published zxid.
-func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
-	c.s.pub.RLock()
-	defer c.s.pub.RUnlock()
-	c.replyAt(c.s.tree.Load().Published(), xid, code, body)
-}
-
-// replyAt appends a reply with the given zxid. The caller holds pub, unless the zxid does not describe data that was
-// read.
-func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
-	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
-	frame := header.Append(jute.BeginFrame(nil))
-	if body != nil {
-		frame = body.Append(frame)
-	}
-	c.append(jute.EndFrame(frame, 0))
-}
-
 // read serves a read at once, or queues it behind earlier writes. If the client has much unread output, read waits
 // before the next request is handled.
 func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
@@ -312,8 +294,10 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
+	bytes := c.queue.backlog.expect(c.s, h.Op, *body)
+	tooMuch := c.queue.backlog.readBytes+bytes > c.s.pauseBytes()
 	c.queue.Unlock()
-	if c.s.budget.tight.Load() { // the loop could not wait for output budget
+	if tooMuch || c.s.budget.tight.Load() { // the loop could not wait for the client, or for output budget
 		q.flush()
 		if !c.waitIdle() {
 			return false, 0, io.EOF
@@ -322,7 +306,7 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
-	op := &operation{xid: h.Xid, op: h.Op, at: q.tally.at}
+	op := &operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: bytes}
 	if !q.acquire(op, len(body.Rest())) {
 		return false, 0, io.EOF
 	}
@@ -381,7 +365,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 	more := (len(q.buf) - q.from) / (4 + size) // writes of this size that may be buffered
 	w := q.writes.take(more)
-	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at}
+	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: size}
 	if !q.acquire(&w.op, size) {
 		return io.EOF
 	}

@@ -356,3 +356,22 @@ func (q *requestReader) closeHere(h *jute.RequestHeader) error {
 	q.c.finishOutput()
 	return errSessionClosed
 }
+
+// asksForLeases reports whether a request is the one by which our client asks for leases; see jute.LeasePath. A
+// read-only session has no leader to renew it.
+func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
+	return h.Op == jute.OpCheckWatches && !c.readOnly && body.String() == jute.LeasePath
+}
+
+// startLeases responds to that request with the first lease.
+func (q *requestReader) startLeases(h *jute.RequestHeader) error {
+	c := q.c
+	clock := &clientClock{server: time.Since(c.s.started)}
+	q.flush()
+	if !c.waitIdle() {
+		return errClosing
+	}
+	c.reply(h.Xid, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(c.lease.opened))})
+	c.lease.clock.Store(clock)
+	return nil
+}

@@ -28,12 +28,12 @@
 //	server.go                                                     start and stop
 //	fourletter.go                                                 four-letter words
 //	loop.go                                                       event dispatch, ticks and idle periods
-//	loop_state.go request.go leader.go apply.go disk.go reconfig.go digest.go identity_state.go aside.go serving.go
+//	loop_state.go request.go leader.go lease.go apply.go disk.go reconfig.go digest.go identity_state.go aside.go serving.go
 //	listen.go                                                     listeners
 //	conn_accept.go conn_session.go conn_request.go conn_auth.go conn_hook.go   client sessions and requests
 //	metrics.go                                                    statistics under ZooKeeper's names
 //	stats.go                                                      statistics as users read them
-//	conn.go conn_read.go conn_output.go output_budget.go          one client connection
+//	conn.go conn_read.go conn_output.go conn_lease.go conn_backlog.go output_budget.go   one client connection
 //	peer_receive.go peer_hello.go peer_link.go peer_card.go       connections between servers
 //	snapshot.go counters.go local.go                              snapshots, counters, local sessions
 //	state.go mailbox.go                                           state that all parts share

@@ -314,5 +314,8 @@ func (c *conn) closeOutputLocked() {
 
 // fullLocked says whether the client has so much to read that its requests wait.
 func (c *conn) fullLocked() bool {
-	return len(c.output.buf) > outputPause || cap(c.output.buf) > outputShare && c.s.budget.tight.Load()
+	return len(c.output.buf) > c.s.pauseBytes() || (cap(c.output.buf) > outputShare && c.s.budget.tight.Load())
 }
+
+// pauseBytes returns the unread output above which a client's requests wait.
+func (s *Server) pauseBytes() int { return min(outputPause, s.cfg.OutputBytesMax/2) }

@@ -1,0 +1,67 @@
+package server
+
+import (
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+)
+
+// backlog estimates the output that a connection's queued reads will make. The loop serves such a read as soon as the
+// write before it is published, since a later write may follow at once (R4). The loop cannot wait for the client, so
+// the reader queues only as many reads as the client may have unread. conn.queue guards a backlog.
+type backlog struct {
+	readBytes    int // expected of the queued reads' responses
+	writeBytes   int // of the queued writes
+	largestWrite int // since the queue was last empty
+}
+
+const (
+	// smallResponseBytes bounds a response without data or names.
+	smallResponseBytes = 128
+	// namesShare is the part of their greatest possible size at which children's names are counted. Most are far
+	// shorter, and the longest still fit into OutputBytesMax.
+	namesShare = 16
+)
+
+func (b *backlog) add(op *operation) {
+	if op.read != nil {
+		b.readBytes += op.bytes
+		return
+	}
+	b.writeBytes += op.bytes
+	b.largestWrite = max(b.largestWrite, op.bytes)
+}
+
+func (b *backlog) remove(op *operation) {
+	switch {
+	case op.next == nil:
+		*b = backlog{}
+	case op.read != nil:
+		b.readBytes -= op.bytes
+	default:
+		b.writeBytes -= op.bytes
+	}
+}
+
+// expect returns the size that a read's response may have after the queued writes.
+func (b *backlog) expect(s *Server, op jute.OpCode, body jute.Reader) int {
+	s.pub.RLock()
+	defer s.pub.RUnlock()
+	bytes := 0
+	switch op {
+	case jute.OpGetData:
+		if n, _ := s.tree.Load().Lookup(body.String()); n.Exists() {
+			bytes = len(n.Data())
+		}
+		bytes = max(bytes, b.largestWrite)
+	case jute.OpGetChildren, jute.OpGetChildren2:
+		if n, _ := s.tree.Load().Lookup(body.String()); n.Exists() {
+			bytes = n.NumChildren() * (tree.DefaultPathMax / namesShare)
+		}
+		bytes += b.writeBytes / namesShare
+	case jute.OpGetACL, jute.OpGetEphemerals: // rare, and their size is not at hand
+		bytes = outputPause
+	case jute.OpSetWatches, jute.OpSetWatches2: // each path may bring an event
+		bytes = 8 * body.Len()
+	}
+	return smallResponseBytes + bytes
+}
