@@ -129,14 +129,14 @@ type Client struct {
 }
 
 // Connect starts a session. It returns when a server has granted the session, ctx ends, or a credential is refused. ctx
-// bounds only Connect, not the session. The caller must close the Client.
+// bounds only Connect, not the session. The caller must close the Client. An invalid cfg is an ErrBadArguments.
 //
 // The oldest supported server is ZooKeeper 3.4. Later features, such as containers and persistent watches, fail there
 // with ErrUnimplemented, as do those that ClickHouse Keeper lacks. A client detects the features once, on its first
 // connection: after upgrading such servers, call Connect again.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	if err := cfg.setDefaults(); err != nil {
-		return nil, err
+		return nil, clientConfigError{err}
 	}
 	tlsrenew.LogTo(cfg.TLS, cfg.Logger)
 	c := newClient(cfg)
@@ -147,6 +147,12 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	}
 	return c, nil
 }
+
+// clientConfigError is an invalid ClientConfig. It matches ErrBadArguments, so that callers know not to retry.
+type clientConfigError struct{ error }
+
+// Unwrap returns the violations and ErrBadArguments.
+func (e clientConfigError) Unwrap() []error { return []error{e.error, ErrBadArguments} }
 
 // setDefaults fills in defaults and validates cfg, reporting all violations at once.
 func (cfg *ClientConfig) setDefaults() error {
@@ -260,7 +266,8 @@ func (c *Client) WatchState(fn func(State)) (stop func()) {
 
 // WhileConnected returns a context that lasts as long as the client stays in StateConnected. It ends as soon as the
 // connection is known to be lost, whereas WatchState's callbacks wait for earlier callbacks. In any other state the
-// context has already ended.
+// context has already ended. On our servers it ends before the session can expire: the client gives a connection up
+// when no leader has confirmed the session for two thirds of its timeout.
 func (c *Client) WhileConnected() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -100,6 +100,8 @@
 //   - A read shows the state at the zxid that its reply carries. A read after [Client.Sync] shows at least what was
 //     committed when Sync was called.
 //   - An ephemeral is deleted with its session, on every server, exactly once.
+//   - [Client.WhileConnected] ends before the session can expire, under any partition, if clocks run at about equal
+//     rates. Apache ZooKeeper does not promise that.
 //   - A watch fires before its session can read the change that triggered it.
 //   - A write whose response was lost with a connection has an unknown outcome, and fails with [ErrConnectionLoss].
 //
@@ -125,8 +127,11 @@
 // Every call takes a context, and none returns a channel. GetW, ExistsW and ChildrenW are [Client.Get], [Client.Exists]
 // and [Client.Children] with the option [Watch]; AddWatch is [Client.AddWatch]. For a missing znode Exists returns
 // ErrNoNode, not false. Session events go to ClientConfig.OnState and [Client.WatchState]: [StateConnecting] is
-// Curator's SUSPENDED, [StateExpired] its LOST. A client is one session and ends with it ([Client.Done]);
-// recipes.RunSessions starts a new one. Curator's inBackground is [Client.Go], its transactions are [Client.Multi], and
+// Curator's SUSPENDED. No state is Curator's LOST, which a timer declares: [StateExpired] comes only from a server, so
+// a client that is cut off stays in StateConnecting. Stop acting on locks there ([Client.WhileConnected]). A client is
+// one session and ends with it ([Client.Done]); recipes.RunSessions starts a new one.
+//
+// Curator's inBackground is [Client.Go], its transactions are [Client.Multi], and
 // its recipes are in package recipes, with the same znodes where Curator has the recipe. There is no retry policy:
 // unsent requests are sent on the next connection, and a write that may have been executed says so in its error.
 //

@@ -62,7 +62,7 @@ const (
 	StateConnecting State = iota // no connection: the session may or may not live on (Curator's SUSPENDED)
 	StateConnected
 	StateReadOnly   // connected to a server that has lost its quorum; see ClientConfig.ReadOnly
-	StateExpired    // the ensemble has ended the session (Curator's LOST)
+	StateExpired    // a server has said that the session has ended; a client that is cut off stays in StateConnecting
 	StateAuthFailed // a server has refused a credential
 	StateClosed
 )

@@ -25,6 +25,7 @@
 //     [Barrier], [DoubleBarrier]
 //   - work to share out: [Queue], [PriorityQueue], [DelayQueue], [Counter]
 //   - one's own mark, kept up: [PersistentEphemeral]
+//   - a service that stays in an election, or registered: [LeaderSelector], [Registrar]
 //   - starting over when a session has expired: [RunSessions]
 //
 // # What is held can be lost
@@ -39,6 +40,11 @@
 //     or may not be lost then; stop, and call [Grant.Confirm] or wait.
 //   - [Grant.Context] is a context that ends in both cases.
 //
+// On this module's servers, a grant's context ends before the next holder begins,
+// under any partition. That needs clocks of about equal rate, and does not hold if
+// somebody deletes the znode or ends the session. On Apache ZooKeeper a holder whose
+// server is cut off can stay sure for some seconds too long.
+//
 // None of this can stop a holder that is suspended between looking and acting.
 // What does is the fencing token, [Grant.Token], a number that is greater for
 // every later holder: a resource that remembers the greatest token it has seen,
@@ -49,7 +55,8 @@
 //
 // A client is one session, and a recipe belongs to its client. When the session
 // expires the client and all recipes on it have ended; [RunSessions] starts over
-// with a new one.
+// with a new one. [LeaderSelector] and [Registrar] take a function that connects
+// instead of a client, and last until their context ends.
 //
 // # Callbacks
 //

@@ -12,14 +12,16 @@ import (
 // Election has one leader among those who campaign, in the order of arrival. Its
 // znodes are named as those of Curator's LeaderLatch.
 //
-// Leadership is a Grant: it can be lost at any time, and until the client has
-// noticed, there may be two who take themselves for the leader. What leaders
-// write elsewhere should bear Grant.Token, and into ZooKeeper Grant.Check.
+// Leadership is a Grant: it can be lost at any time, and a leader whose process is
+// paused does not notice. What leaders write elsewhere should bear Grant.Token, and
+// into ZooKeeper Grant.Check. LeaderSelector campaigns again after each loss.
 type Election struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 	// Data is what others see of this candidate: its name, where it is reached.
 	Data []byte
+	// ContainerParents makes the missing znodes above the path containers; see Mutex.ContainerParents.
+	ContainerParents bool
 
 	waiters *waitQueue
 	changed watches
@@ -29,7 +31,9 @@ const kindLatch = "latch-"
 
 // NewElection makes an Election at path.
 func NewElection(c *zk.Client, path string) *Election {
-	return &Election{waiters: newWaitQueue(c, path)}
+	e := &Election{waiters: newWaitQueue(c, path)}
+	e.waiters.ensureParent = parentsBy(&e.ContainerParents)
+	return e
 }
 
 // Campaign waits until this candidate leads. It resigns by Grant.Release. Calling

@@ -437,7 +437,71 @@ func Example_naming() {
 	// /names/job-0000000002 <nil>
 }
 
-// A program that takes part for as long as it runs, in one session after another.
+// A service that leads whenever it can, until it shuts down: through outages and expired sessions.
+func ExampleLeaderSelector() {
+	ctx, shutDown := context.WithCancel(context.Background())
+	defer shutDown()
+	ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer ens.Close()
+
+	selector := recipes.NewLeaderSelector(ens.Connect, "/leader")
+	err = selector.Run(ctx, func(ctx context.Context, c *zk.Client, leads *recipes.Grant) error {
+		_, err := c.Multi(ctx, leads.Check(), zk.CreateOp("/plan", nil, zk.Persistent))
+		fmt.Println("leading:", err)
+		shutDown()
+		<-ctx.Done() // the leadership may be lost, or the service shuts down
+		return nil
+	})
+	fmt.Println(err)
+	// Output:
+	// leading: <nil>
+	// context canceled
+}
+
+// A service that stays registered until it shuts down: through outages and expired sessions.
+func ExampleRegistrar() {
+	ctx, shutDown := context.WithCancel(context.Background())
+	defer shutDown()
+	ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer ens.Close()
+
+	me := recipes.Instance{Service: "search", ID: "one", Address: "10.0.0.1", Port: 8080}
+	ended := make(chan error)
+	go func() { ended <- recipes.NewRegistrar(ens.Connect, "/services", me).Run(ctx) }()
+
+	client, err := ens.Connect(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	search, err := recipes.NewRegistry(client, "/services").Service(ctx, "search")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer search.Close()
+	for instances, err := range search.Watch(ctx) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		if len(instances) > 0 {
+			fmt.Println(instances[0].Address)
+			break
+		}
+	}
+	shutDown()
+	fmt.Println(<-ended)
+	// Output:
+	// 10.0.0.1
+	// context canceled
+}
+
+// Any other recipe, in one session after another. RunSessions closes each client, which releases what it holds.
 func ExampleRunSessions() {
 	ctx := context.Background()
 	ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
@@ -447,18 +511,17 @@ func ExampleRunSessions() {
 	defer ens.Close()
 
 	err = recipes.RunSessions(ctx, ens.Connect, func(ctx context.Context, c *zk.Client) error {
-		leads, err := recipes.NewElection(c, "/leader").Campaign(ctx)
-		if err != nil {
-			return err
+		for config, err := range recipes.NewConfigWatch(c, "/config").Values(ctx) {
+			if err != nil {
+				return err // after an expiry, RunSessions calls this function again
+			}
+			fmt.Println("configured:", config.Exists)
+			break
 		}
-		defer leads.Release(context.WithoutCancel(ctx))
-		work, stop := leads.Context(ctx)
-		defer stop()
-		fmt.Println("leading:", work.Err() == nil)
-		return nil // done; a loss of the session would have us called again
+		return nil
 	})
 	fmt.Println(err)
 	// Output:
-	// leading: true
+	// configured: false
 	// <nil>
 }

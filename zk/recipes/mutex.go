@@ -21,12 +21,19 @@ type Mutex struct {
 	ACL []zk.ACL
 	// Data is kept in the znode of the holder or waiter, to show who it is.
 	Data []byte
+	// ContainerParents makes the missing znodes above the path containers, which servers delete when they are empty.
+	// Set it for locks by key, such as /orders/17/lock. By default those znodes are persistent.
+	ContainerParents bool
 
 	waiters *waitQueue
 }
 
 // NewMutex makes a Mutex at path.
-func NewMutex(c *zk.Client, path string) *Mutex { return &Mutex{waiters: newWaitQueue(c, path)} }
+func NewMutex(c *zk.Client, path string) *Mutex {
+	m := &Mutex{waiters: newWaitQueue(c, path)}
+	m.waiters.ensureParent = parentsBy(&m.ContainerParents)
+	return m
+}
 
 const (
 	kindLock  = "lock-"
@@ -70,12 +77,18 @@ type RWMutex struct {
 	ACL []zk.ACL
 	// Data is kept in the znode of the holder or waiter, to show who it is.
 	Data []byte
+	// ContainerParents makes the missing znodes above the path containers; see Mutex.ContainerParents.
+	ContainerParents bool
 
 	waiters *waitQueue
 }
 
 // NewRWMutex makes a RWMutex at path.
-func NewRWMutex(c *zk.Client, path string) *RWMutex { return &RWMutex{waiters: newWaitQueue(c, path)} }
+func NewRWMutex(c *zk.Client, path string) *RWMutex {
+	m := &RWMutex{waiters: newWaitQueue(c, path)}
+	m.waiters.ensureParent = parentsBy(&m.ContainerParents)
+	return m
+}
 
 // Lock waits until it has the lock for writing; see Mutex.Lock.
 func (m *RWMutex) Lock(ctx context.Context) (*Grant, error) {

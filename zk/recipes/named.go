@@ -99,7 +99,7 @@ func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.
 			own.czxid = res.Stat.Czxid
 			return own, false, nil
 		case errors.Is(err, zk.ErrNoNode):
-			err = ensureContainer(ctx, n.c, zk.ParentPath(own.path), acl)
+			err = ensureNode(ctx, n.c, zk.ParentPath(own.path), nil, zk.Container, acl, ensurePath)
 		case errors.Is(err, zk.ErrConnectionLoss):
 			lost = true
 			if ctx.Err() == nil {

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -43,19 +44,25 @@ type Registration struct {
 // an earlier session has the same ID it waits.
 func (r *Registry) Register(ctx context.Context, in Instance) (*Registration, error) {
 	in.Registered = time.Now().UnixMilli()
-	path := zk.JoinPath(zk.JoinPath(r.path, in.Service), in.ID)
-	if err := cmp.Or(checkName("service", in.Service), checkName("instance", in.ID)); err != nil {
-		return nil, failed("register", path, err)
-	}
-	data, err := json.Marshal(in)
+	path, data, err := encodeInstance(r.path, in)
 	if err != nil {
-		return nil, failed("register", path, err)
+		return nil, err
 	}
 	g, err := r.named.create(ctx, path, data, r.ACL)
 	if err != nil {
 		return nil, failed("register", path, err)
 	}
 	return &Registration{Grant: g, recording: make(chan struct{}, 1), instance: in}, nil
+}
+
+// encodeInstance returns the path and the data of an instance's znode in a registry.
+func encodeInstance(registry string, in Instance) (path string, data []byte, err error) {
+	path = zk.JoinPath(zk.JoinPath(registry, in.Service), in.ID)
+	err = cmp.Or(checkName("service", in.Service), checkName("instance", in.ID), zk.ValidatePath(path))
+	if err == nil {
+		data, err = json.Marshal(in)
+	}
+	return path, data, failed("register", path, err)
 }
 
 // SetLoad records how busy the instance is, for those who choose.
@@ -117,8 +124,7 @@ type Service struct {
 	}
 }
 
-// picking is an instance, and how often we have picked it since it recorded its
-// load.
+// picking is an instance, and how many of our picks count as its load.
 type picking struct {
 	Instance
 	path string
@@ -146,14 +152,43 @@ func (s *Service) onEvent(ev CacheEvent) {
 		return
 	}
 	i, found := slices.BinarySearchFunc(s.mu.instances, ev.Node.Path, func(p picking, path string) int { return strings.Compare(p.path, path) })
+	wasPickable := found && !s.mu.instances[i].Disabled
+	if wasPickable {
+		s.forgetCommonPicksLocked()
+	}
 	if found {
 		s.mu.instances = slices.Delete(s.mu.instances, i, i+1)
 	}
 	if ev.Type == CacheDeleted || zk.ParentPath(ev.Node.Path) != s.cache.path {
 		return
 	}
-	if in, ok := parseInstance(ev.Node.Data); ok {
-		s.mu.instances = slices.Insert(s.mu.instances, i, picking{Instance: in, path: ev.Node.Path})
+	in, ok := parseInstance(ev.Node.Data)
+	if !ok {
+		return
+	}
+	s.mu.instances = slices.Insert(s.mu.instances, i, picking{Instance: in, path: ev.Node.Path})
+	if !wasPickable && !in.Disabled { // a newcomer has nothing to catch up on
+		s.forgetPicksLocked(math.MaxInt)
+	}
+}
+
+// forgetCommonPicksLocked forgets as many picks as every picked instance has had. They say nothing about who is busier,
+// and an instance whose count begins anew would get every pick until it had as many.
+func (s *Service) forgetCommonPicksLocked() {
+	common := math.MaxInt
+	for i := range s.mu.instances {
+		if n := s.mu.instances[i].n; n > 0 {
+			common = min(common, n)
+		}
+	}
+	s.forgetPicksLocked(common)
+}
+
+// forgetPicksLocked takes up to n picks off each instance's count.
+func (s *Service) forgetPicksLocked(n int) {
+	for i := range s.mu.instances {
+		p := &s.mu.instances[i]
+		p.n -= min(p.n, n)
 	}
 }
 
@@ -210,7 +245,9 @@ func (s *Service) Watch(ctx context.Context) iter.Seq2[[]Instance, error] {
 // Pick chooses the instance with the least load, ErrNone if there is none that is
 // not Disabled.
 // Every pick counts as one unit of load until the instance records a new one, so
-// that between records the picks spread, and all pickers do not rush to one.
+// that between records the picks spread, and all pickers do not rush to one. Picks
+// that all instances have had alike are forgotten, and so are all picks when an
+// instance joins: it gets its share from then on.
 func (s *Service) Pick() (Instance, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

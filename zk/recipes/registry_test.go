@@ -133,3 +133,37 @@ func TestRunSessions(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }
+
+// An instance that joins, or records its load, gets its share of the picks, however often the others were picked.
+func TestPicksStaySpread(t *testing.T) {
+	bubble(t, func(w *world) {
+		r := recipes.NewRegistry(w.Connect(), "/services")
+		s, err := r.Service(w.ctx, "web")
+		require.NoError(t, err)
+		defer s.Close()
+		picks := func(n int) map[string]int {
+			synctest.Wait()
+			got := map[string]int{}
+			for range n {
+				in, err := s.Pick()
+				require.NoError(t, err)
+				got[in.ID]++
+			}
+			return got
+		}
+		register := func(id string, load float64) *recipes.Registration {
+			g, err := r.Register(w.ctx, recipes.Instance{Service: "web", ID: id, Load: load})
+			require.NoError(t, err)
+			return g
+		}
+		a := register("a", 0)
+		register("b", 0)
+		register("overloaded", 1e6)
+		picks(1000)
+		register("new", 0)
+		even := map[string]int{"a": 100, "b": 100, "new": 100}
+		require.Equal(t, even, picks(300))
+		require.NoError(t, a.SetLoad(w.ctx, 0))
+		require.Equal(t, even, picks(300))
+	})
+}

@@ -20,6 +20,8 @@ type Semaphore struct {
 	ACL []zk.ACL
 	// Data is kept in the znode of a lease, to show who holds it.
 	Data []byte
+	// ContainerParents makes the path and the missing znodes above it containers; see Mutex.ContainerParents.
+	ContainerParents bool
 
 	path    string
 	permits int
@@ -34,10 +36,21 @@ const kindLease = "lease-"
 // NewSemaphore makes a Semaphore at path with a number of permits, on which all
 // its users have to agree: it is kept in the data of path.
 func NewSemaphore(c *zk.Client, path string, permits int) *Semaphore {
-	return &Semaphore{
+	s := &Semaphore{
 		path: path, permits: permits,
 		turn: newWaitQueue(c, zk.JoinPath(path, "locks")), leases: newWaitQueue(c, zk.JoinPath(path, "leases")),
 	}
+	s.turn.ensureParent, s.leases.ensureParent = s.ensure, s.ensure
+	return s
+}
+
+// ensure makes the semaphore's own znode, which holds the number of permits. It is an ensureFunc.
+func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
+	mode := zk.Persistent
+	if s.ContainerParents {
+		mode = zk.Container
+	}
+	return ensureNode(ctx, c, path, []byte(strconv.Itoa(s.permits)), mode, acl, parentsBy(&s.ContainerParents))
 }
 
 // Acquire waits until it has a permit. If it fails it has none.
@@ -94,11 +107,7 @@ func (s *Semaphore) check(ctx context.Context) error {
 		data, _, err := c.Get(ctx, s.path)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
-			if err := ensurePath(ctx, c, zk.ParentPath(s.path), s.ACL); err != nil {
-				return err
-			}
-			_, err := c.Create(ctx, s.path, []byte(want), zk.Persistent, s.ACL...)
-			if err != nil && !errors.Is(err, zk.ErrNodeExists) && !lostResponse(ctx, err) {
+			if err := s.ensure(ctx, c, s.path, s.ACL); err != nil {
 				return err
 			}
 			continue
@@ -142,7 +151,7 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (node, erro
 		if _, err := c.Exists(ctx, turn.path); errors.Is(err, zk.ErrNoNode) {
 			return node{}, errGone
 		}
-		if err := ensureContainer(ctx, c, s.leases.path, s.ACL); err != nil {
+		if err := s.leases.ensure(ctx, s.ACL); err != nil {
 			return node{}, err
 		}
 	}

@@ -3,6 +3,7 @@ package recipes
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -13,7 +14,12 @@ import (
 // zk.ErrSessionExpired.
 //
 // It returns when ctx ends, when connect fails, or when fn returns while its
-// session lives, with their errors. The client is closed then.
+// session lives, with their errors. The client is closed then. So a fn that
+// returns at a lost connection ends it: LeaderSelector and Registrar go on.
+//
+// When fn has returned, RunSessions asks a server whether the session lives. If
+// fn's error tells of a lost grant or connection, or is context.Canceled, it waits
+// for a server as long as ctx allows; otherwise for one session timeout.
 func RunSessions(ctx context.Context, connect func(context.Context) (*zk.Client, error), fn func(context.Context, *zk.Client) error) error {
 	for {
 		c, err := connect(ctx)
@@ -33,25 +39,41 @@ func RunSessions(ctx context.Context, connect func(context.Context) (*zk.Client,
 // runSession runs fn and closes the client, also when fn panics or ends its goroutine:
 // others would wait for ever for what the session holds.
 func runSession(ctx context.Context, c *zk.Client, fn func(context.Context, *zk.Client) error) (expired bool, err error) {
-	defer func() {
-		expired = errors.Is(c.Err(), zk.ErrSessionExpired)
-		_ = c.Close() // the session ends by its timeout if nobody answers
-	}()
+	defer c.Close() // the session ends by its timeout if nobody answers
+	err = duringSession(ctx, c, func(ctx context.Context) error { return fn(ctx, c) })
+	return hasExpired(ctx, c, err), err
+}
+
+// losses are the errors with which work ends when its session may have expired.
+var losses = []error{ErrLost, ErrInDoubt, zk.ErrConnectionLoss, zk.ErrSessionExpired, context.Canceled}
+
+// hasExpired asks the ensemble whether a session has expired, whose work has ended with workErr. The client's state
+// does not tell: a grant ends before its client has reconnected and heard of the expiry.
+func hasExpired(ctx context.Context, c *zk.Client, workErr error) bool {
+	if !slices.ContainsFunc(losses, func(loss error) bool { return errors.Is(workErr, loss) }) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.SessionTimeout())
+		defer cancel()
+	}
+	err := persist(ctx, func() error { return c.Sync(ctx, "/") })
+	return errors.Is(err, zk.ErrSessionExpired) || errors.Is(c.Err(), zk.ErrSessionExpired)
+}
+
+// duringSession calls fn with a context that also ends with the client, whose error is then the cause.
+func duringSession(ctx context.Context, c *zk.Client, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	returned := make(chan struct{})
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
 		select {
 		case <-c.Done():
 			cancel(c.Err())
-		case <-returned:
+		case <-ctx.Done():
 		}
 	}()
 	defer func() {
-		close(returned)
+		cancel(nil)
 		<-watched
 	}()
-	return false, fn(ctx, c)
+	return fn(ctx)
 }

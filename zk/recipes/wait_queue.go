@@ -23,13 +23,21 @@ import (
 // The tag is made for one create only. When the response to that create is lost,
 // it tells whether the child is there (Curator's protected create).
 type waitQueue struct {
-	c    *zk.Client
-	path string
+	c            *zk.Client
+	path         string
+	ensureParent ensureFunc // makes the znode above path
 
 	gone watches // of the znodes that are waited for
 }
 
-func newWaitQueue(c *zk.Client, path string) *waitQueue { return &waitQueue{c: c, path: path} }
+func newWaitQueue(c *zk.Client, path string) *waitQueue {
+	return &waitQueue{c: c, path: path, ensureParent: ensurePath}
+}
+
+// ensure makes the queue's znode, a container.
+func (l *waitQueue) ensure(ctx context.Context, acl []zk.ACL) error {
+	return ensureNode(ctx, l.c, l.path, nil, zk.Container, acl, l.ensureParent)
+}
 
 const tagPrefix = "_c_"
 
@@ -99,36 +107,6 @@ func sortEntries(names []string, kinds ...string) []entry {
 	return es
 }
 
-// ensurePath is the client's EnsurePath, whatever answers are lost.
-func ensurePath(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
-	for {
-		if err := c.EnsurePath(ctx, path, acl...); !lostResponse(ctx, err) {
-			return err
-		}
-	}
-}
-
-// ensureContainer makes path a container, which the servers delete when it is
-// empty again; where they have none, a persistent znode.
-func ensureContainer(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
-	mode := zk.Container
-	for {
-		_, err := c.Create(ctx, path, nil, mode, acl...)
-		switch {
-		case err == nil || errors.Is(err, zk.ErrNodeExists):
-			return nil
-		case errors.Is(err, zk.ErrNoNode):
-			if err := ensurePath(ctx, c, zk.ParentPath(path), acl); err != nil {
-				return err
-			}
-		case errors.Is(err, zk.ErrUnimplemented):
-			mode = zk.Persistent
-		case !lostResponse(ctx, err):
-			return err
-		}
-	}
-}
-
 // enter creates an entry at the end of the queue. When its outcome is unknown it
 // finds out. If it fails nothing of ours stays in the queue for long.
 func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (node, error) {
@@ -153,7 +131,7 @@ func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk
 			}
 			return node{path: res.Path, czxid: res.Stat.Czxid}, nil
 		case errors.Is(err, zk.ErrNoNode):
-			if err = ensureContainer(ctx, l.c, l.path, acl); err == nil {
+			if err = l.ensure(ctx, acl); err == nil {
 				continue
 			}
 		}

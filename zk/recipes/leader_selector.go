@@ -1,0 +1,78 @@
+package recipes
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// LeaderSelector keeps a program in an Election through outages and expired sessions, and runs a function whenever the
+// program leads. It has sessions of its own. Curator's LeaderSelector does the same with autoRequeue.
+type LeaderSelector struct {
+	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	ACL []zk.ACL
+	// Data is what others see of this candidate; see Election.Data.
+	Data []byte
+	// Logger gets the errors after which Run tries again. Nil: slog.Default.
+	Logger *slog.Logger
+
+	connect func(context.Context) (*zk.Client, error)
+	path    string
+}
+
+// NewLeaderSelector makes a LeaderSelector for the Election at path. It calls connect for each session, and closes the
+// client afterwards.
+func NewLeaderSelector(connect func(context.Context) (*zk.Client, error), path string) *LeaderSelector {
+	return &LeaderSelector{connect: connect, path: path}
+}
+
+// Run campaigns until ctx ends, and calls lead each time that this candidate leads. The context of lead is the grant's
+// (see Grant.Context): lead must return when it ends. If the leadership has survived a doubt, Run calls lead again with
+// the same grant. If lead returns earlier, Run logs its error, resigns and campaigns again.
+//
+// When ctx ends, Run waits for lead, resigns and returns ctx's error. Without a server that takes a second or two. Run
+// returns earlier only with an error that a retry cannot cure: a bad path or configuration, a refused credential, a
+// denying ACL, or zk.ErrClosed from connect.
+func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk.Client, *Grant) error) error {
+	if err := zk.ValidatePath(s.path); err != nil {
+		return failed("campaign", s.path, err)
+	}
+	k := newKeeper(s.connect, s.Logger, s.path)
+	return k.run(ctx, func(c *zk.Client) func(context.Context) error {
+		e := NewElection(c, s.path)
+		e.ACL, e.Data = s.ACL, s.Data
+		return func(ctx context.Context) error {
+			g, err := e.Campaign(ctx)
+			if err != nil {
+				return err
+			}
+			err = whileHeld(ctx, g, func(ctx context.Context) error { return lead(ctx, c, g) })
+			if err != nil {
+				k.log.Warn("recipes: the leader has failed, and resigns", "err", err)
+			}
+			return g.Release(ctx)
+		}
+	})
+}
+
+// whileHeld calls fn with the grant's context, and again after each doubt that the grant survives. It returns fn's
+// error if fn has returned before its context ended.
+func whileHeld(ctx context.Context, g *Grant, fn func(context.Context) error) error {
+	for {
+		work, stop := g.Context(ctx)
+		var err error
+		if work.Err() == nil {
+			err = fn(work)
+		}
+		cause := context.Cause(work)
+		stop()
+		if cause == nil {
+			return err
+		}
+		if !errors.Is(cause, ErrInDoubt) || persist(ctx, func() error { return g.Confirm(ctx) }) != nil {
+			return nil
+		}
+	}
+}
