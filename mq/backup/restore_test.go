@@ -143,7 +143,7 @@ func checkShop(t *testing.T, client *mq.Client, znodes *zk.Client) {
 	}))
 	block, _, err := znodes.Get(ctx, "/latest_producer_id_block")
 	require.NoError(t, err)
-	require.Regexp(t, `"block_start":"100000\d{4}"`, string(block))
+	require.Greater(t, must(layout.DecodeProducerIDBlock(block))(t).Start, int64(1_000_000_000))
 	for _, group := range []string{"group-0", "group-1"} {
 		require.Empty(t, must(client.DescribeGroup(ctx, group))(t).Members)
 		require.EqualValues(t, 2, must(client.CommittedOffsets(ctx, group))(t)[orders0].Offset)

@@ -2,10 +2,14 @@ package admin
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
+	"math/big"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -16,8 +20,29 @@ type producerIDs struct {
 	next, end int64         // [next, end)
 }
 
-// producerIDBlock is how many ids a broker takes at a time.
-const producerIDBlock = 1000
+const (
+	// producerIDBlock is how many ids a broker takes at a time.
+	producerIDBlock = 1000
+	// firstGapMax bounds the first id of a cluster, so that a JSON number holds the ids exactly for a long time.
+	firstGapMax = 1 << 50
+	// gapMax bounds the ids that are left out between two blocks. It leaves room for two billion blocks.
+	gapMax = 1 << 32
+)
+
+// nextBlock returns a block that begins a random gap, of fewer than most ids, after the id last.
+//
+// Producers and logs outlive ZooKeeper's record of the last block: a cluster in memory starts again, a repair cuts
+// ZooKeeper's log, or a backup is restored. If an id were given out twice, a partition would acknowledge the batches of
+// one producer and drop them as duplicates of the other's. A broker cannot always tell that the record has gone back,
+// so every block skips ahead.
+func nextBlock(broker int32, last, most int64) (layout.ProducerIDBlock, error) {
+	if last >= share.FirstProducerID-most-producerIDBlock {
+		return layout.ProducerIDBlock{}, fmt.Errorf("mq: no producer ids are left above %d", last)
+	}
+	gap, _ := rand.Int(rand.Reader, big.NewInt(most)) // this reader does not fail, and no seed repeats it
+	start := last + 1 + gap.Int64()
+	return layout.ProducerIDBlock{Broker: broker, Start: start, End: start + producerIDBlock - 1}, nil
+}
 
 // ProducerID implements api.Admin.
 func (a *Admin) ProducerID(ctx context.Context) (int64, error) {
@@ -49,17 +74,22 @@ func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
 		return 0, errors.New("mq: no session with the ensemble")
 	}
 	for {
-		block := layout.ProducerIDBlock{Broker: a.cfg.BrokerID, Start: 0, End: producerIDBlock - 1}
+		var block layout.ProducerIDBlock
 		data, st, err := session.ZK.Get(ctx, layout.ProducerIDPath)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
+			if block, err = nextBlock(a.cfg.BrokerID, -1, firstGapMax); err != nil {
+				return 0, err
+			}
 			_, err = session.ZK.Create(ctx, layout.ProducerIDPath, layout.EncodeProducerIDBlock(block), zk.Persistent, a.cfg.Znodes.ACL(layout.ProducerIDPath)...)
 		case err == nil:
 			last, derr := layout.DecodeProducerIDBlock(data)
 			if derr != nil {
 				return 0, derr
 			}
-			block.Start, block.End = last.End+1, last.End+producerIDBlock
+			if block, err = nextBlock(a.cfg.BrokerID, last.End, gapMax); err != nil {
+				return 0, err
+			}
 			_, err = session.ZK.Set(ctx, layout.ProducerIDPath, layout.EncodeProducerIDBlock(block), st.Version)
 		}
 		if err == nil {
