@@ -59,6 +59,10 @@ func (f *fakeBackend) Replica(layout.ID, int32) backend.Partition { return &fake
 
 func (f *fakeBackend) AwaitSettings(context.Context, string) {}
 
+func (f *fakeBackend) Unconfirmed(context.Context, []backend.Partition) map[backend.Partition]bool {
+	return nil
+}
+
 type fakePartition struct {
 	backend.Partition
 	f *fakeBackend

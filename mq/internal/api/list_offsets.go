@@ -20,6 +20,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 			requested[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
 		}
 	}
+	var ends listedEnds
 	for i := range req.Topics {
 		rt := &req.Topics[i]
 		out := kmsg.ListOffsetsResponseTopic{Topic: rt.Topic}
@@ -37,7 +38,10 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 			} else if since, ok := namedOffsetVersions[rp.Timestamp]; rp.Timestamp < 0 && (!ok || cl.version < since) {
 				po.ErrorCode = int16(kerr.UnsupportedVersion)
 			} else {
-				r := s.listOffset(req, rt.Topic, rp, current)
+				r, leader := s.listOffset(req, rt.Topic, rp, current)
+				if leader != nil && r.Code == kerr.None && req.ReplicaID < 0 && rp.Timestamp != backend.OffsetEarliest {
+					ends.leaders, ends.places = append(ends.leaders, leader), append(ends.places, [2]int{i, j})
+				}
 				if r.Code == kerr.OffsetNotAvailable && cl.version < 5 {
 					r.Code = kerr.LeaderNotAvailable // as in Kafka: older clients would give up on a code that they do not know
 				}
@@ -50,23 +54,45 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
+	s.withdrawUnconfirmed(resp, ends)
 	cl.reply(resp)
+}
+
+// listedEnds has the results in a response that depend on where a log ends.
+type listedEnds struct {
+	leaders []backend.Partition
+	places  [][2]int // by leader: the indexes of its topic and its partition in the response
+}
+
+// withdrawUnconfirmed replaces the results of leaders that may have been replaced, since a successor's log may be
+// longer.
+func (s *Server) withdrawUnconfirmed(resp *kmsg.ListOffsetsResponse, ends listedEnds) {
+	unconfirmed := s.backend.Logs.Unconfirmed(s.ctx, ends.leaders)
+	for i, at := range ends.places {
+		if unconfirmed[ends.leaders[i]] {
+			po := &resp.Topics[at[0]].Partitions[at[1]]
+			po.ErrorCode, po.Offset, po.Timestamp, po.LeaderEpoch, po.OldStyleOffsets = int16(kerr.NotLeaderOrFollower), -1, -1, -1, nil
+		}
+	}
 }
 
 // anyReplica is the replica id with which a tool queries a broker's own replica, leader or not.
 const anyReplica = -2
 
-func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32) backend.ListedOffset {
+// listOffset returns the result for one partition, and the leader that has given it, if one has.
+func (s *Server) listOffset(
+	req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32,
+) (backend.ListedOffset, backend.Partition) {
 	if req.ReplicaID == anyReplica && rp.Timestamp == backend.OffsetLatest {
 		if id, _, ok := s.backend.Metadata.Image().Topic(topic); ok {
 			if p := s.backend.Logs.Replica(id, rp.Partition); p != nil {
-				return p.LogEnd()
+				return p.LogEnd(), nil
 			}
 		}
 	}
 	p, code := s.backend.Logs.Find(topic, rp.Partition)
 	if p == nil {
-		return backend.ListedOffset{Code: code, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+		return backend.ListedOffset{Code: code, Offset: -1, Timestamp: -1, LeaderEpoch: -1}, nil
 	}
-	return p.ListOffset(epoch, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted)
+	return p.ListOffset(epoch, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted), p
 }

@@ -22,6 +22,9 @@ type Logs interface {
 	FindByID(topic layout.ID, partition int32) (Partition, kerr.Code)
 	// Replica returns the local replica of a partition, leader or follower, or nil. It does not wait.
 	Replica(topic layout.ID, partition int32) Partition
+	// Unconfirmed returns those of some leaders that may have been replaced before the call. It waits, for about a
+	// second at most, only while the broker is not connected to ZooKeeper.
+	Unconfirmed(ctx context.Context, leaders []Partition) map[Partition]bool
 	// AwaitSettings waits until the local replicas of a topic have the settings of the current image, or until ctx
 	// ends. An empty name means every topic.
 	AwaitSettings(ctx context.Context, topic string)

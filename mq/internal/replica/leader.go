@@ -14,6 +14,7 @@ type member struct {
 	start       int64    // its log start offset at that fetch
 	caughtUp    int      // it has everything that the leader had at this tick
 	fetchedAt   int      // tick of its last fetch in this leader epoch
+	fetchNumber int64    // of that fetch; see Replica.Fetches
 	goal        int64    // a log end offset of the leader that it is catching up to
 	goalAt      int      // tick at which the leader's log ended there
 	barred      int64    // incarnation that ZooKeeper refused for the ISR; -1: none
@@ -140,7 +141,9 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	} else {
 		r.fetched(req)
 	}
-	r.member(req.Replica).fetchedAt = r.now
+	r.fetches++
+	m := r.member(req.Replica)
+	m.fetchedAt, m.fetchNumber = r.now, r.fetches
 	r.reconsider()
 	a.HighWatermark = r.hw
 	return a

@@ -46,6 +46,7 @@ type Replica struct {
 	trust   trust
 
 	suspension suspension
+	fetches    int64 // of followers, so far
 
 	all   waiters // acks=all, by high watermark
 	one   waiters // acks=1, by the leader's synced end

@@ -135,11 +135,24 @@ func (r *Replica) reconsider() {
 	}
 }
 
+// Fetches returns the number of followers' fetches so far, for Confirmed.
+func (r *Replica) Fetches() int64 { return r.fetches }
+
+// Confirmed reports whether the replica leads, and every other member of the ISR has fetched from it since Fetches
+// returned mark. Then no other leader had been elected at that time.
+func (r *Replica) Confirmed(mark int64) bool {
+	return r.role.Kind == Leader && !slices.ContainsFunc(r.members, func(m member) bool { return r.electable(m) && m.fetchNumber <= mark })
+}
+
+// electable reports whether a member is in the ISR, or may be by now.
+func (r *Replica) electable(m member) bool {
+	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker)
+}
+
 // deserted reports whether a member of the ISR has stopped fetching, or is about to.
 func (r *Replica) deserted(m member) bool {
-	inSync := slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker)
 	silent := r.now-max(m.fetchedAt, r.suspension.lostAt) > r.cfg.FetchTicks
-	return inSync && (silent || r.suspension.stalled && r.fitness(m.broker).Leads)
+	return r.electable(m) && (silent || r.suspension.stalled && r.fitness(m.broker).Leads)
 }
 
 // Damper delays the end of a fault that keeps coming back, so that a broker which recovers whenever it is idle does not
