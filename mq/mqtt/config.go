@@ -57,8 +57,8 @@ type Config struct {
 	// A panic in either hook is logged, and counts as a refusal.
 	Authorize func(client *ClientInfo, action Action, topic string) bool
 
-	// PacketBytesMax bounds a packet from a client, from 1,024 to 8,000,000. The gateway lowers it to what its topics
-	// take. 0: 1 MiB.
+	// PacketBytesMax bounds a packet from a client, from 1,024 to 8,000,000. Above 1 MiB, the gateway raises the
+	// max.message.bytes of its topics to fit. Otherwise, or if it may not, it takes what they take. 0: 1 MiB.
 	PacketBytesMax int
 	// ConnectionsMax bounds the clients of this gateway. 0: 100,000, or half of the process's file descriptors if that
 	// is less.
@@ -132,7 +132,7 @@ func (c Config) Validate() error {
 // withDefaults fills in what is zero, and reports what Validate does.
 func (c Config) withDefaults() (Config, error) {
 	errs := []error{c.endpoint().Check(), gateway.FillLimits("mqtt", []gateway.Limit{
-		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: 1 << 20, Least: 1024, Most: 8_000_000},
+		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: packetBytesDefault, Least: 1024, Most: 8_000_000},
 		{Name: "ConnectionsMax", Value: &c.ConnectionsMax, Default: min(100_000, descriptors.Limit()/2), Least: 1, Most: math.MaxInt32},
 		{Name: "SessionsMax", Value: &c.SessionsMax, Default: 100_000, Least: 1, Most: math.MaxInt32},
 		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 1000, Least: 1, Most: 1 << 23},

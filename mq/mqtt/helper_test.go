@@ -103,7 +103,7 @@ func (g *gateway) metric(name string) int {
 // eventually waits for a condition, two minutes at most.
 func (s *stage) eventually(what string, holds func() bool) {
 	s.Helper()
-	testwait.Until(s, what, holds)
+	testwait.Within(s, 2*time.Minute, what, holds) // a gateway tidies up only every 30 s
 }
 
 func (s *stage) zookeeper() *zk.Client {

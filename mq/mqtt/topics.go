@@ -22,6 +22,8 @@ import (
 )
 
 const (
+	// packetBytesDefault is the default of Config.PacketBytesMax.
+	packetBytesDefault = 1 << 20
 	// recordExtraBytes is the room for what a record has beyond its packet, mostly the client id and the subject.
 	recordExtraBytes = 4 << 10
 	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
@@ -54,7 +56,7 @@ func (b *backend) openTopics() (err error) {
 		if err != nil {
 			return err
 		}
-		infos, batchBytesMax = append(infos, info), min(batchBytesMax, bytesMax)
+		infos, batchBytesMax = append(infos, info), min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
 	}
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
 	// A record that timed out while a later one was written would break the order when its client sends both again.
@@ -145,9 +147,32 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 	return info, bytesMax, err
 }
 
+// raiseLimit raises a topic's max.message.bytes, which is bytesMax, if that is too little for a PacketBytesMax above
+// the default. It returns the limit in effect. A smaller PacketBytesMax fits the topics that the gateway has created,
+// so it yields to a limit that somebody has chosen.
+func (b *backend) raiseLimit(ctx context.Context, topic string, bytesMax int) int {
+	wanted := b.cfg.PacketBytesMax + recordExtraBytes
+	if bytesMax >= wanted || b.cfg.PacketBytesMax == packetBytesDefault {
+		return bytesMax
+	}
+	log := b.log.With("topic", topic, "has", bytesMax, "needs", wanted)
+	if b.cfg.PacketBytesMax < packetBytesDefault {
+		log.Warn("the MQTT gateway lowers PacketBytesMax (packet-bytes-max) to fit a topic's max.message.bytes")
+		return bytesMax
+	}
+
+	err := b.kafka.AlterTopicConfigs(ctx, topic, mq.ConfigChange{Name: "max.message.bytes", Value: strconv.Itoa(wanted)})
+	if err != nil {
+		log.Warn("the MQTT gateway lowers PacketBytesMax (packet-bytes-max), since it cannot raise a topic's max.message.bytes", "err", err)
+		return bytesMax
+	}
+	log.Info("the MQTT gateway has raised a topic's max.message.bytes to fit PacketBytesMax (packet-bytes-max)")
+	return wanted
+}
+
 func (b *backend) createTopic(ctx context.Context, topic string) error {
 	spec := mq.TopicSpec{Name: topic, Configs: map[string]string{
-		"max.message.bytes": strconv.Itoa(max(b.cfg.PacketBytesMax, 1<<20) + recordExtraBytes),
+		"max.message.bytes": strconv.Itoa(max(b.cfg.PacketBytesMax, packetBytesDefault) + recordExtraBytes),
 	}}
 	if topic == b.cfg.retainedTopic() {
 		spec.Partitions = 1
