@@ -99,15 +99,35 @@ func (a Adapter[T]) Handler(handle func(ctx context.Context, v T, m *mq.Message)
 	}
 }
 
-// RecordHandler returns a handler for Consumer.Handle. It rejects a record that cannot be decoded; JSON cannot decode a
-// tombstone.
+// RecordHandler returns a handler for Consumer.Handle. It rejects a record that cannot be decoded. JSON cannot decode a
+// tombstone, so use ChangeHandler for a topic that has some.
 func (a Adapter[T]) RecordHandler(handle func(ctx context.Context, v T, r *mq.Record) error) func(context.Context, *mq.Record) error {
 	return func(ctx context.Context, r *mq.Record) error {
 		v, err := a.Decode(r.Value)
+		if err != nil && r.Value == nil {
+			err = fmt.Errorf("the record is a tombstone, which Adapter.ChangeHandler can handle: %w", err)
+		}
 		if err != nil {
 			return mq.Reject(err)
 		}
 		return handle(ctx, v, r)
+	}
+}
+
+// ChangeHandler is like RecordHandler for a topic in which keys are deleted, such as a compacted one. It passes a
+// tombstone, which is a record whose Value is nil, to deleted. A nil deleted skips tombstones.
+func (a Adapter[T]) ChangeHandler(
+	handle func(ctx context.Context, v T, r *mq.Record) error, deleted func(ctx context.Context, r *mq.Record) error,
+) func(context.Context, *mq.Record) error {
+	handleValue := a.RecordHandler(handle)
+	return func(ctx context.Context, r *mq.Record) error {
+		switch {
+		case r.Value != nil:
+			return handleValue(ctx, r)
+		case deleted != nil:
+			return deleted(ctx, r)
+		}
+		return nil
 	}
 }
 

@@ -1,12 +1,15 @@
 package typed_test
 
 import (
+	"context"
 	"encoding/json"
+	"fmt"
 	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/typed"
 )
 
@@ -29,4 +32,25 @@ func TestJSONRefusesWhatIsNoValue(t *testing.T) {
 
 func TestEncodeMakesNoTombstone(t *testing.T) {
 	require.NotNil(t, must(typed.Adapter[[]byte]{Codec: typed.Bytes{}}.Encode(nil)))
+}
+
+func TestTombstoneCanBeHandled(t *testing.T) {
+	var numbers typed.Adapter[int]
+	var got []string
+	put := func(_ context.Context, n int, r *mq.Record) error {
+		got = append(got, fmt.Sprintf("%s=%d", r.Key, n))
+		return nil
+	}
+	handle := numbers.ChangeHandler(put, func(_ context.Context, r *mq.Record) error {
+		got = append(got, fmt.Sprintf("-%s", r.Key))
+		return nil
+	})
+	ctx, tombstone := t.Context(), &mq.Record{Key: []byte("a")}
+
+	require.NoError(t, handle(ctx, &mq.Record{Key: []byte("a"), Value: []byte("1")}))
+	require.NoError(t, handle(ctx, tombstone))
+	require.ErrorContains(t, handle(ctx, &mq.Record{Value: []byte{}}), "cannot decode", "an empty value is no tombstone")
+	require.NoError(t, numbers.ChangeHandler(put, nil)(ctx, tombstone))
+	require.ErrorContains(t, numbers.RecordHandler(put)(ctx, tombstone), "tombstone, which Adapter.ChangeHandler")
+	require.Equal(t, []string{"a=1", "-a"}, got)
 }
