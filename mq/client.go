@@ -57,9 +57,9 @@ type ClientConfig struct {
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.
 	ResponseBytesMax int
-	// Logger receives what an operator should know. Its handler must not call the client. Nil: only a handler's
-	// panic, a message that is given up and a transaction that reads uncommitted records are reported, each once, to
-	// slog.Default. To silence those too, use slog.DiscardHandler.
+	// Logger receives what an operator should know. Its handler must not call the client. Nil: only likely mistakes
+	// and losses are reported, each once, to slog.Default: a handler's panic, a message that is given up, a doubtful
+	// setting, a missing topic, a changed cluster id. To silence those too, use slog.DiscardHandler.
 	Logger *slog.Logger
 
 	// OnSend is called for each record or message that the program sends, on the sender's goroutine and with its
@@ -132,6 +132,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	if c.alerts.Logger, c.alerts.unasked = cfg.Logger, unlogged; unlogged {
 		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
 	}
+	c.warnOfUnits(reflect.ValueOf(cfg))
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.random.seed()
@@ -139,7 +140,8 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
 		LifeToken:   lifeToken,
 		DialTimeout: cfg.DialTimeout, RequestTimeout: cfg.RequestTimeout, MetadataMaxAge: cfg.MetadataMaxAge,
-		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Versions: clientVersions, IntN: c.random.intN,
+		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Alerts: c.alerts.Logger,
+		Versions: clientVersions, IntN: c.random.intN,
 		Pace:           memnet.Pace(cfg.Network),
 		RefreshBackoff: func(n int) time.Duration { return c.backoffUpTo(n, cfg.RetryBackoffMax/4) },
 		CodeError:      func(code kerr.Code) transport.CodeError { return Error(code) },
@@ -154,6 +156,10 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 
 // Config returns the client's configuration, with the defaults filled in. The caller must not change what it refers to.
 func (c *Client) Config() ClientConfig { return c.cfg }
+
+// Logger returns the logger for warnings that the program must see: ClientConfig.Logger, or slog.Default if that was
+// nil. Packages that build on a client log there.
+func (c *Client) Logger() *slog.Logger { return c.alerts.Logger }
 
 // protocol returns Kafka's name of the client's security protocol.
 func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil, cfg.SASL != nil) }

@@ -231,6 +231,9 @@ func (c *Client) NewProducerID(ctx context.Context) (int64, error) {
 // Errors: ErrOutOfOrderSequenceNumber if the number is neither the next one nor among the last five; a broker's other
 // errors, ErrUnknownTopicOrPartition and ctx's. Any of them may also wrap ErrUnknownOutcome.
 func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64, sequence int32) error {
+	if r == nil {
+		return errNilRecord
+	}
 	tp := TopicPartition{r.Topic, r.Partition}
 	records, err := sequencedBatch(r, producerID, sequence)
 	var unknown time.Time

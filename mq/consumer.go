@@ -25,7 +25,7 @@ import (
 type ConsumerConfig struct {
 	// Group is the group's name.
 	Group string
-	// Topics are the topics to consume. They need not exist yet.
+	// Topics are the topics to consume. They need not exist yet; the log names those that do not.
 	Topics []string
 	// Partitions maps each partition to its start: an offset, OffsetEarliest, OffsetLatest or OffsetCommitted.
 	Partitions map[TopicPartition]int64
@@ -129,7 +129,8 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 // Consumer reads records: see Records. Its other methods are safe for concurrent use, also from the loop's body.
 //
 // Close ends all its goroutines: one for the membership or the list of partitions, one fetcher per broker, one for
-// background commits, and one that takes or revokes partitions under GroupProtocolConsumer.
+// background commits, one that takes or revokes partitions under GroupProtocolConsumer, and at the start one that looks
+// for missing topics.
 type Consumer struct {
 	c      *Client
 	cfg    ConsumerConfig
@@ -185,6 +186,7 @@ type consumerTxn struct {
 // NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with
 // ErrClosed.
 func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
+	c.warnOfUnits(reflect.ValueOf(cfg)) // before the defaults, some of which derive from other fields
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -218,6 +220,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		c.cluster.RefreshSoon(topics...)
 	}
 	k.wg.Go(k.run)
+	k.wg.Go(func() { k.warnOfMissing(topics) })
 	if k.group != nil {
 		k.wg.Go(k.keepCommits)
 	}
@@ -275,6 +278,9 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 // again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times
 // ClientConfig.RetryBackoffMax. It returns ErrNotAssigned if the consumer no longer has the partition.
 func (c *Consumer) Rewind(r *Record) error {
+	if r == nil {
+		return &OpError{Op: "rewind", Detail: "the record is nil", Err: ErrInvalidRecord}
+	}
 	tp := TopicPartition{r.Topic, r.Partition}
 	c.mu.Lock()
 	defer c.mu.Unlock()

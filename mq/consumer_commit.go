@@ -109,7 +109,7 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 			continue
 		}
 		if err != nil {
-			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}
+			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Detail: c.group.refusalDetail(ctx, err), Err: err}
 		}
 		c.mu.Lock()
 		for i := range n {
@@ -177,7 +177,7 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 // partitions, since the consumer may not live for a whole interval.
 func (c *Consumer) keepCommits() {
 	auto := time.Tick(c.cfg.AutoCommitInterval) // nil without an interval
-	var r renewal
+	r := renewal{succeeded: time.Now()}
 	for {
 		scope := commitStarts
 		select {
@@ -222,6 +222,24 @@ type renewal struct {
 	due      <-chan time.Time
 	seen     map[TopicPartition]CommittedOffset // what the group had last time; nil: unknown
 	failures int                                // in a row
+	// succeeded is the start of the last successful renewal, or else of the consumer.
+	succeeded time.Time
+}
+
+// renewalPeriod returns the time between two renewals of offsets that the coordinator keeps for retention.
+func renewalPeriod(retention time.Duration) time.Duration {
+	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
+}
+
+// offsetRetention returns for how long the coordinator keeps an offset that is not renewed.
+func (k *groupClient) offsetRetention() time.Duration {
+	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
+}
+
+// lapsed reports whether renewals have stopped for so long that an offset may have expired. The last one may have
+// passed over an offset that was a period old. Offsets expire by the wall clock, also while this machine sleeps.
+func (r *renewal) lapsed(retention time.Duration) bool {
+	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
 }
 
 // renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
@@ -232,9 +250,12 @@ func (c *Consumer) renew(r *renewal) {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.c.cfg.RequestTimeout)
 	defer cancel()
-	seen, err := c.recommit(ctx, r.seen)
-	retention := cmp.Or(time.Duration(coordinator.retention.Load()), retentionAssumed)
-	wait := min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
+	began := time.Now()
+	seen, err := c.recommit(ctx, r)
+	if err == nil {
+		r.succeeded = began
+	}
+	wait := renewalPeriod(coordinator.offsetRetention())
 	if r.seen = seen; err == nil || rebalanced(err) || c.running.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
 		return
@@ -250,8 +271,9 @@ func (c *Consumer) renew(r *renewal) {
 
 // recommit commits once more what the group has stored, and returns that. It takes the offsets from the coordinator so
 // as not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
-// unknown outcome. It skips offsets that differ from seen, which are recent, and restores those that have expired.
-func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]CommittedOffset) (map[TopicPartition]CommittedOffset, error) {
+// unknown outcome. It skips offsets that differ from r.seen, which are recent. It restores a missing offset only if
+// that may have expired; otherwise somebody has deleted it.
+func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition]CommittedOffset, error) {
 	select {
 	case <-c.committing:
 	case <-ctx.Done():
@@ -272,14 +294,19 @@ func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]Committ
 		return nil, err
 	}
 	var items []commitItem
+	lapsed := r.lapsed(c.group.coordinator.offsetRetention())
 	c.mu.Lock()
 	for _, tp := range partitions {
 		pp := c.mu.partitions[tp]
-		switch o, ok := stored[tp]; {
-		case pp == nil:
-		case ok && (seen == nil || o == seen[tp]):
+		if pp == nil {
+			continue
+		}
+		o, ok := stored[tp]
+		pp.deleted = !ok && (pp.deleted || !lapsed)
+		switch {
+		case ok && (r.seen == nil || o == r.seen[tp]):
 			items = append(items, commitItem{pp: pp, tp: tp, o: o})
-		case !ok && pp.committed.Offset >= 0:
+		case !ok && !pp.deleted && pp.committed.Offset >= 0:
 			items = append(items, commitItem{pp: pp, tp: tp, o: pp.committed})
 		}
 	}

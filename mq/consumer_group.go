@@ -73,7 +73,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		partitions, err := g.join(ctx)
 		if err != nil {
-			err = &OpError{Op: "join", Subject: "group " + g.c.cfg.Group, Err: err}
+			err = &OpError{Op: "join", Subject: "group " + g.c.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
 		} else {
 			g.withHeartbeats(ctx, func() {
 				if err = g.c.assign(ctx, partitions, nil); err == nil && g.returned != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -42,6 +43,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
+	c.c.warnOfUnits(reflect.ValueOf(cfg))
 	producer, err := c.c.NewProducer(ProducerConfig{DisableHooks: true})
 	if err != nil {
 		return err

@@ -31,6 +31,7 @@ type consumerPartition struct {
 
 	origin      int64           // where an aborted transaction rewinds to; negative: to what next resolves to
 	committed   CommittedOffset // by this consumer, or found; negative: nothing
+	deleted     bool            // a renewal found that somebody has deleted the committed offset
 	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
 	inDoubt     bool            // a transaction with an unknown outcome may have committed beyond start
 	reset       bool            // the offset that next resolves to becomes start

@@ -240,7 +240,7 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 		switch {
 		case !known:
 			if tv.ErrorCode != 0 {
-				c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: waiting for a topic that the cluster does not know", slog.String("topic", topic))
+				c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, unknownTopicText, slog.String("topic", topic))
 			}
 			c.mu.topics[topic] = topicBegin{tv.ID, len(tv.Partitions)}
 		case len(tv.Partitions) == 0 || tv.ID == was.id:

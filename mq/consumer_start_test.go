@@ -321,14 +321,24 @@ func TestCommitsAreRenewed(t *testing.T) {
 				}
 				f.with(func() { delete(f.committed, tp) })
 				time.Sleep(interval)
-				require.Equal(t, map[TopicPartition]int64{tp: 7}, f.commitsOf(), "an offset that has expired is restored")
+				require.Empty(t, f.commitsOf(), "an offset that is gone before it could expire was deleted")
 
 				f.with(func() { f.committed[tp] = 9 })
 				time.Sleep(interval)
-				require.Equal(t, 4, f.requests("OffsetCommit"), "another's recent commit needs no renewal")
+				require.Equal(t, 3, f.requests("OffsetCommit"), "another's recent commit needs no renewal")
 				time.Sleep(interval)
-				require.Equal(t, 5, f.requests("OffsetCommit"))
+				require.Equal(t, 4, f.requests("OffsetCommit"))
 				require.Equal(t, map[TopicPartition]int64{tp: 9}, f.commitsOf(), "and is not undone")
+				if tt.cfg.Partitions == nil {
+					return
+				}
+
+				f.kill(1)
+				time.Sleep(retentionAssumed)
+				f.with(func() { delete(f.committed, tp) })
+				f.start(1)
+				time.Sleep(interval)
+				require.Equal(t, map[TopicPartition]int64{tp: 7}, f.commitsOf(), "an offset that has expired is restored")
 			})
 		})
 	}

@@ -316,7 +316,8 @@ const panicsKept = 1024
 // alerts is the log for what a program must hear of even if it has set no Logger.
 type alerts struct {
 	*slog.Logger
-	unasked bool // the logger is slog's default
+	unasked bool     // the logger is slog's default
+	told    sync.Map // has each mistake that was logged
 
 	mu     sync.Mutex
 	seed   maphash.Seed

@@ -122,10 +122,13 @@ type Producer struct {
 	level    int         // of the compression; 0: the codec's default
 	waits    sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
+	partitionsByKey bool // the partitioner is DefaultPartitioner
+
 	mu struct {
 		sync.Mutex
-		closed bool
-		sinks  map[int32]*producerSink
+		closed    bool
+		clusterID string // of the last metadata; empty: none yet
+		sinks     map[int32]*producerSink
 	}
 	requests atomic.Int64 // numbers the produce requests
 	// expiry runs while records wait, and once more.
@@ -142,7 +145,8 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Producer{c: c, cfg: cfg, end: newEnding()}
+	c.warnOfUnits(reflect.ValueOf(cfg))
+	p := &Producer{c: c, cfg: cfg, end: newEnding(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.topics.Store(&map[string]*producerTopic{})
 	p.buffered.init(int64(cfg.BufferBytesMax))
@@ -169,17 +173,23 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // run on one goroutine, for each partition in the order of Send, and must not block. If Send returns an error, the
 // record was not accepted and done is not called.
 //
-// Send returns ErrClosed, ErrMessageTooLarge, ErrUnknownTopicOrPartition or ctx's error. done gets a broker's error,
-// ErrDeliveryTimeout or ErrClosed, any of which may also wrap ErrUnknownOutcome.
+// Send returns ErrClosed, ErrMessageTooLarge, ErrUnknownTopicOrPartition, ErrInvalidRecord for a nil record, or ctx's
+// error. done gets a broker's error, ErrDeliveryTimeout or ErrClosed, any of which may also wrap
+// ErrUnknownOutcome.
 func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error)) error {
 	if p.txns != nil {
 		return errOutsideTransaction
+	}
+	if r == nil {
+		return errNilRecord
 	}
 	if p.hasHook() {
 		return p.sendHooked(ctx, r, done)
 	}
 	return p.send(ctx, r, r.Headers, producerEntry{record: r, done: done})
 }
+
+var errNilRecord = &OpError{Op: "send", Detail: "the record is nil", Err: ErrInvalidRecord}
 
 func (p *Producer) hasHook() bool { return p.c.cfg.OnSend != nil && !p.cfg.DisableHooks }
 
@@ -188,6 +198,9 @@ func (p *Producer) hasHook() bool { return p.c.cfg.OnSend != nil && !p.cfg.Disab
 func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	if p.txns != nil {
 		return errOutsideTransaction
+	}
+	if slices.Contains(records, nil) {
+		return errNilRecord
 	}
 	var calls hookCalls
 	if p.hasHook() {
@@ -240,6 +253,9 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 		if err := p.buffered.wait(ctx, p.ctx, int64(size)); err != nil {
 			return &OpError{Op: "send to", Subject: r.Topic, Err: err}
 		}
+	}
+	if r.Partition > 0 {
+		p.warnOfPartition(r)
 	}
 	partitions := *t.partitions.Load()
 	n := int32(len(partitions))
@@ -434,6 +450,19 @@ func (i *producerIdentity) renew(id int64) {
 	if i.id == id {
 		i.known = false
 	}
+}
+
+// forget makes the next obtain ask the cluster.
+func (i *producerIdentity) forget() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.known = false
+}
+
+// is reports whether id is the current identity.
+func (i *producerIdentity) is(id int64) bool {
+	current, _, known := i.cached()
+	return known && current == id
 }
 
 // obtain returns the identity, asking the cluster if there is none; it retries until ctx ends.

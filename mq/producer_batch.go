@@ -196,7 +196,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 		return
 	}
 	if r.code == ErrInvalidProducerIDMapping {
-		pp.epoch = math.MaxInt16 // forces a new producer id
+		pp.retired = true
 	}
 	if !pp.bump {
 		pp.bump = true

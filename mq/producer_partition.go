@@ -46,6 +46,8 @@ type producerPartition struct {
 	epoch int16
 	next  int32 // the next sequence number
 	known bool  // a batch of this pid and epoch was acknowledged
+	// retired makes the next bump take a new producer id.
+	retired bool
 }
 
 func (pp *producerPartition) name() string {
@@ -170,6 +172,10 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	}
 	pp.scheduled = false
 	if !pp.sendableLocked() {
+		return nil
+	}
+	if pp.pid < 0 && pid >= 0 && pp.p.txns == nil && !pp.p.identity.is(pid) { // given up since the sink obtained it
+		pp.scheduleLocked()
 		return nil
 	}
 	pp.request = request
@@ -367,8 +373,9 @@ func (pp *producerPartition) settleLocked() {
 	}
 }
 
-// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the epochs are exhausted.
-// No queued batch is in the log: the first was rejected or never sent, and the others come after it.
+// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the old one is retired or
+// its epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others
+// come after it.
 func (pp *producerPartition) bumpEpochLocked() {
 	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
 		queue := pp.queue
@@ -378,9 +385,9 @@ func (pp *producerPartition) bumpEpochLocked() {
 		}
 		return
 	}
-	if pp.epoch == math.MaxInt16 {
+	if pp.retired || pp.epoch == math.MaxInt16 {
 		pp.p.identity.renew(pp.pid)
-		pp.pid = -1
+		pp.pid, pp.retired = -1, false
 	} else {
 		pp.epoch++
 	}
@@ -415,6 +422,18 @@ func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	if pp.held {
 		pp.resumeLocked()
 	}
+	pp.scheduleLocked()
+}
+
+// retireID makes the partition continue under a new producer id, once no batch of the old one is in doubt.
+func (pp *producerPartition) retireID() {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.pid < 0 || pp.closed != nil {
+		return
+	}
+	pp.retired, pp.bump, pp.recovering = true, true, true
+	pp.settleLocked()
 	pp.scheduleLocked()
 }
 

@@ -199,6 +199,7 @@ func (t *producerTopic) metadataChanged() {
 		return
 	}
 	v := p.c.cluster.View()
+	p.noteClusterLocked(v.ClusterID)
 	if tv := v.Topics.Get(t.name); tv != nil {
 		if t.missingForLongLocked(tv) {
 			p.dropLocked(t)
@@ -225,6 +226,23 @@ func (t *producerTopic) metadataChanged() {
 	}
 	if again {
 		p.c.cluster.RefreshSoon(t.name)
+	}
+}
+
+// noteClusterLocked gives up the producer id if the cluster is no longer the one that gave it out: the new one may give
+// the same id to another producer. A transactional producer learns that from its coordinator. The producer's mutex is
+// held.
+func (p *Producer) noteClusterLocked(id string) {
+	was := p.mu.clusterID
+	p.mu.clusterID = id
+	if was == "" || was == id || p.txns != nil {
+		return
+	}
+	p.identity.forget()
+	for _, t := range *p.topics.Load() {
+		for _, pp := range *t.partitions.Load() {
+			pp.retireID()
+		}
 	}
 }
 

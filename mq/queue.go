@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -216,6 +217,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.warnOfUnits(reflect.ValueOf(cfg))
 	q := &Queue{c: c, cfg: cfg, topics: cfg.topics(), end: newEnding(), abandon: make(chan struct{})}
 	if q.filter, err = cfg.Filter.text(); err != nil {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)

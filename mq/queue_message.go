@@ -373,6 +373,10 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 	if m.Priority < 0 || m.Priority >= len(q.topics) {
 		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
 	}
+	q.c.warnOfUnit("Message.TTL", m.TTL)
+	if m.Delay < time.Microsecond { // a longer one may be what is left until some time
+		q.c.warnOfUnit("Message.Delay", m.Delay)
+	}
 	return m.record(q.topics[m.Priority])
 }
 

@@ -118,6 +118,10 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	tx.sending.Add(1)
 	tx.mu.Unlock()
 	defer tx.sending.Done()
+	if slices.Contains(records, nil) {
+		tx.fail(errNilRecord)
+		return errNilRecord
+	}
 	for _, r := range records {
 		headers, partitioner := r.Headers, messagePartitioner
 		if !ofMessages {

@@ -209,7 +209,7 @@ const (
 // memory with their whole batch, so use bytes.Clone to keep a few records for long.
 type Record struct {
 	Topic     string
-	Partition int32 // set by Send, except with ManualPartitioner
+	Partition int32 // set by Send; only ManualPartitioner reads it
 	Offset    int64 // set by the broker; -1 if it did not say (AcksNone)
 	// LeaderEpoch is the epoch of the leader that appended the record, -1 if unknown.
 	LeaderEpoch int32

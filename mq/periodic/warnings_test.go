@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
@@ -54,7 +55,7 @@ func TestTwoSchedulesWithOneName(t *testing.T) {
 				var logs [2]testlog.Buffer
 				var running sync.WaitGroup
 				running.Go(func() { runFor(t, client, "jobs", first, 30*time.Second, &logs[0]) })
-				time.Sleep(time.Second)
+				testwait.Sleep(time.Second)
 				runFor(t, client, c.topic, c.second, 29*time.Second, &logs[1])
 				running.Wait()
 
@@ -83,7 +84,7 @@ func TestTTLKeepsTicksFromPilingUp(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, q.Declare(t.Context()))
 		const every = 10 * time.Second
-		time.Sleep(time.Until(time.Now().Truncate(every).Add(every + time.Second)))
+		testwait.Sleep(time.Until(time.Now().Truncate(every).Add(every + time.Second)))
 		runFor(t, client, "jobs", Config{Every: every, Message: mq.Message{TTL: every}}, 6*every, &testlog.Buffer{})
 
 		ctx, cancel := context.WithTimeout(t.Context(), every/2)

@@ -24,4 +24,7 @@
 // timestamp wins. Delete removes the key from all of them. Another producer's tombstone hides a value in another
 // partition only until compaction removes that tombstone, as for every reader of the topic. So do not add partitions
 // to a topic in which anything but a table deletes keys.
+//
+// The same holds for a producer with another partitioner: librdkafka needs partitioner=murmur2_random. A table logs one
+// warning to [mq.Client.Logger] when it reads a key in a partition where it would not write it.
 package table

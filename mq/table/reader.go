@@ -88,6 +88,9 @@ func (r *reader) run() {
 		r.s.mu.Unlock()
 		for record, err := range r.consumer.Records(ctx) {
 			r.apply(record, err)
+			if err == nil {
+				r.warnOfStray(record)
+			}
 		}
 		cancel()
 		for p := range int32(len(r.next)) {
@@ -126,6 +129,20 @@ func (r *reader) apply(record *mq.Record, err error) {
 			}
 		}
 		r.passLocked(record.Partition, record.Offset, record.Offset+1)
+	}
+}
+
+// warnOfStray logs the table's first record that is in another partition than the table would write its key to.
+func (r *reader) warnOfStray(record *mq.Record) {
+	if record.Key == nil || r.s.warned.Load() {
+		return
+	}
+	want := mq.DefaultPartitioner(record, int32(len(r.next)), 0)
+	if record.Partition != want && !r.s.warned.Swap(true) {
+		r.s.client.Logger().Warn("a table has read a key in a partition where it would not write it, so a key that another producer "+
+			"deletes may come back; all producers of the topic must partition by murmur2, as mq.DefaultPartitioner does, "+
+			"and the topic must not gain partitions",
+			"topic", record.Topic, "partition", record.Partition, "offset", record.Offset, "expected", want)
 	}
 }
 

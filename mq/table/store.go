@@ -7,6 +7,7 @@ import (
 	"math"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -30,6 +31,7 @@ type store struct {
 	cancel    context.CancelCauseFunc
 	wg        sync.WaitGroup
 	reloading chan struct{} // a lock: holds a value while a new reader catches up
+	warned    atomic.Bool   // see warnOfStray
 
 	mu struct { // also guards the readers and watchers
 		sync.Mutex
@@ -107,6 +109,13 @@ func (s *store) report(r *reader, err error) {
 	}
 }
 
+// reportDeletion makes err the result of Table.Err if a call has found the topic gone before the next check does.
+func (s *store) reportDeletion(err error) {
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		s.report(s.reader(), err)
+	}
+}
+
 func (s *store) failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,6 +153,7 @@ func (s *store) sync(ctx context.Context, list listEnds) error {
 			if err == nil {
 				s.report(r, nil)
 			}
+			s.reportDeletion(err)
 			return err
 		}
 		if err := s.reload(ctx, r); err != nil {
@@ -164,6 +174,7 @@ func (s *store) remove(ctx context.Context, key string) error {
 		err = s.reload(ctx, r)
 	}
 	if err != nil {
+		s.reportDeletion(err)
 		return err
 	}
 	return s.write(ctx, key, nil)
@@ -181,6 +192,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 		return mq.ErrClosed
 	}
 	if err := s.producer.SendSync(ctx, records...); err != nil {
+		s.reportDeletion(err)
 		return err
 	}
 	if records[0].Offset < before {

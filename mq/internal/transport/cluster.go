@@ -282,6 +282,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	if err != nil {
 		return w, c.failed(err)
 	}
+	was := c.View().ClusterID
 	c.mu.Lock()
 	users, stale := c.publishLocked(w, topics, resp)
 	if c.takeTurnLocked(from); stale {
@@ -292,6 +293,10 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	}
 	c.digest.Store(digest)
 	c.mu.Unlock()
+	if now := c.View().ClusterID; was != "" && now != was {
+		c.pool.cfg.Alerts.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
+			"was", was, "now", now)
+	}
 	for user := range users {
 		if user.changed != nil {
 			user.changed()

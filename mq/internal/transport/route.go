@@ -224,7 +224,7 @@ func (c *Cluster) expectedAt(key connKey) brokerIdentity {
 		if found.cluster != "" { // several brokers behind one proxy
 			return brokerIdentity{}
 		}
-		found = brokerIdentity{v.clusterID, id}
+		found = brokerIdentity{v.ClusterID, id}
 	}
 	return found
 }

@@ -36,7 +36,7 @@ type scope struct {
 // create, refreshes ask brokers to create the topics that are missing.
 //
 // changed, which may be nil, is called after each refresh that was asked for one of the topics, or has changed one of
-// them or the list of brokers. That is before Refresh returns to its callers. changed must not block.
+// them, the list of brokers or the cluster's id. That is before Refresh returns to its callers. changed must not block.
 func (c *Cluster) Track(ctx context.Context, create bool, changed func(), topics ...string) {
 	user, topics := &topicUser{create, changed}, slices.Clone(topics)
 	c.mu.Lock()
@@ -136,7 +136,7 @@ func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.Metadata
 	for _, addr := range v.Brokers {
 		c.mu.listed[addr] = true
 	}
-	if !maps.Equal(before.Brokers, v.Brokers) {
+	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID {
 		if len(requested) < len(c.mu.topics) && !w.all && !w.periodic { // the other topics may have new leaders too
 			c.wantLocked(nil)
 		}

@@ -17,7 +17,7 @@ const epochRewindsMax = 5
 
 // View is the cluster's metadata at one moment. It is shared, and nothing in it may be modified.
 type View struct {
-	clusterID  string
+	ClusterID  string                       // empty: not known
 	Controller int32                        // broker id; -1: none
 	Brokers    map[int32]string             // addresses by broker id
 	Topics     hashtrie.Map[string, *Topic] // those given to Cluster.Track
@@ -64,11 +64,11 @@ func Addr(host string, port int32) string { return net.JoinHostPort(host, strcon
 // and the leaders that v names stay.
 func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	next = &View{
-		clusterID: v.clusterID, Controller: resp.ControllerID,
+		ClusterID: v.ClusterID, Controller: resp.ControllerID,
 		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: v.Topics,
 	}
 	if resp.ClusterID != nil {
-		next.clusterID = *resp.ClusterID
+		next.ClusterID = *resp.ClusterID
 	}
 	for _, b := range resp.Brokers {
 		next.Brokers[b.NodeID] = Addr(b.Host, b.Port)

@@ -1,0 +1,123 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// This file has the warnings and hints for what is valid, but seldom meant. Released programs must keep running, so
+// none of it is an error.
+
+// mistake names a field whose value is doubtful, such as "QueueConfig.HandlerTimeout".
+type mistake string
+
+// warnOnce logs a mistake, unless the client has logged it before.
+func (c *Client) warnOnce(m mistake, text string, args ...any) {
+	if _, told := c.alerts.told.LoadOrStore(m, true); !told {
+		c.alerts.Warn(string(m)+" "+text, args...)
+	}
+}
+
+// warnOfUnits logs each time.Duration of a configuration that looks like a number without its unit.
+func (c *Client) warnOfUnits(cfg reflect.Value) {
+	for field, v := range cfg.Fields() {
+		if field.Type != reflect.TypeFor[time.Duration]() {
+			continue
+		}
+		d := time.Duration(v.Int())
+		mayBeBrief := field.Name == "Linger" || strings.HasPrefix(field.Name, "RetryBackoff")
+		if !mayBeBrief || d < 10*time.Microsecond {
+			c.warnOfUnit(mistake(cfg.Type().Name()+"."+field.Name), d)
+		}
+	}
+}
+
+// warnOfUnit logs a duration under a millisecond, which is the resolution of the brokers.
+func (c *Client) warnOfUnit(m mistake, d time.Duration) {
+	if d > 0 && d < time.Millisecond {
+		c.warnOnce(m, fmt.Sprintf("is %v: a time.Duration counts nanoseconds, so write a unit, as in %d*time.Second", d, d))
+	}
+}
+
+// warnOfPartition logs a Record.Partition that the default partitioner is about to ignore. A record that was sent or
+// consumed before has a Partition that the caller has not chosen, and also a Timestamp or an Offset.
+func (p *Producer) warnOfPartition(r *Record) {
+	if p.partitionsByKey && r.Offset == 0 && r.Timestamp.IsZero() {
+		p.c.warnOnce("Record.Partition", "is ignored by the default partitioner; set ProducerConfig.Partitioner to ManualPartitioner",
+			"topic", r.Topic, "partition", r.Partition)
+	}
+}
+
+// isDefaultPartitioner reports whether a partitioner is DefaultPartitioner.
+func isDefaultPartitioner(p Partitioner) bool {
+	return reflect.ValueOf(p).Pointer() == reflect.ValueOf(DefaultPartitioner).Pointer()
+}
+
+const (
+	unknownTopicText = "mq consumer: waiting for a topic that the cluster does not know"
+	// missingPatience is how long a program has to create a topic after it has created the consumer.
+	missingPatience = 2 * time.Second
+)
+
+// warnOfMissing logs the consumer's topics and partitions that the cluster still lacks a moment after the start.
+func (c *Consumer) warnOfMissing(topics []string) {
+	if retry.Sleep(c.ctx, missingPatience) != nil {
+		return
+	}
+	needed := map[string]int32{} // the highest partition
+	for _, topic := range c.cfg.Topics {
+		if c.c.alerts.unasked { // a Logger hears of the topic at once, from noteTopicsLocked
+			needed[topic] = 0
+		}
+	}
+	for tp := range c.cfg.Partitions {
+		needed[tp.Topic] = max(needed[tp.Topic], tp.Partition)
+	}
+	present := func(topic string, partition int32) bool {
+		tv := c.c.cluster.View().Topics.Get(topic)
+		return tv != nil && int(partition) < len(tv.Partitions)
+	}
+	maps.DeleteFunc(needed, present)
+	if len(needed) == 0 || c.c.cluster.Refresh(c.ctx, topics...) != nil {
+		return
+	}
+
+	maps.DeleteFunc(needed, present)
+	for topic, partition := range needed {
+		switch tv := c.c.cluster.View().Topics.Get(topic); {
+		case tv == nil:
+		case Error(tv.ErrorCode) == ErrUnknownTopicOrPartition:
+			c.c.alerts.Warn(unknownTopicText, "topic", topic)
+		case tv.ErrorCode == 0:
+			c.c.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition)
+		}
+	}
+}
+
+// refusalDetail returns why a group has refused a consumer with err, if the code alone does not tell, or else "".
+func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
+	if !errors.Is(err, ErrInconsistentGroupProtocol) && !errors.Is(err, ErrGroupIDNotFound) {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
+	defer cancel()
+	info, failed := g.c.c.DescribeGroup(ctx, g.c.cfg.Group)
+	switch {
+	case failed != nil:
+		return ""
+	case info.Type == "share":
+		return "the name belongs to a queue (a share group); give ConsumerConfig.Group another one"
+	case info.ProtocolType != "" && info.ProtocolType != "consumer":
+		return fmt.Sprintf("the name belongs to a group of protocol type %q; give ConsumerConfig.Group another one", info.ProtocolType)
+	case info.Protocol != "" && errors.Is(err, ErrInconsistentGroupProtocol):
+		return fmt.Sprintf("the members use the assignor %q, and ConsumerConfig.Assignors must have one in common with them", info.Protocol)
+	}
+	return ""
+}
