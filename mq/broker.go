@@ -129,8 +129,9 @@ var ErrNotServing = broker.ErrNotServing
 // every 5 s, so that later calls show a fault that no write has met.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an
-// Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md). It does not block.
+// HealthDetails returns warnings that do not affect Health, one sentence each. There are two: the broker has an
+// Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md); and the clock of its machine
+// differs from most brokers' (docs/faults.md). It does not block.
 func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 
 // Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its
@@ -227,8 +228,11 @@ type BrokerStats struct {
 	// that this broker leads before the queue had finished them. It includes unread ones that a filter would have
 	// skipped.
 	QueueMessagesLost int64
-	Compaction        CompactionStats
-	Repair            RepairStats
+	// ClockOffset is how far the clock of the broker's machine is ahead of the time that most brokers share, which the
+	// broker then uses instead. It is negative if the clock is behind, and 0 within two seconds or without a majority.
+	ClockOffset time.Duration
+	Compaction  CompactionStats
+	Repair      RepairStats
 	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
 	Resignations int64
 	// Disks describes the data directories, in the order of the configuration.
@@ -308,7 +312,7 @@ func (b *Broker) Stats() BrokerStats {
 		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
 		Repair: RepairStats(s.Repair),
 	}
-	out.Resignations, out.QueueMessagesLost = s.Resignations, s.QueueMessagesLost
+	out.Resignations, out.QueueMessagesLost, out.ClockOffset = s.Resignations, s.QueueMessagesLost, s.ClockOffset
 	for _, d := range s.Disks {
 		out.Disks = append(out.Disks, DiskStats(d))
 	}

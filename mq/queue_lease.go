@@ -73,6 +73,15 @@ func (v *verdict) finish(err error) {
 	}
 }
 
+// expiredLocked reports whether a fetched message's time to live is over, by the clock of the leader that has dated it.
+// A leader of an earlier release tells no time, which leaves the coordinator's.
+func (s *shareSession) expiredLocked(m *Message) bool {
+	if s.clock.brokers != 0 {
+		return s.clock.expired(m)
+	}
+	return s.r.clock.expired(m)
+}
+
 // beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.
 func (l *lease) beginLocked() bool {
 	m := &l.message
@@ -80,7 +89,7 @@ func (l *lease) beginLocked() bool {
 	case l.state != leaseFetched:
 	case l.overdue(time.Now()):
 		l.loseLocked()
-	case l.s.r.clock.expired(m):
+	case l.s.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
 		if !m.quiet {
 			v.failed, v.failure = l, errExpired

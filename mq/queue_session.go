@@ -55,6 +55,7 @@ type shareSession struct {
 	verdicts             []verdict
 	lock                 time.Duration
 	expecting            time.Time   // since when the broker is expected to have messages; zero if it is not
+	clock                brokerClock // the leader's
 	gathering            *time.Timer // runs while no request is sent; see gatherLocked
 	epoch                int32
 	fetch, ack           *shareCall

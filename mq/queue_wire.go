@@ -157,6 +157,7 @@ type fetchResult struct {
 	refused, failed partErrors
 	notice          []byte        // the value of share.NoticeTag
 	waited          time.Duration // see wire.WaitedTag
+	clock           brokerClock   // from share.TimeTag
 	// withheld reports that the broker may not have looked for messages, since the session began over its quota.
 	withheld bool
 }
@@ -167,6 +168,9 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	}
 	if resp.UnknownTags.Len() > 0 {
 		h.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
+		if now := wire.Tagged(&resp.UnknownTags, share.TimeTag); len(now) == 8 {
+			h.clock = brokerClock{brokers: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
+		}
 		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
 			h.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
 		}
@@ -207,6 +211,9 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		s.expecting = time.Now()
 	}
 	s.noticeLocked(h.notice)
+	if h.clock.brokers != 0 {
+		s.clock = h.clock
+	}
 	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}

@@ -60,7 +60,8 @@ type writer struct {
 	marks   []indexEntry // for the index of seg
 	indexed int64        // file offset of the last index entry
 	mark    int64
-	clock   clock
+	clock   cachedClock
+	rewound bool // the clock has gone back since the last append to seg
 	now     int64
 	aheadTo int64   // zeros may precede writes up to here
 	began   bool    // something may have been written to the segment that was active
@@ -116,7 +117,7 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	}
 	l.writing = true
 	w := &l.w
-	w.begin(l.activeLocked(), payload+len(recs)*(recHeaderBytes+recAlign))
+	w.begin(l.activeLocked(), w.clock.now(l), payload+len(recs)*(recHeaderBytes+recAlign))
 	var prealloc int64
 	prealloc, w.aheadTo = l.planZerosLocked(payload, len(recs))
 	l.mu.Unlock()
@@ -193,8 +194,9 @@ func checkRecords(recs []Record, next uint64) (int, error) {
 }
 
 // begin prepares an append of at most size bytes to the active segment, which may be nil.
-func (w *writer) begin(active *segment, size int) {
-	w.seg, w.f, w.now = active, nil, w.clock.now()
+func (w *writer) begin(active *segment, now int64, size int) {
+	w.seg, w.f, w.now = active, nil, now
+	w.rewound = active != nil && w.now < active.lastAppend-rewindMillis
 	if size <= smallBytes-segHeaderBytes {
 		w.buf = w.small[:0]
 	} else {
@@ -229,20 +231,34 @@ func (w *writer) end() {
 	w.began, w.noSpace = false, nil
 }
 
-// clock returns wall time at half the cost of time.Now: for a second after reading the wall clock it reads only the
-// monotonic clock.
-type clock struct {
+// rewindMillis is how far the clock must have gone back for an append to begin a new segment. So a segment keeps the
+// time of its last append by the clock as it was, and its records do not seem older or newer than they are.
+const rewindMillis = 60_000
+
+// now returns the time in Unix milliseconds.
+func (l *Log) now() int64 {
+	if l.clock != nil {
+		return l.clock.Now()
+	}
+	return time.Now().UnixMilli()
+}
+
+// cachedClock returns wall time at half the cost of time.Now: for a second after reading the wall clock it reads only
+// the monotonic clock.
+type cachedClock struct {
 	base time.Time
 	ms   int64 // base in Unix milliseconds
 }
 
-func (c *clock) now() int64 {
+func (c *cachedClock) now(l *Log) int64 {
+	if l.clock != nil {
+		return l.clock.Now()
+	}
 	d := time.Since(c.base)
 	if c.ms != 0 && d < time.Second {
 		return c.ms + d.Milliseconds()
 	}
-	c.base = time.Now()
-	c.ms = c.base.UnixMilli()
+	c.base, c.ms = time.Now(), l.now()
 	return c.ms
 }
 
@@ -270,11 +286,13 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 
 func (l *Log) writeRecord(w *writer, r *Record) error {
 	size := recordBytes(len(r.Payload))
-	if w.seg == nil || w.pos+size > l.segmentBytes && w.pos > segHeaderBytes || w.pos+size > segmentEndMax {
+	ends := w.rewound || w.pos+size > l.segmentBytes
+	if w.seg == nil || (ends && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax {
 		if err := l.roll(w, r.Key); err != nil {
 			return err
 		}
 	}
+	w.rewound = false
 	if w.pos-w.indexed >= indexStride {
 		w.marks = append(w.marks, indexEntry{r.Key, w.pos})
 		w.indexed = w.pos

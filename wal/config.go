@@ -52,6 +52,14 @@ type Config struct {
 	// Progress is called by Open as it goes along: at first, at least every
 	// 64 MiB that it reads, and when it is done. nil: nobody is told.
 	Progress func(Progress)
+	// Clock dates the appends, for SegmentInfo; nil: the wall clock.
+	Clock Clock
+}
+
+// Clock tells the time to a log whose owner does not go by the wall clock alone.
+type Clock interface {
+	// Now returns the time in Unix milliseconds. Each append calls it, so it must be quick.
+	Now() int64
 }
 
 // Progress is how far Open has come.

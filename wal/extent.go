@@ -2,7 +2,6 @@ package wal
 
 import (
 	"io"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
@@ -77,7 +76,7 @@ func (r *recent) note(from, now int64) {
 
 // appendedRecently reports whether the record at offset at was appended within recentMillis and the log has not failed.
 func (l *Log) appendedRecently(s *segment, at int64) bool {
-	now := time.Now().UnixMilli()
+	now := l.now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range s.recent {

@@ -19,6 +19,7 @@ type Log struct {
 	dir          string
 	fs           vfs.FS
 	segmentBytes int64
+	clock        Clock // may be nil
 	prealloc     int64 // greatest step; 0: none
 	flusher      *Flusher
 	ownFlusher   bool

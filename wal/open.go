@@ -11,7 +11,6 @@ import (
 	"math"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -57,6 +56,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		l.fs = vfs.OS
 	}
 	var err error
+	l.clock = cfg.Clock
 	if l.segmentBytes, err = segmentSize(cfg.SegmentBytes); err != nil {
 		return nil, err
 	}
@@ -295,7 +295,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
 				"file", s.file.name, "err", cached)
 		}
-		s.lastAppend = time.Now().UnixMilli()
+		s.lastAppend = max(s.lastAppend, l.now())
 	}
 	s.last, s.end, s.synced, s.alloc, s.index = t.last, t.off, t.off, size, t.index
 	l.unclean = true

@@ -20,9 +20,9 @@ type remains struct {
 }
 
 // noteRemainsLocked records that the segment is about to lose records at its end.
-func (s *segment) noteRemainsLocked() {
+func (s *segment) noteRemainsLocked(now int64) {
 	if s.remains.end <= s.end {
-		s.remains = remains{end: s.end, since: time.Now().UnixMilli()}
+		s.remains = remains{end: s.end, since: now}
 	}
 }
 
@@ -36,7 +36,7 @@ func (s *segment) noteRemainsLocked() {
 // the log, and the next call tries again. Appends wait while a file is cut, for 32 MiB at a time. If a socket still has
 // to send an [Extent] of a truncated tail, it may send zeros instead.
 func (l *Log) Purge(age time.Duration) (left bool, err error) {
-	now := time.Now().UnixMilli()
+	now := l.now()
 	due := func(since int64) bool { // a time ahead of the clock must not keep anything
 		return since == 0 || age <= 0 || now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io/fs"
 	"path/filepath"
-	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -311,7 +310,7 @@ func (l *Log) disposeLocked(segs []*segment) {
 		s.dropped, s.droppedAtHead = true, s.dropping
 		l.doomed = append(l.doomed, s)
 		if l.free == 0 && s.users == 0 && !s.lent && !l.inMemory {
-			l.free, l.freeSince = s.num, time.Now().UnixMilli()
+			l.free, l.freeSince = s.num, l.now()
 		} else {
 			l.surplus = append(l.surplus, s.num)
 		}

@@ -51,7 +51,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 	l.hasSynced, l.syncedKey = keep > 0, 0
 	if keep > 0 {
 		e, s := m.entries[keep-1], l.segs[keep-1]
-		s.noteRemainsLocked()
+		s.noteRemainsLocked(l.now())
 		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, true
 		s.index.cut(s.end)
 		l.syncedKey = s.last

@@ -27,7 +27,7 @@ var layers = map[string][]string{
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/cut", "mq/internal/manage", "mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
 	"mq/internal/api":             {"mq/internal/cut", "mq/internal/intercept", "mq/internal/manage", "mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
-	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
+	"mq/internal/brokercfg":       {"internal/base/clock", "mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
 	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "mq/internal/share", "mq/internal/superseded", "wal", "internal"},
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/logdir", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base/owner"},
 	"mq/internal/pack":            {"wal", "internal"},
@@ -116,7 +116,7 @@ var layers = map[string][]string{
 
 	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake"},
 
-	"mq/internal/coordinator":     {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
+	"mq/internal/coordinator":     {"internal/base/clock", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
 	"mq/internal/coordinator/fsm": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":   {"mq/internal/coordinator/fsm", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/base/invariant"},
 
@@ -124,7 +124,7 @@ var layers = map[string][]string{
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/manage": {"mq/internal/kerr", "mq/internal/share", "mq/internal/wire"},
-	"mq/internal/queues": {"internal/base/hashtrie", "internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+	"mq/internal/queues": {"internal/base/clock", "internal/base/hashtrie", "internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 
 	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/mqttcli", "examples/vivarium/internal/nodecli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},

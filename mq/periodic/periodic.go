@@ -109,10 +109,12 @@ type runner struct {
 	store    store
 	log      *slog.Logger
 	started  time.Time
-	job      string       // see state.Job
-	rival    string       // the other schedule of this name that was last logged
-	checked  bool         // the queue has taken the message in a trial
-	producer *mq.Producer // nil while another process is believed to send
+	// loggedAhead is the last tick that the log has said to lie ahead.
+	loggedAhead time.Time
+	job         string       // see state.Job
+	rival       string       // the other schedule of this name that was last logged
+	checked     bool         // the queue has taken the message in a trial
+	producer    *mq.Producer // nil while another process is believed to send
 }
 
 func (r *runner) run(ctx context.Context) error {
@@ -134,12 +136,27 @@ func (r *runner) run(ctx context.Context) error {
 				wake = wake.Add(jitter(standby))
 			}
 		}
-		for time.Until(wake) > 0 { // in steps, since the clock may be set or the machine suspended
-			if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil {
-				return err
-			}
+		if err := r.sleep(ctx, last, wake); err != nil {
+			return err
 		}
 	}
+}
+
+// sleep waits until wake, in steps, since the clock may be set or the machine suspended. While the last tick lies ahead
+// it returns after one step, so that the runner notices a reset.
+func (r *runner) sleep(ctx context.Context, last, wake time.Time) error {
+	for time.Until(wake) > 0 {
+		ahead := time.Until(last.Round(0)) > lateMax
+		if ahead && !last.Equal(r.loggedAhead) {
+			r.loggedAhead = last
+			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
+				"until", r.schedule.next(last), "to reset it", "delete the topic "+r.store.topic)
+		}
+		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil || ahead {
+			return err
+		}
+	}
+	return nil
 }
 
 // jitter returns a duration from d to twice as much.

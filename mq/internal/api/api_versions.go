@@ -33,6 +33,7 @@ func (cl *call) apiVersions(body []byte) error {
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.c.s.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.noteLife(cl.req.(*kmsg.ApiVersionsRequest))
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
@@ -74,6 +75,13 @@ func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agree
 	finalized := kmsg.ApiVersionsResponseFinalizedFeature{Name: name, MinVersionLevel: newest, MaxVersionLevel: newest}
 	resp.FinalizedFeatures = append(resp.FinalizedFeatures, finalized)
 	resp.FinalizedFeaturesEpoch++ // clients ignore an epoch that is not newer
+}
+
+// reportClock tells another broker what this machine's clock says.
+func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if s.cfg.Clock != nil && wire.Tagged(&req.UnknownTags, wire.ClockTag) != nil {
+		resp.UnknownTags.Set(wire.ClockTag, s.cfg.Clock.Report().AppendTo(nil))
+	}
 }
 
 // noteLife asks whether the client lives and dies with this broker's process. See wire.LifeTag.

@@ -3,7 +3,6 @@ package api
 import (
 	"regexp"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -57,7 +56,7 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 	}
 	all, code := s.backend.Txns.ListTxns()
 	resp.ErrorCode = int16(code)
-	now := time.Now().UnixMilli()
+	now := s.cfg.Clock.Now()
 	for _, t := range all {
 		switch {
 		case len(req.StateFilters) > 0 && !slices.Contains(states, t.State):

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
@@ -59,6 +60,8 @@ type Config struct {
 	// FollowerFetched is called for each request of a follower's fetch session. When its result changes, the session
 	// shows all open fetches to their replicas again. It may be nil.
 	FollowerFetched func() (round int64)
+	// Clock may be nil.
+	Clock *clock.Clock
 	// Pace and Hook are nil outside of tests.
 	Pace *beat.Pace
 	Hook intercept.Hook

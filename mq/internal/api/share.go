@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -122,7 +121,7 @@ func (s *Server) renewMembers(cl *call, encoded []byte) {
 	for i, n := range renewals {
 		granted[i] = cl.access.can(acl.Read, acl.Group, n.Group) && cl.access.can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
 	}
-	resp.UnknownTags.Set(share.RenewalTag, share.EncodeRenewed(time.Now().UnixMilli(), granted))
+	resp.UnknownTags.Set(share.RenewalTag, share.EncodeRenewed(s.cfg.Clock.Now(), granted))
 	cl.reply(resp)
 }
 

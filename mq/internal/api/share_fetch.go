@@ -312,6 +312,9 @@ func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.Sh
 	if op.notice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
+	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
+		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(op.cl.c.s.cfg.Clock.Now())))
+	}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
 			t := wire.Extend(&resp.Topics)

@@ -2,7 +2,6 @@ package api
 
 import (
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -19,7 +18,7 @@ func (s *Server) writeTxnMarkers(cl *call, req *kmsg.WriteTxnMarkersRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.WriteTxnMarkersResponse](cl)
 		resp.Markers = make([]kmsg.WriteTxnMarkersResponseMarker, len(req.Markers))
-		now := time.Now().UnixMilli()
+		now := s.cfg.Clock.Now()
 		var left sync.WaitGroup
 		for i := range req.Markers {
 			requested, out := &req.Markers[i], &resp.Markers[i]

@@ -9,7 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/admin"
@@ -30,7 +32,7 @@ import (
 type Broker struct {
 	parts
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // the session loop, and the log of changes
+	wg     sync.WaitGroup // the session loop, the log of changes and the watch of clocks
 	dirs   *logdir.Set
 	groups *groupCoordinator
 	txns   *txnCoordinator
@@ -41,6 +43,7 @@ type Broker struct {
 	began    time.Time
 	events   events
 	changes  *changeLog
+	clocks   *clockWatch
 	stopLog  func()
 	stopping atomic.Bool // Shutdown has begun
 
@@ -80,6 +83,7 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(id))
 		b.alerts = b.cfg.Logger
 	}
+	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
 	b.changes = newChangeLog(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
@@ -110,6 +114,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
 	b.groups = newGroupCoordinator(&b.parts, b.queues)
+	b.clocks = newClockWatch(&b.parts, b.queues.ClockStepped)
 	b.host.Hooks = replicas.Hooks{ConfirmTxn: b.txns.confirm, TxnEnded: b.groups.txnEnded, RoleChanged: func(p *replicas.Replica, role replica.Role) {
 		b.groups.roleChanged(p, role)
 		b.txns.roleChanged(p, role)
@@ -121,6 +126,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.txns.shards.Start()
 	b.host.Start()
 	b.wg.Go(func() { b.changes.run(b.ctx) })
+	b.wg.Go(b.clocks.run)
 	session, err := b.firstSession(ctx)
 	if err != nil {
 		return err
@@ -148,6 +154,7 @@ func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 	b.changes.see(before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
 	b.queues.ImageChanged()
+	b.clocks.imageChanged(before, img)
 }
 
 // ID is the broker's id.

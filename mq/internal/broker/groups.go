@@ -70,6 +70,7 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 			}
 		},
 		Ticked: g.countMetadata, Pace: memnet.Pace(b.cfg.Network),
+		Clock:  b.cfg.Clock,
 		Logger: b.cfg.Logger.With("topic", backend.OffsetsTopic),
 	})
 	return g
@@ -115,7 +116,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 
 // forgetIfDeleted removes the offsets of a topic, unless the image has it.
 func (g *groupCoordinator) forgetIfDeleted(img *meta.Image, name string, id layout.ID) {
-	at := time.Now().UnixMilli()
+	at := g.cfg.Clock.Now()
 	oldest := at - deletedKept.Milliseconds()
 	if current := img.Topics.Get(name); current != nil {
 		if current.ID == id {

@@ -27,6 +27,9 @@ func (b *Broker) HealthDetails() (details []string) {
 	if open := b.openZnodes(); open != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, open))
 	}
+	if ahead := b.ClockOffset(); ahead != 0 {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, describeClock(ahead)))
+	}
 	return details
 }
 

@@ -112,8 +112,8 @@ func (b *Broker) serve() {
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
-		IsPass: b.isPass,
-		Pace:   memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
+		IsPass: b.isPass, Clock: b.cfg.Clock,
+		Pace: memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
 		RemoveNode: b.cfg.Owner.RemoveNode, LifeOf: b.lifeOf, MemoryFull: b.cfg.Owner.MemoryFull,
 	}, parts)

@@ -169,7 +169,7 @@ func (g *groupCoordinator) markLetters(ctx context.Context, q *manage.Queue) *ma
 			return manage.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
 		}
 		done.Join(&more)
-		o := group.Offset{LeaderEpoch: -1, CommitTime: time.Now().UnixMilli()}
+		o := group.Offset{LeaderEpoch: -1}
 		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > share.RedrivenBytesMax {
 			return manage.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
 		}

@@ -37,7 +37,7 @@ func startQueues(b *parts) *queueHost {
 	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
-		Pace:        memnet.Pace(b.cfg.Network),
+		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.alerts,
 	})
 	return q

@@ -54,7 +54,7 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
 	}
 	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
-	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == "" || a.Plain && set.Below(a.Limits)
+	a.Now, a.Unset = g.cfg.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || a.Plain && set.Below(a.Limits)
 	g.do(name, func(groups *consumergroup.Groups, now int64) {
 		epoch, steady := groups.SteadyShare(name, member, img)
 		if steady && set.Settled(share.Attendance(groups.ShareAttendance(now, name, member))) {

@@ -13,7 +13,7 @@ import (
 
 // Stats is mq.BrokerStats.
 type Stats struct {
-	Uptime                                   time.Duration
+	Uptime, ClockOffset                      time.Duration
 	Controller                               bool
 	Connections                              map[string]int
 	Requests                                 map[string]api.RequestStats
@@ -94,6 +94,7 @@ func (b *Broker) Stats() Stats {
 		s.Connections[l.cfg.Name] += 0
 	}
 	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
+	s.ClockOffset = b.ClockOffset()
 	s.Traffic, s.Topics = b.host.Traffic()
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)

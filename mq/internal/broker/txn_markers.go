@@ -116,7 +116,7 @@ func (t *txnCoordinator) markHere(epoch int32, m *txn.Markers, part txn.Partitio
 		done(part, code)
 		return
 	}
-	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: epoch, Timestamp: time.Now().UnixMilli()}
+	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: epoch, Timestamp: t.cfg.Clock.Now()}
 	if m.Commit {
 		marker.Type = batch.Commit
 	}

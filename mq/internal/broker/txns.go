@@ -39,6 +39,7 @@ func newTxnCoordinator(b *parts) *txnCoordinator {
 		Effect:     func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },
 		Replicated: true, // markers cannot be taken back
 		Pace:       memnet.Pace(b.cfg.Network),
+		Clock:      b.cfg.Clock,
 		Logger:     b.cfg.Logger.With("topic", backend.TxnTopic),
 	})
 	t.markers = peer.NewSender(b.ctx, b.dialer, b.view.Image, sendMarkers)

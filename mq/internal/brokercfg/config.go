@@ -9,6 +9,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
@@ -48,6 +49,8 @@ type Config struct {
 	BackUpZnodes func(context.Context, io.Writer) error
 
 	Owner Owner
+	// Clock is set when the broker starts.
+	Clock *clock.Clock
 
 	NumPartitions               int32
 	DefaultReplicationFactor    int16

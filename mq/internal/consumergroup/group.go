@@ -42,7 +42,7 @@ type Group struct {
 	told int64
 	// assignAt is the earliest time of the next target, next when Tick has something to do.
 	assignAt, next int64
-	// emptySince is when the last member went. During loading it is 0 unless the group's record has that time.
+	// emptySince is the date at which the last member went. During loading it is 0 unless the group's record has it.
 	emptySince int64
 	// unsaved are the records that say something else than the group, or are on their way to say it.
 	unsaved map[recordKey]bool
@@ -50,7 +50,7 @@ type Group struct {
 
 func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 	return &Group{
-		cfg: cfg, name: name, now: now, topics: topics, next: never, emptySince: now,
+		cfg: cfg, name: name, now: now, topics: topics, next: never, emptySince: cfg.date(now),
 		members: map[string]*member{}, static: map[string]*member{}, owners: map[Partition]*member{},
 		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, invited: map[string]int64{},
 	}
@@ -111,7 +111,7 @@ func (g *Group) remove(gone ...*member) {
 	}
 	g.ordered = slices.DeleteFunc(g.ordered, func(m *member) bool { return g.members[m.id] != m })
 	if len(g.ordered) == 0 {
-		g.emptySince = g.now
+		g.emptySince = g.cfg.date(g.now)
 		g.changed(keyGroup, "")
 	}
 }

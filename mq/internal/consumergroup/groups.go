@@ -48,6 +48,7 @@ const (
 func NewGroups(cfg Config, classic group.Config) *Groups {
 	cfg.classic = classic
 	g := &Groups{Groups: group.NewGroups(classic), cfg: cfg, byName: map[string]*entry{}, loading: true}
+	g.cfg.calendar = &g.Calendar
 	g.SetKeepers(func(name string) group.Keeper {
 		if s := g.shares.byName[name]; s != nil {
 			return s
@@ -164,7 +165,7 @@ func (g *Groups) Tick(now int64) {
 	if g.now >= g.expireAt {
 		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
 		for _, e := range slices.Clone(g.ordered) {
-			if len(e.ordered) == 0 && !g.Has(e.name) && g.now-e.emptySince >= emptyKept {
+			if len(e.ordered) == 0 && !g.Has(e.name) && g.SafeDate(g.now)-e.emptySince >= emptyKept {
 				g.delete(e)
 			}
 		}

@@ -301,7 +301,7 @@ func (g *Group) finishLoading(now int64) {
 		}
 	}
 	if len(g.ordered) == 0 && g.emptySince == 0 { // earlier releases did not record the time
-		g.emptySince = now
+		g.emptySince = g.cfg.date(now)
 		g.changed(keyGroup, "")
 	}
 	if torn {

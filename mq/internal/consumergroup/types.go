@@ -38,9 +38,18 @@ type Config struct {
 	Settings func(group string) Settings
 
 	// classic holds the limits of classic groups, which also apply to members that choose their session timeout.
-	classic group.Config
+	classic  group.Config
+	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
 	// Share returns the limits of a share group.
 	Share func(group string) ShareLimits
+}
+
+// date returns the date to store for a time.
+func (c *Config) date(now int64) int64 {
+	if c.calendar == nil {
+		return now
+	}
+	return c.calendar.Date(now)
 }
 
 // allowsSession reports whether a member may ask for a session timeout. One that only classic groups allow is not

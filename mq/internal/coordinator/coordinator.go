@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
@@ -25,6 +26,8 @@ type Config[M fsm.Machine] struct {
 	Effect func(s *Shard[M], effect any)
 	// Ticked is called after each tick of all machines. It may be nil.
 	Ticked func()
+	// Clock may be nil.
+	Clock *clock.Clock
 	// Pace stretches the ticks of an idle test, but not beyond a machine's deadline. It may be nil.
 	Pace   *beat.Pace
 	Logger *slog.Logger

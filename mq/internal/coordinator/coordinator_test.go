@@ -18,6 +18,7 @@ import (
 
 // counters are a small state machine: numbers by name, each a record of its newest value.
 type counters struct {
+	fsm.Calendar
 	values  map[string]uint64
 	waiting []add // oldest first
 	ready   fsm.Ready

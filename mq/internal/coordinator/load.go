@@ -56,7 +56,7 @@ func (s *Shard[M]) load() error {
 		s.mu.Unlock()
 		return nil
 	}
-	now := time.Now().UnixMilli()
+	now := s.readClock(m)
 	m.Tick(now)
 	if s.cfg.Loaded != nil {
 		s.cfg.Loaded(m, now)
@@ -79,7 +79,11 @@ func (s *Shard[M]) showTo(m M) func(h *batch.Header, b []byte, from int64) error
 		}
 	}
 	txns, _ := any(m).(fsm.Transactional)
+	dated, _ := any(m).(fsm.Dated)
 	return func(h *batch.Header, b []byte, from int64) error {
+		if dated != nil {
+			dated.LoadDate(h.MaxTimestamp)
+		}
 		switch {
 		case !h.IsControl() && !h.IsTransactional():
 			return codec.Records(h, b, from, func(offset int64, key, value []byte) { passed(offset, m.Load(offset, key, value)) })

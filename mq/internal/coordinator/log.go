@@ -101,7 +101,7 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 		}
 		b.Reset()
 	}()
-	now, a := time.Now().UnixMilli(), &appended{writes, -1}
+	now, a := s.cfg.Clock.Now(), &appended{writes, -1}
 	for _, w := range writes {
 		for _, r := range w.Records {
 			if err := b.Append(now, r.Key, r.Value, nil); err != nil {

@@ -90,9 +90,16 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 		s.mu.Unlock()
 		return code
 	}
-	fn(s.mu.machine, time.Now().UnixMilli())
+	fn(s.mu.machine, s.readClock(s.mu.machine))
 	s.unlock()
 	return kerr.None
+}
+
+// readClock sets a machine's calendar, and returns its time.
+func (s *Shard[M]) readClock(m M) (now int64) {
+	r := s.cfg.Clock.Read()
+	m.SetCalendar(fsm.Calendar{DateLead: r.Now - r.Steady, SafeLead: r.Safe - r.Steady})
+	return r.Steady
 }
 
 // Report is like Do for news about the partition's records, which must not be lost. During loading fn is deferred, and

@@ -46,7 +46,9 @@ func (c *Coordinator[M]) tick() {
 			c.cfg.Ticked()
 		}
 		if len(shards) > 0 {
-			c.cfg.Pace.ResetWithin(t, untilTick(due), time.Duration(min(due-time.Now().UnixMilli(), beat.RoundMax.Milliseconds()))*time.Millisecond)
+			now := c.cfg.Clock.Steady()
+			left := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
+			c.cfg.Pace.ResetWithin(t, untilTick(left), left)
 		} else {
 			t.Stop()
 		}
@@ -67,10 +69,9 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 	}
 }
 
-// untilTick is the time until the next beat, or until the first tick from due on if that comes sooner.
-func untilTick(due int64) time.Duration {
+// untilTick is the time until the next beat, or until the first tick after left if that comes sooner.
+func untilTick(left time.Duration) time.Duration {
 	const near = TickPeriod / 8
-	now := time.Now()
-	left := time.UnixMilli(min(due, now.Add(beat.Rest).UnixMilli())).Sub(now)
-	return min(beat.Next(near, beat.Rest), beat.Next(max(left-1, near), TickPeriod))
+	left = min(left, beat.Rest) - time.Millisecond // the machines' time is rounded down
+	return min(beat.Next(near, beat.Rest), beat.Next(max(left, near), TickPeriod))
 }

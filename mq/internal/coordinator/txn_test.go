@@ -17,6 +17,7 @@ import (
 
 // journal is a state machine that notes what it is told.
 type journal struct {
+	fsm.Calendar
 	told  []string
 	ready fsm.Ready
 }

@@ -12,6 +12,8 @@ import (
 const (
 	// refusedWait is the extra delay of a message that its partition did not accept.
 	refusedWait = 1000
+	// culpritWait is that of the first message of a refused batch.
+	culpritWait = 11 * refusedWait
 	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
 	// patience is how long a batch in doubt keeps its ticket. Meanwhile it holds back the log start offset.
@@ -193,7 +195,7 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 
 func (o *Outbox) takeBack(now int64, offsets []int64, refused bool) {
 	if refused { // the first message may be the cause, and must not block the others forever
-		o.open(Target{}, now+11*refusedWait).Offsets, offsets = offsets[:1], offsets[1:]
+		o.open(Target{}, now+culpritWait).Offsets, offsets = offsets[:1], offsets[1:]
 	}
 	if len(offsets) > 0 {
 		o.open(Target{}, now+refusedWait).Offsets = offsets

@@ -39,6 +39,8 @@ type Schedule struct {
 	spans   []span // ascending
 	indexed int64
 	wakeAt  int64 // the earliest due of the spans, between rounds
+	newest  int64 // the latest timestamp since the last Check
+	redate  bool  // see Redate
 
 	// A round is at offset cursor in spans[visit]; rest is what stays of that span.
 	moving bool
@@ -65,6 +67,7 @@ func (s *Schedule) Index(page *share.Page) {
 				s.coarsen()
 			}
 			s.spans, s.wakeAt = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1}), min(s.wakeAt, a.Due)
+			s.newest = max(s.newest, r.Timestamp)
 		}
 	}
 	s.indexed = page.To
@@ -88,6 +91,9 @@ func (s *Schedule) coarsen() {
 
 // WakeAt is when Begin has a round at the earliest.
 func (s *Schedule) WakeAt(now int64) int64 {
+	if s.redate {
+		return now
+	}
 	if now < s.Done.Time-clockSlack {
 		return s.wakeAt
 	}
@@ -109,8 +115,9 @@ func (s *Schedule) Begin(now int64) bool {
 		for _, t := range s.spans {
 			waiting += t.count
 		}
-		s.Round, s.moving = Cut{s.indexed, now}, s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
+		s.Round, s.moving = Cut{s.indexed, now}, s.redate || s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
 	}
+	s.redate = s.redate && !s.moving
 	return true
 }
 
@@ -127,6 +134,7 @@ func (s *Schedule) Wants() (int64, bool) {
 	for _, t := range s.spans {
 		s.Floor, s.wakeAt = min(s.Floor, t.first), min(s.wakeAt, t.due)
 	}
+	s.redate = s.redate && len(s.spans) > 0
 	if s.Floor >= s.Done.End {
 		s.Done = Cut{}
 	}

@@ -52,9 +52,9 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	records := make([]fsm.Record, len(c.Offsets))
 	for i := range c.Offsets {
 		o := &c.Offsets[i]
-		o.CommitTime = now
+		o.CommitTime = g.Date(now)
 		if c.Retention > 0 {
-			o.ExpireTime = now + min(c.Retention, math.MaxInt64-now)
+			o.ExpireTime = o.CommitTime + min(c.Retention, math.MaxInt64-o.CommitTime)
 		}
 		records[i] = fsm.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
 		w.commits = append(w.commits, groupPartition{c.Group, o.TopicPartition})

@@ -72,7 +72,7 @@ func (g *Group) subscribed() (map[string]bool, bool) {
 	return topics, true
 }
 
-// ForgetTopic has all offsets of a topic forgotten that was deleted at a time: in another one of this name they would
+// ForgetTopic has all offsets of a topic forgotten that was deleted at a date: in another one of this name they would
 // make consumers skip records.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
@@ -138,7 +138,7 @@ func (g *Groups) catchUp() {
 	g.caughtUp = true
 	newer := g.committing()
 	for _, e := range g.ordered {
-		if !e.blank() || g.now-e.group.stateTime >= g.cfg.ExpiryPeriod() {
+		if !e.blank() || g.SafeDate(g.now)-e.group.stateTime >= g.cfg.ExpiryPeriod() {
 			g.expire(e, newer)
 		}
 	}

@@ -13,7 +13,7 @@ type Group struct {
 	id    string
 	now   int64
 	state State
-	// stateTime is when state last changed.
+	// stateTime is the date at which state last changed.
 	stateTime    int64
 	generation   int32
 	protocolType string
@@ -78,7 +78,7 @@ type member struct {
 
 // New returns an empty group. now is the time in milliseconds.
 func New(cfg Config, id string, now int64) *Group {
-	return &Group{cfg: cfg, id: id, now: now, stateTime: now}
+	return &Group{cfg: cfg, id: id, now: now, stateTime: cfg.date(now)}
 }
 
 // Restore builds a group from its record. Members get a full session timeout to reach the new coordinator.
@@ -213,7 +213,7 @@ func (g *Group) failWaiting(m *member, code kerr.Code) {
 
 func (g *Group) setState(s State) {
 	if g.state != s {
-		g.state, g.stateTime = s, g.now
+		g.state, g.stateTime = s, g.cfg.date(g.now)
 	}
 }
 

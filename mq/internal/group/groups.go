@@ -25,6 +25,7 @@ const (
 // Request methods take the time in milliseconds. Those with a token reply through Ready: Join with a JoinReply, Sync
 // with a SyncReply, the others with a kerr.Code.
 type Groups struct {
+	fsm.Calendar
 	cfg    Config
 	now    int64
 	byName map[string]*entry
@@ -88,7 +89,9 @@ type groupPartition struct {
 // NewGroups returns the groups of an empty partition.
 func NewGroups(cfg Config) *Groups {
 	cfg.OffsetsRetention = cmp.Or(cfg.OffsetsRetention, math.MaxInt64)
-	return &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
+	g := &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
+	g.cfg.calendar = &g.Calendar
+	return g
 }
 
 // Load implements fsm.Machine. Unknown record types are errors.
@@ -443,13 +446,13 @@ func (g *Groups) expired(e *entry) []TopicPartition {
 	}
 	k := g.keeper(e.name)
 	if k == nil {
-		return e.group.ExpiredOffsets(&e.offsets, g.now, g.cfg.OffsetsRetention)
+		return e.group.ExpiredOffsets(&e.offsets, g.SafeDate(g.now), g.cfg.OffsetsRetention)
 	}
 	topics, since := k.Subscribed()
 	if topics != nil {
 		since = 0
 	}
-	old := e.offsets.expired(g.now, since, g.cfg.OffsetsRetention)
+	old := e.offsets.expired(g.SafeDate(g.now), since, g.cfg.OffsetsRetention)
 	left := old[:0]
 	for _, tp := range old {
 		if !topics[tp.Topic] {

@@ -53,6 +53,16 @@ type Config struct {
 	ExpiryCheckInterval int64
 	// HasEnded reports by its stored host that a member's process is known to have ended. It may be nil.
 	HasEnded func(clientHost string) bool
+
+	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
+}
+
+// date returns the date to store for a time.
+func (c *Config) date(now int64) int64 {
+	if c.calendar == nil {
+		return now
+	}
+	return c.calendar.Date(now)
 }
 
 // Outlived reports whether a loaded member's session is over at once. A static member keeps its place for its

@@ -28,6 +28,7 @@ var brokerColumns = []column[*brokerState]{
 	{"vivarium_broker_healthy", "1 while the broker serves in full.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
 	{"vivarium_broker_resignations_total", "Times that a fault of a disk or link made the broker resign.", func(s *brokerState) int64 { return s.Resignations }},
 	{"vivarium_broker_uptime_seconds", "Time since the broker started.", func(s *brokerState) int64 { return int64(s.Uptime.Seconds()) }},
+	{"vivarium_broker_clock_offset_seconds", "How far the machine's clock is ahead of most brokers'.", func(s *brokerState) int64 { return int64(s.ClockOffset.Seconds()) }},
 	{replicaManager + "partitioncount", "Replicas on the broker.", func(s *brokerState) int64 { return int64(len(s.Replicas)) }},
 	{replicaManager + "leadercount", "Partitions that the broker leads.", func(s *brokerState) int64 { return int64(s.Leaders) }},
 	{replicaManager + "underreplicatedpartitions", "Led partitions that lack an in-sync replica.", func(s *brokerState) int64 { return int64(s.UnderReplicated) }},

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -140,7 +139,7 @@ func (p *Partition) clampFuture() error {
 		if h.MaxTimestamp <= p.present { // saves nearly all appends a look at the clock
 			continue
 		}
-		if p.present = time.Now().UnixMilli() + aheadSlack; h.MaxTimestamp <= p.present {
+		if p.present = p.cfg.Clock.Now() + aheadSlack; h.MaxTimestamp <= p.present {
 			continue
 		}
 		if a := p.ages.Load(); a != nil && a.clampFrom <= h.BaseOffset {
@@ -187,8 +186,8 @@ type position struct {
 	offset int64
 }
 
-// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds. It opens
-// the log.
+// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds, or may
+// have been, by a clock that was ahead. It opens the log.
 func (p *Partition) AppendedBefore(millis int64) (bool, error) {
 	p.mu.Lock()
 	empty := p.mu.st.lastBase < 0
@@ -201,7 +200,10 @@ func (p *Partition) AppendedBefore(millis int64) (bool, error) {
 		return false, err
 	}
 	segments := l.Segments()
-	return len(segments) > 0 && segments[0].FirstAppend <= millis, nil
+	if len(segments) == 0 {
+		return false, nil
+	}
+	return segments[0].FirstAppend <= millis || datedAhead(segments[0].LastAppend, p.cfg.Clock.Now()), nil
 }
 
 // ExpireProducers forgets the producers without an open transaction that have appended nothing for longer than idleMax

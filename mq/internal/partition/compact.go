@@ -116,7 +116,9 @@ func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	if err := p.usable(); err != nil {
 		return nil, err
 	}
-	ripe := p.meta.ripe(now, s.Compaction.DeleteRetention)
+	stored := p.meta.compacted
+	stored.since = p.tombstonesAhead.of(stored.since, now)
+	ripe := stored.ripe(now, s.Compaction.DeleteRetention)
 	if ripe == 0 && p.meta.done >= p.leo.Load() {
 		return nil, nil
 	}
@@ -162,7 +164,7 @@ func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64, overdue bool) 
 		} else if !s.Sealed || int64(s.Last) != c.lastBase {
 			break
 		}
-		if next > upTo || s.Last > synced || rules.LagMin > 0 && s.LastAppend > c.now-rules.LagMin {
+		if next > upTo || s.Last > synced || rules.LagMin > 0 && c.p.lastAppend(segments[i:]) > c.now-rules.LagMin {
 			break
 		}
 		if c.to = next; int64(s.Last) < c.was.done {

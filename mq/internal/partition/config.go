@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal"
@@ -164,6 +165,8 @@ type Config struct {
 	OnError func(err error)
 	// OnDiscard is called when records have left the log, so that Erase has work to do. Same rules. nil: nobody.
 	OnDiscard func()
+	// Clock dates the appends; nil: the wall clock.
+	Clock *clock.Clock
 	// Logger gets what recovery found; nil: nobody.
 	Logger *slog.Logger
 }

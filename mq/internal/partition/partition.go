@@ -60,8 +60,10 @@ type Partition struct {
 	checkpoints int64 // end of the newest checkpoint on disk, -1 if none
 	active      activeSegment
 	oldest      segmentTime
-	firstDirty  firstDirty
-	saved       position // the log end at the last SaveLastAppend
+	// appendAhead and tombstonesAhead stand in for the times of the last append and of the tombstones' compaction.
+	appendAhead, tombstonesAhead standIn
+	firstDirty                   firstDirty
+	saved                        position // the log end at the last SaveLastAppend
 
 	erasure erasure // guarded by compacting
 
@@ -256,6 +258,7 @@ const preallocateBytes = 256 << 10
 // openLog opens the log in the place that at names.
 func (p *Partition) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: p.segmentBytes(p.settings.Load()), Flusher: at.Flusher, Logger: p.cfg.Logger, NoLock: true}
+	cfg.Clock = p.cfg.Clock
 	if !p.inMemory {
 		cfg.PreallocateBytes = preallocateBytes
 	}

@@ -110,17 +110,16 @@ func (p *Partition) free(l *wal.Log, offset int64) error {
 // freed when it is full. What is not below upTo, the high watermark, stays. It
 // returns the log start offset.
 func (p *Partition) ApplyRetention(now, upTo int64) (int64, error) {
-	return p.applyRetention(p.settings.Load(), now, upTo)
+	return p.applyRetention(true, now, upTo)
 }
 
-// ApplySizeRetention is ApplyRetention without RetentionMillis.
+// ApplySizeRetention is ApplyRetention that removes nothing for its age. It still ends an old segment.
 func (p *Partition) ApplySizeRetention(now, upTo int64) (int64, error) {
-	s := *p.settings.Load()
-	s.RetentionMillis = -1
-	return p.applyRetention(&s, now, upTo)
+	return p.applyRetention(false, now, upTo)
 }
 
-func (p *Partition) applyRetention(s *Settings, now, upTo int64) (int64, error) {
+func (p *Partition) applyRetention(byAge bool, now, upTo int64) (int64, error) {
+	s := p.settings.Load()
 	p.upkeep.lock()
 	defer p.upkeep.unlock()
 	if s.RetentionBytes <= 0 && s.RetentionMillis <= 0 || p.leo.Load() == p.logStart.Load() {
@@ -141,11 +140,11 @@ func (p *Partition) applyRetention(s *Settings, now, upTo int64) (int64, error) 
 		if i+1 < len(segments) {
 			next, large = int64(segments[i+1].First), s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
 		}
-		if next > min(upTo, end) || !large && s.RetentionMillis <= 0 {
+		if next > min(upTo, end) || (!large && (!byAge || s.RetentionMillis <= 0)) {
 			break
 		}
 		if !large {
-			old, err := p.expired(l, &segments[i], next, now-s.RetentionMillis)
+			old, err := p.firstExpired(l, segments[i:], next, now-s.RetentionMillis)
 			if err != nil {
 				err = errors.Join(err, p.raiseStart(start))
 				return p.logStart.Load(), err

@@ -16,7 +16,7 @@ import (
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
 	img := m.s.cfg.Cluster.Image()
-	m.outbox.Add(millis(), out, func(topic string) int {
+	m.outbox.Add(m.s.now(), out, func(topic string) int {
 		if t := img.Topics.Get(topic); t != nil {
 			return m.s.cfg.Cluster.Rules(img, t).BatchBytesMax
 		}
@@ -35,11 +35,11 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 		if m.outbox.Unsaved {
 			var b batch.Builder
 			key, value := m.outbox.Plan(m.Progress).Encode()
-			if err := b.Append(millis(), key, value, nil); err != nil {
+			if err := b.Append(m.s.now(), key, value, nil); err != nil {
 				return err
 			}
 			if key, value, ok := m.staging.Save(); ok {
-				if err := b.Append(millis(), key, value, nil); err != nil {
+				if err := b.Append(m.s.now(), key, value, nil); err != nil {
 					return err
 				}
 			}
@@ -48,7 +48,7 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 			}
 			m.outbox.Unsaved = false
 		}
-		queues := m.outbox.SendQueues(millis())
+		queues := m.outbox.SendQueues(m.s.now())
 		if len(queues) == 0 {
 			return nil
 		}
@@ -72,7 +72,7 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 		if wg.Wait(); own != nil {
 			return own
 		}
-		m.outbox.Report(millis(), queues)
+		m.outbox.Report(m.s.now(), queues)
 	}
 }
 
@@ -100,7 +100,8 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 		}
 	}
 	var b batch.Builder
-	now := millis()
+	reading := m.s.cfg.Clock.Read()
+	now := reading.Now
 	for _, offset := range s.Offsets {
 		var next message
 		if r := read[offset]; r == nil { // an administrator has deleted it
@@ -110,7 +111,7 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 		} else {
 			next = messageOf(r, delay.HeaderWait)
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
-			next.add(delay.HeaderWait, strconv.FormatInt(max(delay.DueOf(&r.Record), s.NotBefore, now)-now, 10))
+			next.add(delay.HeaderWait, strconv.FormatInt(max(m.levels.Left(&r.Record, now, reading.Level), s.Pause(now)), 10))
 			if first, moved := delay.FirstOf(&r.Record); !moved {
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}

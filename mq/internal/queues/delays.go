@@ -33,6 +33,7 @@ type mover struct {
 	outbox          *delay.Outbox
 	staging         delay.Staging
 	sendings        *sendings
+	levels          delay.Levels
 	trimmed, trimAt int64
 }
 
@@ -100,7 +101,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 			}
 		}
 	})
-	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Pending)
+	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstTicket(random()), last.Pending)
 	m.Strikes = strikes
 	defer m.register(grown)()
 	timer := time.NewTimer(0)
@@ -109,10 +110,11 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.flush(nil); err != nil {
 			break
 		}
-		began := millis()
-		if err = m.scan(m.Indexed(), m.index); err != nil {
+		began, indexed := m.s.now(), m.Indexed()
+		if err = m.scan(indexed, m.index); err != nil {
 			break
 		}
+		m.followClock(indexed)
 		if err = m.strike(); err != nil {
 			break
 		}
@@ -120,12 +122,12 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.adopt(grown); err != nil {
 			break
 		}
-		wakeAt := min(m.trim(), m.WakeAt(millis()), m.outbox.WakeAt(millis()))
-		if m.Begin(millis()) {
+		wakeAt := min(m.trim(), m.WakeAt(m.s.now()), m.outbox.WakeAt(m.s.now()))
+		if m.Begin(m.s.now()) {
 			err = m.round()
 			continue
 		}
-		timer.Reset(until(wakeAt))
+		timer.Reset(m.s.until(wakeAt))
 		select {
 		case <-grown.Woken():
 		case <-timer.C:
@@ -133,6 +135,17 @@ func (m *mover) run(grown *backend.Waiter) error {
 		}
 	}
 	return err
+}
+
+// followClock has the waiting messages dated anew if the clock was set back. indexed is how far the log was indexed at
+// the last call.
+func (m *mover) followClock(indexed int64) {
+	now := m.s.cfg.Clock.Read()
+	if m.levels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
+		m.Redate()
+		m.trimAt, m.sendings.pruneAt = 0, 0
+	}
+	m.Check(now.Now)
 }
 
 // scan reads the log from an offset to its current end.
@@ -179,7 +192,7 @@ func (m *mover) trim() int64 {
 	if staged, ok := m.staging.Wants(); ok {
 		floor = min(floor, staged)
 	}
-	if now := millis(); floor > m.trimmed && now >= m.trimAt {
+	if now := m.s.now(); floor > m.trimmed && now >= m.trimAt {
 		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
 			m.trimmed = floor
 			m.Strikes.Trim(floor)
@@ -235,7 +248,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 	r, changed := batch.NewReader(h, batch.Section(records)), false
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
 		rec := r.Record()
-		changed = delay.SetWait(millis(), &rec) || changed
+		changed = delay.SetWait(s.now(), &rec) || changed
 		a, ok := delay.AddressOf(&rec)
 		if ok && h.IsTransactional() {
 			ok, changed = delay.Stage(&rec), true

@@ -67,13 +67,16 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 // backlogMin is the number of records from which a page is worth keeping for other groups.
 const backlogMin = 64
 
-// read is readPage for one of the log's groups.
-func (d *dispatcher) read(from int64, committed bool) (*page, kerr.Code) {
+// read is readPage for one of the log's groups. now is the steady time.
+func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	last := d.backlog.Load()
-	if last.covers(from) && last.committed == committed && last.readAt > millis()-pageAgeMax {
+	if last.covers(from) && last.committed == committed && last.readAt > now-pageAgeMax {
 		return last, kerr.None
 	}
 	g, code := readPage(d.log, d.epoch, from, pageBytes, committed)
+	if g != nil && !g.removed {
+		g.readAt = now
+	}
 	if g != nil && len(g.Records) >= backlogMin && d.users.Load() >= dispatchFrom {
 		if d.backlog.Store(g); last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
 			d.backlog.Store(nil)

@@ -129,6 +129,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 			at := x.result(x.parts[i])
 			r := &x.results[at]
 			r.Code, r.Records, r.Acquired, due = code, out.records, out.acquired, true
+			r.Expiring = f.Expiring
 			if f.Change > 0 {
 				x.unsaved = append(x.unsaved, unsaved{p, f.Change, at, true})
 			}

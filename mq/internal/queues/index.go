@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -30,7 +31,7 @@ type indexCache[K comparable, V any] struct {
 
 type cachedIndex[V any] struct {
 	index  *V
-	usedAt int64
+	usedAt time.Time
 }
 
 // take removes an index from the cache, or returns an empty one.
@@ -50,14 +51,14 @@ func (c *indexCache[K, V]) put(key K, index *V) {
 	if c.entries == nil {
 		c.entries = map[K]cachedIndex[V]{}
 	}
-	c.entries[key] = cachedIndex[V]{index, millis()}
+	c.entries[key] = cachedIndex[V]{index, time.Now()}
 }
 
 // prune drops the idle indexes, and reports whether any is left.
-func (c *indexCache[K, V]) prune(now int64) bool {
+func (c *indexCache[K, V]) prune() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.entries, func(_ K, e cachedIndex[V]) bool { return now-e.usedAt > indexIdleMillis })
+	maps.DeleteFunc(c.entries, func(_ K, e cachedIndex[V]) bool { return time.Since(e.usedAt).Milliseconds() > indexIdleMillis })
 	return len(c.entries) > 0
 }
 
@@ -73,8 +74,8 @@ type led struct {
 }
 
 // scan reads from an offset towards the end. It stops at a deadline, but not before it has read a page.
-func (l *led) scan(from, deadline int64, take func(*share.Page) (more bool)) kerr.Code {
-	for more := true; more && from < l.end; more = more && millis() < deadline {
+func (l *led) scan(from int64, deadline time.Time, take func(*share.Page) (more bool)) kerr.Code {
+	for more := true; more && from < l.end; more = more && time.Now().Before(deadline) {
 		g, code := readPage(l.log, l.epoch, from, pageBytes, l.committed)
 		if g == nil {
 			return code
@@ -105,7 +106,7 @@ type recordIndex struct {
 }
 
 // update drops what lies below an offset, and marks new records.
-func (x *recordIndex) update(l *led, selection string, from, deadline int64, selects func(*share.Record) bool) kerr.Code {
+func (x *recordIndex) update(l *led, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
 	if x.epoch != l.epoch || x.selection != selection || from < x.from || from >= x.next {
 		*x = recordIndex{epoch: l.epoch, selection: selection, from: from, next: from}
 	}
@@ -159,7 +160,7 @@ type delayIndex struct {
 type delayList struct {
 	selection string
 	next      int64
-	usedAt    int64
+	usedAt    time.Time
 	entries   []delayEntry // by offset
 }
 
@@ -170,7 +171,7 @@ type delayEntry struct {
 }
 
 // update brings the lists of some queues up to date, in one pass over the log.
-func (x *delayIndex) update(l *led, queues []*managed, deadline int64) kerr.Code {
+func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.Code {
 	if x.queues == nil || x.epoch != l.epoch {
 		*x = delayIndex{epoch: l.epoch, queues: map[string]*delayList{}}
 	}
@@ -179,8 +180,8 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline int64) kerr.Code
 		list  *delayList
 		topic int
 	}
-	now, from, readers := millis(), x.next, map[string][]reader{}
-	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now-list.usedAt > indexIdleMillis })
+	now, from, readers := time.Now(), x.next, map[string][]reader{}
+	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
 	for _, q := range queues {
 		if list, selection := x.queues[q.name], q.selection(); list == nil || list.selection != selection {
 			x.queues[q.name] = &delayList{selection: selection}

@@ -90,7 +90,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 	}
 	var b batch.Builder
 	var g *page
-	now, bytesMax := millis(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
+	now, bytesMax := p.s.now(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
 	for _, l := range letters {
 		var m message
 		if set.LetterCopies && !g.covers(l.Offset) {

@@ -63,12 +63,12 @@ func (s *Service) Manage(ctx context.Context, r *manage.Request, rights backend.
 	for i := range r.Queues {
 		queues[i] = s.managed(img, &r.Queues[i], &results[i])
 	}
-	deadline := millis() + changeTime.Milliseconds()
+	deadline := time.Now().Add(changeTime)
 	switch r.Op {
 	case manage.CountDelayed:
-		s.countDelayed(img, queues, millis()+countTime.Milliseconds())
+		s.countDelayed(img, queues, time.Now().Add(countTime))
 	case manage.CountMessages, manage.CountDead:
-		s.eachPart(img, r.Op, queues, millis()+countTime.Milliseconds(), func(t *task) { t.count(ctx, r.Op) })
+		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.count(ctx, r.Op) })
 	case manage.Purge:
 		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.purge(ctx, rights) })
 	case manage.Users:
@@ -113,14 +113,14 @@ type task struct {
 	q        *managed
 	set      *share.Settings
 	compacts bool
-	deadline int64
+	deadline time.Time
 	// The results. part is Unfinished until the work has succeeded.
 	part    manage.Part
 	refusal *manage.Error
 }
 
 // eachPart runs a task for each partition of the queues' topics, or for CountDead of their dead letters.
-func (s *Service) eachPart(img *meta.Image, op manage.Op, queues []*managed, deadline int64, do func(*task)) {
+func (s *Service) eachPart(img *meta.Image, op manage.Op, queues []*managed, deadline time.Time, do func(*task)) {
 	var tasks []*task
 	var running errgroup.Group
 	running.SetLimit(sweepsAtOnce)
@@ -201,7 +201,7 @@ func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
 		var tally share.Tally
 		p.mu.Lock()
 		if ok = p.mu.core != nil && !p.ended.Load(); ok {
-			tally = p.mu.core.Tally(millis(), t.start)
+			tally = p.mu.core.Tally(p.nowLocked(), t.start)
 		}
 		if p.mu.Unlock(); ok {
 			return tally, true
@@ -212,9 +212,9 @@ func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
 		a = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
 	}
 	if a.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
-		a = share.Response{State: share.State{Next: startOf(t.log, t.epoch, t.set)}}
+		a = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
 	}
-	return share.NewPartition(millis(), t.q.name, t.set, a.State).Tally(millis(), t.start), a.Code == kerr.None && a.State.Next >= 0
+	return share.NewPartition(t.s.now(), t.q.name, t.set, a.State).Tally(t.s.now(), t.start), a.Code == kerr.None && a.State.Next >= 0
 }
 
 // ageOf returns the age in milliseconds of the record at an offset, or 0.
@@ -223,7 +223,7 @@ func (t *task) ageOf(offset int64) int64 {
 		return 0
 	}
 	if g, _ := readPage(t.log, t.epoch, offset, 1, t.committed); g != nil && len(g.Records) > 0 && g.Records[0].Timestamp > 0 {
-		return max(millis()-share.ArrivedAt(&g.Records[0]), 0)
+		return max(t.s.now()-share.ArrivedAt(&g.Records[0]), 0)
 	}
 	return 0
 }
@@ -273,7 +273,7 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 func (t *task) purgeIn(ctx context.Context, p *partition) {
 	p.removed(t.start)
 	p.mu.Lock()
-	next := p.mu.core.Tally(millis(), t.start).Next
+	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
 	p.mu.Unlock()
 	purged := false
 	// The index comes first, since the purge may let the topic delete the records.
@@ -298,11 +298,11 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 // await polls until the partition has its state and a condition holds, which runs under the mutex. It gives up after
 // requestTimeout, and when the partition ends.
 func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool) bool {
-	for pause, deadline := time.Millisecond, millis()+requestTimeout.Milliseconds(); ; pause = min(2*pause, retryPause) {
+	for pause, deadline := time.Millisecond, time.Now().Add(requestTimeout); ; pause = min(2*pause, retryPause) {
 		p.mu.Lock()
 		ok := p.mu.core != nil && holds(p.mu.core)
 		p.mu.Unlock()
-		if ok || p.ended.Load() || millis() >= deadline || retry.Sleep(ctx, pause) != nil {
+		if ok || p.ended.Load() || !time.Now().Before(deadline) || retry.Sleep(ctx, pause) != nil {
 			return ok
 		}
 	}

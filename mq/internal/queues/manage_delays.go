@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -36,7 +37,7 @@ func (s *Service) eachDelayIndex(img *meta.Image, queues []*managed, use func(*l
 	}
 }
 
-func (s *Service) countDelayed(img *meta.Image, queues []*managed, deadline int64) {
+func (s *Service) countDelayed(img *meta.Image, queues []*managed, deadline time.Time) {
 	s.eachDelayIndex(img, queues, func(l *led, x *delayIndex) {
 		if x.update(l, queues, deadline) != kerr.None {
 			return
@@ -55,7 +56,7 @@ func (s *Service) countDelayed(img *meta.Image, queues []*managed, deadline int6
 }
 
 // changeDelayed lists, cancels or purges a queue's delayed messages.
-func (s *Service) changeDelayed(ctx context.Context, img *meta.Image, op manage.Op, q *managed, deadline int64) {
+func (s *Service) changeDelayed(ctx context.Context, img *meta.Image, op manage.Op, q *managed, deadline time.Time) {
 	q.kept = true // a long log takes several requests
 	s.eachDelayIndex(img, []*managed{q}, func(l *led, x *delayIndex) {
 		part := manage.Part{Place: manage.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
@@ -70,7 +71,7 @@ func (s *Service) changeDelayed(ctx context.Context, img *meta.Image, op manage.
 }
 
 // catchUp reports whether a queue's list has reached the present end of the log.
-func (x *delayIndex) catchUp(l *led, q *managed, deadline int64) bool {
+func (x *delayIndex) catchUp(l *led, q *managed, deadline time.Time) bool {
 	end := l.log.ListOffset(l.epoch, int64(share.Latest), false, false)
 	l.end = end.Offset
 	return end.Code == kerr.None && x.update(l, []*managed{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
@@ -126,7 +127,7 @@ func chooser(op manage.Op, q *managed, l *led) func(*delayEntry) (strikes, cance
 
 // strikeAll has the mover strike the chosen messages, until the log shows none. One that is being sent or moved cannot
 // be struck: a later pass finds it gone, or at its new offset.
-func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (strikes, cancels bool), deadline int64) (struck int64, unfinished bool) {
+func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (strikes, cancels bool), deadline time.Time) (struck int64, unfinished bool) {
 	for x.catchUp(l, q, deadline) {
 		chosen := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
@@ -143,7 +144,7 @@ func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *manag
 		for queue, messages := range chosen {
 			struck += s.askMover(ctx, l, &strikeCall{queue, messages, make(chan int, 1)})
 		}
-		if struck == before && (millis() >= deadline || retry.Sleep(ctx, retryPause) != nil) {
+		if struck == before && (!time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil) {
 			break
 		}
 	}
@@ -195,7 +196,7 @@ func (m *mover) strike() error {
 	}
 	var b batch.Builder
 	key, value := strike.Encode()
-	err := b.Append(millis(), key, value, nil)
+	err := b.Append(m.s.now(), key, value, nil)
 	if err == nil {
 		err = m.appendOwn(b.Build(batch.NewSpec()))
 	}

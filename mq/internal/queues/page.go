@@ -33,7 +33,7 @@ type page struct {
 	removed   bool // the page stands for offsets below the start of the log
 	cut       bool // the page ends within a batch
 	bytes     int
-	readAt    int64
+	readAt    int64 // by the steady clock, if the page may be cached
 }
 
 type pageBatch struct {
@@ -59,7 +59,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	if len(buf) == 0 {
 		return nil, kerr.None
 	}
-	g := &page{Page: share.Page{From: from, To: from}, committed: committed, bytes: cap(buf), readAt: millis()}
+	g := &page{Page: share.Page{From: from, To: from}, committed: committed, bytes: cap(buf)}
 	g.presize(buf)
 	for most := g.bytes + bytes; len(buf) > 0 && !g.cut && g.bytes < most; {
 		h, b, rest, err := batch.Cut(buf)
@@ -137,7 +137,7 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 		p.keepPagesLocked(pagesMax)
 		return read
 	}
-	fresh := millis() - pageAgeMax
+	fresh := p.s.cfg.Clock.Steady() - pageAgeMax
 	for i, g := range p.mu.pages {
 		if g.covers(offset) && g.committed == committed && g.readAt > fresh {
 			p.mu.pages = append(slices.Delete(p.mu.pages, i, i+1), g)

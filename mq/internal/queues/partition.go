@@ -57,6 +57,7 @@ type partition struct {
 		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
 		forgetAt       int64             // the sweeper leaves the ids alone until then
+		level          int64             // of the clock, as the core knows it
 		writingLetters bool
 		pages          []*page // least recently used first
 	}
@@ -147,7 +148,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.unlock()
 		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
 	}
-	now := millis()
+	now := p.nowLocked()
 	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
 		p.waitQueue.Wake()
 	}
@@ -175,7 +176,7 @@ func (p *partition) storeResponded(a share.Response) {
 	var unjudged []share.GivenUp
 	p.mu.Lock()
 	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
-		unjudged = p.mu.core.Saved(millis())
+		unjudged = p.mu.core.Saved(p.nowLocked())
 		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
 	}
 	p.unlock()
@@ -225,7 +226,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		}
 		g := p.pageLocked(offset, set.Committed, read)
 		if g != nil {
-			p.mu.core.Acquire(millis(), f, &g.Page)
+			p.mu.core.Acquire(p.nowLocked(), f, &g.Page)
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
@@ -239,7 +240,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 				p.dispatcher.sleep(p, f, offset)
 			}
 			return true, kerr.None
-		} else if read, code = p.dispatcher.read(offset, set.Committed); read == nil {
+		} else if read, code = p.dispatcher.read(p.s.cfg.Clock.Steady(), offset, set.Committed); read == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}
@@ -273,7 +274,7 @@ func (p *partition) serve() (owns bool) {
 			ok = p.save(c)
 			continue
 		}
-		timer.Reset(until(wakeAt))
+		timer.Reset(p.s.until(wakeAt))
 		select {
 		case <-p.work.Woken():
 		case <-timer.C:
@@ -302,7 +303,7 @@ func (p *partition) claim() bool {
 			break
 		}
 		if start < 0 {
-			start = startOf(p.log, p.epoch, set)
+			start = p.s.startOf(p.log, p.epoch, set)
 		}
 		if end := logEnd(p.log, p.epoch); admitted == kerr.None && topic != "" && start >= 0 && end.Code == kerr.None {
 			owner := random() | 1
@@ -312,7 +313,8 @@ func (p *partition) claim() bool {
 			if a.Code == kerr.None {
 				inherited := p.inheritedEnd(end.Offset)
 				p.mu.Lock()
-				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
+				now := p.s.cfg.Clock.Read()
+				p.mu.core, p.mu.level = share.NewPartition(now.Now, p.group, set, a.State), now.Level
 				p.mu.core.Topic = topic
 				if p.mu.core.Recover(a.State, inherited); p.s.retired.Load() {
 					p.mu.core.Retire()
@@ -348,11 +350,11 @@ func (p *partition) storeFailed(trouble *retry.Lasting, code kerr.Code) {
 }
 
 // startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
-func startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
+func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
 	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
 	at := int64(set.Start)
 	if at >= 0 {
-		at = max(millis()-at, 0)
+		at = max(s.now()-at, 0)
 	}
 	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
 		return found.Offset
@@ -365,7 +367,7 @@ func (p *partition) step() (*share.Call, int64) {
 	p.lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
-	if now := millis(); now >= c.WakeAt() {
+	if now := p.nowLocked(); now >= c.WakeAt() {
 		c.Tick(now)
 		p.waitQueue.Wake()
 	}

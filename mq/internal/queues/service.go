@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -72,6 +73,7 @@ type Config struct {
 	// Alerts is told of messages that end without a handler's verdict. It writes even if the program has set no Logger.
 	Alerts *slog.Logger
 	Pace   *beat.Pace // nil outside of tests
+	Clock  *clock.Clock
 }
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
@@ -130,7 +132,9 @@ func Start(ctx context.Context, cfg Config) *Service {
 		store.TopicExists = func(id layout.ID) bool { return cfg.Cluster.Image().TopicByID(id) != nil }
 		return store
 	}
-	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Pace: cfg.Pace, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{
+		New: newStore, Pace: cfg.Pace, Clock: cfg.Clock, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic),
+	})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)
 	s.wg.Go(s.review)
@@ -151,11 +155,6 @@ func random() uint64 {
 	_, _ = rand.Read(b[:])
 	return binary.BigEndian.Uint64(b[:])
 }
-
-func millis() int64 { return time.Now().UnixMilli() }
-
-// until returns the duration until a time in milliseconds. It returns a minute at most, since the clock may be set.
-func until(at int64) time.Duration { return time.Duration(min(at-millis(), 60_000)) * time.Millisecond }
 
 // catchUp calls Config.CatchUp with a timeout.
 func (s *Service) catchUp(ctx context.Context, group string) {
@@ -336,7 +335,7 @@ func (s *Service) Counts(group string) map[share.Part]share.Counts {
 	for _, p := range served {
 		p.mu.Lock()
 		if p.mu.core != nil && !p.ended.Load() {
-			c, holder := p.mu.core.Counts(millis())
+			c, holder := p.mu.core.Counts(p.nowLocked())
 			c.LockMember = members[holder]
 			out[p.Part] = c
 		}

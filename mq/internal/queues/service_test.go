@@ -75,8 +75,8 @@ func TestLaterFetchWakesWhenImageHasCaughtUp(t *testing.T) {
 func TestBackoffThatEndsInAcknowledgementWakesFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPartition(&Service{cfg: Config{Cluster: &silentCluster{}}}, partitionKey{group: "g"}, nil, 0)
-		state := share.State{Next: 1, Recall: 1, Runs: []share.Run{{Due: millis() + 5}}}
-		p.mu.core = share.NewPartition(millis(), "g", p.settings.of(p.s.cfg.Cluster, "g"), state)
+		state := share.State{Next: 1, Recall: 1, Runs: []share.Run{{Due: time.Now().UnixMilli() + 5}}}
+		p.mu.core = share.NewPartition(time.Now().UnixMilli(), "g", p.settings.of(p.s.cfg.Cluster, "g"), state)
 		fetch := backend.NewWaiter()
 		p.waitQueue.join(fetch)
 		p.acknowledge(1, nil, false)

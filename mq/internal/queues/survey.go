@@ -122,7 +122,7 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 	if code != kerr.None || w == nil {
 		return
 	}
-	now, end := millis(), logEnd(log, w.epoch)
+	now, end := s.now(), logEnd(log, w.epoch)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if end.Code != kerr.None || w.indexedAt == 0 {

@@ -110,6 +110,7 @@ type sweeper struct {
 	// img is the image that logs goes by. findAt is when the sweeper looks for logs again even so.
 	img    *meta.Image
 	findAt int64
+	level  int64 // of the clock in the last round
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
 	// remembering has the running partitions that may have ids to forget.
@@ -153,7 +154,7 @@ func (s *Service) sweep() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
-		if pause := until(wakeAt) - sweepPeriod; pause > 0 {
+		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
 			if timer.Reset(pause); wakeAt == share.Never {
 				timer.Stop()
 			}
@@ -174,7 +175,7 @@ func (k *sweeper) doze() {
 	if !k.s.cfg.Pace.Dozing() {
 		return
 	}
-	now := millis()
+	now := k.s.now()
 	end := now + restMillisMax
 	for _, l := range k.logs {
 		for _, w := range l.watches {
@@ -207,7 +208,9 @@ func (p *partition) stir() {
 
 // round does what is due, and returns when the next round is.
 func (k *sweeper) round(img *meta.Image) (wakeAt int64) {
-	now := millis()
+	reading := k.s.cfg.Clock.Read()
+	k.followStep(reading.Level)
+	now := reading.Now
 	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
 		k.findLogs(img, now >= k.findAt)
 	}
@@ -257,7 +260,7 @@ func (k *sweeper) tend(logs []*sweptLog, now int64) {
 
 // endRound ends the visits in some logs and prunes the indexes. It returns when those have more to do.
 func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
-	records, delays := k.s.recordIndexes.prune(now), k.s.delayIndexes.prune(now)
+	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
 	if wakeAt = share.Never; records || delays {
 		wakeAt = now + indexIdleMillis
 	}
@@ -300,7 +303,7 @@ func (k *sweeper) findLogs(img *meta.Image, all bool) {
 		topics[name] = false
 	}
 	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
-		k.findAt = millis() + restMillisMax
+		k.findAt = k.s.now() + restMillisMax
 		for name := range img.Topics.Keys() {
 			topics[name] = false
 		}
@@ -322,7 +325,7 @@ func (k *sweeper) findLogs(img *meta.Image, all bool) {
 	for name, reconfigured := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
 	}
-	if k.findAt = min(k.findAt, millis()+restMillisMax); len(k.logs) == 0 {
+	if k.findAt = min(k.findAt, k.s.now()+restMillisMax); len(k.logs) == 0 {
 		k.findAt = share.Never
 	}
 }
@@ -418,7 +421,7 @@ func (l *sweptLog) finished() int64 {
 func (k *sweeper) release(img *meta.Image, due []*sweptLog) (wakeAt int64) {
 	var q share.Survey
 	var logs []*sweptLog
-	now := millis()
+	now := k.s.now()
 	for _, l := range due {
 		if l.deletes && now >= l.deleteAt && l.finished() > l.start {
 			logs, q.Positions = append(logs, l), append(q.Positions, l.topic.Name)
@@ -468,7 +471,7 @@ func (k *sweeper) release(img *meta.Image, due []*sweptLog) (wakeAt int64) {
 
 func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	if floor <= l.start {
-		l.deleteAt = millis() + heldMillis
+		l.deleteAt = k.s.now() + heldMillis
 		return
 	}
 	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the survey

@@ -41,11 +41,6 @@ type watch struct {
 	guest *session
 }
 
-type expiry struct {
-	offset, at int64
-	quiet      bool
-}
-
 // workAt returns when the sweeper has to tend the watch, or share.Never.
 func (w *watch) workAt() int64 {
 	at := int64(share.Never)
@@ -75,7 +70,7 @@ func (w *watch) tendAndRest() {
 		return
 	}
 	w.rest = min(max(2*w.rest, sweepPeriod.Milliseconds()), restMillisMax)
-	w.restUntil = millis() + w.rest
+	w.restUntil = w.s.now() + w.rest
 }
 
 // followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves
@@ -116,7 +111,7 @@ func (w *watch) tend() {
 		live, code = w.look()
 	}
 	if w.known = code == kerr.None; !w.known {
-		if w.state, w.retryAt = (share.State{}), millis()+heldMillis; code != kerr.UnknownTopicOrPartition {
+		if w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis; code != kerr.UnknownTopicOrPartition {
 			w.rouse() // the store may be back soon
 		}
 		return
@@ -127,8 +122,9 @@ func (w *watch) tend() {
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
 		w.scan(set)
 	}
-	now := millis()
-	due, fresh := w.due(now)
+	reading := w.s.cfg.Clock.Read()
+	now := reading.Now
+	due, fresh := w.due(now, reading.Level)
 	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
 	if live {
 		w.recallAt = now + heldMillis
@@ -187,7 +183,7 @@ func (w *watch) scan(set *share.Settings) {
 		}
 		for i := range g.Records {
 			if at := set.ExpiresAt(w.group, w.topic.Name, &g.Records[i]); at != share.Never {
-				w.expiring, w.dueAt = append(w.expiring, expiry{g.Records[i].Offset, at, g.Records[i].Quiet()}), min(w.dueAt, at)
+				w.expiring, w.dueAt = append(w.expiring, w.s.newExpiry(&g.Records[i], at)), min(w.dueAt, at)
 			}
 		}
 		w.scanned = g.To
@@ -195,15 +191,15 @@ func (w *watch) scan(set *share.Settings) {
 }
 
 // due returns the unfinished messages that have expired, ascending, and whether some have since the last call.
-func (w *watch) due(now int64) (offsets []int64, fresh bool) {
+func (w *watch) due(now, level int64) (offsets []int64, fresh bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
 	since := w.dueAt
 	w.dueAt = share.Never
 	for _, e := range w.expiring {
-		if now <= e.at {
-			w.dueAt = min(w.dueAt, e.at)
+		if at := e.at(level); now <= at {
+			w.dueAt = min(w.dueAt, at)
 		} else {
-			offsets, fresh = append(offsets, e.offset), fresh || e.at >= since
+			offsets, fresh = append(offsets, e.offset), fresh || at >= since
 		}
 	}
 	return offsets, fresh
@@ -227,7 +223,7 @@ func (w *watch) act(p *partition, due []int64) {
 		}
 	}
 	c.Expire(due)
-	now := millis()
+	now := w.s.now()
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished
 		if w.dueAt = 0; w.state.Next == before {
 			w.retryAt = now + heldMillis
@@ -278,7 +274,7 @@ func (p *partition) readAhead(end int64) {
 		set := p.lock()
 		offset, behind := p.mu.core.Behind(end)
 		if behind && g.covers(offset) {
-			p.mu.core.ReadAhead(millis(), &g.Page, end)
+			p.mu.core.ReadAhead(p.nowLocked(), &g.Page, end)
 			p.unlock()
 			continue
 		}

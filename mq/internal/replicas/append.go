@@ -2,7 +2,6 @@ package replicas
 
 import (
 	"errors"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -21,7 +20,7 @@ func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
 
 // Append implements backend.Partition.
 func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
+	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -59,7 +58,7 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 		return partition.Appended{}, logdir.ErrFull
 	}
 	end := p.log.LEO()
-	a, err := p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())
+	a, err := p.log.AppendAsLeader(epoch, in, p.host.cfg.Clock.Now())
 	if err == nil && !a.Duplicate {
 		p.traffic.recordsIn.Add(p.log.LEO() - end)
 		p.traffic.bytesIn.Add(int64(in.Len()))

@@ -2,7 +2,6 @@ package replicas
 
 import (
 	"errors"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -55,7 +54,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 
 // AppendTxn implements backend.Partition.
 func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
+	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -72,7 +71,7 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 // batch belongs to a producer's transaction.
 func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
 	p := l.p
-	in, err := p.log.InspectOwn(records, time.Now().UnixMilli())
+	in, err := p.log.InspectOwn(records, p.host.cfg.Clock.Now())
 	if err != nil {
 		done(p.failedAppend(err))
 		return

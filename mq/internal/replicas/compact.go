@@ -50,7 +50,10 @@ func (h *Host) compact() {
 		}
 		h.compaction.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
 		for _, p := range all {
-			p.compact(time.Now().UnixMilli())
+			// A compaction dates its tombstones too, so it cannot go by a time that lags.
+			if now := h.cfg.Clock.Read(); now.Safe == now.Now {
+				p.compact(now.Now)
+			}
 		}
 	}
 }

@@ -21,6 +21,7 @@ func (h *Host) expire() {
 		select {
 		case <-catchUp.C:
 			h.saveLastAppends()
+			h.expireSetAside()
 			h.retain(h.olderThan(h.cfg.LogRetentionCheckInterval))
 			h.expireProducers(h.olderThan(h.cfg.ProducerIDExpirationCheckInterval))
 		case <-check.C:
@@ -34,7 +35,7 @@ func (h *Host) expire() {
 // olderThan returns the replicas whose logs have a batch that was appended at least so long ago. It includes the logs
 // that cannot be opened, so that the caller reports them.
 func (h *Host) olderThan(age time.Duration) []*Replica {
-	before := time.Now().Add(-age).UnixMilli()
+	before := h.cfg.Clock.Now() - age.Milliseconds()
 	return slices.DeleteFunc(h.All(), func(p *Replica) bool {
 		if h.ctx.Err() != nil {
 			return true
@@ -49,7 +50,7 @@ func (h *Host) expireProducers(all []*Replica) {
 		if h.ctx.Err() != nil {
 			return
 		}
-		p.warnOfAges(p.log.ExpireProducers(time.Now().UnixMilli(), h.cfg.ProducerIDExpiration.Milliseconds()))
+		p.warnOfAges(p.log.ExpireProducers(h.cfg.Clock.Read().Safe, h.cfg.ProducerIDExpiration.Milliseconds()))
 	}
 }
 

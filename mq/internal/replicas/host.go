@@ -286,6 +286,7 @@ func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings
 	cfg := d.LogConfig(key)
 	cfg.Settings, cfg.Logger = s.Log, h.log
 	if p != nil {
+		cfg.Clock = h.cfg.Clock
 		cfg.OnSynced, cfg.OnError, cfg.OnDiscard = func(int64) { p.synced() }, p.Fail, p.eraseLater
 	}
 	return partition.Open(cfg)

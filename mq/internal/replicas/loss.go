@@ -35,7 +35,7 @@ func (p *Replica) prepareCut(action replica.Action) error {
 
 // setTailAside writes records that the leader lacks to a file, and returns where that ends. The log is locked.
 func (p *Replica) setTailAside(from aside.Log, tail aside.Tail) (end int64, err error) {
-	saved, err := p.dir.Load().Aside().Save(from, tail, time.Now())
+	saved, err := p.dir.Load().Aside().Save(from, tail, time.UnixMilli(p.host.cfg.Clock.Now()))
 	if p.reportDamage(err) { // the repair sets aside what is whole
 		return 0, err
 	}
@@ -57,7 +57,7 @@ func (p *Replica) setTailAside(from aside.Log, tail aside.Tail) (end int64, err 
 // expireSetAside deletes old files of records that were set aside.
 func (h *Host) expireSetAside() {
 	for _, d := range h.dirs.Online() {
-		deleted, err := d.Aside().Expire(time.Now())
+		deleted, err := d.Aside().Expire(time.UnixMilli(h.cfg.Clock.Read().Safe))
 		for _, name := range deleted {
 			h.log.Info("deleted records that were set aside", "file", name)
 		}

@@ -19,20 +19,22 @@ import (
 // guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
 // When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
 type Replica struct {
-	host     *Host
-	topic    string
-	key      logdir.Key
-	log      *partition.Partition
-	dir      atomic.Pointer[logdir.Dir] // where the log is
-	logLock  chan struct{}
-	leads    atomic.Bool             // whether the core's role is Leader, and it is not suspended
-	relaxed  atomic.Bool             // whether records are acknowledged before they are synced
-	fetcher  atomic.Pointer[fetcher] // nil unless the replica follows a leader
-	used     atomic.Bool             // whether it is in Host.used
-	serving  atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
-	copy     atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
-	salvaged atomic.Bool             // the log has the mark of vivarium repair
-	traffic  trafficCounters
+	host    *Host
+	topic   string
+	key     logdir.Key
+	log     *partition.Partition
+	dir     atomic.Pointer[logdir.Dir] // where the log is
+	logLock chan struct{}
+	leads   atomic.Bool             // whether the core's role is Leader, and it is not suspended
+	relaxed atomic.Bool             // whether records are acknowledged before they are synced
+	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
+	// retentionOwed says that the replica did not lead at the last check of retention.
+	retentionOwed atomic.Bool
+	used          atomic.Bool             // whether it is in Host.used
+	serving       atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	copy          atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
+	salvaged      atomic.Bool             // the log has the mark of vivarium repair
+	traffic       trafficCounters
 	// tenure grows when a suspension begins or ends. announcing keeps the calls of Hooks.RoleChanged in order.
 	tenure     atomic.Int64
 	announcing sync.Mutex

@@ -99,6 +99,10 @@ func (p *Replica) announce(logLocked bool) {
 	if !closed && (logLocked || role.Kind != replica.Leader) {
 		p.host.RoleChanged(p, role)
 	}
+	// Where brokers are restarted in turn, none may ever lead at the time of its check.
+	if role.Kind == replica.Leader && p.retentionOwed.Swap(false) {
+		p.host.retainSoon(p)
+	}
 }
 
 // announceSuspension follows the beginning or the end of a suspension.

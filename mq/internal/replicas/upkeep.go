@@ -45,7 +45,6 @@ func (h *Host) upkeep() {
 	checkpoint, retention := time.NewTimer(CheckpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
 	defer checkpoint.Stop()
 	defer retention.Stop()
-	h.expireSetAside() // a process may not live until the first check
 	for {
 		select {
 		case <-checkpoint.C:
@@ -68,7 +67,7 @@ func (h *Host) flush() {
 	for woken(h, tick.C) {
 		tick.Again()
 		for p := range h.flushed.take() {
-			if p.flushDue(time.Now().UnixMilli()) {
+			if p.flushDue(h.cfg.Clock.Steady()) {
 				_ = p.log.Flush() // the log reports a failure to Fail
 			}
 		}
@@ -99,7 +98,7 @@ func (p *Replica) flushDue(now int64) bool {
 // retain removes old records. It is called once every LogRetentionCheckInterval.
 func (h *Host) retain(all []*Replica) {
 	for _, p := range all {
-		p.retain(time.Now().UnixMilli())
+		p.retain()
 		if p.log.LogStart() == p.log.LEO() {
 			_ = p.log.Shrink() // the log reports a lasting failure to Fail
 		}
@@ -174,13 +173,14 @@ func (h *Host) retainGrown() {
 		h.grown.logs = nil
 		h.grown.Unlock()
 		for _, p := range logs {
-			p.retain(time.Now().UnixMilli())
+			p.retain()
 		}
 	}
 }
 
-// retain removes old records, if the topic's cleanup policy includes delete.
-func (p *Replica) retain(nowMillis int64) {
+// retain removes old records, if the topic's cleanup policy includes delete. Only the leader removes them for their
+// age; its followers learn the new log start from their fetches.
+func (p *Replica) retain() {
 	p.mu.Lock()
 	retains := p.mu.retains && !p.mu.closed
 	hw, _ := p.mu.core.HighWatermark()
@@ -188,12 +188,17 @@ func (p *Replica) retain(nowMillis int64) {
 	if !retains {
 		return
 	}
+	p.retentionOwed.Store(true) // before leads is read, so that a replica which is just becoming the leader sees it
+	leads := p.leads.Load()
+	if leads {
+		p.retentionOwed.Store(false)
+	}
 	apply := p.log.ApplyRetention
-	if keeps := p.host.KeepsUnfinished; keeps != nil && keeps(p.topic) {
+	if keeps := p.host.KeepsUnfinished; !leads || (keeps != nil && keeps(p.topic)) {
 		apply = p.log.ApplySizeRetention
 	}
 	before := p.log.LogStart()
-	start, err := apply(nowMillis, hw)
+	start, err := apply(p.host.cfg.Clock.Read().Safe, hw)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) && !p.reportDamage(err) {
 			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.Index, "err", err)

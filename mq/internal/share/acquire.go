@@ -51,6 +51,8 @@ type Fetch struct {
 	Change int64
 	// Suspects reports that a Careful fetch has stopped at a suspect.
 	Suspects bool
+	// Expiring reports that the member has got a record with a time to live.
+	Expiring bool
 
 	from  int64
 	taken int
@@ -245,6 +247,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, 
 	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode
 	f.Change = max(f.Change, p.hold(now, e))
 	p.locks++
+	f.Expiring = f.Expiring || l.ttl > 0
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)

@@ -24,7 +24,7 @@
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
-//	clock.go        the times of sending and of the append
+//	clock.go        the times of sending and of the append; steps.go follows steps of the clock
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats

@@ -30,7 +30,7 @@ const (
 type entry struct {
 	offset int64
 	due    int64 // locked: when the lock ends; else Run.Due
-	since  int64 // locked: when the lock began
+	since  int64 // locked: when the lock began; else Partition.level when due was set
 	key    uint64
 	behind int64 // the next entry of the same key, 0 if there is none
 	holder Holder
@@ -72,6 +72,7 @@ type Partition struct {
 	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
 	wakeAt      int64 // no lock or backoff ends earlier
+	level       int64 // the sum of all steps of the date
 
 	// Changes are numbered, and at most one is in flight: sent is saved or saved+1.
 	sent, saved     int64
@@ -154,8 +155,8 @@ func (p *Partition) place(now int64, e *entry) {
 		e.phase, p.dying = dying, append(p.dying, e.offset)
 	case e.doom != Open:
 		p.decide(e, e.doom, 0)
-	case e.due > now:
-		e.phase, p.wakeAt = waiting, min(p.wakeAt, e.due)
+	case p.dueOf(e) > now:
+		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
 	case (p.set.DurableLocks || e.suspect) && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.decide(e, Exhausted, 0)
 	default:
@@ -180,7 +181,7 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if e.phase == free || e.phase == waiting {
 		p.exposure.taken++
 	}
-	e.phase, e.fate, e.due = saving, fate, due
+	e.phase, e.fate, e.due, e.since = saving, fate, due, p.level
 	p.changed, p.wanted = append(p.changed, e.offset), true
 }
 
@@ -253,7 +254,7 @@ func (p *Partition) run(e *entry) Run {
 		r.Suspect = true
 	}
 	if e.phase != locked || p.set.DurableLocks {
-		r.Due = e.due
+		r.Due = p.dueOf(e)
 	}
 	return r
 }
@@ -315,8 +316,8 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 				c.LockOffset, c.LockMillis, oldest = e.offset, now-e.since, e.holder
 			}
 		case waiting:
-			if c.Retrying++; c.Retrying == 1 || e.due-now < c.RetryMillis {
-				c.RetryMillis = e.due - now
+			if c.Retrying++; c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
+				c.RetryMillis = p.dueOf(e) - now
 			}
 		case blocked:
 			c.Blocked++

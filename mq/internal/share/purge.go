@@ -29,7 +29,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			continue
 		case e.phase == blocked:
 			t.Blocked++
-		case e.phase == waiting && e.due > now:
+		case e.phase == waiting && p.dueOf(e) > now:
 			t.Retrying++
 		default:
 			t.Ready++

@@ -59,6 +59,7 @@ type Progress struct {
 // Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
 // compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
 type kept struct {
+	savedAt     int64 // the date of the last write
 	leaderEpoch int32
 	owner       uint64
 	number      int64
@@ -111,12 +112,14 @@ const (
 // is a repeated Save, a Claim or a Reset, each of which writes a snapshot, so no change follows a missing one.
 type Store struct {
 	fsm.Outbox
+	fsm.Calendar
 	// GroupsMax bounds the groups with a state, since a fetch needs no membership. 0: no bound.
 	GroupsMax int
 	// TopicExists reports whether the broker knows a topic. If it is nil, no state is swept.
 	TopicExists func(layout.ID) bool
 	groups      map[string]map[Part]*kept
 	sweepAt     int64 // 0 until loading is complete
+	loadDate    int64 // of the records that are being loaded
 }
 
 // NewStore returns the store of an empty partition.
@@ -139,6 +142,9 @@ func (s *Store) forget(group string, part Part) {
 	}
 }
 
+// LoadDate implements fsm.Dated.
+func (s *Store) LoadDate(millis int64) { s.loadDate = millis }
+
 // Load implements fsm.Machine.
 func (s *Store) Load(_ int64, key, value []byte) error {
 	group, part, slot, err := parseKey(key)
@@ -155,6 +161,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	}
 	k := s.find(group, part)
 	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
+	k.savedAt = s.loadDate
 	if slot == 0 {
 		k.replaceOwner(v.owner)
 		k.leaderEpoch, k.number, k.state, k.gone = v.leaderEpoch, v.number, history{base: v.state}, false
@@ -235,6 +242,9 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	if c.End < k.state.now().Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
 		k.state = history{base: k.state.now().cut(c.End)}
 	}
+	if ahead := k.savedAt - s.Date(now); ahead > AheadMax {
+		k.state = history{base: k.state.now().earlier(ahead)}
+	}
 	k.replaceOwner(c.Owner)
 	k.leaderEpoch = c.LeaderEpoch
 	s.write(now, token, c, k, 0, *k.state.now())
@@ -258,7 +268,7 @@ func (s *Store) save(now int64, token fsm.Token, c *Call) {
 
 // write puts a snapshot or a change into a slot.
 func (s *Store) write(now int64, token fsm.Token, c *Call, k *kept, slot int, state State) {
-	k.slot, k.slots = slot, max(k.slots, slot)
+	k.slot, k.slots, k.savedAt = slot, max(k.slots, slot), s.Date(now)
 	reply := codeResponse
 	if c.Op == Claim {
 		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }

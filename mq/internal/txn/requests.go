@@ -45,7 +45,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		m.Respond(token, refused(kerr.PolicyViolation))
 		return
 	default:
-		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: now})
+		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: m.Date(now)})
 	}
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
@@ -70,7 +70,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 			m.Respond(token, refused(kerr.ProducerFenced))
 			return
 		}
-		next.Timeout, next.Updated = r.Timeout, now
+		next.Timeout, next.Updated = r.Timeout, m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
 	}
 }
@@ -130,10 +130,11 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	}
 	next := e.Transaction
 	if next.State != Ongoing {
-		next.State, next.Start, next.Partitions, next.Before = Ongoing, now, nil, None
+		next.State, next.Start, next.Partitions, next.Before = Ongoing, m.Date(now), nil, None
+		e.began = now
 	}
 	next = next.with(r.Partitions)
-	next.Updated, next.Bumps = now, r.Bumps
+	next.Updated, next.Bumps = m.Date(now), r.Bumps
 	m.move(e, next, token, func(code kerr.Code) any { return code })
 }
 
@@ -206,7 +207,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	next := e.Transaction
 	switch {
 	case done && e.awaitsID(r.Epoch):
-		next.Previous, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, now
+		next.Previous, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
 		return
 	case done:
@@ -214,12 +215,12 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		return
 	}
 	// Use this request's Bumps, however the partitions joined: they refuse a marker that claims a bump it lacks.
-	next.State, next.Updated, next.Bumps = PrepareAbort, now, r.Bumps
+	next.State, next.Updated, next.Bumps = PrepareAbort, m.Date(now), r.Bumps
 	if r.Commit {
 		next.State = PrepareCommit
 	}
 	if len(next.Partitions) == 0 {
-		next.Start = now
+		next.Start = m.Date(now)
 	}
 	after := Granted{kerr.None, next.Producer, next.Epoch}
 	if r.Bumps {

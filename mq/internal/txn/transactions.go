@@ -42,6 +42,7 @@ type Markers struct {
 // milliseconds, and reply through Ready.
 type Transactions struct {
 	fsm.Outbox
+	fsm.Calendar
 	cfg    Config
 	now    int64
 	byID   map[string]*entry
@@ -57,7 +58,8 @@ type entry struct {
 	Transaction
 	// next is the state in the record in flight, or nil if there is none.
 	next   *Transaction
-	place  int // index in all
+	began  int64 // when the open transaction began, in the machine's time
+	place  int   // index in all
 	parked []*parked
 }
 
@@ -101,6 +103,7 @@ func (m *Transactions) Tick(now int64) {
 	if !m.loaded {
 		m.loaded = true
 		for _, e := range m.all {
+			e.began = now - max(m.Date(now)-e.Start, 0) // the clock may have been ahead
 			m.settle(e)
 		}
 	}
@@ -112,9 +115,9 @@ func (m *Transactions) Tick(now int64) {
 		m.quiet = m.quiet && e.next == nil && e.State != Ongoing
 		switch {
 		case e.next != nil:
-		case e.State == Ongoing && now-e.Start > e.Timeout:
+		case e.State == Ongoing && now-e.began > e.Timeout:
 			m.timeOut(e)
-		case !e.State.ending() && e.State != Ongoing && now-e.Updated > m.cfg.Expiration:
+		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
 			e.next = &e.Transaction
 			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
 				if e.next = nil; code == kerr.None {
@@ -186,7 +189,7 @@ func (m *Transactions) settle(e *entry) {
 }
 
 // fence aborts a transaction and fences its producer with a higher epoch.
-func (m *Transactions) fence(e *entry) { m.move(e, e.fenced(m.now), 0, nil) }
+func (m *Transactions) fence(e *entry) { m.move(e, e.fenced(m.Date(m.now)), 0, nil) }
 
 // fenced returns the state in which an open transaction is being aborted, and its producer is fenced.
 func (t *Transaction) fenced(now int64) Transaction {
@@ -224,7 +227,7 @@ func (m *Transactions) timeOut(e *entry) {
 // abortFor aborts on behalf of the producer, which may continue in the next epoch or, after the last, with a new id.
 func (m *Transactions) abortFor(e *entry) {
 	next := e.Transaction
-	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.now, e.Epoch, e.Epoch+1
+	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
 	m.move(e, next, 0, nil)
 }
 
@@ -232,7 +235,7 @@ func (m *Transactions) abortFor(e *entry) {
 // next transaction's first: if both are lost, the next coordinator harmlessly writes the markers again.
 func (m *Transactions) complete(e *entry) {
 	next := e.Transaction
-	next.Updated, next.Partitions = m.now, nil
+	next.Updated, next.Partitions = m.Date(m.now), nil
 	if next.State = CompleteAbort; e.State == PrepareCommit {
 		next.State = CompleteCommit
 	}

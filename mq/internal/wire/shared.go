@@ -24,6 +24,9 @@ const DigestTag = 10_123
 // topics the client asks for. A broker that has heeded it repeats it in the response.
 const PrincipalTag = 10_130
 
+// ClockTag is a tagged field of ApiVersions, with one byte in the request. The response has the broker's clock.Report.
+const ClockTag = 10_140
+
 // The values of SharedTag.
 const (
 	SharedAsk   = 0 // whether the broker can share connections

@@ -4,7 +4,8 @@
 // right after the handshake, and then every Period. Heartbeats never queue behind frames, so a snapshot on a slow link
 // does not delay them. Servers of earlier releases send none, and discard those that they get.
 //
-// A heartbeat is a big-endian int64: how many more bytes its sender's disk can take, see package space.
+// A heartbeat is a big-endian int64: how many more bytes its sender's disk can take, see package space. If the
+// dialer has said that it reads them, the value reportMark and a clock.Report come before each heartbeat.
 package heartbeat
 
 import (
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 )
 
 const (
@@ -28,16 +30,23 @@ const (
 	step = silenceMin / 2
 
 	heartbeatBytes = 8
+	// reportMark is no budget.
+	reportMark = 1 << 63
 )
 
-// Send writes heartbeats to conn until that fails or ctx ends. While budget blocks, Send repeats the last one.
-func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, budget func() int64) {
+// Send writes heartbeats to conn until that fails or ctx ends. While budget blocks, Send repeats the last one. It
+// reports the time of dates with each, unless that is nil.
+func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, dates *clock.Clock, budget func() int64) {
 	tick := pace.New(Period)
 	defer tick.Stop()
-	var b [heartbeatBytes]byte
-	for next := budget(); ; next = repeatDuring(conn, b[:], budget) {
-		binary.BigEndian.PutUint64(b[:], uint64(next))
-		if _, err := conn.Write(b[:]); err != nil {
+	var b []byte
+	for next := budget(); ; next = repeatDuring(conn, b[len(b)-heartbeatBytes:], budget) {
+		b = b[:0]
+		if dates != nil {
+			b = dates.Report().AppendTo(binary.BigEndian.AppendUint64(b, reportMark))
+		}
+		b = binary.BigEndian.AppendUint64(b, uint64(next))
+		if _, err := conn.Write(b); err != nil {
 			return
 		}
 		select {
@@ -78,6 +87,8 @@ type Watcher struct {
 	Silence time.Duration
 	// Heard is called with each heartbeat.
 	Heard func(budget int64)
+	// Reported is called with each report of the peer's clock.
+	Reported func(clock.Report)
 	// Unheard is called every one and a half Periods while the peer has never sent one.
 	Unheard func()
 	// Overdue is called as often while a peer that sends them has been silent for three Periods, and less than Silence.
@@ -89,15 +100,16 @@ type Watcher struct {
 // Watch returns when the connection ends, or when a peer that sends heartbeats has been silent for too long.
 func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 	silence := max(w.Silence, silenceMin)
-	var b [heartbeatBytes]byte
+	var buf [heartbeatBytes + clock.ReportBytes + heartbeatBytes]byte
 	for have, missed, sends := 0, time.Duration(0), false; missed < silence; {
 		if err := conn.SetReadDeadline(time.Now().Add(min(step, silence-missed))); err != nil {
 			return err
 		}
-		n, err := conn.Read(b[have:])
-		if have += n; have == len(b) {
-			have, missed, sends = 0, 0, true
-			w.Heard(int64(binary.BigEndian.Uint64(b[:])))
+		n, err := conn.Read(buf[have:])
+		rest, heard := w.take(buf[:have+n])
+		have = copy(buf[:], rest)
+		if heard {
+			missed, sends = 0, true
 		}
 		switch {
 		case err == nil:
@@ -114,4 +126,24 @@ func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 		}
 	}
 	return fmt.Errorf("no heartbeat for %v: %w", silence, os.ErrDeadlineExceeded)
+}
+
+// take passes on the whole heartbeats and reports at the start of b, and returns the rest.
+func (w Watcher) take(b []byte) (rest []byte, heard bool) {
+	for len(b) >= heartbeatBytes {
+		value, after := binary.BigEndian.Uint64(b), b[heartbeatBytes:]
+		switch {
+		case value != reportMark:
+			w.Heard(int64(value))
+			b, heard = after, true
+		case len(after) < clock.ReportBytes:
+			return b, heard
+		default:
+			if report, ok := clock.ParseReport(after[:clock.ReportBytes]); ok {
+				w.Reported(report)
+			}
+			b = after[clock.ReportBytes:]
+		}
+	}
+	return b, heard
 }

@@ -18,7 +18,7 @@ func TestWatchEndsWhenHeartbeatsStop(t *testing.T) {
 			near, far := net.Pipe()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/2)
 			defer cancel()
-			go Send(ctx, far, nil, func() int64 { return -7 })
+			go Send(ctx, far, nil, nil, func() int64 { return -7 })
 			var last time.Time
 			err := Watcher{Silence: silence, Overdue: func() {}, Heard: func(budget int64) {
 				require.EqualValues(t, -7, budget)
@@ -37,7 +37,7 @@ func TestHeartbeatsGoOnWhileTheDiskHangs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/4)
 		defer cancel()
 		var calls, last int64
-		go Send(ctx, far, nil, func() int64 {
+		go Send(ctx, far, nil, nil, func() int64 {
 			if calls++; calls == 2 {
 				<-ctx.Done()
 			}

@@ -304,7 +304,7 @@ func (s *loop) observe(to *summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
 	}
-	now := s.clock.read().UnixMilli()
+	now := s.clock.readDate(s.dates)
 	for i := 0; i < len(entries); {
 		first := &entries[i]
 		at, ok := entryTime(first)

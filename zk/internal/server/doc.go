@@ -28,7 +28,7 @@
 //	server.go                                                     start and stop
 //	fourletter.go                                                 four-letter words
 //	loop.go                                                       event dispatch, ticks and idle periods
-//	loop_state.go request.go leader.go lease.go apply.go disk.go reconfig.go digest.go identity_state.go aside.go serving.go
+//	loop_state.go request.go leader.go lease.go apply.go disk.go reconfig.go digest.go identity_state.go aside.go serving.go reaper.go
 //	listen.go                                                     listeners
 //	conn_accept.go conn_session.go conn_request.go conn_auth.go conn_hook.go   client sessions and requests
 //	metrics.go                                                    statistics under ZooKeeper's names

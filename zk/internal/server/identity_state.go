@@ -52,7 +52,7 @@ func (s *loop) tellCard() {
 	c := &peerCard{
 		ensemble: s.identity.id, electorate: electorateHash(&Membership{Servers: s.cfg.Servers}), voters: s.voters,
 		accepted: max(st.AcceptedEpoch, s.accepting), current: st.CurrentEpoch, last: st.LastZxid, directory: s.directory(),
-		moves: s.identity.moves,
+		moves: s.identity.moves, features: featureClocks,
 	}
 	s.noteConsent(st.CurrentEpoch)
 	set := func(flag byte, on bool) {

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"math"
 	"slices"
 	"time"
 
@@ -355,46 +354,13 @@ func (c *Config) features() tree.Features {
 // leaderFeatures are the flags that only the leader sets. It clears them in incoming requests.
 const leaderFeatures = tree.FeatureExtendedTypes | tree.FeatureSkipACL | tree.FeatureEnforceQuota
 
-// reapGrace bounds the time from an election to the first scan. A leader may not last a whole ContainerCheckInterval,
-// but clients that refresh their TTL znodes need a moment to reconnect.
-const reapGrace = 10 * time.Second
-
-// reaper is the leader's state for deleting expired containers and TTL znodes (ZooKeeper's ContainerManager).
-type reaper struct {
-	scanAt time.Duration // since started
-	due    []string      // found by the last scan, and not proposed yet
-	share  float64       // how many may be proposed now
-}
-
-// reap proposes to delete containers that have lost their last child, and TTL znodes that were not modified within
-// their TTL. It scans once per ContainerCheckInterval, and proposes at most ContainersPerMinute. Applying the entry
-// checks the znode again, since it may have been used meanwhile.
-func (s *loop) reap(now time.Duration) {
-	if s.lead == nil || s.reaper.scanAt == 0 {
-		s.reaper = reaper{scanAt: now + min(s.cfg.ContainerCheckInterval, reapGrace), share: 1}
-		return
-	}
-	r := &s.reaper
-	neverUsed := s.cfg.ContainerNeverUsedMax.Milliseconds()
-	if s.cfg.ContainerCheckInterval < 0 {
-		return
-	}
-	if len(r.due) == 0 && now >= r.scanAt {
-		r.scanAt = now + min(s.cfg.ContainerCheckInterval, math.MaxInt64-now)
-		r.due = s.tree.Load().Reapable(nil, s.leaderTime(), neverUsed)
-	}
-	r.share = min(r.share, 1) + float64(s.cfg.ContainersPerMinute)*float64(s.tick)/float64(time.Minute)
-	for ; r.share >= 1 && len(r.due) > 0; r.share-- {
-		op := jute.Op{Type: jute.OpDeleteContainer, Path: r.due[0], TTL: neverUsed}
-		r.due = r.due[1:]
-		s.proposeInternal(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})
-	}
-}
-
-// leaderTime returns the next entry's timestamp, in ms since 1970: this leader's clock, but never less than that of an
-// earlier entry of the epoch.
+// leaderTime returns the next entry's timestamp, in ms since 1970: the time that most servers share. It is never less
+// than that of an earlier entry of the epoch, unless the clock was set back: then it follows, so that TTLs go on.
 func (s *loop) leaderTime() int64 {
-	s.lead.lastTime = max(s.lead.lastTime, s.clock.read().UnixMilli())
+	const setBack = 1000
+	if now := s.clock.readDate(s.dates); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
+		s.lead.lastTime = now
+	}
 	return s.lead.lastTime
 }
 

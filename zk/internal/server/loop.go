@@ -243,6 +243,7 @@ func (s *loop) onTick() {
 		return
 	}
 	s.housekept = now
+	s.dates.Read() // logs a step, on followers too
 	s.startOver()
 	s.repairIfDue(now)
 	s.mendIfDue()
@@ -302,7 +303,7 @@ func (s *loop) idleUntil(now, end time.Duration) bool {
 	if s.lead == nil {
 		return s.fence.passed
 	}
-	if s.cfg.ContainerCheckInterval >= 0 && (len(s.reaper.due) > 0 || end >= s.reaper.scanAt) {
+	if s.cfg.ContainerCheckInterval >= 0 && (s.reaper.busy() || end >= s.reaper.scanAt) {
 		return false
 	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -73,7 +74,10 @@ type loop struct {
 
 // stepClock reads the time at most once for each step of the loop: handling the events, writing, applying. A lone write
 // asks for the time about twenty times on its way through three servers.
-type stepClock struct{ now time.Time }
+type stepClock struct {
+	now  time.Time
+	date int64
+}
 
 // read returns the time at which this step first asked.
 func (c *stepClock) read() time.Time {
@@ -83,8 +87,16 @@ func (c *stepClock) read() time.Time {
 	return c.now
 }
 
+// readDate is read for the date, in ms since 1970.
+func (c *stepClock) readDate(dates *clock.Clock) int64 {
+	if c.date == 0 {
+		c.date = dates.Now()
+	}
+	return c.date
+}
+
 // step ends a step.
-func (c *stepClock) step() { c.now = time.Time{} }
+func (c *stepClock) step() { *c = stepClock{} }
 
 // rest is a run of ticks that an idle loop sleeps through. The clocks still count them, and a rest begins only if no
 // timeout can expire during it. Any event other than a sign of life ends it.

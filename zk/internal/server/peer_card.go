@@ -18,7 +18,7 @@ var errForeign = errors.New("zk: the data of another ensemble")
 // peerCard is what a server says of itself before anything else, and again when that changes:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
-//	voters(1) id(1)… directory [moves(1) move…]
+//	voters(1) id(1)… directory [moves(1) move… [features(1)]]
 //
 // What a later version adds stands in flags, or behind: length counts it.
 type peerCard struct {
@@ -36,6 +36,7 @@ type peerCard struct {
 	voters    []zab.ServerID
 	directory string // for people
 	moves     []move // that have led to ensemble
+	features  byte
 }
 
 const (
@@ -48,6 +49,8 @@ const (
 	cardMoving                 // it may join a move of its ensemble, see moveState
 
 	cardJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
+
+	featureClocks = 1 // it reads reports of clocks among the heartbeats
 
 	cardHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // bytes behind the length, at least
 	cardBytesMax     = 8 << 10
@@ -73,8 +76,11 @@ func (c *peerCard) append(dst []byte) []byte {
 	directory := c.directory[:min(len(c.directory), cardDirectoryMax)]
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(directory)))
 	dst = append(dst, directory...)
-	if len(c.moves) > 0 {
+	if len(c.moves) > 0 || c.features != 0 {
 		dst = appendMoves(append(dst, byte(len(c.moves))), c.moves)
+	}
+	if c.features != 0 {
+		dst = append(dst, c.features)
 	}
 	binary.BigEndian.PutUint16(dst[start:], uint16(len(dst)-start-2))
 	return dst
@@ -121,7 +127,11 @@ func decodeCard(b []byte) (*peerCard, error) {
 	}
 	c.directory = string(b[2 : 2+n])
 	if b = b[2+n:]; len(b) > 0 {
-		c.moves = decodeMoves(b[1:min(len(b), 1+int(b[0])*moveBytes)])
+		end := min(len(b), 1+int(b[0])*moveBytes)
+		c.moves = decodeMoves(b[1:end])
+		if end < len(b) {
+			c.features = b[end]
+		}
 	}
 	return c, nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -47,6 +48,7 @@ type link struct {
 	queueMax int
 	ledger   *space.Ledger
 	pace     *beat.Pace
+	dates    *clock.Clock
 	silence  time.Duration // SyncLimit: how long the peer may be silent
 	heard    atomic.Bool   // frames of the peer have arrived since watch looked
 	holder   atomic.Uint64 // the incarnation of the process that is connected at the peer's address; 0: none is known
@@ -100,7 +102,7 @@ func newLink(s *Server, spec ServerSpec) *link {
 		},
 		queueMax: s.cfg.PeerQueueBytesMax, log: s.log.With("peer", spec.ID),
 		silence: s.cfg.TickTime * time.Duration(s.cfg.SyncLimit), onDown: s.peerDown, onMoving: s.peerMoving,
-		ledger: &s.ledger,
+		dates: s.dates, ledger: &s.ledger,
 	}
 	l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, peerAddresses(spec)
 	return l
@@ -414,6 +416,8 @@ func (l *link) watch(ctx context.Context, conn net.Conn) {
 		probe.Stop()
 		l.signs.Add(1)
 		l.ledger.Report(int64(l.peer), budget)
+	}, Reported: func(r clock.Report) {
+		l.dates.Hear(int64(l.peer), r)
 	}, Unheard: func() {
 		l.mu.Lock()
 		wrote := l.mu.writing || l.mu.moved.After(settled)

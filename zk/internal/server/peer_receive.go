@@ -217,7 +217,11 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 	if card != nil { // a peer of version 2 may never read
 		ctx, cancel := context.WithCancel(s.ctx)
 		defer cancel()
-		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, s.pace, s.keeper.Budget) })
+		dates := s.dates
+		if card.features&featureClocks == 0 {
+			dates = nil
+		}
+		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, s.pace, dates, s.keeper.Budget) })
 	}
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), s: s, from: id}
 	defer r.tell()

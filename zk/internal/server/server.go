@@ -12,7 +12,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
@@ -108,6 +110,7 @@ func newServer(cfg Config) *loop {
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.end = s.Close
 	s.joinTest(s.expireNow)
+	s.dates = clock.New(memnet.Attached[clock.Machines](cfg.Peers)[cfg.ID], log)
 	s.rand = rand.New(rand.NewPCG(binary.BigEndian.Uint64(s.randomBytes(8)), binary.BigEndian.Uint64(s.randomBytes(8))))
 	s.budget.max = int64(cfg.OutputBytesTotalMax)
 	s.requests = make(map[uint64]*submission)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -43,6 +44,7 @@ type Server struct {
 	stopLog func()
 	tick    time.Duration
 	started time.Time
+	dates   *clock.Clock   // dates the entries
 	pace    *beat.Pace     // nil outside of tests
 	hook    intercept.Hook // likewise
 

@@ -232,6 +232,27 @@ func (t *Tree) Property(name string) []byte {
 	return nil
 }
 
+// Mortal is a znode without children that goes once it has been unchanged for longer than Span, in ms.
+type Mortal struct {
+	Path        string
+	Mzxid, Span int64
+	Version     int32
+}
+
+// Mortals returns the znodes that Reapable will name at a later time than now, if nothing changes.
+func (t *Tree) Mortals(now, neverUsed int64) (all []Mortal) {
+	t.eachOf(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
+		span := neverUsed
+		if v.kind == kindTTL {
+			span = v.owner
+		}
+		if span > 0 && v.kids.len() == 0 && !reapable(v, now, neverUsed) {
+			all = append(all, Mortal{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version})
+		}
+	})
+	return all
+}
+
 // Reapable appends the paths of the containers and TTL znodes that a deleteContainer may delete at now, in ms since
 // 1970: TTL znodes without children unchanged for longer than their TTL, containers that have lost their last child,
 // and, if neverUsed is not 0, those that never had one and are older than neverUsed ms.

@@ -10,6 +10,8 @@ type Machine interface {
 	// Load replays one record, oldest first, before any other call. It retains neither key nor value. A record for
 	// which it returns an error is skipped.
 	Load(offset int64, key, value []byte) error
+	// SetCalendar is called before each call that takes the time.
+	SetCalendar(c Calendar)
 	// Tick advances time to now, in milliseconds, many times a second. The first Tick means that loading is complete.
 	Tick(now int64)
 	// Ready returns and clears the pending output; false if there is none.
@@ -24,6 +26,12 @@ type Machine interface {
 type Timed interface {
 	// Due returns the earliest deadline after a Tick, in milliseconds; math.MaxInt64 if there is none.
 	Due() int64
+}
+
+// Dated is a Machine that needs to know when its records were written.
+type Dated interface {
+	// LoadDate is called before the records of each batch are loaded, with the date of the batch.
+	LoadDate(millis int64)
 }
 
 // Transactional is a Machine that also loads transactional records. They take effect at their commit marker but keep

@@ -1,0 +1,167 @@
+package clock
+
+import (
+	"cmp"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+)
+
+// Reading is one look at a Clock. The package documentation explains its times.
+type Reading struct {
+	Steady, Now, Safe int64
+	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
+	Level int64
+}
+
+// Clock is safe for concurrent use. A nil Clock reads the wall clock for all three times, which is for tools and for
+// tests of single parts.
+type Clock struct {
+	machine *Machine
+	log     *slog.Logger
+	// Steady is originMillis at origin.
+	origin       time.Time
+	originMillis int64
+	stepped      chan struct{}
+	verdict      atomic.Pointer[verdict]
+
+	mu struct {
+		sync.Mutex
+		votes
+	}
+}
+
+// New returns a clock on a machine, or on that of the process if machine is nil. Nothing is old by Safe until the first
+// call of Asked, which an owner that has no use for Safe leaves out.
+func New(machine *Machine, log *slog.Logger) *Clock {
+	now := time.Now()
+	c := &Clock{machine: cmp.Or(machine, process), log: log, stepped: make(chan struct{}, 1)}
+	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
+	c.originMillis = now.UnixMilli() + c.machine.wrong.Load()
+	c.mu.byPeer, c.mu.absent, c.mu.started = map[int64]vote{}, -1, c.originMillis
+	c.update(nil)
+	return c
+}
+
+// sample reads the machine's two clocks.
+func (c *Clock) sample() (wall, steady int64) {
+	now := time.Now()
+	return now.UnixMilli() + c.machine.wrong.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
+}
+
+// Read returns the time. It takes no lock and allocates nothing, unless the machine's clock has stepped.
+func (c *Clock) Read() Reading {
+	if c == nil {
+		now := time.Now().UnixMilli()
+		return Reading{Steady: now, Now: now, Safe: now}
+	}
+	for {
+		v := c.verdict.Load()
+		now, steady := c.sample()
+		if distance(now-steady, v.own) > stepMin || steady >= v.reviewAt {
+			c.update(nil)
+			continue
+		}
+		if v.outvoted {
+			now = steady + v.level
+		}
+		return Reading{Steady: steady, Now: now, Safe: max(now-v.doubt, 0), Level: v.level}
+	}
+}
+
+// Now is short for Read().Now.
+func (c *Clock) Now() int64 { return c.Read().Now }
+
+// Steady is Read().Steady at half the cost.
+func (c *Clock) Steady() int64 {
+	if c == nil {
+		return c.Read().Steady
+	}
+	return c.originMillis + time.Since(c.origin).Milliseconds()
+}
+
+// Report returns what to tell other processes: the machine's own time, even if that is outvoted.
+func (c *Clock) Report() Report {
+	wall, _ := c.sample()
+	return Report{Machine: c.machine.id, Millis: wall}
+}
+
+// Hear takes a report that a peer has just made. It returns false if the peer is in this process, and so no witness.
+func (c *Clock) Hear(peer int64, r Report) bool {
+	witness := r.Machine != c.machine.id
+	c.update(func(v *votes, steady int64) {
+		delete(v.byPeer, peer)
+		if witness {
+			v.byPeer[peer] = vote{machine: r.Machine, level: r.Millis - steady, heardAt: steady}
+		}
+	})
+	return witness
+}
+
+// Asked records that all peers have been asked for their reports, and how many of them are down or silent.
+func (c *Clock) Asked(absent int) {
+	c.update(func(v *votes, _ int64) { v.absent = absent })
+}
+
+// Stepped is signalled when the machine's clock or Now has stepped. It is for one receiver.
+func (c *Clock) Stepped() <-chan struct{} { return c.stepped }
+
+// Offsets returns by how much the machine's clock, and those of its peers, are ahead of Now. Clocks that agree with
+// Now count as 0, and such peers are left out.
+func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
+	c.Read()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.outvoted {
+		own = rounded(c.mu.own - c.mu.level)
+	}
+	peers = map[int64]time.Duration{}
+	for peer, p := range c.mu.byPeer {
+		if distance(p.level, c.mu.level) > tolerance {
+			peers[peer] = rounded(p.level - c.mu.level)
+		}
+	}
+	return own, peers
+}
+
+// update applies a change, which may be nil, and publishes the new verdict.
+func (c *Clock) update(change func(v *votes, steady int64)) {
+	c.mu.Lock()
+	was := c.mu.votes
+	wall, steady := c.sample()
+	own := wall - steady
+	if distance(own, was.own) <= stepMin {
+		own = was.own
+	}
+	if change != nil {
+		change(&c.mu.votes, steady)
+	}
+	c.mu.decide(steady, own)
+	is := c.mu.votes
+	c.verdict.Store(new(is.verdict))
+	c.mu.Unlock()
+
+	if is.own != was.own {
+		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", rounded(is.own-was.own))
+	}
+	if is.waitUntil != 0 && was.waitUntil == 0 && is.absent >= 0 {
+		c.log.Warn("retention waits, so that the clock can be corrected first", "for", rounded(waitMillis))
+	}
+	if is.outvoted && !was.outvoted {
+		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", rounded(is.own-is.level))
+	} else if was.outvoted && !is.outvoted {
+		c.log.Info("the clock of this machine is used again")
+	}
+	if is.own != was.own || is.level != was.level {
+		wake.Up(c.stepped)
+	}
+}
+
+// rounded converts milliseconds to whole seconds, up to the 292 years that a Duration holds.
+func rounded(millis int64) time.Duration {
+	const most = (1<<63 - 1) / int64(time.Millisecond)
+	return (time.Duration(min(max(millis, -most), most)) * time.Millisecond).Round(time.Second)
+}

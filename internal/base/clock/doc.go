@@ -1,0 +1,17 @@
+// Package clock is a broker's or a server's source of time (R23). One Read gives three times, in milliseconds:
+//
+//	Steady  never steps. Sessions, locks and timeouts run on it.
+//	Now     is the date. Stamps, delays and times to live go by it, so they count time asleep.
+//	Safe    is the date up to which old data may be deleted. It is Now, unless Now is in doubt.
+//
+// Now is the machine's wall clock, unless the reports of other processes outvote it: then it is their median. A Clock
+// keeps each report as a distance from Steady, so a step of its own machine is outvoted at the first Read after it.
+// Each process has one vote, however many brokers it holds. Of two clocks that disagree, each keeps its own time.
+//
+// When Now steps forward by more than a minute and no other process confirms it, Safe goes on from before the step
+// for ten minutes, so that a correction can come first.
+//
+//	clock.go    readings
+//	votes.go    the decisions, as a pure state machine
+//	machine.go  the wall clock itself, which tests can set
+package clock

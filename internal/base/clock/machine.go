@@ -1,0 +1,55 @@
+package clock
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"sync/atomic"
+	"time"
+)
+
+// Machine is a wall clock. A process has one; a test makes more, and sets them.
+type Machine struct {
+	id    uint64
+	wrong atomic.Int64 // milliseconds
+}
+
+var process = NewMachine()
+
+// NewMachine returns a wall clock that is right, and that votes as a process of its own.
+func NewMachine() *Machine {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return &Machine{id: binary.BigEndian.Uint64(b[:])}
+}
+
+// Set makes the clock wrong by d. Set(0) corrects it.
+func (m *Machine) Set(d time.Duration) { m.wrong.Store(d.Milliseconds()) }
+
+// Machines has the clocks of brokers and servers, by their ids. A test attaches it to their network.
+type Machines map[int64]*Machine
+
+// Report is what one process tells another of its wall clock.
+type Report struct {
+	Machine uint64
+	Millis  int64
+}
+
+// ReportBytes is the length of an encoded Report.
+const ReportBytes = 16
+
+// AppendTo appends the report's two numbers, big-endian.
+func (r Report) AppendTo(b []byte) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, r.Machine), uint64(r.Millis))
+}
+
+// millisMax bounds the time of a report, so that no difference overflows.
+const millisMax = 1 << 60
+
+// ParseReport returns false if b is not an encoded Report.
+func ParseReport(b []byte) (Report, bool) {
+	if len(b) != ReportBytes {
+		return Report{}, false
+	}
+	r := Report{Machine: binary.BigEndian.Uint64(b), Millis: int64(binary.BigEndian.Uint64(b[8:]))}
+	return r, -millisMax < r.Millis && r.Millis < millisMax
+}

@@ -1,0 +1,110 @@
+package clock
+
+import (
+	"maps"
+	"slices"
+)
+
+// Times are in milliseconds.
+const (
+	// stepMin is the least change of a clock that counts as a step.
+	stepMin = 1000
+	// tolerance is how far a clock may be from the median and still be used.
+	tolerance = 2000
+	// leapMin is the forward step above which deletion waits, and waitMillis is for how long.
+	leapMin    = 60_000
+	waitMillis = 10 * 60_000
+	// voteMillis is how long the last report of a silent peer counts.
+	voteMillis = 10 * 60_000
+	// unbounded is a doubt under which nothing is old.
+	unbounded = 1 << 61
+)
+
+// vote is a peer's last report. A level is a date minus Steady, so it changes only when a clock steps.
+type vote struct {
+	machine uint64
+	level   int64
+	heardAt int64
+}
+
+// verdict is what readings go by until the next step or report.
+type verdict struct {
+	own      int64 // the level of the machine's clock
+	level    int64 // the level of Now
+	outvoted bool
+	// doubt is Now minus Safe. At the time reviewAt the verdict is out of date even if nothing happens.
+	doubt, reviewAt int64
+}
+
+// votes decides what time it is.
+type votes struct {
+	verdict
+	byPeer map[int64]vote
+	// absent counts the peers that could still outvote this clock. It is negative until they have been asked.
+	absent  int
+	started int64
+	// trusted is the level of Safe. It is below the level of Now until waitUntil.
+	trusted, waitUntil int64
+}
+
+// decide brings the verdict up to date, given the level of the machine's clock.
+func (v *votes) decide(steady, own int64) {
+	maps.DeleteFunc(v.byPeer, func(_ int64, p vote) bool { return steady-p.heardAt >= voteMillis })
+	v.own = own
+	levels := v.levels()
+	low, high := levels[(len(levels)-1)/2], levels[len(levels)/2]
+	median := min(max(own, low), high)
+	v.outvoted = distance(own, median) > tolerance
+	if !v.outvoted {
+		median = own
+	}
+	if distance(median, v.level) > stepMin {
+		v.level = median
+	}
+
+	v.reviewAt = steady + voteMillis
+	for _, p := range v.byPeer {
+		v.reviewAt = min(v.reviewAt, p.heardAt+voteMillis)
+	}
+	confirmed := len(levels) > 1 && v.level-low <= leapMin
+	v.awaitCorrection(steady, confirmed)
+	switch {
+	case v.absent < 0:
+		v.doubt = unbounded
+	case v.absent > 0 && v.level-low > leapMin && steady < v.started+waitMillis:
+		// The process may have started with a wrong clock, and the peer that would break the tie is down.
+		v.doubt, v.reviewAt = max(v.doubt, v.level-low), min(v.reviewAt, v.started+waitMillis)
+	}
+}
+
+// levels returns the level of each process, ascending.
+func (v *votes) levels() []int64 {
+	newest := map[uint64]vote{}
+	for _, p := range v.byPeer {
+		other, ok := newest[p.machine]
+		if !ok || p.heardAt > other.heardAt {
+			newest[p.machine] = p
+		}
+	}
+	levels := []int64{v.own}
+	for _, p := range newest {
+		levels = append(levels, p.level)
+	}
+	slices.Sort(levels)
+	return levels
+}
+
+// awaitCorrection begins, continues or ends the wait that follows a forward step.
+func (v *votes) awaitCorrection(steady int64, confirmed bool) {
+	waited := v.waitUntil != 0 && steady >= v.waitUntil
+	if confirmed || waited || v.level-v.trusted <= leapMin {
+		v.trusted, v.waitUntil, v.doubt = v.level, 0, 0
+		return
+	}
+	if v.waitUntil == 0 {
+		v.waitUntil = steady + waitMillis
+	}
+	v.doubt, v.reviewAt = v.level-v.trusted, min(v.reviewAt, v.waitUntil)
+}
+
+func distance(a, b int64) int64 { return max(a-b, b-a) }

@@ -1,0 +1,52 @@
+package share
+
+import "slices"
+
+// A Partition goes by the date, since its times are stored and compared with timestamps. When the date steps, its
+// caller says so. A lock then lasts as long as it would have. A wait for a retry counts a forward step, which may be
+// time asleep, and is never lengthened by a backward one.
+
+// AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
+const AheadMax = 2000
+
+// Step tells the partition that the date has stepped by so many milliseconds. It comes before any call with a new date.
+func (p *Partition) Step(by int64) {
+	p.level += by
+	for i := range p.entries {
+		e := &p.entries[i]
+		if e.phase == locked {
+			e.due, e.since = e.due+by, e.since+by
+		}
+		if e.phase == locked || e.phase == waiting {
+			p.wakeAt = min(p.wakeAt, p.dueOf(e))
+		}
+		stored := e.phase == waiting || e.phase == saving || (e.phase == locked && p.set.DurableLocks)
+		if stored && e.fate == Open && e.due != 0 {
+			p.held, p.wanted = append(p.held, e.offset), true
+		}
+	}
+}
+
+// dueOf returns an entry's Run.Due by the present clock. The entry keeps its own, which holds again if the clock is
+// set forward to where it was.
+func (p *Partition) dueOf(e *entry) int64 {
+	if e.phase == locked || e.fate != Open || e.due == 0 {
+		return e.due
+	}
+	return max(e.due+min(p.level-e.since, 0), 1)
+}
+
+// earlier returns the state with its locks and retries due so many milliseconds earlier.
+func (s *State) earlier(by int64) State {
+	out := *s
+	out.Runs = slices.Clone(s.Runs)
+	for i := range out.Runs {
+		if r := &out.Runs[i]; r.Fate == Open && r.Due != 0 {
+			r.Due = max(r.Due-by, 1)
+		}
+	}
+	return out
+}
+
+// TTL returns the record's time to live in milliseconds, or 0.
+func (r *Record) TTL() int64 { return labelsOf(r, "").ttl }

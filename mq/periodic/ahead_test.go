@@ -1,0 +1,36 @@
+package periodic
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+func TestScheduleWhoseLastTickLiesAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), new(testlog.Buffer)
+		s, cfg := store{c.Connect(), topicPrefix + "report"}, Config{Every: 10 * time.Second}
+		runFor(t, s.client, "jobs", cfg, time.Second, log)
+		stored, _, err := s.read(t.Context())
+		require.NoError(t, err)
+		stored.Through = stored.Through.Add(48 * time.Hour)
+		p, err := s.client.NewProducer(mq.ProducerConfig{})
+		require.NoError(t, err)
+		require.NoError(t, p.SendSync(t.Context(), s.record(stored)))
+
+		reset := time.Now().Add(70 * time.Second)
+		time.AfterFunc(time.Until(reset), func() { assert.NoError(t, c.Connect().DeleteTopics(t.Context(), s.topic)) })
+		runFor(t, s.client, "jobs", cfg, 140*time.Second, log)
+		require.Equal(t, 1, log.Count(`until=2000-01-03T00:00:10.000Z "to reset it"="delete the topic periodic.report"`), log.String())
+		ticks, _ := sent(t, c, mq.ReadCommitted)
+		require.NotEmpty(t, ticks)
+		require.WithinRange(t, ticks[0], reset, reset.Add(time.Minute))
+	})
+}
