@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
@@ -44,6 +46,7 @@ type backend struct {
 	wg     sync.WaitGroup
 
 	store          store
+	dates          dates
 	kafka          *mq.Client
 	clusterID      string
 	producer       *mq.Producer
@@ -67,6 +70,7 @@ func newBackend(g *Gateway) *backend {
 	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, workers), resync: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
+	b.dates.local, b.dates.ahead = clock.New(memnet.Attached[clock.Machines](g.cfg.Network)[0], g.log), map[string]sighting{}
 	return b
 }
 
@@ -83,6 +87,7 @@ func (b *backend) Open() error {
 	if err := b.store.Prepare(ctx, clientsDir, fencesDir, sessionsDir, sharesDir, routesDir); err != nil {
 		return err
 	}
+	b.refreshDate(ctx)
 	if err := client.AddWatch(ctx, b.store.Path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
 		return err
 	}

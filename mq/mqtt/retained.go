@@ -244,7 +244,7 @@ func (t *retained) write(ctx context.Context, publication *mq.Record) error {
 
 // records returns what write writes, in order.
 func (t *retained) records(publication *mq.Record) []*mq.Record {
-	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
+	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key, Timestamp: t.b.dates.timestamp()}
 	if len(publication.Value) == 0 {
 		return []*mq.Record{r}
 	}
@@ -264,7 +264,13 @@ func (t *retained) sweep(ctx context.Context) error {
 	remove := func(key string) {
 		tombstones = append(tombstones, &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: []byte(key)})
 	}
-	now := time.Now().UnixMilli()
+	t.mu.RLock()
+	expiring := len(t.mu.expiring) > 0
+	t.mu.RUnlock()
+	if expiring {
+		t.b.refreshDate(ctx)
+	}
+	now := t.b.dates.now()
 	t.mu.RLock()
 	for key := range t.mu.replaced {
 		remove(key)

@@ -40,7 +40,7 @@ type sweeper struct {
 		sync.Mutex
 		scan     bool             // events may have been missed
 		left     map[string]bool  // sessions to look at now
-		due      map[string]int64 // when to look at the others
+		due      map[string]int64 // when to look at the others, in steady time
 		earliest int64            // no entry of due is handled before this
 	}
 }
@@ -75,7 +75,7 @@ func (s *sweeper) run() {
 	visits.SetLimit(workers)
 	defer visits.Wait()
 	for ctx := s.b.ctx; ctx.Err() == nil; {
-		names, scan, wait := s.take(time.Now().UnixMilli())
+		names, scan, wait := s.take(s.b.dates.local.Steady())
 		if scan {
 			all, err := s.b.store.Children(ctx, sessionsDir)
 			if err != nil {
@@ -94,6 +94,9 @@ func (s *sweeper) run() {
 		if len(names) == 0 {
 			select {
 			case <-s.more:
+			case <-s.b.dates.local.Stepped(): // the machine may have slept
+				s.clientChanged(zk.Event{Type: zk.EventResync})
+				s.b.refreshDate(ctx)
 			case <-time.After(wait):
 			case <-ctx.Done():
 			}
@@ -123,8 +126,9 @@ func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.D
 	return names, scan, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
 }
 
-// schedule has a session looked at, at a time or before it.
-func (s *sweeper) schedule(name string, due int64) {
+// schedule has a session looked at after so many milliseconds, or before.
+func (s *sweeper) schedule(name string, wait int64) {
+	due := s.b.dates.local.Steady() + wait
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if known, ok := s.mu.due[name]; !ok || due < known { // two visits may end in either order
@@ -141,7 +145,8 @@ func (s *sweeper) schedule(name string, due int64) {
 func (s *sweeper) visit(name string) {
 	b := s.b
 	state, err := b.store.session(b.ctx, name)
-	if state != nil && !s.postpone(name, state) {
+	now := b.dates.nowFor(name, state)
+	if state != nil && !s.postpone(name, state, now) {
 		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
 			err = b.settleAbsent(name, state.ClientID)
 		}
@@ -149,14 +154,14 @@ func (s *sweeper) visit(name string) {
 	if err != nil && b.ctx.Err() == nil {
 		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err)
 		if !errors.Is(err, errUnreadable) {
-			s.schedule(name, time.Now().Add(checkPeriod).UnixMilli())
+			s.schedule(name, checkPeriod.Milliseconds())
 		}
 	}
 }
 
 // postpone schedules the next visit of a session, or returns false if the session must be changed now.
-func (s *sweeper) postpone(name string, state *session.State) bool {
-	now, due := time.Now().UnixMilli(), state.Due()
+func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
+	due := state.Due()
 	if due <= now {
 		return false
 	}
@@ -166,7 +171,7 @@ func (s *sweeper) postpone(name string, state *session.State) bool {
 		}
 		due = min(due, max(state.Left+ticketWait.Milliseconds(), now+min(away, ticketWaitMax.Milliseconds())))
 	}
-	s.schedule(name, due)
+	s.schedule(name, due-now)
 	return true
 }
 
@@ -182,7 +187,7 @@ func (b *backend) settleAbsent(name, clientID string) error {
 	if err == nil {
 		state, err = l.load(ctx)
 	}
-	if state != nil && state.Due() > time.Now().UnixMilli() && b.clearTickets(ctx, state) { // no will waits for this
+	if state != nil && state.Due() > b.dates.nowFor(name, state) && b.clearTickets(ctx, state) { // no will waits for this
 		err = l.save(ctx, state)
 	} else if state != nil {
 		_, err = b.settle(ctx, l, state, false)
@@ -196,7 +201,8 @@ func (b *backend) settleAbsent(name, clientID string) error {
 // settle does what is due for a session without a connection: it sends the will, and deletes the session if that has
 // expired or is to end. It reports whether the session goes on.
 func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
-	now, changed := time.Now().UnixMilli(), state.Left == 0
+	b.refreshDate(ctx)
+	now, changed := b.dates.nowFor(l.name, state), state.Left == 0
 	if changed {
 		state.Orphan(now)
 	}
@@ -247,7 +253,9 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	if err != nil || !ok {
 		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
 	}
-	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID))), p.Retain, nil
+	r := recordOf(b.g.route(p.Topic), p, []byte(clientID))
+	r.Timestamp = b.dates.timestamp()
+	return &r, p.Retain, nil
 }
 
 // sendWill writes a will once, if it is still allowed. It gives up only one that can never be written, which would lock
@@ -290,6 +298,7 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 // tidy does the chores that no client waits for.
 func (b *backend) tidy() {
 	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
+		b.dates.local.Read() // notices a step, and so wakes the sweeper
 		for _, chore := range []func(context.Context) error{b.widenTopics, b.retained.sweep, b.sweepShares} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := chore(ctx); err != nil && b.ctx.Err() == nil {

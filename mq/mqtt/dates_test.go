@@ -1,0 +1,59 @@
+package mqtt_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func (s *stage) sessions() []string {
+	names, _, err := s.zookeeper().Children(s.ctx, "/mqtt/sessions")
+	require.NoError(s, err)
+	return names
+}
+
+func TestGatewayWithAWrongClockEndsNoSession(t *testing.T) {
+	for _, wrong := range []time.Duration{200 * time.Hour, -200 * time.Hour} {
+		withStage(t, 1, func(s *stage) {
+			right, machine := s.start(1, mqtt.Config{}), clock.NewMachine()
+			memnet.Attach(memnet.Of(s.cluster.Network), clock.Machines{0: machine})
+			off := s.start(2, mqtt.Config{})
+			c := right.connect(durable("before"))
+			c.publishWith(&packet.Publish{Topic: "news", Payload: []byte("x"), QoS: 1, Retain: true, Properties: packet.Properties{MessageExpiry: packet.Some[uint32](3600)}})
+			c.disconnect()
+			machine.Set(wrong)
+			off.connect(durable("meanwhile")).disconnect()
+			brief := durable("brief")
+			brief.Properties.SessionExpiry = packet.Some[uint32](10)
+			off.connect(brief).disconnect()
+			testwait.Sleep(70 * time.Second)
+			require.ElementsMatch(s, []string{"before", "meanwhile"}, s.sessions())
+			c = off.connect(clean("reader"))
+			c.subscribe("news", 0)
+			c.receive("news", "x")
+		})
+	}
+}
+
+func TestSessionLeftInTheFutureEndsAfterItsSpan(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		require.NoError(s, s.start(1, mqtt.Config{}).Close())
+		state := session.State{ClientID: "ahead", Expiry: 10, Left: time.Now().Add(48 * time.Hour).UnixMilli()}
+		_, err := s.zookeeper().Create(s.ctx, "/mqtt/sessions/ahead", state.Encode(), zk.Persistent)
+		require.NoError(s, err)
+		s.start(2, mqtt.Config{})
+		testwait.Sleep(9 * time.Second)
+		require.Len(s, s.sessions(), 1)
+		testwait.Sleep(2 * time.Second)
+		require.Empty(s, s.sessions())
+	})
+}
