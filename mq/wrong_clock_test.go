@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -336,4 +337,12 @@ func TestBackwardStepLengthensNoTimeToLive(t *testing.T) {
 		t.elapse(5 * time.Second)
 		require.Equal(t, []string{"long/1"}, t.receive(q, time.Second, nil))
 	})
+}
+
+// TestMutants breaks the rules about clocks, and demands that a test notices. Without the flag it only checks that the
+// mutants still apply.
+//
+//	go test ./mq -run TestMutants -v -mutants all
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: ".", Tests: "Test(OneWrongClock|TimeToLiveIsMeasured|TransactionTimeoutIgnores|SleepHandsOut).*"}.Test(t)
 }

@@ -51,6 +51,7 @@ type broker struct {
 	Address  string `json:"address,omitempty"` // empty: it has replicas, and is not registered
 	Rack     string `json:"rack,omitempty"`
 	Problem  string `json:"problem,omitempty"` // why it does not answer
+	Clock    string `json:"clock,omitempty"`   // how its clock differs from most others
 	Leads    int    `json:"leads"`
 	Replicas int    `json:"replicas"`
 	InSync   int    `json:"inSync"`
@@ -171,6 +172,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 		return &stale
 	}
 	s.readGroups(ctx, client, v.shares, before) // before the ends, so that no group seems to be ahead of them
+	s.readClocks(ctx, client)
 	s.readEnds(ctx, client)
 	s.at = time.Now()
 	s.readQueues(ctx, client, before)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
@@ -333,7 +334,7 @@ func TestSharedSubscription(t *testing.T) {
 		a.connect(clean("z")).subscribe("$share/h/#", 1)
 		a.kill()
 		s.awaitZnodes("/mqtt/shares", 0)
-		s.eventually("the queues are deleted", func() bool {
+		testwait.Within(s, 2*time.Minute, "the queues are deleted", func() bool {
 			groups, err := s.kafka.ListGroups(s.ctx)
 			return err == nil && len(groups) == 0
 		})

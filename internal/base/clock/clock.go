@@ -38,7 +38,7 @@ type Clock struct {
 // call of Asked, which an owner that has no use for Safe leaves out.
 func New(machine *Machine, log *slog.Logger) *Clock {
 	now := time.Now()
-	c := &Clock{machine: cmp.Or(machine, process), log: log, stepped: make(chan struct{}, 1)}
+	c := &Clock{machine: cmp.Or(machine, Process), log: log, stepped: make(chan struct{}, 1)}
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
 	c.originMillis = now.UnixMilli() + c.machine.wrong.Load()
 	c.mu.byPeer, c.mu.absent, c.mu.started = map[int64]vote{}, -1, c.originMillis

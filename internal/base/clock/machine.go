@@ -13,7 +13,8 @@ type Machine struct {
 	wrong atomic.Int64 // milliseconds
 }
 
-var process = NewMachine()
+// Process is the wall clock of this process.
+var Process = NewMachine()
 
 // NewMachine returns a wall clock that is right, and that votes as a process of its own.
 func NewMachine() *Machine {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,10 +15,11 @@ import (
 const Root = "../../.."
 
 // Build builds a program of the module in root, which is Root or a result of CheckOut, and returns the path of a copy
-// that belongs to the test. source is a package or a file, and name the program's name.
+// that belongs to the test. source is a package or a file, and name the program's name. flags are for go
+// build.
 //
 // The original stays in the user's cache, where go build finds it up to date and does not link it again for each test.
-func Build(t testing.TB, root, name, source string) string {
+func Build(t testing.TB, root, name, source string, flags ...string) string {
 	t.Helper()
 	version := "current"
 	if root != Root {
@@ -25,7 +27,8 @@ func Build(t testing.TB, root, name, source string) string {
 	}
 	defer lockCache(t, "build-"+version+"-"+name)()
 	cached := filepath.Join(cacheDir(t), "programs", version, name)
-	out, err := Command(root, "go", "build", "-trimpath", "-buildvcs=false", "-o", cached, source).CombinedOutput()
+	args := slices.Concat([]string{"build", "-trimpath", "-buildvcs=false", "-o", cached}, flags, []string{source})
+	out, err := Command(root, "go", args...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	// Not written by this process: a child that another test forks meanwhile would inherit the open file, and running
 	// the copy would fail with ETXTBSY.

@@ -40,6 +40,7 @@ func catalogue() [][]fault {
 			{name: "stop", inject: stop},
 		},
 		networkFaults(),
+		clockFaults(),
 		{
 			{name: "full", needs: loopDevices, inject: fill(false)},
 			{name: "full-refilled", needs: loopDevices, inject: fill(true)},

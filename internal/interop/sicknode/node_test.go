@@ -25,14 +25,15 @@ type ports struct{ kafka, zookeeper, quorum, metrics, mqtt, amqp, stomp int }
 
 // node is one member of the cluster. Only the test's goroutine starts and ends its process.
 type node struct {
-	id       int
-	host     string
-	ports    ports
-	netns    string // the file of its network namespace; empty: the test's own
-	volume   string // holds its data directory
-	argv     []string
-	log      nodeLog
-	unpacked bool // its journal was damaged at some time
+	id        int
+	host      string
+	ports     ports
+	netns     string // the file of its network namespace; empty: the test's own
+	volume    string // holds its data directory
+	clockFile string // see envClock
+	argv      []string
+	log       nodeLog
+	unpacked  bool // its journal was damaged at some time
 
 	process *os.Process   // nil while the test wants it down
 	exited  chan struct{} // closed when process has ended
@@ -45,6 +46,7 @@ func newNodes(t *testing.T, program, dir string, have privilege) []*node {
 		free := harness.FreePorts(t, 7)
 		n := &node{id: id, host: "127.0.0.1", ports: ports{free[0], free[1], free[2], free[3], free[4], free[5], free[6]}}
 		n.volume = filepath.Join(dir, fmt.Sprint("volume", id))
+		n.clockFile = filepath.Join(dir, fmt.Sprint("clock", id))
 		require.NoError(t, os.Mkdir(n.volume, 0o700))
 		nodes = append(nodes, n)
 	}
@@ -76,6 +78,7 @@ func (n *node) data() string            { return filepath.Join(n.volume, "data")
 
 func (n *node) start(t *testing.T) {
 	cmd := exec.Command(n.argv[0], n.argv[1:]...)
+	cmd.Env = append(os.Environ(), envClock+"="+n.clockFile)
 	cmd.Stdout, cmd.Stderr = &n.log, &n.log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	require.NoError(t, cmd.Start())

@@ -17,7 +17,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -90,7 +89,7 @@ func inSandbox(t *testing.T, families [][]fault, test func(*run, [][]fault)) {
 	if len(possible(families, have)) == 0 {
 		t.Skipf("this machine allows none of the faults %s", *flagFaults)
 	}
-	if program := harness.BuildCommand(t, harness.Root); have == 0 {
+	if program := buildNode(t); have == 0 {
 		begin(program, t.TempDir(), have)
 	} else {
 		runInNamespaces(t, program, have)

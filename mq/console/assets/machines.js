@@ -20,6 +20,7 @@ function brokerState(broker, status) {
   if (status.problem || broker.problem) return ['silent', 'bad'];
   if (!broker.address) return row(`broker/${broker.id}`) ? ['joining', 'warn'] : ['absent', 'bad'];
   if (broker.inSync < broker.replicas) return ['catching up', 'warn'];
+  if (broker.clock) return ['wrong clock', 'warn'];
   return [broker.id === status.controller ? 'controller' : 'up', 'good'];
 }
 
@@ -37,7 +38,7 @@ export function brokerList() {
       summary: `leads ${plural(broker.leads ?? 0, 'partition')}`,
       details: [
         `${count(broker.inSync ?? 0)} of ${plural(broker.replicas ?? 0, 'replica')} in sync`,
-        broker.address, broker.rack && `rack ${broker.rack}`, process.problem ?? broker.problem,
+        broker.address, broker.rack && `rack ${broker.rack}`, broker.clock, process.problem ?? broker.problem,
       ],
     };
   });

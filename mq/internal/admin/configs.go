@@ -239,10 +239,10 @@ func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent st
 	a.mu.Lock()
 	names := a.notifications[parent]
 	a.mu.Unlock()
-	if names = deleteExpired(ctx, c, parent, names); len(names) == 0 {
+	if names = a.deleteExpired(ctx, c, parent, names); len(names) == 0 {
 		names, _, _ = c.Children(ctx, parent)
 		slices.Sort(names)
-		names = deleteExpired(ctx, c, parent, names)
+		names = a.deleteExpired(ctx, c, parent, names)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -250,7 +250,7 @@ func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent st
 }
 
 // deleteExpired deletes the expired notifications among the first ReadChunk names, and returns the remaining names.
-func deleteExpired(ctx context.Context, c *zk.Client, parent string, names []string) []string {
+func (a *Admin) deleteExpired(ctx context.Context, c *zk.Client, parent string, names []string) []string {
 	ops := make([]zk.Op, 0, zksession.ReadChunk)
 	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
 		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
@@ -264,7 +264,7 @@ func deleteExpired(ctx context.Context, c *zk.Client, parent string, names []str
 	}
 	for i := range found {
 		if r := &found[i]; r.Err == nil {
-			if time.Now().UnixMilli()-r.Stat.Ctime <= notificationAge.Milliseconds() {
+			if a.cfg.Clock.Read().Safe-r.Stat.Ctime <= notificationAge.Milliseconds() {
 				break
 			}
 			_ = c.Delete(ctx, r.Path, zk.AnyVersion)

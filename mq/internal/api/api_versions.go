@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -77,10 +78,14 @@ func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agree
 	resp.FinalizedFeaturesEpoch++ // clients ignore an epoch that is not newer
 }
 
-// reportClock tells another broker what this machine's clock says.
+// reportClock tells another broker, or a console, what this machine's clock says.
 func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if s.cfg.Clock != nil && wire.Tagged(&req.UnknownTags, wire.ClockTag) != nil {
-		resp.UnknownTags.Set(wire.ClockTag, s.cfg.Clock.Report().AppendTo(nil))
+	if s.cfg.Clock == nil || wire.Tagged(&req.UnknownTags, wire.ClockTag) == nil {
+		return
+	}
+	resp.UnknownTags.Set(wire.ClockTag, s.cfg.Clock.Report().AppendTo(nil))
+	if ahead, _ := s.cfg.Clock.Offsets(); ahead != 0 {
+		resp.UnknownTags.Set(wire.ClockOffsetTag, binary.BigEndian.AppendUint64(nil, uint64(ahead)))
 	}
 }
 

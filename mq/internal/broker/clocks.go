@@ -22,8 +22,6 @@ const (
 	clockPeriod = 2 * time.Second
 	// clockWait bounds the wait for a report, and so its error.
 	clockWait = time.Second
-	// clockVersion is the first version of ApiVersions with tagged fields.
-	clockVersion = 3
 )
 
 // clockWatch gets the reports of other brokers for this broker's clock. The broker asks, and takes no report that is
@@ -114,7 +112,7 @@ func (w *clockWatch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, 
 	ctx, cancel := context.WithTimeout(w.ctx, clockWait)
 	defer cancel()
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = clockVersion, "vivarium-clock", "1"
+	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-clock", "1"
 	req.UnknownTags.Set(wire.ClockTag, []byte{0})
 	began := time.Now()
 	resp, err := peer.Ask(ctx, sender, broker, req)

@@ -306,7 +306,10 @@ const (
 )
 
 func (q *queue) noteExpiryLocked(ttl time.Duration) {
-	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep).Truncate(expiryStep)
+	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep/2)
+	if len(q.expiries) > 0 { // rounding the time itself would put it on the wall clock
+		at = q.expiries[0].Add(at.Sub(q.expiries[0]).Round(expiryStep))
+	}
 	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
 	if found || q.gone || i >= expiriesMax {
 		return

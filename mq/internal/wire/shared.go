@@ -27,6 +27,13 @@ const PrincipalTag = 10_130
 // ClockTag is a tagged field of ApiVersions, with one byte in the request. The response has the broker's clock.Report.
 const ClockTag = 10_140
 
+// ClockVersion is the first version of ApiVersions with tagged fields.
+const ClockVersion = 3
+
+// ClockOffsetTag stands beside ClockTag in the response of a broker whose clock is outvoted. It holds by how many
+// nanoseconds that clock is ahead, as a big-endian int64.
+const ClockOffsetTag = 10_142
+
 // The values of SharedTag.
 const (
 	SharedAsk   = 0 // whether the broker can share connections

@@ -67,7 +67,7 @@ func (r *Registration) replaces(former *layout.Broker, byAddress bool) bool {
 // Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
 func (s *Session) Register(ctx context.Context, r Registration) error {
 	version := r.Version
-	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
+	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: layout.NoIncarnation}
 	ops := replica.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
 	path := layout.BrokerPath(s.cfg.BrokerID)
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)

@@ -63,7 +63,7 @@ func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk
 // Start begins the duties of a registered broker: it keeps the cluster's znodes closed, and stands for controller.
 func (s *Session) Start() {
 	s.keepZnodesClosed()
-	s.Controller.start(time.Now().UnixMilli())
+	s.Controller.start(s.cfg.Clock.Now())
 }
 
 // keepZnodesClosed enforces ZookeeperSetACL for as long as the session lasts. The broker is registered.

@@ -24,6 +24,7 @@ type delays struct {
 	own, orders producers
 	inRound     bool
 	skew        int64
+	levels      delay.Levels
 	messages    map[string]*delayed
 }
 
@@ -61,8 +62,11 @@ func (d *delays) jump() {
 		m.reached = m.reached || m.due <= d.clock()
 	}
 	before := d.skew
-	if d.skew = []int64{0, 300, 12_000}[d.r.IntN(3)]; d.skew < before {
+	if d.skew = []int64{-3_600_000, 0, 0, 300, 12_000, 3_600_000}[d.r.IntN(6)]; d.skew < before {
 		d.e.Mark("clock set back")
+		for _, m := range d.messages { // the step may shorten every wait by as much as it would lengthen it
+			m.due -= before - d.skew
+		}
 	}
 }
 
@@ -122,7 +126,7 @@ func (d *delays) load() {
 		d.e.Mark("round resumed")
 	}
 	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
-	d.s.Strikes = strikes
+	d.s.Strikes, d.levels = strikes, delay.Levels{}
 }
 
 // step does one thing that a mover does, and may be its last.
@@ -152,10 +156,15 @@ func (d *delays) step() {
 		}
 		d.outbox.Add(d.clock(), out, func(string) int { return 300 })
 	default:
+		indexed := d.s.Indexed()
 		for g := d.log.page(d.r, d.s.Indexed()); g != nil; g = d.log.page(d.r, d.s.Indexed()) {
 			d.s.Index(g)
 			d.staging.Index(g)
 		}
+		if d.levels.Observe(d.skew, indexed, d.outbox.Plan(d.s.Progress).Start()) {
+			d.s.Redate()
+		}
+		d.s.Check(d.clock())
 		d.strike()
 		d.adopt()
 		d.inRound = d.s.Begin(d.clock())
@@ -177,7 +186,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
 			for _, r := range records {
-				if d.put(r.Key, max(max(delay.DueOf(&r.Record), s.NotBefore)-d.clock(), 0), d.skipHeaders(&r)...); s.NotBefore == 0 {
+				if d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...); s.NotBefore == 0 {
 					d.e.Mark("moved")
 				}
 			}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/wal"
 )
 
@@ -98,6 +99,12 @@ func (w *world) faults() []sim.Fault {
 		{Name: "elect", Mean: time.Second, Do: func(r *rand.Rand) bool { return some(r).elect() }},
 		{Name: "restart", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { some(r).restart(r.IntN(2)); return true }},
 		{Name: "lag", Mean: 3 * time.Second, Do: func(r *rand.Rand) bool { some(r).alone = true; return true }},
+		{Name: "clock", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool {
+			// The date of this coordinator steps, and stays wrong. The next one has the right date.
+			lead := []int64{-3_600_000, -2000, 0, 2000, 3_600_000}[r.IntN(5)]
+			w.coord.m.SetCalendar(fsm.Calendar{DateLead: lead, SafeLead: lead})
+			return true
+		}},
 		{Name: "away", Mean: 5 * time.Second, Do: func(r *rand.Rand) bool {
 			p := some(r)
 			p.alone, p.away = true, w.e.Now()+sim.Exp(r, 4*time.Second)
