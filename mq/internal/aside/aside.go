@@ -33,7 +33,7 @@ const chunkBytes = 1 << 20
 
 // Log is what Save needs of a partition's log.
 type Log interface {
-	// Read appends whole batches that end at or below upTo, from the one that holds the offset from.
+	// Read appends the whole batches that hold the offsets from from to below upTo.
 	Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error)
 }
 

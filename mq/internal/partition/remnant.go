@@ -89,10 +89,11 @@ func (r *Remnant) Skip(offset, bytesMax int64) (there bool, err error) {
 	return err == nil, err
 }
 
-// Read is like Partition.Read, but passes over the batches that are lost.
+// Read is like Partition.Read, but passes over the batches that are lost. It includes a batch that reaches beyond upTo,
+// because a Lack may end at one record of a batch.
 func (r *Remnant) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
 	_, err := r.Skip(from, math.MaxInt64)
-	for start := len(dst); err == nil && r.raw != nil && r.head.NextOffset() <= upTo && len(dst)-start < maxBytes; err = r.step() {
+	for start := len(dst); err == nil && r.raw != nil && r.head.BaseOffset < upTo && len(dst)-start < maxBytes; err = r.step() {
 		dst = append(dst, r.raw...)
 	}
 	return dst, err

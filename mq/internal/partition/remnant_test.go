@@ -48,6 +48,10 @@ func TestRemnant(t *testing.T) {
 		require.True(t, slices.Equal(slices.Concat(c.want...), records), c.why)
 	}
 
+	records, err := r.Read(nil, 2, 1<<20, 3)
+	require.NoError(t, err)
+	require.Equal(t, old[1], records, "the batch of a single record that a compacted log lacks")
+
 	for dir, c := range map[string]struct {
 		log       [][]byte
 		from, end int64
