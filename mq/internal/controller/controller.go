@@ -172,6 +172,10 @@ func (c *Controller) release(p *pending, outcome layout.Outcome) {
 	c.touch(p.topic)
 	if p.parts == nil {
 		t.busy = false
+		for _, n := range t.postponed {
+			c.enqueue(p.topic, n)
+		}
+		t.postponed = nil
 	}
 	for _, n := range p.parts {
 		if part := t.parts[n]; part != nil {

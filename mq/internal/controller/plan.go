@@ -11,6 +11,9 @@ import (
 // plan looks at a partition, or at a topic as a whole, and writes what differs from what should be.
 func (c *Controller) plan(t *topic, partition int32) {
 	c.endHopelessWishes(t)
+	if t.busy && partition != whole {
+		t.postponed = append(t.postponed, partition)
+	}
 	if t.busy || t.reads > 0 || t.refusals >= refusalsMax {
 		return
 	}

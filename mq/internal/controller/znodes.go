@@ -66,6 +66,8 @@ type topic struct {
 	writes   int  // writes of partitions under way
 	reads    int  // reads under way
 	refusals int  // in a row
+	// postponed are the partitions whose turn came while the topic was busy.
+	postponed []int32
 }
 
 // part is the state of a partition.
