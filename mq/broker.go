@@ -109,14 +109,30 @@ type DataDirRepair struct {
 	Damage []string // what a repair mends
 	Lost   []string // what that costs: topics, partitions and offsets
 	Left   []string // damage that it cannot mend, with the reason
-	Aside  string   // after a repair, the directory with the original files
+	Aside  string   // after a repair, the directory with the original files; of several brokers, the first one's
 }
 
-// RepairDataDir lists the damage in a stopped broker's data directory on the operating system's disk. Without apply it
-// changes nothing. With apply it keeps every whole record at its offset, and gives up the others. It fails if the
-// directory is in use. If it is interrupted, a second call finishes the repair. See docs/lost-records.md.
+// RepairDataDir lists the damage in the DataDir of a stopped cluster, node or broker on the operating system's disk,
+// ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every whole record at its offset,
+// and gives up the others; the next start serves unless Left has a line. It fails if the directory is in use. If it is
+// interrupted, a second call finishes the repair. See docs/damage.md.
 func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {
-	report, err := dircheck.Repair(ctx, vfs.OS, dir, apply)
+	mode := dircheck.Plan
+	if apply {
+		mode = dircheck.Apply
+	}
+	report, err := dircheck.RepairAll(ctx, dir, mode)
+	return DataDirRepair(report), err
+}
+
+// RecoverTopics is RepairDataDir with apply, and also has the next start bring back the topics whose records are on the
+// disk and which ZooKeeper has forgotten. It fails for a cluster of several brokers.
+//
+// The topics' settings and ACLs are lost. So they return with unlimited retention and, if the broker has an Authorizer,
+// with an ACL that denies everything to all but super users. A topic whose name is taken or unknown returns as
+// recovered-ID.
+func RecoverTopics(ctx context.Context, dir string) (DataDirRepair, error) {
+	report, err := dircheck.RepairAll(ctx, dir, dircheck.RecoverTopics)
 	return DataDirRepair(report), err
 }
 
@@ -125,13 +141,15 @@ var ErrNotServing = broker.ErrNotServing
 
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
 // broker is shutting down, is cut off from the ensemble or from other brokers, has a disk that is full, stalled or
-// failing, or has a replica that is offline. It does not block. A call has idle disks tested in the background, at most
-// every 5 s, so that later calls show a fault that no write has met.
+// failing, or has records that it cannot serve; the error then names the call or command that leads on. It does not
+// block. A call has idle disks tested in the background, at most every 5 s, so that later calls show a fault that no
+// write has met.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns warnings that do not affect Health, one sentence each. There are two: the broker has an
-// Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md); and the clock of its machine
-// differs from most brokers' (docs/faults.md). It does not block.
+// HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its
+// znodes are open to other clients of the ensemble (docs/security.md); the clock of its machine differs from most
+// brokers' (docs/faults.md); ZooKeeper has forgotten topics whose records are on the disk (docs/damage.md). It does not
+// block.
 func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 
 // Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -256,5 +257,11 @@ func TestClusterWarnsOfBrokersThatItDoesNotStart(t *testing.T) {
 		start(3)
 		require.Contains(m, start(1), `brokers=1 directories="mq-2, mq-3"`)
 		require.NotContains(m, start(3), "directories=")
+
+		log := new(logText)
+		defer slog.SetDefault(slog.Default())
+		slog.SetDefault(log.logger())
+		require.NoError(m, surely(StartCluster(m.ctx, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: m.disks[1]})).Shutdown(m.ctx))
+		require.Contains(m, log.String(), `directories="mq-2, mq-3"`, "without a Logger")
 	})
 }

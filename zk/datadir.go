@@ -106,6 +106,7 @@ type DataDirRepair struct {
 	Zxid   int64    // of the last transaction that is kept
 	Lost   []string // the transactions that are not kept, or not for certain
 	Advice string   // what to do next; may be empty
+	Voters int      // how many servers vote in its ensemble; 0 if the files do not tell
 }
 
 // RepairDataDir lists the damage in a stopped server's directories, which are on the operating system's disk;
@@ -123,7 +124,8 @@ func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error
 
 // ReadDataDir calls visit with each znode of a stopped server, parents first. The data is valid during the call. It
 // changes nothing. The directories are on the operating system's disk; dataLogDir is empty unless the server has one.
-// A server that was stopped before the others lacks their last writes.
+// A server that was stopped before the others lacks their last writes. In a damaged directory it visits what
+// RepairDataDir would keep, and returns the damage as its error.
 func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
 	return server.ReadDataDir(dataDir, dataLogDir, visit)
 }

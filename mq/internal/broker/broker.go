@@ -132,6 +132,7 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 	b.logListening()
+	b.reportForgotten()
 	if open := b.openZnodes(); open != "" {
 		b.cfg.Logger.Warn(open)
 	}

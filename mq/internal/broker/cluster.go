@@ -102,6 +102,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	if err := c.prepare(ctx); err != nil {
 		return err
 	}
+	c.saveMembers()
 	c.resumeEnsemble(ctx)
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
@@ -144,7 +145,7 @@ func (c *Cluster) join(ctx context.Context, znodes io.Reader) error {
 			Backup: znodes,
 		})
 		if err != nil {
-			return fmt.Errorf("mq: the cluster's ensemble: %w", err)
+			return ensembleError{err, c.cfg.DataDir, c.serverRoot}
 		}
 		c.ensemble, c.owned = ens, true
 	case c.network == nil:
@@ -490,6 +491,7 @@ func (c *Cluster) Add(ctx context.Context) (int32, error) {
 	if err != nil {
 		return -1, errors.Join(err, c.dismiss(id))
 	}
+	c.saveMembers()
 	return id, c.Settle(ctx)
 }
 
@@ -509,6 +511,7 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 			return err
 		}
 		if !ran || !c.assigned(ctx, id) {
+			defer c.saveMembers()
 			return c.dismiss(id)
 		}
 		if err := c.Restart(ctx, id); err != nil {

@@ -46,7 +46,7 @@ func dataRoots(disk vfs.FS, dir string) (servers, brokers string) {
 // warnOfOtherBrokers logs the directories of brokers beyond those that the cluster starts. They are no error, since
 // those brokers may have been drained, or may follow by AddBroker.
 func (c *Cluster) warnOfOtherBrokers() {
-	if c.brokerRoot == "" || c.cfg.Logger == nil {
+	if c.brokerRoot == "" {
 		return
 	}
 	names, _ := cmp.Or(c.cfg.FS, vfs.OS).ReadDir(c.brokerRoot) // the start reports a directory that cannot be read
@@ -55,7 +55,7 @@ func (c *Cluster) warnOfOtherBrokers() {
 		return id <= c.cfg.Brokers || name != hostName(int32(id))
 	})
 	if len(names) > 0 {
-		c.cfg.Logger.Warn("the data is of more brokers than are started, and their replicas stay offline",
+		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline: raise ClusterConfig.Brokers",
 			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "))
 	}
 }
@@ -257,6 +257,9 @@ func (c *Cluster) owner() brokercfg.Owner {
 	o := brokercfg.Owner{
 		Token: c.token, Cluster: true,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
+	}
+	if c.owned && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
+		o.Root = c.cfg.DataDir
 	}
 	if c.cfg.MemoryBytesMax > 0 {
 		o.MemoryFull = c.memoryFull

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,9 @@ func (b *Broker) HealthDetails() (details []string) {
 	}
 	if ahead := b.ClockOffset(); ahead != 0 {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, describeClock(ahead)))
+	}
+	if forgotten := b.host.DescribeForgotten(b.host.Forgotten()); forgotten != "" {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
 	}
 	return details
 }
@@ -84,7 +88,7 @@ func (b *Broker) check(inSync bool) error {
 	case inSync && img.Brokers[img.Controller] == nil:
 		why = "the cluster has no controller"
 	default:
-		if why = b.host.Faults(img, inSync); why == "" {
+		if why = cmp.Or(b.host.Faults(img, inSync), b.forgottenFault()); why == "" {
 			return nil
 		}
 	}

@@ -104,6 +104,9 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 	}
 	b.host.Register(s.Incarnation())
 	if first {
+		if err := b.dirs.Each((*logdir.Dir).EndConsent); err != nil {
+			return err
+		}
 		b.host.ResumeMoves()
 	}
 	b.registered()
@@ -122,6 +125,9 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		}
 	}
 	former, version, err := s.Fence(ctx)
+	if err == nil && first {
+		err = b.recoverTopics(ctx, s)
+	}
 	if err == nil && first {
 		err = b.host.Recover(ctx, s, former.Directories, int64(version)+1)
 	}

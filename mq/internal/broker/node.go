@@ -23,6 +23,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -65,6 +66,9 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 		return nil, err
 	}
 	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove}
+	if n.cfg.FS == vfs.OS && n.cfg.inOneDir() {
+		n.cfg.Broker.Owner.Root = n.cfg.DataDir
+	}
 	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
@@ -88,8 +92,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.cfg.uniteServers(ctx); err != nil {
 		return err
 	}
-	n.cfg.Server.Bootstrap = fresh && (len(n.hosts) == 1 || n.cfg.Server.Bootstrap)
-	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
+	if err := n.startServer(ctx, fresh); err != nil {
 		return err
 	}
 	n.warnOfMovedVoters()
@@ -108,6 +111,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.Broker, err = Start(ctx, n.cfg.Broker); err != nil {
 		return err
 	}
+	n.saveMembers(len(n.Server.Membership().Servers))
 	n.serving.Store(true)
 	n.wg.Go(n.keep)
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.

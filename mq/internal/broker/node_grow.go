@@ -42,6 +42,7 @@ func (n *Node) keep() {
 		err := n.asSuper(n.ctx, func(ctx context.Context, members zk.Membership) error {
 			if len(members.Servers) > listed {
 				listed = len(members.Servers)
+				n.saveMembers(listed)
 				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", listed)
 			}
 			st, err := n.readGrown(ctx, members)

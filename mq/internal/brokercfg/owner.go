@@ -12,6 +12,8 @@ type Owner struct {
 	Token string
 	// Cluster says that all brokers are in this process.
 	Cluster bool
+	// Root is the owner's DataDir if that has the files of ZooKeeper too, and vivarium repair can read them.
+	Root string
 	// OwnNetwork says that the network in memory, and so each client on it, ends with the owner.
 	OwnNetwork bool
 	// IsNode reports whether a broker, alive or not, belongs to a node that is not being removed. It may be nil.

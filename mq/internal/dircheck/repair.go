@@ -35,10 +35,14 @@ type Report struct {
 // repair is one call of Repair.
 type repair struct {
 	Report
-	ctx   context.Context
-	disk  vfs.FS
-	root  string
-	clean bool // the broker ended gracefully
+	ctx     context.Context
+	disk    vfs.FS
+	root    string
+	mode    Mode
+	process process
+	// given is the consent of an earlier repair, and consent the one that this repair leaves.
+	given, consent logdir.Consent
+	clean          bool // the broker ended gracefully
 	// mayHaveMoved says that the saved high watermarks may name a partition that has moved to another directory since.
 	mayHaveMoved bool
 	names        map[layout.ID]string
@@ -50,15 +54,37 @@ type repair struct {
 }
 
 // Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is whole.
-func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (_ Report, err error) {
-	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), own: map[logdir.Key]*partition.Salvage{}}
-	names, err := disk.ReadDir(dir)
-	if err != nil {
+func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (Report, error) {
+	mode := Plan
+	if apply {
+		mode = Apply
+	}
+	return repairBroker(ctx, disk, dir, mode, process{})
+}
+
+// repairBroker is Repair for a broker of a process, which is zero if the broker is on its own.
+func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p process) (_ Report, err error) {
+	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), mode: mode, process: p, own: map[logdir.Key]*partition.Salvage{}}
+	if err := p.refuseMode(mode); err != nil {
 		return Report{}, err
 	}
-	if !slices.Contains(names, identityFile) && !(slices.Contains(names, topicsDir) && slices.Contains(names, lockFile)) {
+	names, err := disk.ReadDir(dir)
+	expected := p.listed && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
+	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
+	switch {
+	case expected && errors.Is(err, fs.ErrNotExist):
+		if mode != Plan {
+			if err := remake(disk, r.root); err != nil {
+				return Report{}, err
+			}
+		}
+	case err != nil:
+		return Report{}, err
+	case !used && !expected:
 		return Report{}, fmt.Errorf("%s is no data directory of a broker", dir)
 	}
+
+	apply := mode != Plan
 	takeLock := vfs.LockShared
 	if apply {
 		give := owner.Keep(disk, dir)
@@ -73,12 +99,20 @@ func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (_ Report,
 		return Report{}, err
 	}
 	r.clean, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
+	r.given = logdir.ReadConsent(disk, dir)
+	r.consent = r.given
 	r.mayHaveMoved = !r.clean && slices.Contains(names, stagesFile)
 	if err := r.plan(); err != nil || !apply || len(r.Damage) == 0 {
 		return r.Report, err
 	}
 	err = r.apply()
 	return r.Report, err
+}
+
+// remake creates a broker's directory that is gone, for the owner of the directory above it.
+func remake(disk vfs.FS, dir string) error {
+	give := owner.Keep(disk, dir)
+	return errors.Join(vfs.MakeDir(disk, filepath.Join(dir, topicsDir)), give())
 }
 
 func (r *repair) path(names ...string) string { return filepath.Join(r.root, path.Join(names...)) }
@@ -123,7 +157,7 @@ func (r *repair) plan() error {
 		}
 		r.describe(key, s)
 	}
-	return nil
+	return r.planConsent(found)
 }
 
 // planOwnFiles reads the files that belong to no partition.
@@ -278,7 +312,10 @@ func (r *repair) apply() error {
 			return err
 		}
 	}
-	return nil
+	if r.consent == r.given {
+		return nil
+	}
+	return logdir.WriteConsent(r.disk, r.root, r.consent)
 }
 
 // aside returns the function that names the copies of a directory's files. The names are flat and have a suffix, so

@@ -77,8 +77,10 @@ type Dir struct {
 	relaxed  relaxedTopics
 	stages   stages
 	reserve  *dirReserve
-	// As of the start: the saved high watermarks, and the replicas that had files.
+	// As of the start: the saved high watermarks and names, a repair's consent, and the replicas that had files.
 	watermarks map[Key]int64
+	names      map[layout.ID]string
+	consent    Consent // only the start uses it
 	found      map[Key]bool
 	unlisted   map[layout.ID]error // topics whose directories could not be read then
 	saving     chan struct{}       // held while high watermarks or the version are saved
@@ -296,6 +298,7 @@ func (d *Dir) load(broker int32, fresh layout.ID) error {
 	if err != nil {
 		return err
 	}
+	d.names, d.consent = TopicNames(d.fs, d.dir), ReadConsent(d.fs, d.dir)
 	d.clean = isNew // a new directory has lost nothing
 	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
 		d.clean = true
@@ -382,7 +385,8 @@ func (d *Dir) joinCluster(id string) error {
 		d.id.Cluster = id
 		return d.saveIdentity()
 	}
-	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot?", d.dir, d.id.Cluster, id)
+	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot? "+
+		"If the ensemble in the same process has lost its files, run %s", d.dir, d.id.Cluster, id, d.RepairAdvice())
 }
 
 // PartitionDir returns the path of a partition's directory.

@@ -5,7 +5,8 @@
 // A [Set] owns the assignment of replicas to directories. A [Dir] owns its lock, its flusher and the small files
 // beside the topics (identity, clean mark, boot, relaxed topics, moves, high watermarks, reserve, scrub position).
 // Damage to those never costs trust silently: the start assumes the worst of what the file could have said, and only
-// the cluster can vouch for a damaged identity (identity.go). damage.go sets damaged replicas aside.
+// the cluster or a repair can vouch for a damaged identity (identity.go, consent.go). damage.go sets damaged replicas
+// aside, and forgotten.go finds the topics that the ensemble has lost.
 //
 // The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace], and calls
 // [Dir.Tick]. A directory that has gone offline comes back as a new Dir (return.go).

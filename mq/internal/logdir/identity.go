@@ -115,7 +115,7 @@ func (d *Dir) writeIdentity() error {
 // safe. former are the directories of the broker's last registration.
 //
 // A directory whose file still shows the random id of one of them is that one. Any other becomes a new directory, whose
-// contents are not trusted, unless needed names a partition that no other broker has in sync.
+// contents are not trusted, unless needed names a partition that no other broker has in sync. That takes a Consent.
 func (set *Set) MendIdentities(former []layout.Directory, needed func() string) error {
 	for _, d := range set.Online() {
 		lost := d.lostID.Load()
@@ -131,14 +131,15 @@ func (set *Set) MendIdentities(former []layout.Directory, needed func() string) 
 		switch {
 		case known >= 0:
 			d.id.Directory, outcome = absent[known].ID, "the cluster knows the directory by its id"
+		case d.consent.Trust:
+			outcome = "a repair has vouched for the directory"
 		case len(absent) == 0:
 			doubt = "this cluster misses no directory of this broker"
 		case needed() != "":
 			doubt = "no other broker has " + needed() + " in sync"
 		}
 		if doubt != "" {
-			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or remove it to start with a directory that is not trusted; "+
-				"%s lists other damage", d.dir, lost.cause, doubt, d.RepairAdvice())
+			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, doubt, d.RepairAdvice())
 			if len(set.Online()) == 1 {
 				return err
 			}

@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// namesFile has a line "ID NAME" for each topic of the broker. The broker never reads it: it lets a tool name topics
-// without the ensemble.
+// namesFile has a line "ID NAME" for each topic of the broker. It names topics without the ensemble: for tools, and
+// after the ensemble has forgotten them.
 const (
 	namesFile     = "topic-names"
 	namesBytesMax = 64 << 20

@@ -122,6 +122,9 @@ func (set *Set) Among(all []layout.Directory) bool {
 
 // JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it (R12).
 func (set *Set) JoinCluster(id string) error {
+	if err := set.changeCluster(id); err != nil {
+		return err
+	}
 	disks := set.Online()
 	slices.SortStableFunc(disks, func(a, b *Dir) int { return strings.Compare(b.id.Cluster, a.id.Cluster) })
 	for _, d := range disks {

@@ -96,6 +96,12 @@ type Host struct {
 	moves                            dirMoves
 	leaderThrottle, followerThrottle *throttle
 
+	// forgotten are the topics that have files here, and that the ensemble did not know at the start.
+	forgotten struct {
+		sync.Mutex
+		topics []logdir.Forgotten
+	}
+
 	setAside atomic.Int64 // records
 	vitals   vitals
 	repairs  repairs

@@ -21,6 +21,7 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layou
 	if err := h.dirs.MendIdentities(former, h.lastCopy); err != nil {
 		return err
 	}
+	h.noteForgotten()
 	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
@@ -55,7 +56,8 @@ func (h *Host) lastCopy() string {
 }
 
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
-// directory is a different one, or the machine went down while the topic relaxed flush.
+// directory is a different one, or the machine went down while the topic relaxed flush. Where it is the last copy and a
+// repair has vouched for its directory, it stays, and is no longer suspect.
 func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
@@ -72,6 +74,12 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge f
 			d, missing := judge(key)
 			if d != nil && !d.Survived() && (!settings.Durable || d.Relaxes(t.ID)) {
 				missing = h.unclean(d, key, &settings)
+			}
+			if h.isLastCopy(p) && h.dirs.Trusts(key) {
+				if _, err := s.AmendState(ctx, t, key.Index, h.endSuspicion); err != nil {
+					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
+				}
+				continue
 			}
 			if missing == "" {
 				continue
@@ -94,6 +102,9 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	for _, name := range img.TopicNames() {
 		h.follow(img, name, s.Incarnation())
 	}
+	if err := h.raiseEpochs(ctx, s, img); err != nil {
+		return err
+	}
 	if err := h.leaveDamaged(ctx, s, img); err != nil {
 		return err
 	}
@@ -108,10 +119,12 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 		for i := range t.Partitions {
 			state := t.Partitions[i].State
 			alone := slices.Equal(state.ISR, []int32{h.self})
-			if slices.Contains(state.Suspect, h.self) || alone && state.Pending == layout.PendingRecords {
+			key := logdir.Key{Topic: t.ID, Index: int32(i)}
+			suspect := slices.Contains(state.Suspect, h.self) && !h.dirs.Trusts(key)
+			if suspect || (alone && state.Pending == layout.PendingRecords) {
 				h.logOffline(name, int32(i), "as an earlier start has said")
 			}
-			if !h.isBroken(logdir.Key{Topic: t.ID, Index: int32(i)}) {
+			if !h.isBroken(key) {
 				continue
 			}
 			const missing = "unknown: the log cannot be opened"

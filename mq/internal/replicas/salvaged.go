@@ -22,11 +22,7 @@ func (h *Host) acceptSalvaged(ctx context.Context, s *zksession.Session, img *me
 		if !p.salvaged.Load() || mp == nil || len(mp.Replicas) > 1 {
 			continue
 		}
-		_, err := s.AmendState(ctx, t, p.key.Index, func(state layout.PartitionState) (layout.PartitionState, bool) {
-			next := state.Clone()
-			next.Suspect = nil
-			return next, len(state.Suspect) > 0
-		})
+		_, err := s.AmendState(ctx, t, p.key.Index, h.endSuspicion)
 		if err == nil {
 			err = p.log.ClearDamage()
 		}
@@ -37,6 +33,13 @@ func (h *Host) acceptSalvaged(ctx context.Context, s *zksession.Session, img *me
 		h.log.Warn("a salvaged partition goes on without the records that it has lost", "topic", p.topic, "partition", p.key.Index)
 	}
 	return nil
+}
+
+// endSuspicion is the amendment that lets this broker be elected again, if it is alone in the ISR.
+func (h *Host) endSuspicion(state layout.PartitionState) (layout.PartitionState, bool) {
+	next := state.Clone()
+	next.Suspect = nil
+	return next, len(state.Suspect) > 0 && slices.Equal(state.ISR, []int32{h.self})
 }
 
 // holdsReadsBack reports whether consumers must wait for another replica: this one is salvaged, and would let them pass
@@ -58,6 +61,9 @@ func (h *Host) saveTopicNames(d *logdir.Dir) {
 		return
 	}
 	names := map[layout.ID]string{}
+	for _, f := range h.Forgotten() {
+		names[f.ID] = f.Name
+	}
 	for name, t := range h.view.Image().Topics.All() {
 		if slices.ContainsFunc(t.Partitions, func(mp meta.Partition) bool { return slices.Contains(mp.Replicas, h.self) }) {
 			names[t.ID] = name

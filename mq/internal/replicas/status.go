@@ -108,6 +108,14 @@ func (h *Host) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool)
 	switch p := h.ByKey(key); {
 	case p == nil && h.isBroken(key), p != nil && p.failed():
 		return "is offline"
+	case p != nil && len(mp.Replicas) == 1 && p.lacksRecords() && !p.dir.Load().InMemory():
+		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
+	case slices.Contains(mp.State.Suspect, h.self) && h.repairSeesCluster():
+		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
+	case slices.Contains(mp.State.Suspect, h.self):
+		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
+	case mp.State.Pending == layout.PendingRecords && mp.State.Leader == h.self:
+		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
 	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
 	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
@@ -119,6 +127,26 @@ func (h *Host) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool)
 		return "has not been compared with the others since the start"
 	}
 	return ""
+}
+
+// lacksRecords reports whether the log ends below its saved high watermark.
+func (p *Replica) lacksRecords() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Lost() > 0
+}
+
+// repairSeesCluster reports whether the owner's directory holds the whole cluster, with its znodes.
+func (h *Host) repairSeesCluster() bool {
+	return h.cfg.Owner.Root != "" && (h.cfg.Owner.Cluster || h.IsOnlyBroker())
+}
+
+// howToElect names the way to an unclean election. No command reaches a network in memory.
+func (h *Host) howToElect(topic string, index int32) string {
+	if h.cfg.Owner.OwnNetwork {
+		return "call Client.ElectLeaders with ElectUnclean"
+	}
+	return "run " + electAdvice(topic, index)
 }
 
 // ReplicaStats is mq.ReplicaStats.

@@ -1,6 +1,8 @@
 package replicas
 
 import (
+	"slices"
+
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
@@ -56,7 +58,7 @@ func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
 			p.mu.Unlock()
 			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
 		}
-		return append(offsets, h.watermarksOfBroken(d)...)
+		return slices.Concat(offsets, h.watermarksOfBroken(d), h.watermarksOfForgotten(d))
 	}, func() {
 		for p, hw := range written {
 			p.mu.Lock()

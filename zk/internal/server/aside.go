@@ -269,6 +269,10 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		}
 		rec.HasEpochs, rec.Repairing = true, false
 	}
+	mayVote := rec.HasEpochs || rec.Bootstrap || rec.Newcomer
+	if last != 0 && !mayVote && !s.cfg.othersVote() {
+		return damaged("the file epochs is missing")
+	}
 	if rec.Repairing && store.Salvaged() {
 		return damaged("it holds what vivarium repair has kept, which the other servers may not have")
 	}

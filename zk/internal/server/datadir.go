@@ -366,14 +366,20 @@ func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string,
 func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
 	t, _, err := readState(&Config{FS: vfs.OS, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		return fmt.Errorf("zk: reading %s: %w", dataDir, err)
+		err = fmt.Errorf("zk: reading %s: %w", dataDir, err)
+		replay := newSalvage(vfs.OS, dataDir, dataLogDir)
+		remains, unread := txnlog.Salvage(replay.s.storeConfig(), false, replay)
+		if unread != nil || remains.Close() != nil {
+			return err
+		}
+		t = replay.published()
 	}
 	snap := t.Snapshot()
 	defer snap.Close()
 	for z := range snap.Znodes() {
 		visit(z.Path, z.Data)
 	}
-	return nil
+	return err
 }
 
 // DataDirRepair is zk.DataDirRepair.
@@ -382,26 +388,25 @@ type DataDirRepair struct {
 	Zxid   int64
 	Lost   []string
 	Advice string
+	Voters int
 }
 
 // RepairDataDir is zk.RepairDataDir, on any disk.
 func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out DataDirRepair, err error) {
-	s := &Server{cfg: Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir}, files: fsys, log: slog.New(slog.DiscardHandler)} // it only loads a tree
-	s.tree.Store(tree.New(s.treeConfig()))
 	give := owner.Keep(fsys, dataDir, dataLogDir)
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
 		}
 	}()
-	replay := &salvage{s: s, digests: make(map[zab.Zxid]uint64)}
-	remains, err := txnlog.Salvage(s.storeConfig(), apply, replay)
+	replay := newSalvage(fsys, dataDir, dataLogDir)
+	remains, err := txnlog.Salvage(replay.s.storeConfig(), apply, replay)
 	if err != nil {
 		return out, err
 	}
 	defer func() { err = errors.Join(err, remains.Close()) }()
-	t := s.tree.Load()
-	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report()}
+	t := replay.published()
+	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(remains.Voters)}
 	for _, d := range remains.Damage {
 		out.Damage = append(out.Damage, d.Error())
 	}
@@ -419,9 +424,6 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	}
 	if !apply || len(out.Damage) == 0 {
 		return out, nil
-	}
-	if t.Applied() > t.Published() {
-		t.Publish(t.Applied())
 	}
 	snap := &snapshotHandle{snap: t.Snapshot()}
 	defer snap.release()
@@ -442,6 +444,21 @@ type salvage struct {
 	altered bool                // the tree may differ from the one that the entries were applied to
 	lost    []string
 	more    int // lines beyond lostLinesMax
+}
+
+func newSalvage(fsys vfs.FS, dataDir, dataLogDir string) *salvage {
+	s := &Server{cfg: Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir}, files: fsys, log: slog.New(slog.DiscardHandler)} // it only loads a tree
+	s.tree.Store(tree.New(s.treeConfig()))
+	return &salvage{s: s, digests: make(map[zab.Zxid]uint64)}
+}
+
+// published returns the tree, with all that was applied visible to a snapshot.
+func (v *salvage) published() *tree.Tree {
+	t := v.s.tree.Load()
+	if t.Applied() > t.Published() {
+		t.Publish(t.Applied())
+	}
+	return t
 }
 
 func (v *salvage) say(format string, args ...any) {

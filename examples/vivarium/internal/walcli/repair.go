@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,12 +23,16 @@ import (
 func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("repair")
 	apply := flags.Bool("apply", false, "keep all that is whole, give up the rest, and set the damaged files aside; without it nothing changes")
+	recoverTopics := flags.Bool("recover-topics", false, "with -apply, for a cluster of one broker: bring back the topics that ZooKeeper has forgotten")
 	asJSON := flags.Bool("json", false, "print a JSON array, with an object for each data directory")
-	paths, err := parsePaths(flags, "repair [-apply] [--json] DIR…", args, stderr)
+	paths, err := parsePaths(flags, "repair [-apply [-recover-topics]] [--json] DIR…", args, stderr)
 	if err != nil {
 		return err
 	}
-	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout), apply: *apply, rows: []repairRow{}}
+	if *recoverTopics && !*apply {
+		return fmt.Errorf("%w: -recover-topics needs -apply; without both, the command lists the forgotten topics", cmdline.ErrUsage)
+	}
+	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout), apply: *apply, recoverTopics: *recoverTopics, rows: []repairRow{}}
 	if *asJSON {
 		r.out = io.Discard
 	}
@@ -40,23 +45,74 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 			return noDataDir(path)
 		}
 	}
+	if r.recoverTopics && !slices.ContainsFunc(r.dirs, isOfBroker) {
+		return fmt.Errorf("-recover-topics needs the directory of a broker, and %s has none", strings.Join(paths, " "))
+	}
 	for _, dir := range r.dirs {
 		if err = errors.Join(r.repair(dir), ctx.Err()); err != nil {
 			break
 		}
 	}
+	if err == nil {
+		err = r.verdict(paths)
+	}
 	if *asJSON { // also after an error: earlier directories may have been repaired
 		err = errors.Join(err, json.NewEncoder(stdout).Encode(r.rows))
 	}
+	return err
+}
+
+// verdict returns nil if the next start serves, and otherwise the next step.
+func (r *dataRepair) verdict(paths []string) error {
 	switch {
-	case err != nil:
-		return err
 	case r.repairable > 0 && !r.apply:
 		return fmt.Errorf("there is damage, and nothing was changed; to keep what is whole and give up the rest: vivarium repair -apply %s", strings.Join(paths, " "))
 	case r.left > 0:
-		return errors.New("there is damage that this command cannot repair")
+		return errors.New("there is damage that this command cannot repair; the report says what leads on")
 	}
-	return nil
+	for _, root := range r.enclosingDirs() {
+		report, err := mq.RepairDataDir(r.ctx, root, false)
+		if err == nil && len(report.Damage)+len(report.Left) > 0 { // after an error, the others run or are no brokers
+			r.apply = false
+			r.print(root, report, nil)
+			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", root)
+		}
+	}
+	return r.ctx.Err()
+}
+
+// membersFile lists the directories that a cluster's directory should have.
+const membersFile = "members"
+
+// memberName matches the directory of a broker or a server within that of a cluster or a node.
+var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
+
+// enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
+func (r *dataRepair) enclosingDirs() (roots []string) {
+	for _, dir := range r.dirs {
+		root := filepath.Dir(dir)
+		real, _ := filepath.EvalSymlinks(root) // RepairDataDir fails too, then
+		if memberName.MatchString(filepath.Base(dir)) && !r.entered[real] && !slices.Contains(roots, root) {
+			roots = append(roots, root)
+		}
+	}
+	return roots
+}
+
+// isOfBroker reports whether a directory is a broker's. It may be empty or gone, if its cluster lists it as a member.
+func isOfBroker(dir string) bool {
+	return isBrokerDir(dir) || slices.Contains(listedBrokers(filepath.Dir(dir)), dir)
+}
+
+// listedBrokers returns the directories of the brokers that a cluster's directory should have.
+func listedBrokers(root string) (dirs []string) {
+	data, _ := os.ReadFile(filepath.Join(root, membersFile)) // only a cluster has the file
+	for name := range strings.FieldsSeq(string(data)) {
+		if memberName.MatchString(name) && strings.HasPrefix(name, "mq-") {
+			dirs = append(dirs, filepath.Join(root, name))
+		}
+	}
+	return dirs
 }
 
 // parsePaths returns the arguments that are not flags, wherever they stand.
@@ -82,10 +138,10 @@ func parsePaths(flags *flag.FlagSet, synopsis string, args []string, stderr io.W
 // dataRepair is one run of the command repair.
 type dataRepair struct {
 	*dataCheck
-	apply            bool
-	dirs             []string // of brokers and servers
-	repairable, left int      // lines of damage
-	rows             []repairRow
+	apply, recoverTopics bool
+	dirs                 []string // of brokers and servers
+	repairable, left     int      // lines of damage
+	rows                 []repairRow
 }
 
 // repairRow is the report on one data directory, for --json.
@@ -133,6 +189,7 @@ func (r *dataRepair) find(dir string) error {
 	if data {
 		r.dirs = append(r.dirs, dir)
 	}
+	r.dirs = append(r.dirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		own := data && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
@@ -156,9 +213,16 @@ func noDataDir(path string) error {
 	return fmt.Errorf("%s holds no data directory of a broker or a ZooKeeper server", path)
 }
 
+func (r *dataRepair) repairBroker(dir string) (mq.DataDirRepair, error) {
+	if r.recoverTopics {
+		return mq.RecoverTopics(r.ctx, dir)
+	}
+	return mq.RepairDataDir(r.ctx, dir, r.apply)
+}
+
 func (r *dataRepair) repair(dir string) error {
-	if isBrokerDir(dir) {
-		report, err := mq.RepairDataDir(r.ctx, dir, r.apply)
+	if isOfBroker(dir) {
+		report, err := r.repairBroker(dir)
 		r.print(dir, report, err)
 		if err == nil && report.Aside != "" {
 			fmt.Fprintf(r.out, "  the original files and this report are in %s\n", report.Aside)
@@ -190,7 +254,7 @@ func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 	case len(report.Damage)+len(report.Left) == 0 && failed != nil:
 		return
 	case len(report.Damage)+len(report.Left) == 0:
-		state = "whole"
+		state, lost = "whole", "lost"
 	case r.apply && failed == nil && len(report.Damage) > 0:
 		state, lost = "repaired", "lost"
 	}

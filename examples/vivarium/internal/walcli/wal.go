@@ -177,7 +177,7 @@ func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 			c.checked(path, "", err)
 		case info.IsDir() && e.Name() != "lost+found":
 			c.descend(path, owned)
-		case !log && !c.read[path] && info.Size() > 0 && e.Name() != "lock":
+		case !log && !c.read[path] && info.Size() > 0 && e.Name() != "lock" && e.Name() != membersFile:
 			unread = append(unread, e.Name())
 		}
 	}

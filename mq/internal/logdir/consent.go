@@ -1,0 +1,90 @@
+package logdir
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"path"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// consentFile holds a Consent from a repair until the broker has registered.
+const (
+	consentFile     = "consent"
+	consentBytesMax = 1 << 10
+)
+
+// Consent is what a person has allowed the next start by running a repair, which cannot write to the ensemble itself.
+type Consent struct {
+	// Trust says that the directory is this broker's, and that replicas without another copy in sync serve as they are.
+	Trust bool `json:"trust,omitempty"`
+	// NewCluster says that the ensemble has lost the cluster's id, so the directory takes the new one.
+	NewCluster bool `json:"newCluster,omitempty"`
+	// RecoverTopics says that the topics which the ensemble has forgotten are created again.
+	RecoverTopics bool `json:"recoverTopics,omitempty"`
+}
+
+// ReadConsent returns the consent in a data directory. A file that is missing or unreadable allows nothing.
+func ReadConsent(disk vfs.FS, dir string) (c Consent) {
+	data, err := vfs.ReadFile(disk, path.Join(dir, consentFile), consentBytesMax)
+	if err != nil || json.Unmarshal(data, &c) != nil {
+		return Consent{}
+	}
+	return c
+}
+
+// WriteConsent leaves a consent in a stopped broker's data directory.
+func WriteConsent(disk vfs.FS, dir string, c Consent) error {
+	data, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	return vfs.WriteFile(disk, path.Join(dir, consentFile), data)
+}
+
+// Trusts reports whether a repair has allowed this start to serve a replica as it is.
+func (set *Set) Trusts(key Key) bool {
+	d := set.Place(key)
+	return d != nil && d.consent.Trust
+}
+
+// RecoversTopics reports whether a repair has asked this start to bring forgotten topics back.
+func (set *Set) RecoversTopics() bool {
+	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.consent.RecoverTopics })
+}
+
+// EndConsent removes the consent, which is for one start. The broker must have registered the directory.
+func (d *Dir) EndConsent() error {
+	if d.consent == (Consent{}) {
+		return nil
+	}
+	if err := vfs.Remove(d.fs, d.name(consentFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	d.consent = Consent{}
+	return nil
+}
+
+// changeCluster moves the directories to the cluster id, if one of them has the consent to leave its cluster. That one
+// goes last, so that the start after a crash still knows which cluster is left.
+func (set *Set) changeCluster(id string) error {
+	dirs := set.Online()
+	i := slices.IndexFunc(dirs, func(d *Dir) bool { return d.consent.NewCluster && d.id.Cluster != id })
+	if i < 0 {
+		return nil
+	}
+	dirs[i], dirs[len(dirs)-1] = dirs[len(dirs)-1], dirs[i]
+	former := dirs[len(dirs)-1].id.Cluster
+	for _, d := range dirs {
+		if d.id.Cluster != former {
+			continue
+		}
+		d.id.Cluster = id
+		if err := d.saveIdentity(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
