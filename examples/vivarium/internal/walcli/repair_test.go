@@ -54,9 +54,17 @@ func TestRepairNamesTopics(t *testing.T) {
 	repair(t, 1, filepath.Join(dir, "zk-1"))
 }
 
+func TestRepairOfAPartNamesTheWhole(t *testing.T) {
+	dir := shape{brokers: 1, servers: 1}.write(t).copy(t)
+	require.NoError(t, os.RemoveAll(filepath.Join(dir, "zk-1", "log")))
+	require.Contains(t, repair(t, 1, "-apply", "-recover-topics", filepath.Join(dir, "zk-1")), "needs the directory of a broker")
+	require.Regexp(t, `topic orders: ZooKeeper has forgotten it(.|\n)*run vivarium repair -apply \S+\n$`, repair(t, 1, "-apply", filepath.Join(dir, "zk-1")))
+}
+
 func TestRepairRefusesBadArguments(t *testing.T) {
 	require.Contains(t, repair(t, 1, t.TempDir()), "holds no data directory")
 	repair(t, 1, filepath.Join(t.TempDir(), "missing"))
 	repair(t, 2)
+	require.Contains(t, repair(t, 2, "-recover-topics", t.TempDir()), "needs -apply")
 	repair(t, 2, "-force", t.TempDir())
 }
