@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+	"regexp"
 	"testing"
 	"time"
 
@@ -53,8 +53,9 @@ func setClock(wrong time.Duration, restart bool) func(*run, *node) func() {
 			victim.start(r.t)
 		}
 		return func() {
-			named := fmt.Sprintf("vivarium_broker_clock_offset_seconds{broker=\"%d\"} %d\n", victim.id, int64(wrong.Seconds()))
-			require.True(r.t, strings.Contains(victim.get("/metrics"), named), "the metrics lack %s", named)
+			named := regexp.MustCompile(`(?m)^vivarium_broker_clock_offset_seconds\S* (\S+)$`).FindStringSubmatch(victim.get("/metrics"))
+			require.NotNil(r.t, named, "the metrics lack the clock's offset")
+			require.Equal(r.t, fmt.Sprint(int64(wrong.Seconds())), named[1], "the clock's offset in the metrics")
 			set(0)
 		}
 	}
