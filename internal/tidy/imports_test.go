@@ -114,7 +114,7 @@ var layers = map[string][]string{
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
-	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake"},
+	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake", "internal/base/timer"},
 
 	"mq/internal/coordinator":     {"internal/base/clock", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
 	"mq/internal/coordinator/fsm": {"mq/internal/kerr"},
@@ -124,7 +124,7 @@ var layers = map[string][]string{
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/manage": {"mq/internal/kerr", "mq/internal/share", "mq/internal/wire"},
-	"mq/internal/queues": {"internal/base/clock", "internal/base/hashtrie", "internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+	"mq/internal/queues": {"internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/manage", "internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 
 	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/mqttcli", "examples/vivarium/internal/nodecli", "examples/vivarium/internal/queuecli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},

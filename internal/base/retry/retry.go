@@ -3,12 +3,14 @@ package retry
 import (
 	"context"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 )
 
 // Sleep waits for d, or until ctx ends. It returns ctx.Err(), so nil means that the caller may go on.
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
-	case <-time.After(d):
+	case <-timer.After(d):
 	case <-ctx.Done():
 	}
 	return ctx.Err()

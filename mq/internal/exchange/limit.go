@@ -317,11 +317,12 @@ func (q *queue) noteExpiryLocked(ttl time.Duration) {
 	if q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at); i > 0 {
 		return
 	}
+	wait := max(time.Until(at), time.Millisecond)
 	if q.expiry != nil {
-		q.expiry.Reset(time.Until(at))
+		q.expiry.Reset(wait)
 		return
 	}
-	q.expiry = time.AfterFunc(time.Until(at), func() {
+	q.expiry = time.AfterFunc(wait, func() {
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()
 		q.expiries = slices.DeleteFunc(q.expiries, func(at time.Time) bool { return time.Until(at) <= 0 })

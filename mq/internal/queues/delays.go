@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -104,8 +105,8 @@ func (m *mover) run(grown *backend.Waiter) error {
 	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstTicket(random()), last.Pending)
 	m.Strikes = strikes
 	defer m.register(grown)()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
 	for err == nil {
 		if err = m.flush(nil); err != nil {
 			break
@@ -127,10 +128,9 @@ func (m *mover) run(grown *backend.Waiter) error {
 			err = m.round()
 			continue
 		}
-		timer.Reset(m.s.until(wakeAt))
 		select {
 		case <-grown.Woken():
-		case <-timer.C:
+		case <-timer.Reset(alarm, m.s.until(wakeAt)):
 		case <-m.s.ctx.Done():
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
@@ -266,18 +267,17 @@ func (p *partition) serve() (owns bool) {
 	p.log.Watch(&p.waitQueue, false)
 	defer p.end()
 	ok := p.claim()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
 	for ok && p.alive() {
 		c, wakeAt := p.step()
 		if c != nil {
 			ok = p.save(c)
 			continue
 		}
-		timer.Reset(p.s.until(wakeAt))
 		select {
 		case <-p.work.Woken():
-		case <-timer.C:
+		case <-timer.Reset(alarm, p.s.until(wakeAt)):
 		case <-p.s.ctx.Done():
 			return false
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -201,16 +202,16 @@ func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
 	}
 	age := time.After(left)
 	const period = wire.LookoutMillis * time.Millisecond
-	timer := time.NewTimer(period)
-	defer timer.Stop()
+	lookout := time.NewTimer(period)
+	defer lookout.Stop()
 	if len(c.View().Brokers) != 1 {
-		timer.Stop()
+		lookout.Stop()
 	}
 	for {
 		select {
-		case <-timer.C:
+		case <-lookout.C:
 			c.pollBrokers()
-			c.pool.cfg.Pace.Reset(timer, period)
+			c.pool.cfg.Pace.Reset(lookout, period)
 			continue
 		case <-c.wake:
 		case <-age:
@@ -249,7 +250,7 @@ func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
 	case <-ctx.Done():
 	}
 	select {
-	case <-time.After(min(age/20, refreshPauseMax) - least):
+	case <-timer.After(min(age/20, refreshPauseMax) - least):
 	case <-c.urgent:
 	case <-c.first:
 	case <-ctx.Done():

@@ -1,0 +1,33 @@
+package timer_test
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/timer"
+)
+
+// This is the program in testdata/crash with the workaround. It tells most under the race detector.
+func TestElapsedWaitsInABubble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		var waiters sync.WaitGroup
+		for range 8 {
+			waiters.Go(func() {
+				reused := time.NewTimer(time.Hour)
+				for range 20_000 {
+					<-timer.After(0)
+					<-timer.Reset(reused, -time.Second)
+				}
+				<-timer.After(time.Second)
+				<-timer.Reset(reused, time.Minute)
+			})
+		}
+		waiters.Wait()
+		require.Equal(t, time.Minute+time.Second, time.Since(began))
+	})
+}
