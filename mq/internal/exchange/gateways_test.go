@@ -335,6 +335,32 @@ func TestDeadLettersOutliveGatewayAndQueue(t *testing.T) {
 	})
 }
 
+// The letters' queue is set up by its first reader, which may come after the deletion of a letter's origin.
+func TestDeletionAwaitsLettersThatNobodyReadsYet(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		setup := s.cluster.Inject(kmsg.IncrementalAlterConfigs, mqtest.Fault{Err: mq.ErrPolicyViolation, When: func(r *mqtest.Request) bool {
+			resource := r.Body.(*kmsg.IncrementalAlterConfigsRequest).Resources[0]
+			return resource.ResourceName == "amqp--letters" && resource.ResourceType != kmsg.ConfigResourceTypeTopic
+		}})
+		join := s.cluster.Inject(kmsg.ShareGroupHeartbeat, mqtest.Fault{Group: "amqp--letters", Err: mq.ErrCoordinatorLoadInProgress, Optional: true})
+		g := s.start()
+		c := g.connect()
+		c.declare("due")
+		c.declare("delay", "x-message-ttl", 1000, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "due")
+		c.send("delay", "a", "b")
+		g.kill()
+		s.pass(20 * time.Second)
+
+		c = s.start().connect()
+		time.AfterFunc(2*time.Second, setup.Remove)
+		time.AfterFunc(2*time.Second, join.Remove)
+		_, err := c.DeleteQueue(s.ctx, "delay", false, false)
+		require.NoError(s, err)
+		c.consume("due")
+		c.expect("a", "b")
+	})
+}
+
 func TestHalfDoneAndUnreadableZnodes(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		c := s.start().connect()

@@ -257,22 +257,35 @@ func (b *backend) readLetter(stored *mq.Message) error {
 
 // awaitLetters waits until the dead letters that a queue has so far are routed, for which its znode is needed.
 func (b *backend) awaitLetters(ctx context.Context, group string) error {
-	until := func(group string, holds func(mq.QueueInfo) bool) error {
-		for attempts := 1; ; attempts++ {
-			infos, err := b.own.kafka.Queues(ctx, group)
-			if err != nil || holds(infos[0]) {
-				return gateway.Ignore(err, mq.ErrGroupIDNotFound)
-			}
-			if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
-				return err
-			}
+	err := awaitInfo(ctx, func() (mq.QueueInfo, error) {
+		infos, err := b.own.kafka.Queues(ctx, group)
+		if err != nil {
+			return mq.QueueInfo{}, err
 		}
-	}
-	if err := until(group, func(info mq.QueueInfo) bool { return info.Dying == 0 }); err != nil {
+		return infos[0], nil
+	}, func(info mq.QueueInfo) bool { return info.Dying == 0 })
+	if err != nil {
 		return err
 	}
+
+	// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
 	written := time.Now()
-	return until(b.lettersTopic(), func(info mq.QueueInfo) bool {
-		return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
+	return with(b.own, b.lettersConfig(), func(letters *mq.Queue) error {
+		return awaitInfo(ctx, func() (mq.QueueInfo, error) { return letters.Info(ctx) }, func(info mq.QueueInfo) bool {
+			return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
+		})
 	})
+}
+
+// awaitInfo describes a queue until a condition holds, or the queue turns out not to exist.
+func awaitInfo(ctx context.Context, describe func() (mq.QueueInfo, error), holds func(mq.QueueInfo) bool) error {
+	for attempts := 1; ; attempts++ {
+		info, err := describe()
+		if err != nil || holds(info) {
+			return gateway.Ignore(err, mq.ErrGroupIDNotFound, mq.ErrUnknownTopicOrPartition)
+		}
+		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
+			return err
+		}
+	}
 }
