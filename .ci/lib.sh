@@ -93,17 +93,6 @@ run_part() (
 report=()
 gotest() { go test -json -vet=off -count=1 -timeout 30m "$@" | "$work/report" "${report[@]}"; }
 
-# raced_packages prints the packages in which goroutines start, in the product or in a test.
-raced_packages() {
-  git grep -lE '(^|[[:space:]])go (func|[[:alnum:]_.]+)\(|\.Go\(|AfterFunc\(|mqtest\.Start|zktest\.Start' -- '*.go' |
-    sed 's|/[^/]*$||' | sort -u | grep -Fxf <(main_packages) | sed 's|^|./|'
-}
-
-# main_packages prints the folders of the main module's packages that have tests. internal/tidy only reads source.
-main_packages() {
-  go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./... | cut -d/ -f4- | grep -v '^internal/tidy'
-}
-
 # install_packages PACKAGE... installs those that are missing. It changes the machine only where CI=true.
 install_packages() {
   local missing=() package apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=60) why
