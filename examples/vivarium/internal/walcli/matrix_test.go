@@ -276,6 +276,7 @@ func TestDamageMatrix(t *testing.T) {
 							continue
 						}
 						t.Run(title, func(t *testing.T) {
+							t.Parallel() // the cases mostly wait for the disk
 							dir := stored.copy(t)
 							replace(t, filepath.Join(dir, name), harms[how](slices.Clone(stored[name]), used))
 							synctest.Test(t, func(t *testing.T) { s.try(t, dir, name, first == "repair") })
