@@ -120,9 +120,9 @@ type Client struct {
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
-	servers    atomic.Int32 // the servers' featureLevel
-	unanswered int          // connections closed during detectFeatures; owned by the session goroutine
-	leases     bool         // some server has sent leases; owned by the session goroutine
+	servers      atomic.Int32 // the servers' featureLevel
+	unanswered   int          // connections closed during detectFeatures; owned by the session goroutine
+	probeRefused bool         // a server has wanted authentication before the probe; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns
 	sessionID atomic.Int64

@@ -22,7 +22,7 @@ type fakeServers struct {
 	arrived chan *fakeConn
 
 	mu      sync.Mutex
-	asked   bool     // what the servers know, or the test answers that
+	asked   bool     // the test itself handles credentials and probes
 	dialled []string // addresses, in order
 	dial    func(ctx context.Context, address string) error
 }
@@ -121,15 +121,13 @@ func (f *fakeServers) take() *fakeConn {
 	return s
 }
 
-// grant answers a ConnectRequest. On a client's first connection it takes the
-// credentials, too, and tells that the server knows everything.
+// grant answers a ConnectRequest. It takes the credentials, too, and tells that the server knows everything.
 func (s *fakeConn) grant(p jute.ConnectResponse) {
 	s.send(p.Append(nil))
 	s.f.mu.Lock()
-	first := !s.f.asked && p.Timeout > 0
-	s.f.asked = s.f.asked || first
+	probed := !s.f.asked && p.Timeout > 0
 	s.f.mu.Unlock()
-	if first {
+	if probed {
 		s.knowsAll()
 	}
 }

@@ -48,7 +48,6 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
 	cn.lease.on = cn.extendLease(body)
-	cn.c.leases = cn.c.leases || cn.lease.on
 	if cn.leaseAge(cn.age(), 0) >= 2*cn.timeout/3 {
 		return errLeaseOver
 	}

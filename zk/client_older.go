@@ -12,8 +12,8 @@ import (
 // first, ClickHouse Keeper not at all. Every other request in flight is lost too. It is tempting to detect that with
 // the first create, but without a response the client cannot know whether the create was executed. So on its first
 // connection the client sends a harmless probe, checkWatches, which came to ZooKeeper together with create2. If that
-// fails, the client keeps to the requests of older servers. The probe also asks for leases, so a client that has got
-// them once sends it on every connection.
+// fails, the client keeps to the requests of older servers. The probe also asks for leases, so a client whose servers
+// support it sends it on every connection: a read-only server sends no leases, and an older one may be upgraded.
 
 // featureLevel says which requests a client's servers support.
 type featureLevel = int32
@@ -36,12 +36,12 @@ const (
 
 var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 
-// detectFeatures sends the probe, unless the servers are known to send no leases. A server that does not support the
-// probe closes the connection, so detectFeatures then fails and the client uses the next connection.
+// detectFeatures sends the probe, unless the servers are known to refuse it. A server that does not support the probe
+// closes the connection, so detectFeatures then fails and the client uses the next connection.
 func (cn *clientConn) detectFeatures() error {
 	c := cn.c
-	known := c.servers.Load() != unasked
-	if known && !c.leases {
+	level := c.servers.Load()
+	if level > knowsCreate2 || c.probeRefused {
 		return nil
 	}
 	cn.xid++
@@ -53,7 +53,7 @@ func (cn *clientConn) detectFeatures() error {
 	if err == nil {
 		response, err = cn.readFrame()
 	}
-	if !known && nowait.HungUp(err) {
+	if level == unasked && nowait.HungUp(err) {
 		cn.keepSession()
 		if c.unanswered++; c.unanswered == unansweredMax {
 			c.servers.Store(knowsSome)
@@ -75,6 +75,7 @@ func (cn *clientConn) detectFeatures() error {
 	}
 	c.servers.Store(knowsCreate2)
 	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
+		c.probeRefused = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
 	return cn.startLeases(asked, &d)

@@ -2,8 +2,10 @@ package zk
 
 import (
 	"fmt"
+	"net"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -153,5 +155,29 @@ func TestQuestionRefused(t *testing.T) {
 		require.ErrorIs(t, err, ErrSessionRequiresSASL)
 		require.NotErrorIs(t, err, ErrConnectionLoss)
 		closeWith(c, s)
+	})
+}
+
+// A client whose first server sent no leases takes them from the next one. Then responses to pings do not keep it sure.
+func TestLeasesAfterServerWithout(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fakeServers) {
+		c, s := f.connect(ClientConfig{})
+		defer c.Abandon()
+		f.asked = true
+		require.NoError(t, s.Close())
+		s = f.accept()
+		probe, _ := s.raw()
+		require.Equal(t, jute.LeasePath, probe.path())
+		s.replyTo(probe, 0, &jute.LeaseTime{})
+		synctest.Wait()
+		online := c.WhileConnected()
+		require.NoError(t, online.Err())
+		f.refuse(net.ErrClosed)
+		for leased := time.Now(); online.Err() == nil; synctest.Wait() {
+			require.Less(t, time.Since(leased), fakeTimeout)
+			if ping, ok := s.raw(); ok {
+				s.replyTo(ping, 0)
+			}
+		}
 	})
 }

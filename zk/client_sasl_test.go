@@ -83,6 +83,7 @@ func TestSASLOnEveryConnection(t *testing.T) {
 		s = f.accept()
 		saslPeer{}.play(s)
 		s.replyTo(s.expect(jute.OpAuth), 0)
+		s.knowsAll()
 		s.expect(jute.OpSetWatches)
 		s.replyTo(s.expect(jute.OpGetData), 6, &jute.DataResponse{})
 		require.NoError(t, got())

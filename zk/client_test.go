@@ -631,9 +631,11 @@ func TestClientAuthAgain(t *testing.T) {
 		c, s := f.connect(ClientConfig{Auth: []Auth{DigestAuth("a", "1")}})
 		added := async(func() error { return c.AddAuth(t.Context(), DigestAuth("b", "2")) })
 		s.expect(jute.OpAuth)
+		f.asked = true
 		s.Close() // the answer is lost
 		s = f.accept()
 		s.replyTo(s.expect(jute.OpAuth), 0)
+		s.knowsAll()
 		s.replyTo(s.expect(jute.OpAuth), 0)
 		require.NoError(t, added())
 		exists := async(func() error {
@@ -652,6 +654,7 @@ func TestClientAuthAgain(t *testing.T) {
 			require.Equal(t, want, string(a.Auth))
 			s.replyTo(q, 0)
 		}
+		s.knowsAll()
 		s.replyTo(s.expect(jute.OpSetWatches), 0)
 		closeWith(c, s)
 	})
