@@ -109,3 +109,12 @@ func (b *backend) refreshDate(ctx context.Context) {
 		b.log.Debug("the MQTT gateway cannot learn the ensemble's time", "err", err)
 	}
 }
+
+// recheckDate asks the ensemble again while the local date is not used, since the ensemble's clock may be the one that
+// gets corrected. Reading the local clock also notices a step, and so wakes the sweeper.
+func (b *backend) recheckDate(ctx context.Context) error {
+	if !b.dates.told.Load().holds(b.dates.local.Read()) {
+		b.refreshDate(ctx)
+	}
+	return nil
+}

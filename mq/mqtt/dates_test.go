@@ -2,6 +2,7 @@ package mqtt_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
@@ -55,5 +58,20 @@ func TestSessionLeftInTheFutureEndsAfterItsSpan(t *testing.T) {
 		require.Len(s, s.sessions(), 1)
 		testwait.Sleep(2 * time.Second)
 		require.Empty(s, s.sessions())
+	})
+}
+
+func TestGatewayFollowsACorrectionOfTheEnsemblesClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network, machine := zk.NewMemoryNetwork(), clock.NewMachine()
+		machine.Set(-200 * time.Hour)
+		memnet.Attach(memnet.Of(network), clock.Machines{1: machine})
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+		s := &stage{t, t.Context(), c, c.Connect(), c.Addrs(), c.Ensemble().Addrs()}
+		g := s.start(1, mqtt.Config{})
+		machine.Set(0)
+		testwait.Sleep(70 * time.Second)
+		g.connect(clean("writer")).publish("news", "x", 1)
+		require.WithinDuration(t, time.Now(), c.Records("mqtt.messages")[0].Timestamp, time.Minute)
 	})
 }

@@ -298,8 +298,7 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 // tidy does the chores that no client waits for.
 func (b *backend) tidy() {
 	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
-		b.dates.local.Read() // notices a step, and so wakes the sweeper
-		for _, chore := range []func(context.Context) error{b.widenTopics, b.retained.sweep, b.sweepShares} {
+		for _, chore := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := chore(ctx); err != nil && b.ctx.Err() == nil {
 				b.log.Warn("the MQTT gateway cannot tidy up, and tries again later", "err", err)
