@@ -197,7 +197,11 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		return nil
 	}
 	b.stopping.Store(true)
-	b.queues.Retire(ctx)
+	if b.cfg.ControlledShutdownEnable && len(b.view.Image().BrokerIDs()) > 1 {
+		b.queues.Drain(ctx)
+	} else {
+		b.queues.Retire(ctx)
+	}
 	if b.cfg.ControlledShutdownEnable {
 		b.handOver(ctx)
 		b.linger(ctx)

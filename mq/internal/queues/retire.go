@@ -2,6 +2,7 @@ package queues
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -34,6 +35,39 @@ func (s *Service) Retire(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// drainMax bounds how long a stopping broker waits for running handlers. Its partitions deliver nothing meanwhile.
+const drainMax = 2 * time.Second
+
+// Drain is Retire for a broker that is about to hand its partitions over. Locks end with the leadership, so it also
+// waits for the verdicts on the messages that are being handled, which would otherwise run twice. That takes drainMax
+// at most, and a quarter of the time that ctx has left. It does not wait after Retire: the whole cluster is stopping.
+func (s *Service) Drain(ctx context.Context) {
+	retired := s.retired.Load()
+	s.Retire(ctx)
+	if retired {
+		return
+	}
+
+	wait := drainMax
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/4)
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	for slices.ContainsFunc(s.livePartitions(), (*partition).awaitsVerdicts) {
+		if retry.Sleep(ctx, retryPause) != nil {
+			return
+		}
+	}
+}
+
+// awaitsVerdicts reports whether the partition has locks, or changes that are not saved.
+func (p *partition) awaitsVerdicts() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.ended.Load() && p.mu.core != nil && !p.mu.core.Idle()
 }
 
 // retire returns the change of share.Partition.Retire.

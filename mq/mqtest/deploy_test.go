@@ -1,0 +1,85 @@
+package mqtest_test
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// startWorker receives from the queue "q" on a client of its own, and returns a function that stops it in order.
+func startWorker(t *testing.T, c *mqtest.Cluster, handle func(context.Context, *mq.Message) error) (stop func()) {
+	q, err := c.Connect().NewQueue(mq.QueueConfig{Name: "q", Topic: "jobs", Concurrency: 2})
+	require.NoError(t, err)
+	done := make(chan error, 1)
+	go func() { done <- q.Receive(context.Background(), handle) }()
+	return func() {
+		assert.NoError(t, q.Shutdown(t.Context()))
+		assert.ErrorIs(t, <-done, mq.ErrClosed)
+	}
+}
+
+// Each process has a broker and a worker, which handles messages of the other brokers too.
+func TestRollingDeployRunsEachJobOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1})
+		c.CreateTopic("jobs", 3)
+		var jobs []*mq.Record
+		want := map[string]int{}
+		for i := range 120 {
+			jobs = append(jobs, &mq.Record{Topic: "jobs", Key: []byte(strconv.Itoa(i))})
+			want[strconv.Itoa(i)] = 1
+		}
+		c.ProduceRecords(jobs...)
+		var mu sync.Mutex
+		runs := map[string]int{}
+		handle := func(_ context.Context, m *mq.Message) error {
+			testwait.Sleep(700*time.Millisecond + time.Duration(m.Offset)*time.Millisecond)
+			mu.Lock()
+			defer mu.Unlock()
+			runs[string(m.Key)]++
+			return nil
+		}
+		stops := []func(){startWorker(t, c, handle), startWorker(t, c, handle), startWorker(t, c, handle)}
+
+		for i, id := range c.IDs() {
+			testwait.Sleep(time.Second)
+			stops[i]()
+			c.Stop(id)
+			c.Restart(id)
+			stops[i] = startWorker(t, c, handle)
+			for partition := range int32(3) {
+				c.WaitInSync("jobs", partition, 3)
+			}
+		}
+		c.WaitQueueEmpty("q")
+		for _, stop := range stops {
+			stop()
+		}
+		require.Equal(t, want, runs)
+	})
+}
+
+func TestBrokerStopsBesideAHandlerThatDoesNotReturn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := leaderCluster(t)
+		q, err := c.Connect().NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
+		require.NoError(t, err)
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			c.Stop(3)
+			<-m.Context().Done()
+			require.ErrorIs(t, context.Cause(m.Context()), mq.ErrLockLost)
+			break
+		}
+	})
+}
