@@ -24,15 +24,21 @@ func upgradeGateways(t *testing.T, old, now build) {
 
 	up := startWithGateways(t, old, data)
 	up.Plant(t)
-	harness.RunToDone(t, old.vivarium, "backup", "--bootstrap-server", up.kafka, "--file", file)
+	runCommand(t, old, "backup", "--bootstrap-server", up.kafka, "--file", file)
 	up.Stop(t)
 
-	harness.RunToDone(t, now.vivarium, "restore", "--file", file, "--data", restored, "--nodes", "3")
+	runCommand(t, now, "restore", "--file", file, "--data", restored, "--nodes", "3")
 	for _, dir := range []string{data, restored} {
 		up = startWithGateways(t, now, dir)
 		up.Check(t)
 		up.Stop(t)
 	}
+}
+
+func runCommand(t *testing.T, b build, args ...string) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), b.vivarium, args...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
 }
 
 // gatewayProcess is "vivarium up" with gateways.
