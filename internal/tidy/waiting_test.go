@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
 )
 
 // A test outside a synctest bubble waits for a condition, and never sleeps.
