@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -345,4 +346,16 @@ func TestBackwardStepLengthensNoTimeToLive(t *testing.T) {
 //	go test ./mq -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
 	sim.Mutants{Dir: ".", Tests: "Test(OneWrongClock|TimeToLiveIsMeasured|TransactionTimeoutIgnores|SleepHandsOut).*"}.Test(t)
+}
+
+// The next coordinator reads the roster, and its steady time has another origin.
+func TestRosterHoldsDates(t *testing.T) {
+	withClocks(t, processes(1), func(t *clockTest) {
+		t.clocks[1].Set(time.Hour)
+		t.set(share.KeyOrdered, "true")
+		defer t.start(only("mail"), nil).stop()
+		roster, err := share.ParseRoster(t.setting(share.KeyReceivers))
+		require.NoError(t, err)
+		require.WithinDuration(t, time.Now().Add(time.Hour+10*time.Second), time.UnixMilli(roster.SettleAt), 5*time.Second)
+	})
 }

@@ -115,7 +115,8 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 	}
 	code = g.do(name, func(groups *consumergroup.Groups, now int64) {
 		a := groups.ShareAttendance(now, name, member)
-		c.roster, c.keys, c.lapsed = c.before.Update(now, own, share.Attendance(a))
+		a.Since = groups.Date(a.Since) // other coordinators read the roster, so its times are dates
+		c.roster, c.keys, c.lapsed = c.before.Update(groups.Date(now), own, share.Attendance(a))
 	})
 	if code != kerr.None {
 		return c, code
