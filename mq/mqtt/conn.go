@@ -358,7 +358,7 @@ func (c *conn) close(farewell []byte, unread bool) {
 // collectLocked appends the replies, and as many messages as the client may get. It releases the mutex around what may
 // take long.
 func (c *conn) collectLocked(out []byte) []byte {
-	s, now := c.mu.s, c.b.dates.now()
+	s, now := c.mu.s, c.b.dates.earlier()
 	if s.ReplyBytes() >= writeBytes {
 		wake.Up(c.changed)
 	}
@@ -414,7 +414,7 @@ func (c *conn) snapshot() *session.State {
 	defer c.mu.Unlock()
 	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.progress.Load()
 	f.mu.Unlock()
-	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.now(), Will: c.mu.will}
+	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later(), Will: c.mu.will}
 	c.mu.s.Snapshot(state, offered)
 	if !c.durable { // only its shared subscriptions must be found when the session ends
 		state.Forget(isShared)

@@ -257,7 +257,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 			return nil, false, refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
 		}
 	}
-	return &session.State{ClientID: c.info.ID, Saved: c.b.dates.now()}, false, nil
+	return &session.State{ClientID: c.info.ID, Saved: c.b.dates.later()}, false, nil
 }
 
 func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.Connack {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -19,8 +18,9 @@ const (
 	dateAgeMax = 30_000
 )
 
-// dates tells the ensemble's time. Any gateway may end any session and remove any retained message, so they all have
-// to go by one clock, and the ensemble's is the one that most of its servers share. It is safe for concurrent use.
+// dates compares the local clock with the ensemble's. Either may be the wrong one: the time of Apache ZooKeeper, or of
+// an earlier release, is its leader's alone. So spans begin by the later clock and end by the earlier one. It is safe
+// for concurrent use.
 type dates struct {
 	local *clock.Clock
 	told  atomic.Pointer[toldDate]
@@ -34,32 +34,37 @@ type dates struct {
 type toldDate struct {
 	at    clock.Reading
 	lead  int64 // the date minus the steady time
-	agree bool  // the local date was right
+	agree bool  // the two dates were the same
 }
 
 // sighting is a session's State.Left, and the steady time at which it was first seen.
 type sighting struct{ left, seen int64 }
 
-// now returns the date in milliseconds. It ignores a step of the local clock until refresh has been called.
-func (d *dates) now() int64 {
+// both returns the local date and the ensemble's in milliseconds. The ensemble's ignores a step of the local clock
+// until refresh has been called.
+func (d *dates) both() (local, ensemble int64) {
 	now, told := d.local.Read(), d.told.Load()
 	if told.holds(now) {
-		return now.Now
+		return now.Now, now.Now
 	}
-	return now.Steady + told.lead
+	return now.Now, now.Steady + told.lead
 }
 
-// holds reports whether the local date can be used.
+// earlier returns the date that both clocks have reached, by which sessions and messages end.
+func (d *dates) earlier() int64 {
+	local, ensemble := d.both()
+	return min(local, ensemble)
+}
+
+// later returns the date that neither clock has passed, by which a client leaves.
+func (d *dates) later() int64 {
+	local, ensemble := d.both()
+	return max(local, ensemble)
+}
+
+// holds reports whether the local date stands for the ensemble's too.
 func (t *toldDate) holds(now clock.Reading) bool {
 	return t == nil || (t.agree && t.at.Level == now.Level)
-}
-
-// timestamp returns the timestamp for a record, or the zero time if the producer's own will do.
-func (d *dates) timestamp() time.Time {
-	if d.told.Load().holds(d.local.Read()) {
-		return time.Time{}
-	}
-	return time.UnixMilli(d.now())
 }
 
 // refresh learns the date from the mtime of a write, if the local clock has stepped or the last one is old.
@@ -85,10 +90,10 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 	})
 }
 
-// nowFor returns the date by which a session's times pass. If its client left by a clock that was then set back, they
+// nowFor returns the date by which a session's times pass. If its client left at a date that lies ahead, they
 // count from when this gateway saw that. state is nil if the session has gone.
 func (d *dates) nowFor(name string, state *session.State) int64 {
-	now, steady := d.now(), d.local.Steady()
+	now, steady := d.earlier(), d.local.Steady()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s, known := d.ahead[name]
@@ -110,7 +115,7 @@ func (b *backend) refreshDate(ctx context.Context) {
 	}
 }
 
-// recheckDate asks the ensemble again while the local date is not used, since the ensemble's clock may be the one that
+// recheckDate asks the ensemble again while the two clocks disagree, since the ensemble's clock may be the one that
 // gets corrected. Reading the local clock also notices a step, and so wakes the sweeper.
 func (b *backend) recheckDate(ctx context.Context) error {
 	if !b.dates.told.Load().holds(b.dates.local.Read()) {

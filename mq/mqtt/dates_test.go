@@ -61,17 +61,45 @@ func TestSessionLeftInTheFutureEndsAfterItsSpan(t *testing.T) {
 	})
 }
 
-func TestGatewayFollowsACorrectionOfTheEnsemblesClock(t *testing.T) {
+// withEnsembleClock runs a test beside one ZooKeeper server, whose clock is the machine's.
+func withEnsembleClock(t *testing.T, wrong time.Duration, test func(s *stage, machine *clock.Machine)) {
 	synctest.Test(t, func(t *testing.T) {
 		network, machine := zk.NewMemoryNetwork(), clock.NewMachine()
-		machine.Set(-200 * time.Hour)
+		machine.Set(wrong)
 		memnet.Attach(memnet.Of(network), clock.Machines{1: machine})
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
-		s := &stage{t, t.Context(), c, c.Connect(), c.Addrs(), c.Ensemble().Addrs()}
+		test(&stage{t, t.Context(), c, c.Connect(), c.Addrs(), c.Ensemble().Addrs()}, machine)
+	})
+}
+
+func TestEnsembleWithAWrongClockEndsNoSessionAndDatesNoRecord(t *testing.T) {
+	for _, wrong := range []time.Duration{200 * time.Hour, -200 * time.Hour} {
+		withEnsembleClock(t, 0, func(s *stage, machine *clock.Machine) {
+			first := s.start(1, mqtt.Config{})
+			first.connect(durable("before")).disconnect()
+			require.NoError(s, first.Close())
+			machine.Set(wrong)
+			g := s.start(2, mqtt.Config{})
+			g.connect(clean("writer")).publish("news", "x", 1)
+			require.WithinDuration(s, time.Now(), s.cluster.Records("mqtt.messages")[0].Timestamp, time.Minute)
+			brief := durable("brief")
+			brief.Properties.SessionExpiry = packet.Some[uint32](10)
+			g.connect(brief).disconnect()
+			testwait.Sleep(15 * time.Second)
+			require.Equal(s, []string{"before"}, s.sessions())
+		})
+	}
+}
+
+func TestGatewayFollowsACorrectionOfTheEnsemblesClock(t *testing.T) {
+	withEnsembleClock(t, -200*time.Hour, func(s *stage, machine *clock.Machine) {
 		g := s.start(1, mqtt.Config{})
 		machine.Set(0)
 		testwait.Sleep(70 * time.Second)
-		g.connect(clean("writer")).publish("news", "x", 1)
-		require.WithinDuration(t, time.Now(), c.Records("mqtt.messages")[0].Timestamp, time.Minute)
+		c := g.connect(clean("reader"))
+		c.subscribe("news", 0)
+		minute := packet.Properties{MessageExpiry: packet.Some[uint32](60)}
+		g.connect(clean("writer")).publishWith(&packet.Publish{Topic: "news", Payload: []byte("x"), QoS: 1, Properties: minute})
+		require.Equal(s, minute.MessageExpiry, c.receive("news", "x").Properties.MessageExpiry)
 	})
 }

@@ -45,7 +45,6 @@ func (c *conn) publish(p *packet.Publish) error {
 		return err
 	}
 	pub := &publication{c: c, record: recordOf(c.b.g.route(p.Topic), p, c.sender), id: p.ID, qos: p.QoS}
-	pub.record.Timestamp = c.b.dates.timestamp()
 	ticket, repeated, err := c.admit(pub)
 	switch {
 	case err != nil:

@@ -244,7 +244,7 @@ func (t *retained) write(ctx context.Context, publication *mq.Record) error {
 
 // records returns what write writes, in order.
 func (t *retained) records(publication *mq.Record) []*mq.Record {
-	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key, Timestamp: t.b.dates.timestamp()}
+	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
 	if len(publication.Value) == 0 {
 		return []*mq.Record{r}
 	}
@@ -270,7 +270,7 @@ func (t *retained) sweep(ctx context.Context) error {
 	if expiring {
 		t.b.refreshDate(ctx)
 	}
-	now := t.b.dates.now()
+	now := t.b.dates.earlier()
 	t.mu.RLock()
 	for key := range t.mu.replaced {
 		remove(key)

@@ -202,10 +202,11 @@ func (b *backend) settleAbsent(name, clientID string) error {
 // expired or is to end. It reports whether the session goes on.
 func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
 	b.refreshDate(ctx)
-	now, changed := b.dates.nowFor(l.name, state), state.Left == 0
+	changed := state.Left == 0
 	if changed {
-		state.Orphan(now)
+		state.Orphan(b.dates.later())
 	}
+	now := b.dates.nowFor(l.name, state)
 	end = end || now >= state.Ends()
 	if state.Will != nil && (end || now >= state.Due()) {
 		if err := b.sendWill(ctx, l, state); err != nil {
@@ -253,9 +254,7 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	if err != nil || !ok {
 		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
 	}
-	r := recordOf(b.g.route(p.Topic), p, []byte(clientID))
-	r.Timestamp = b.dates.timestamp()
-	return &r, p.Retain, nil
+	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID))), p.Retain, nil
 }
 
 // sendWill writes a will once, if it is still allowed. It gives up only one that can never be written, which would lock
