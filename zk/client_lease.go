@@ -3,6 +3,7 @@ package zk
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -44,12 +45,36 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 	return time.Duration(now - max(cn.lease.renewed.Load(), floor))
 }
 
-// startLeases handles the server's consent to send leases, which the client asked for at the given time.
+// startLeases handles the server's consent to send leases, which the client asked for at the given time. The first
+// lease counts from before the session's commit. If that commit was slow, startLeases waits for a newer lease.
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
 	cn.lease.on = cn.extendLease(body)
+	if cn.leaseAge(cn.age(), 0) >= cn.timeout/2 {
+		if err := cn.awaitLease(); err != nil {
+			return fmt.Errorf("first lease: %w", err)
+		}
+	}
 	if cn.leaseAge(cn.age(), 0) >= 2*cn.timeout/3 {
 		return errLeaseOver
+	}
+	return nil
+}
+
+// awaitLease pings and reads the next lease. No other request may be in flight.
+func (cn *clientConn) awaitLease() error {
+	if _, err := cn.nc.Write(cn.appendPing(nil)); err != nil {
+		return err
+	}
+	response, err := cn.readFrame()
+	if err != nil {
+		return err
+	}
+	d := jute.NewReader(response)
+	var h jute.ReplyHeader
+	h.Decode(&d)
+	if h.Xid != jute.XidPing || !cn.extendLease(&d) {
+		return errors.New("the response to a ping is no lease")
 	}
 	return nil
 }

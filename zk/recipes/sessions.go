@@ -17,9 +17,10 @@ import (
 // session lives, with their errors. The client is closed then. So a fn that
 // returns at a lost connection ends it: LeaderSelector and Registrar go on.
 //
-// When fn has returned, RunSessions asks a server whether the session lives. If
+// When fn has failed, RunSessions asks a server whether the session lives. If
 // fn's error tells of a lost grant or connection, or is context.Canceled, it waits
-// for a server as long as ctx allows; otherwise for one session timeout.
+// for a server as long as ctx allows; otherwise for one session timeout. If fn
+// returns nil, it runs again only if its client had already heard of an expiry.
 func RunSessions(ctx context.Context, connect func(context.Context) (*zk.Client, error), fn func(context.Context, *zk.Client) error) error {
 	for {
 		c, err := connect(ctx)
@@ -50,6 +51,9 @@ var losses = []error{ErrLost, ErrInDoubt, zk.ErrConnectionLoss, zk.ErrSessionExp
 // hasExpired asks the ensemble whether a session has expired, whose work has ended with workErr. The client's state
 // does not tell: a grant ends before its client has reconnected and heard of the expiry.
 func hasExpired(ctx context.Context, c *zk.Client, workErr error) bool {
+	if workErr == nil { // a later expiry must not repeat finished work
+		return errors.Is(c.Err(), zk.ErrSessionExpired)
+	}
 	if !slices.ContainsFunc(losses, func(loss error) bool { return errors.Is(workErr, loss) }) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.SessionTimeout())

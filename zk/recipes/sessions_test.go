@@ -75,6 +75,25 @@ func TestRunSessionsAfterGrantEndsFirst(t *testing.T) {
 	})
 }
 
+// Work that has finished while its client was cut off does not run again, although the session then expires.
+func TestRunSessionsKeepsFinishedWork(t *testing.T) {
+	bubble(t, func(w *world) {
+		runs := 0
+		err := recipes.RunSessions(w.ctx, w.connectService, func(_ context.Context, c *zk.Client) error {
+			runs++
+			if runs == 1 {
+				w.cutServiceOff()
+				<-c.WhileConnected().Done()
+				w.ExpireSession(c.SessionID())
+				time.AfterFunc(100*time.Millisecond, w.Heal)
+			}
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, 1, runs)
+	})
+}
+
 // next receives a value, or fails the test when the world's time is up.
 func next[T any](w *world, values <-chan T) (v T) {
 	w.t.Helper()

@@ -158,3 +158,25 @@ func (s *loop) Ticks() int { return s.ticks }
 
 // FenceAsOlderLeader repeats the leader's response to the fence, as an earlier release sends it.
 func (s *loop) FenceAsOlderLeader() { s.onAnswer(&peerWork{Kind: workFenced, Zxid: s.fence.zxid}) }
+
+// TouchBehindFence hears from every client while the fence is open, and returns how many the leader will be told of.
+func (s *loop) TouchBehindFence() (kept int) {
+	s.fence.passed = false
+	defer s.passFence()
+	for _, c := range s.clients {
+		c.heard.Store(true)
+	}
+	s.touchSessions()
+	for _, c := range s.clients {
+		if c.heard.Load() {
+			kept++
+		}
+	}
+	return kept
+}
+
+// LagBehindHistory makes the leader act as if it had not applied all entries of earlier epochs.
+func (s *loop) LagBehindHistory() { s.lead.history = s.applied + 1000 }
+
+// CatchUpWithHistory ends LagBehindHistory.
+func (s *loop) CatchUpWithHistory() { s.lead.history = s.applied }

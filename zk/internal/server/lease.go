@@ -32,7 +32,7 @@ type renewalState struct {
 func (s *loop) touchSessions() {
 	now := time.Since(s.started)
 	hasLeader := s.lead != nil || s.fence.passed
-	if hasLeader || s.oldLeader {
+	if hasLeader {
 		s.heard.Store(false)
 	}
 	s.pinged.Store(false)
@@ -46,8 +46,10 @@ func (s *loop) touchSessions() {
 		}
 		if c.heard.Load() {
 			c.lease.await(now)
-			if hasLeader || s.oldLeader {
+			if hasLeader { // otherwise the mark stays until a leader can be told
 				c.heard.Store(false)
+			}
+			if hasLeader || s.oldLeader {
 				s.touched = append(s.touched, c.session)
 			}
 		}
@@ -84,6 +86,13 @@ func (s *loop) touchesDue() bool { return s.pinged.Load() || s.lastConfirmed < s
 
 // touchAgain repeats the touches that an earlier leader has left unconfirmed.
 func (s *loop) touchAgain() {
+	s.markAwaited()
+	s.lastConfirmed = s.lastTouch
+	s.touchSessions()
+}
+
+// markAwaited puts the sessions that wait for a confirmation into the next touch.
+func (s *loop) markAwaited() {
 	s.pub.RLock()
 	for _, c := range s.clients {
 		if c.lease.awaited {
@@ -91,8 +100,6 @@ func (s *loop) touchAgain() {
 		}
 	}
 	s.pub.RUnlock()
-	s.lastConfirmed = s.lastTouch
-	s.touchSessions()
 }
 
 // renew handles a touch at the leader. Touches wait neither behind writes nor for disks.
@@ -125,6 +132,11 @@ func (s *loop) onRenewed(w *peerWork) {
 	at := time.Duration(w.Seq)
 	s.lastConfirmed = max(s.lastConfirmed, at)
 	s.extendLeases(w.Sessions, at)
+	if len(w.Sessions) == 0 { // the leader may still be applying its history: the next tick asks again
+		s.markAwaited()
+		s.pinged.Store(true)
+		s.busy = true
+	}
 }
 
 // extendLeases records at the sessions' connections that the sessions were renewed at the given time or later.

@@ -1,7 +1,10 @@
 package server_test
 
 import (
+	"context"
 	"fmt"
+	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -78,6 +81,70 @@ func TestLeaseUnderOlderLeader(t *testing.T) {
 		online := c.WhileConnected()
 		f.servers[follower].OnLoop(f.t.Context(), (*server.Loop).FenceAsOlderLeader)
 		f.isolate(follower)
+		time.Sleep(2 * leaseTimeout)
+		require.NoError(f.t, online.Err())
+	})
+}
+
+// A follower that is joining a leader of an earlier release remembers whom it has heard from.
+func TestTouchesWaitForOlderLeader(t *testing.T) {
+	leasing(t, func(f *flock, follower int64, _ *zk.Client) {
+		synctest.Wait()
+		kept := 0
+		f.servers[follower].OnLoop(f.t.Context(), func(s *server.Loop) {
+			s.FenceAsOlderLeader()
+			kept = s.TouchBehindFence()
+		})
+		synctest.Wait()
+		require.Equal(f.t, 1, kept)
+	})
+}
+
+// An idle client's only ping reaches a leader that is still applying its history. The follower asks again.
+func TestLeaseOutlastsLeadersHistory(t *testing.T) {
+	leasing(t, func(f *flock, _ int64, c *zk.Client) {
+		online, leader := c.WhileConnected(), f.servers[f.leader()]
+		leader.OnLoop(f.t.Context(), (*server.Loop).LagBehindHistory)
+		time.Sleep(leaseTimeout * 6 / 10)
+		leader.OnLoop(f.t.Context(), (*server.Loop).CatchUpWithHistory)
+		time.Sleep(leaseTimeout)
+		require.NoError(f.t, online.Err())
+	})
+}
+
+// lateSessions is a Network on which the response to a connect request takes three quarters of leaseTimeout, as it does
+// after a slow commit.
+type lateSessions struct{ zk.Network }
+
+type lateSessionConn struct {
+	net.Conn
+	first sync.Once
+}
+
+func (n lateSessions) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	nc, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return &lateSessionConn{Conn: nc}, nil
+}
+
+func (c *lateSessionConn) Read(p []byte) (int, error) {
+	c.first.Do(func() { time.Sleep(3 * leaseTimeout / 4) })
+	return c.Conn.Read(p)
+}
+
+// The first lease is over when it arrives. The client gets a newer one, and keeps the connection.
+func TestLeaseAfterSlowHandshake(t *testing.T) {
+	leasing(t, func(f *flock, follower int64, _ *zk.Client) {
+		ctx, cancel := context.WithTimeout(f.t.Context(), 3*leaseTimeout)
+		defer cancel()
+		c, err := zk.Connect(ctx, zk.ClientConfig{
+			Servers: []string{flockSpec(follower).Client}, Network: lateSessions{f.memory}, SessionTimeout: leaseTimeout,
+		})
+		require.NoError(f.t, err)
+		defer c.Abandon()
+		online := c.WhileConnected()
 		time.Sleep(2 * leaseTimeout)
 		require.NoError(f.t, online.Err())
 	})
