@@ -26,7 +26,7 @@ func moveTo(ctx context.Context, client *Client, replicas ...int32) error {
 // awaitMoved waits until a partition is on these brokers and no others.
 func awaitMoved(ctx context.Context, t *testing.T, c *Cluster, client *Client, p TopicPartition, replicas ...int32) {
 	t.Helper()
-	eventually(t, ctx, fmt.Sprintf("%v is on %v", p, replicas), func() bool {
+	testwait.Until(t, fmt.Sprintf("%v is on %v", p, replicas), func() bool {
 		info, err := client.DescribeTopic(ctx, p.Topic)
 		return err == nil && slices.Equal(info.Partitions[p.Partition].Replicas, replicas) &&
 			slices.Equal(c.InSync(p.Topic, p.Partition), slices.Sorted(slices.Values(replicas)))
@@ -64,7 +64,7 @@ func TestReassign(t *testing.T) {
 		awaitMoved(ctx, t, c, client, moved, 1)
 
 		require.NoError(t, moveTo(ctx, client, 2, 3))
-		eventually(t, ctx, "broker 2 has copied it", func() bool { return len(c.InSync("t", 0)) == 2 })
+		testwait.Until(t, "broker 2 has copied it", func() bool { return len(c.InSync("t", 0)) == 2 })
 		require.NoError(t, c.Stop(ctx, 1))
 		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t"}))
 		require.ErrorContains(t, moveTo(ctx, client), "records would be lost")
@@ -72,9 +72,9 @@ func TestReassign(t *testing.T) {
 		awaitMoved(ctx, t, c, client, moved, 2, 3)
 		require.False(t, empty("mq-1")())
 		require.NoError(t, c.Restart(ctx, 1))
-		eventually(t, ctx, "a broker that was down deletes its replica", empty("mq-1"))
+		testwait.Until(t, "a broker that was down deletes its replica", empty("mq-1"))
 		require.NoError(t, moveTo(ctx, client, 1))
-		eventually(t, ctx, "so does one that runs", empty("mq-2"))
+		testwait.Until(t, "so does one that runs", empty("mq-2"))
 		last := &Record{Topic: "t"}
 		require.NoError(t, p.SendSync(ctx, last))
 		require.EqualValues(t, 2, last.Offset)
@@ -157,7 +157,7 @@ func reassignInChaos(ctx context.Context, t *testing.T, seed uint64) {
 		}
 		testwait.Sleep(time.Duration(rng.IntN(3)) * 20 * time.Millisecond)
 	}
-	eventually(t, ctx, "the last reassignment", func() bool {
+	testwait.Until(t, "the last reassignment", func() bool {
 		return client.Reassign(ctx, map[TopicPartition][]int32{moved: {5, 1}, offsets: {2}}) == nil
 	})
 	awaitMoved(ctx, t, c, client, moved, 5, 1)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -24,14 +25,14 @@ func TestBrokerHealth(t *testing.T) {
 		b := c.Broker(leader%3 + 1)
 		host := fmt.Sprint("mq-", b.ID())
 		network.Partition(host, "zk-1")
-		eventually(t, ctx, "cut off", func() bool {
+		testwait.Until(t, "cut off", func() bool {
 			return c.Broker(leader).Stats().UnderReplicated == 1 && errors.Is(c.Health(), ErrNotServing)
 		})
 		require.ErrorContains(t, b.Health(), "no connection to the ensemble")
 
 		network.Heal()
 		network.Partition(host, fmt.Sprint("mq-", leader))
-		eventually(t, ctx, "back", func() bool { return b.Health() == nil })
+		testwait.Until(t, "back", func() bool { return b.Health() == nil })
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		err := b.Ready(short)
@@ -40,7 +41,7 @@ func TestBrokerHealth(t *testing.T) {
 		network.Heal()
 		require.NoError(t, b.Ready(ctx))
 		require.Len(t, c.InSync("t", 0), 3)
-		eventually(t, ctx, "counted", func() bool { return c.Broker(leader).Stats().ISRExpands == 1 })
+		testwait.Until(t, "counted", func() bool { return c.Broker(leader).Stats().ISRExpands == 1 })
 		s := c.Broker(leader).Stats()
 		require.Equal(t, []int64{1, 0, 1}, []int64{s.ISRShrinks, s.UncleanElections, b.Stats().SessionsExpired})
 
@@ -82,7 +83,7 @@ func TestBrokerStats(t *testing.T) {
 		require.True(t, c.Broker(c.Controller()).Stats().Controller)
 
 		require.NoError(t, client.DeleteTopics(ctx, "t"))
-		eventually(t, ctx, "deleted", func() bool { return len(b.Stats().Topics) == 0 })
+		testwait.Until(t, "deleted", func() bool { return len(b.Stats().Topics) == 0 })
 		require.EqualValues(t, 5, b.Stats().Traffic.RecordsIn)
 	})
 }
@@ -99,8 +100,8 @@ func TestUncleanElectionIsTold(t *testing.T) {
 			require.NoError(t, c.Stop(ctx, id))
 		}
 		require.NoError(t, c.Restart(ctx, 2))
-		eventually(t, ctx, "counted", func() bool { return c.Broker(2).Stats().UncleanElections == 1 })
-		eventually(t, ctx, "it has waited for the other", func() bool { return c.Leader("t", 0) == 2 })
+		testwait.Until(t, "counted", func() bool { return c.Broker(2).Stats().UncleanElections == 1 })
+		testwait.Until(t, "it has waited for the other", func() bool { return c.Leader("t", 0) == 2 })
 		require.NoError(t, c.Restart(ctx, 1))
 		require.NoError(t, c.Ready(ctx))
 	})

@@ -22,7 +22,7 @@ func TestFailoverWhileATopicIsMissing(t *testing.T) {
 		require.NoError(t, err)
 		testwait.Sleep(40 * time.Second)
 		view := client.cluster.View()
-		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.cluster.View() != view })
+		testwait.Until(t, "a pause between refreshes begins", func() bool { return client.cluster.View() != view })
 
 		require.NoError(t, c.Kill(c.Leader("t", 0)))
 		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // virtual time

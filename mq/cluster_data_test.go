@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -197,7 +198,7 @@ func TestMemoryBound(t *testing.T) {
 			require.Greater(m, sent, bound/4)
 			require.NoError(m, c.DeleteTopics(m.ctx, topic))
 			for _, id := range cluster.IDs() {
-				eventually(m.T, m.ctx, "the topic's files stay", func() bool { return cluster.Disk(id).Used() < empty+size })
+				testwait.Until(m.T, "the topic's files stay", func() bool { return cluster.Disk(id).Used() < empty+size })
 			}
 		}
 	})

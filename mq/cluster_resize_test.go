@@ -120,7 +120,7 @@ func electAllPreferred(ctx context.Context, t *testing.T, c *Cluster, client *Cl
 		require.NoError(t, client.ElectLeaders(ctx, ElectPreferred, TopicPartition{r.Topic, r.Partition}))
 		info, err := client.DescribeTopic(ctx, r.Topic)
 		require.NoError(t, err)
-		eventually(t, ctx, "the first replica leads", func() bool { return c.Leader(r.Topic, r.Partition) == info.Partitions[r.Partition].Replicas[0] })
+		testwait.Until(t, "the first replica leads", func() bool { return c.Leader(r.Topic, r.Partition) == info.Partitions[r.Partition].Replicas[0] })
 	}
 }
 
@@ -132,7 +132,7 @@ func emptyFirstDir(ctx context.Context, t *testing.T, client *Client, broker int
 		require.ErrorIs(t, client.MoveToLogDir(ctx, broker, p, "elsewhere"), ErrLogDirNotFound)
 		require.NoError(t, client.MoveToLogDir(ctx, broker, p, dirs[1].Path))
 	}
-	eventually(t, ctx, "all replicas are in the second directory", func() bool {
+	testwait.Until(t, "all replicas are in the second directory", func() bool {
 		dirs, err := client.LogDirs(ctx, broker)
 		return err == nil && len(dirs[0].Replicas) == 0 && len(dirs[1].Replicas) == 6
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
@@ -369,20 +370,20 @@ func staticLeaderReturns(ctx context.Context, t *testing.T) {
 	cfg := ConsumerConfig{Group: "g", InstanceID: "a", Topics: []string{"t", "u"}, SessionTimeout: time.Minute}
 	c, err := client.NewConsumer(cfg)
 	require.NoError(t, err)
-	eventually(t, ctx, "the member has its partitions", func() bool { return len(c.Assignment()) == 2 })
+	testwait.Until(t, "the member has its partitions", func() bool { return len(c.Assignment()) == 2 })
 	require.NoError(t, c.Close())
 	require.NoError(t, client.CreatePartitions(ctx, "t", 2))
 	c, err = client.NewConsumer(cfg)
 	require.NoError(t, err)
 	defer c.Close()
-	eventually(t, ctx, "the partition added while it was away is consumed", func() bool { return len(c.Assignment()) == 3 })
+	testwait.Until(t, "the partition added while it was away is consumed", func() bool { return len(c.Assignment()) == 3 })
 	require.NoError(t, c.Close())
 	c, err = client.NewConsumer(cfg)
 	require.NoError(t, err)
 	defer c.Close()
-	eventually(t, ctx, "the member has its partitions again", func() bool { return len(c.Assignment()) == 3 })
+	testwait.Until(t, "the member has its partitions again", func() bool { return len(c.Assignment()) == 3 })
 	require.NoError(t, client.CreatePartitions(ctx, "u", 2))
-	eventually(t, ctx, "the partition added later is consumed", func() bool { return len(c.Assignment()) == 4 })
+	testwait.Until(t, "the partition added later is consumed", func() bool { return len(c.Assignment()) == 4 })
 }
 
 func TestAssignors(t *testing.T) {

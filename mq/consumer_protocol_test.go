@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -87,7 +88,7 @@ func (g *groupTrial) feed() (finish func()) {
 	return func() {
 		cancel()
 		<-done
-		eventually(g.t, g.ctx, "every record is consumed", func() bool {
+		testwait.Until(g.t, "every record is consumed", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			for value, n := range g.seen {
@@ -102,7 +103,7 @@ func (g *groupTrial) feed() (finish func()) {
 func (g *groupTrial) settle(members ...*Consumer) string {
 	g.t.Helper()
 	var info GroupInfo
-	eventually(g.t, g.ctx, "the group settles", func() bool {
+	testwait.Until(g.t, "the group settles", func() bool {
 		var err error
 		info, err = g.client.DescribeGroup(g.ctx, "g")
 		require.NoError(g.t, err)
@@ -235,7 +236,7 @@ func TestOnlyMovingPartitionsStop(t *testing.T) {
 		stop := g.count(second)
 		require.Equal(t, "revoked 3", <-calls)
 		finish := g.feed()
-		eventually(t, g.ctx, "the others go on for longer than a session while the callback runs", func() bool {
+		testwait.Until(t, "the others go on for longer than a session while the callback runs", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			return len(g.seen) > 60
@@ -298,7 +299,7 @@ func TestConsumerProtocolFollowsTopics(t *testing.T) {
 		g.settle(c)
 		require.NoError(t, g.client.DeleteTopics(g.ctx, "t"))
 		require.NoError(t, g.client.CreateTopic(g.ctx, TopicSpec{Name: "t", Partitions: 2}))
-		eventually(t, g.ctx, "the member has the new topic", func() bool { return len(c.Assignment()) == 2 })
+		testwait.Until(t, "the member has the new topic", func() bool { return len(c.Assignment()) == 2 })
 		finish := g.feed()
 		g.count(c)
 		require.NoError(t, g.client.CreatePartitions(g.ctx, "t", 6))
@@ -326,7 +327,7 @@ func TestAbortWhilePartitionsMove(t *testing.T) {
 				}
 			}
 			g.count(g.join(ConsumerConfig{GroupProtocol: GroupProtocolConsumer}))
-			eventually(t, g.ctx, "partitions are withheld", func() bool {
+			testwait.Until(t, "partitions are withheld", func() bool {
 				first.mu.Lock()
 				defer first.mu.Unlock()
 				return first.mu.revoking

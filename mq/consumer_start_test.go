@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
@@ -37,7 +38,7 @@ func (f *fakeCluster) commitsOf() map[TopicPartition]int64 {
 // located waits until the consumer knows its positions in n partitions, and has made its automatic commits.
 func located(t *testing.T, ctx context.Context, c *Consumer, n int) {
 	t.Helper()
-	eventually(t, ctx, "the consumer knows its positions", func() bool {
+	testwait.Until(t, "the consumer knows its positions", func() bool {
 		known := 0
 		for _, tp := range c.Assignment() {
 			if position, err := c.Position(tp); err == nil && position >= 0 {
@@ -259,7 +260,7 @@ func TestStartUnknown(t *testing.T) {
 				f.hook = func(_ int32, req kmsg.Request) fakeAction { return fakeAction{silent: req.Key() == key.Int16()} }
 				c, err := f.connect().NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"t"}, AutoOffsetReset: ResetLatest})
 				require.NoError(t, err)
-				eventually(t, t.Context(), "the request was sent", func() bool { return f.requests(key.Name()) > 0 })
+				testwait.Until(t, "the request was sent", func() bool { return f.requests(key.Name()) > 0 })
 				require.NoError(t, c.Close())
 			})
 		})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -87,5 +88,5 @@ func runWithFewDescriptors(t *testing.T, dir string) {
 	require.NoError(t, err)
 	require.NoError(t, p.SendSync(ctx, &Record{Topic: "t"}))
 	require.NoError(t, c.Restart(ctx, 2))
-	eventually(t, ctx, "the restarted broker has fetched from its leader", func() bool { return len(c.InSync("t", 0)) == 2 })
+	testwait.Until(t, "the restarted broker has fetched from its leader", func() bool { return len(c.InSync("t", 0)) == 2 })
 }

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // inBubble runs a test in a bubble, with a bound in the bubble's time.
@@ -43,10 +41,4 @@ func withClient(t *testing.T, cfg ClusterConfig, fn func(ctx context.Context, t 
 		defer client.Close()
 		fn(ctx, t, c, client)
 	})
-}
-
-// eventually polls until ok holds, in the time of the test's bubble.
-func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) {
-	t.Helper()
-	testwait.Until(t, what, ok)
 }

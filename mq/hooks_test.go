@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -289,7 +290,7 @@ func TestLagBeforeTheFirstRecord(t *testing.T) {
 			if test.cfg.GroupProtocol != GroupProtocolAuto {
 				spare, err := client.NewConsumer(test.cfg)
 				require.NoError(t, err)
-				eventually(t, ctx, "one of two members reports the partition", func() bool { return len(lagOf(c))+len(lagOf(spare)) == 1 })
+				testwait.Until(t, "one of two members reports the partition", func() bool { return len(lagOf(c))+len(lagOf(spare)) == 1 })
 			}
 		}
 	})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -95,7 +96,7 @@ func TestMetrics(t *testing.T) {
 		require.Subset(t, partial, map[string]float64{fmt.Sprintf(`vivarium_cluster_scrape_complete{id="%d"}`, other.ID()): 0})
 		require.NotContains(t, fmt.Sprint(partial), "kafka_consumergroup_lag")
 		require.NoError(t, c.Kill(other.ID()))
-		eventually(t, ctx, "offline", func() bool { return controller.Stats().OfflinePartitions == 1 })
+		testwait.Until(t, "offline", func() bool { return controller.Stats().OfflinePartitions == 1 })
 		require.HTTPStatusCode(t, other.MetricsHandler().ServeHTTP, http.MethodGet, "/", nil, http.StatusServiceUnavailable)
 		require.HTTPStatusCode(t, c.MetricsHandler().ServeHTTP, http.MethodPost, "/", nil, http.StatusMethodNotAllowed)
 	})
@@ -124,7 +125,7 @@ func TestConsumerLag(t *testing.T) {
 		lags(7)
 		require.NoError(t, txnProducer(t, client).Transact(ctx, func(tx *Transaction) error {
 			require.NoError(t, tx.Send(&Record{Topic: "t"}))
-			eventually(t, ctx, "written", func() bool { ends, _ := client.ListOffsets(ctx, "t", OffsetLatest); return ends[0].Offset == 11 })
+			testwait.Until(t, "written", func() bool { ends, _ := client.ListOffsets(ctx, "t", OffsetLatest); return ends[0].Offset == 11 })
 			lags(7)
 			_, err := client.DeleteRecords(ctx, "t", map[int32]int64{0: 2})
 			require.NoError(t, k.Seek(TopicPartition{"t", 0}, OffsetEarliest))

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -199,7 +200,7 @@ func TestClosingRunningNodes(t *testing.T) {
 
 		m.logIn()
 		m.restart(3)
-		eventually(m.T, m.ctx, "the znodes stay open", func() bool {
+		testwait.Until(m.T, "the znodes stay open", func() bool {
 			return len(m.nodes[1].HealthDetails())+len(m.nodes[2].HealthDetails())+len(m.nodes[3].HealthDetails()) == 0
 		})
 		l.administer("eve")
@@ -232,13 +233,13 @@ func TestNodeFinishesClosing(t *testing.T) {
 		m.kill(1)
 		m.logIn()
 		m.startAlone()
-		eventually(m.T, m.ctx, "the znode is not named", func() bool {
+		testwait.Until(m.T, "the znode is not named", func() bool {
 			return strings.Contains(strings.Join(m.nodes[1].HealthDetails(), ""), "/kafka-acl/Topic/planted")
 		})
 		_, _, err = app.Children(m.ctx, "/config/users")
 		require.ErrorIs(m, err, zk.ErrNoAuth)
 		require.NoError(m, m.session("a", m.cfg.TLS, brokersLogin.SASL).Delete(m.ctx, "/kafka-acl/Topic/planted", zk.AnyVersion))
-		eventually(m.T, m.ctx, "the warning stays", func() bool { return len(m.nodes[1].HealthDetails()) == 0 })
+		testwait.Until(m.T, "the warning stays", func() bool { return len(m.nodes[1].HealthDetails()) == 0 })
 	})
 }
 
@@ -298,7 +299,7 @@ func TestClosingRunningBrokers(t *testing.T) {
 		}
 		require.True(t, start(0, true))
 		start(1, true)
-		eventually(t, ctx, "the znodes stay open", func() bool { return len(brokers[0].HealthDetails())+len(brokers[1].HealthDetails()) == 0 })
+		testwait.Until(t, "the znodes stay open", func() bool { return len(brokers[0].HealthDetails())+len(brokers[1].HealthDetails()) == 0 })
 		require.False(t, start(0, true))
 
 		other, err := ensemble.Connect(ctx)

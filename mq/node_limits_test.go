@@ -142,7 +142,7 @@ func TestNodesWithFullDisks(t *testing.T) {
 		require.NoError(m, k.Close())
 
 		require.NoError(m, c.DeleteTopics(m.ctx, "t"))
-		eventually(m.T, m.ctx, "a topic can be created", func() bool { return c.CreateTopic(m.ctx, TopicSpec{Name: "u", Partitions: 1}) == nil })
+		testwait.Until(m.T, "a topic can be created", func() bool { return c.CreateTopic(m.ctx, TopicSpec{Name: "u", Partitions: 1}) == nil })
 		require.NoError(m, p.SendSync(m.ctx, &Record{Topic: "u", Value: make([]byte, 200_000)}))
 		m.ready(1, 2, 3)
 	})

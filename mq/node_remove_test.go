@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -101,7 +102,7 @@ func TestRemovalOfDeadNodes(t *testing.T) {
 		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "single", Assignment: [][]int32{{2}}}))
 		m.put(1, "kept")
 		m.kill(2, 4)
-		eventually(m.T, m.ctx, "the brokers stay", func() bool { return len(surely(c.Cluster(m.ctx)).Brokers) == 3 })
+		testwait.Until(m.T, "the brokers stay", func() bool { return len(surely(c.Cluster(m.ctx)).Brokers) == 3 })
 		refused := func(id int32, is error, text string) {
 			err := c.RemoveNode(m.ctx, id)
 			require.ErrorIs(m, err, is)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -25,7 +26,7 @@ func TestNodeWhoseServerStalls(t *testing.T) {
 		session, err := zk.Connect(within, m.nodes[sick%3+1].ZookeeperConfig()) // the first write reveals the stall
 		require.NoError(m, err)
 		defer session.Abandon()
-		eventually(m.T, within, "the broker is still registered", func() bool {
+		testwait.Until(m.T, "the broker is still registered", func() bool {
 			brokers, _, err := session.Children(within, "/brokers/ids")
 			return err == nil && len(brokers) == 2
 		})

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // through returns a client that has a connection to one node only.
@@ -22,7 +24,7 @@ func (m *machines) cutOff(id int32) {
 	m.network.Isolate(m.cfg.Hosts[id-1], m.cfg.Hosts...)
 	for other := int32(1); other <= 3; other++ {
 		c := m.through(other)
-		eventually(m.T, m.ctx, "the node is still listed", func() bool {
+		testwait.Until(m.T, "the node is still listed", func() bool {
 			resp, err := c.RoundTrip(m.ctx, other, &kmsg.MetadataRequest{Version: 1})
 			return err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) == 2 || len(c.cluster.View().Brokers) == 2
 		})

@@ -19,6 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -143,7 +144,7 @@ func (m *machines) load() *nodeLoad {
 
 func (l *nodeLoad) goesOn() {
 	want := l.sent.Load() + 10
-	eventually(l.m.T, l.m.ctx, "the load stands still", func() bool { return l.sent.Load() >= want && l.read.Load() >= want })
+	testwait.Until(l.m.T, "the load stands still", func() bool { return l.sent.Load() >= want && l.read.Load() >= want })
 }
 
 // finish checks that every number was read exactly once.
@@ -194,7 +195,7 @@ func TestNodesAreKilledAndReplaced(t *testing.T) {
 		m.start(2, 3)
 		l.finish()
 		require.NoError(m, m.nodes[2].Shutdown(m.ctx))
-		eventually(m.T, m.ctx, "no quorum", func() bool { return errors.Is(m.nodes[3].Health(), ErrNotServing) })
+		testwait.Until(m.T, "no quorum", func() bool { return errors.Is(m.nodes[3].Health(), ErrNotServing) })
 		began := time.Now()
 		require.NoError(m, m.nodes[3].Shutdown(m.ctx))
 		require.Less(m, time.Since(began), 3*time.Second, "virtual time: it waits for no quorum")

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 )
 
@@ -126,7 +127,7 @@ func queueUnderFaults(t *queueTest, seed uint64) {
 		require.NoError(t, errors.Join(t.c.sleep(t.ctx, time.Duration(r.IntN(2000))*time.Millisecond), t.cluster.Restart(t.ctx, id)))
 	}
 	sender.Wait()
-	eventually(t.T, t.ctx, "every message is handled, and every rejected one has its letter", func() bool {
+	testwait.Until(t.T, "every message is handled, and every rejected one has its letter", func() bool {
 		dead := map[string]bool{}
 		for _, letter := range t.records("dead") {
 			dead[string(letter.Value)] = true

@@ -86,7 +86,7 @@ func writesOnce(t *queueTest, seed uint64) {
 		require.NoError(t, errors.Join(t.cluster.Kill(id), t.cluster.Restart(t.ctx, id)))
 	}
 	asker.Wait()
-	eventually(t.T, t.ctx, "all have their letters", func() bool { return len(t.records("dead")) >= len(want) })
+	testwait.Until(t.T, "all have their letters", func() bool { return len(t.records("dead")) >= len(want) })
 	t.pass(2 * time.Second)
 	for _, topic := range []string{"orders", "dead"} {
 		var got []string

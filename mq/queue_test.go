@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/zk"
@@ -285,7 +286,7 @@ func TestDeadLettersWaitForTheirTopic(t *testing.T) {
 			require.Empty(t, t.records(topic), topic)
 		}
 		require.NoError(t, t.c.AlterBrokerConfigs(t.ctx, AllBrokers, ConfigChange{Name: "errors.deadletterqueue.auto.create.topics.enable", Value: "true"}))
-		eventually(t.T, t.ctx, "the letter is written", func() bool { return len(t.records("dlq.new")) == 1 })
+		testwait.Until(t.T, "the letter is written", func() bool { return len(t.records("dlq.new")) == 1 })
 		require.Nil(t, t.records("dlq.new")[0].Value, "a letter has only headers unless the group says otherwise")
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -180,7 +181,7 @@ func TestBrokerRenewsItsCertificateForZookeeper(t *testing.T) {
 		ca.NotAfter = time.Time{}
 		ca.Issue("broker")
 		require.NoError(t, e.Kill(1))
-		eventually(t, ctx, "the broker misses no server", func() bool { return b.Health() != nil })
+		testwait.Until(t, "the broker misses no server", func() bool { return b.Health() != nil })
 		require.NoError(t, e.Restart(ctx, 1))
 		require.NoError(t, b.Ready(ctx))
 	})

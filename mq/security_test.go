@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -328,7 +329,7 @@ func TestClientUnderACLs(t *testing.T) {
 		member := s.consumer(alice, "billing")
 		require.ErrorIs(t, s.take(member, 1), ErrGroupAuthorizationFailed)
 		s.allow("alice", ACLRead, ACLGroup, "billing")
-		eventually(t, ctx, "the member reads", func() bool { return s.take(member, 1) == nil })
+		testwait.Until(t, "the member reads", func() bool { return s.take(member, 1) == nil })
 		gone, err := s.admin.DeleteACLs(ctx, ACLFilter{Resource: ACLTopic, Operation: ACLRead})
 		require.NoError(t, err)
 		require.Equal(t, []ACL{{"User:alice", "*", ACLRead, ACLAllow, ACLTopic, "orders", ACLLiteral}}, gone)
@@ -353,7 +354,7 @@ func TestClientUnderACLs(t *testing.T) {
 			require.NotErrorIs(t, err, ErrDeliveryTimeout)
 		}
 		s.allow("alice", ACLWrite, ACLTopic, "orders")
-		eventually(t, ctx, "the producer writes again", func() bool { return running.SendSync(ctx, &Record{Topic: "orders"}) == nil })
+		testwait.Until(t, "the producer writes again", func() bool { return running.SendSync(ctx, &Record{Topic: "orders"}) == nil })
 
 		require.ErrorIs(t, alice.CreateTopic(ctx, TopicSpec{Name: "new"}), ErrTopicAuthorizationFailed)
 		s.allow("alice", ACLCreate, ACLTopic, "new")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -81,7 +82,7 @@ func TestLateFollowerCompacts(t *testing.T) {
 		r.mustProduce("t", 0, -1, keyedRecord("k", "new"))
 		pause(ctx, 25*time.Second)
 		require.NoError(t, c.Restart(ctx, away))
-		eventually(t, ctx, "the follower is in sync", func() bool { return len(c.InSync("t", 0)) == 2 })
+		testwait.Until(t, "the follower is in sync", func() bool { return len(c.InSync("t", 0)) == 2 })
 		require.Equal(t, 2, storedRecords(t, logOf(c, away, "t")))
 		pause(ctx, 22*time.Second)
 		for _, id := range c.IDs() {

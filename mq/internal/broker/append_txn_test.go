@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -223,7 +224,7 @@ func TestJoiningTransactions(t *testing.T) {
 		x.coordinator.mu.Unlock()
 		late := make(chan int16, 1)
 		go func() { late <- x.produce(12, p, "late").ErrorCode }()
-		eventually(t, x.ctx, "the coordinator is asked", func() bool {
+		testwait.Until(t, "the coordinator is asked", func() bool {
 			x.coordinator.mu.Lock()
 			defer x.coordinator.mu.Unlock()
 			return len(x.coordinator.held) > 0

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/mount"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -76,7 +77,7 @@ func (d *relaxed) reboot(t *testing.T, id int32) {
 // whole waits until the partition has a leader, and compares what it has with what was acknowledged.
 func (d *relaxed) whole(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 	t.Helper()
-	eventually(t, ctx, "the partition has a leader", func() bool { return c.Leader("t", 0) > 0 })
+	testwait.Until(t, "the partition has a leader", func() bool { return c.Leader("t", 0) > 0 })
 	r.mustProduce("t", 0, -1, records(nil, fmt.Sprint(d.records)))
 	d.records++
 	got := r.readAll(c.Leader("t", 0), "t", 0)
@@ -94,7 +95,7 @@ func TestRelaxedTopicsSurviveTheProcess(t *testing.T) {
 				for range 2 {
 					d.run(ctx, t, func(c *Cluster, r *rawClient) {
 						d.whole(ctx, t, c, r)
-						eventually(t, ctx, "all are in sync", func() bool { return len(c.InSync("t", 0)) == n })
+						testwait.Until(t, "all are in sync", func() bool { return len(c.InSync("t", 0)) == n })
 					})
 					require.NotContains(t, d.log.String(), "may have lost records")
 				}
@@ -135,7 +136,7 @@ func TestRelaxedReplicaLeavesAfterItsMachine(t *testing.T) {
 		d.reboot(t, 1)
 		d.run(ctx, t, func(c *Cluster, r *rawClient) {
 			d.whole(ctx, t, c, r)
-			eventually(t, ctx, "all are in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
+			testwait.Until(t, "all are in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
 			sameLogs(t, ctx, c, "t", 0)
 		})
 		require.Contains(t, d.log.String(), "copies what it lacks from the others")
@@ -226,7 +227,7 @@ func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
 		refused, err := r.produce(1, "t", 0, -1, records(nil, "b"))
 		require.NoError(t, err)
 		require.NotZero(t, refused.ErrorCode)
-		eventually(t, ctx, "the replica is suspect", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Suspect) == 1 })
+		testwait.Until(t, "the replica is suspect", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Suspect) == 1 })
 		_ = c.Kill(1) // which reports the disk
 		gone.Store(false)
 		require.NoError(t, c.Restart(ctx, 1))
@@ -234,7 +235,7 @@ func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
 		require.Equal(t, int32(-1), c.Leader("t", 0))
 		r.close()
 		clear(r.conns)
-		eventually(t, ctx, "the replica is back", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Offline) == 0 })
+		testwait.Until(t, "the replica is back", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Offline) == 0 })
 		r.electUnclean("t", 0)
 		require.Equal(t, int32(1), c.Leader("t", 0))
 	})

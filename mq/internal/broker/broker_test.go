@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -145,7 +146,7 @@ func TestTopicsAreDeletedForGood(t *testing.T) {
 			resp := r.do(r.any(), req).(*kmsg.DeleteTopicsResponse)
 			require.Zero(t, resp.Topics[0].ErrorCode)
 		}
-		eventually(t, ctx, "tombstones go when every replica has confirmed", func() bool {
+		testwait.Until(t, "tombstones go when every replica has confirmed", func() bool {
 			return len(c.Broker(1).view.Image().Tombstones) == 0
 		})
 		for _, id := range c.IDs() {
@@ -197,7 +198,7 @@ func TestDamagedTopicsAreDeleted(t *testing.T) {
 		req.SetVersion(5)
 		req.TimeoutMillis, req.TopicNames = 10_000, []string{"t"}
 		require.Zero(t, r.do(1, req).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
-		eventually(t, ctx, "the tombstone goes", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
+		testwait.Until(t, "the tombstone goes", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
 		_, err := disk.ReadDir(dir)
 		require.ErrorIs(t, err, fs.ErrNotExist)
 	})

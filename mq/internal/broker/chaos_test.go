@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -66,7 +67,7 @@ func chaos(ctx context.Context, t *testing.T, seed uint64) {
 	wg.Wait()
 	total := 0
 	for i := range ledgers {
-		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", int32(i))) == 3 })
+		testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, "t", int32(i))) == 3 })
 		sameLogs(t, ctx, c, "t", int32(i))
 		total += chaosCheck(t, admin, c, int32(i), ledgers[i])
 	}
@@ -163,7 +164,7 @@ func chaosProducer(ctx context.Context, t *testing.T, c *Cluster, part int32, l 
 // chaosCheck compares what was acknowledged with what is there.
 func chaosCheck(t *testing.T, r *rawClient, c *Cluster, part int32, l *ledger) int {
 	var all map[int64]string
-	eventually(t, r.ctx, "the partition can be read", func() bool {
+	testwait.Until(t, "the partition can be read", func() bool {
 		p, err := r.fetch(c.Leader("t", part), "t", part, 0, 0)
 		return err == nil && p.ErrorCode == 0
 	})
@@ -196,14 +197,14 @@ func TestWipedBroker(t *testing.T) {
 		require.NoError(t, c.Kill(victim))
 		m.disk = vfs.NewMem()
 		require.NoError(t, c.Restart(ctx, victim))
-		eventually(t, ctx, "it is in sync again", func() bool { return len(isr(c, "t", 0)) == 2 })
+		testwait.Until(t, "it is in sync again", func() bool { return len(isr(c, "t", 0)) == 2 })
 		sameLogs(t, ctx, c, "t", 0)
 		require.Len(t, r.readAll(c.Leader("t", 0), "t", 0), 10)
 
 		// The same where it was alone in the in-sync set: nothing is elected, nothing is lost for good.
 		other := victim%2 + 1
 		require.NoError(t, c.Kill(other))
-		eventually(t, ctx, "it is alone", func() bool { return len(isr(c, "t", 0)) == 1 && c.Leader("t", 0) == victim })
+		testwait.Until(t, "it is alone", func() bool { return len(isr(c, "t", 0)) == 1 && c.Leader("t", 0) == victim })
 		require.NoError(t, c.Kill(victim))
 		m.disk = vfs.NewMem()
 		require.NoError(t, c.Restart(ctx, victim))
@@ -278,7 +279,7 @@ func TestMetadataAndConfigs(t *testing.T) {
 		alter.Resources = append(alter.Resources, res)
 		a := r.do(2, alter).(*kmsg.IncrementalAlterConfigsResponse)
 		require.Zero(t, a.Resources[0].ErrorCode)
-		eventually(t, ctx, "the leader enforces it", func() bool {
+		testwait.Until(t, "the leader enforces it", func() bool {
 			p, err := r.produce(c.Leader("t", 0), "t", 0, -1, records(nil, string(make([]byte, 200))))
 			return err == nil && p.ErrorCode == 10
 		})

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -120,7 +121,7 @@ func (s *topicChaos) run() {
 
 // checkDisks waits until deleted topics are gone, and checks that nothing is left of them.
 func (s *topicChaos) checkDisks() {
-	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).view.Image().Tombstones) == 0 })
+	testwait.Until(s.t, "tombstones go", func() bool { return len(s.c.Broker(1).view.Image().Tombstones) == 0 })
 	for _, id := range s.c.IDs() {
 		b := s.c.Broker(id)
 		left, err := b.dirs.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
@@ -320,7 +321,7 @@ func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 	s.mu.Lock()
 	id := s.last[name]
 	s.mu.Unlock()
-	eventually(s.t, s.ctx, "the last topic that was created as "+name+" is there", func() bool {
+	testwait.Until(s.t, "the last topic that was created as "+name+" is there", func() bool {
 		t = s.c.Broker(1).view.Image().Topics.Get(name) // a broker that was cut off may still have an earlier one
 		return t != nil && (id.IsZero() || t.ID == id)
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -79,8 +80,8 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	}
 	found := map[string][]int32{}
 	for p := range int32(partitions) {
-		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", p)) == 3 })
-		eventually(t, ctx, "no transaction is open", func() bool {
+		testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, "t", p)) == 3 })
+		testwait.Until(t, "no transaction is open", func() bool {
 			b := c.Broker(c.Leader("t", p))
 			r := b.host.Stats(b.view.Image().Topics.Get("t"), p)
 			return r.LastStable == r.LogEnd

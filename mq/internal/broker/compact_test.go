@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -71,18 +72,18 @@ func TestDeletedWhileAway(t *testing.T) {
 			r.mustProduce("t", 0, -1, keyedRecord(key, value))
 		}
 		log := func(id int32) *replicas.Replica { return c.Broker(id).host.OfTopic("t")[0] }
-		eventually(t, ctx, "the tombstone is gone", func() bool { return log(leader).Log().Erased() > 0 })
+		testwait.Until(t, "the tombstone is gone", func() bool { return log(leader).Log().Erased() > 0 })
 		require.Equal(t, want, values(t, log(leader)))
 
 		require.NoError(t, c.Restart(ctx, away))
-		eventually(t, ctx, "the broker is in sync again", func() bool { return len(c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "the broker is in sync again", func() bool { return len(c.InSync("t", 0)) == 3 })
 		require.Equal(t, want, values(t, log(away)))
 		for _, id := range c.IDs() {
 			if id != away {
 				require.NoError(t, c.Stop(ctx, id))
 			}
 		}
-		eventually(t, ctx, "the broker leads", func() bool { return c.Leader("t", 0) == away })
+		testwait.Until(t, "the broker leads", func() bool { return c.Leader("t", 0) == away })
 		r.mustProduce("t", 0, -1, keyedRecord("after", "value"))
 		want["after"] = "value"
 		require.Equal(t, want, values(t, log(away)))
@@ -108,24 +109,24 @@ func TestOffsetsAreCompacted(t *testing.T) {
 			b.groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: offsets}, func(code kerr.Code) { done <- code })
 			require.Equal(t, kerr.None, <-done)
 		}
-		eventually(t, ctx, "the coordinator is there", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
+		testwait.Until(t, "the coordinator is there", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
 		log := b.host.OfTopic(backend.OffsetsTopic)[0].Log()
 		for i := range int64(60) {
 			commit(i)
 		}
 		require.Greater(t, log.Size(), int64(2*brokercfg.StateSegmentBytes))
-		eventually(t, ctx, "full segments are compacted", func() bool { return log.Size() < 2*brokercfg.StateSegmentBytes })
-		eventually(t, ctx, "the compaction is counted", func() bool { return b.host.CompactionStats().Runs == 1 })
+		testwait.Until(t, "full segments are compacted", func() bool { return log.Size() < 2*brokercfg.StateSegmentBytes })
+		testwait.Until(t, "the compaction is counted", func() bool { return b.host.CompactionStats().Runs == 1 })
 		stats := b.host.CompactionStats()
 		require.Greater(t, stats.DirtyBytes, int64(brokercfg.StateSegmentBytes))
 		require.Greater(t, stats.BytesRead, stats.DirtyBytes, "in two passes")
 		require.Positive(t, stats.RecordsRemoved)
 		stats.DirtyBytes = 0
-		eventually(t, ctx, "nothing is left to do", func() bool { return b.host.CompactionStats() == stats })
+		testwait.Until(t, "nothing is left to do", func() bool { return b.host.CompactionStats() == stats })
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
 		b = c.Broker(1)
-		eventually(t, ctx, "the coordinator is there again", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
+		testwait.Until(t, "the coordinator is there again", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
 		offsets, code := b.groups.Fetch("g", nil, false)
 		require.Equal(t, kerr.None, code)
 		require.Len(t, offsets, 50)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -90,11 +91,11 @@ func TestBrokerConfigsCountForTopics(t *testing.T) {
 		} {
 			require.Equal(t, usual, answers("t", k.records), k.key)
 			r.set(k.key, k.value)
-			eventually(t, ctx, k.key, func() bool { return answers("t", k.records) == [2]string{k.want, k.want} })
+			testwait.Until(t, k.key, func() bool { return answers("t", k.records) == [2]string{k.want, k.want} })
 			require.Equal(t, usual, answers("own", k.records), k.key)
 			code, _ := r.tell(2, "", k.key, nil)
 			require.Zero(t, code)
-			eventually(t, ctx, k.key, func() bool { return answers("t", k.records) == usual })
+			testwait.Until(t, k.key, func() bool { return answers("t", k.records) == usual })
 		}
 	})
 }
@@ -167,7 +168,7 @@ func TestBrokerConfigsOfReplication(t *testing.T) {
 		leader := c.Leader("t", 0)
 		other := 3 - leader
 		require.NoError(t, c.Kill(other))
-		eventually(t, ctx, "the dead leaves the in-sync set", func() bool { return len(isr(c, "t", 0)) == 1 })
+		testwait.Until(t, "the dead leaves the in-sync set", func() bool { return len(isr(c, "t", 0)) == 1 })
 		answer := func() kerr.Code {
 			p, err := r.produce(leader, "t", 0, -1, records(nil, "b"))
 			require.NoError(t, err)
@@ -175,16 +176,16 @@ func TestBrokerConfigsOfReplication(t *testing.T) {
 		}
 		require.Zero(t, answer())
 		r.set("min.insync.replicas", "2")
-		eventually(t, ctx, "two are needed", func() bool { return answer() == kerr.NotEnoughReplicas })
+		testwait.Until(t, "two are needed", func() bool { return answer() == kerr.NotEnoughReplicas })
 		r.set("min.insync.replicas", "1")
-		eventually(t, ctx, "one is enough", func() bool { return answer() == kerr.None })
+		testwait.Until(t, "one is enough", func() bool { return answer() == kerr.None })
 
 		require.NoError(t, c.Kill(leader))
 		require.NoError(t, c.Restart(ctx, other))
 		r.close()
-		eventually(t, ctx, "offline", func() bool { return c.Leader("t", 0) < 0 })
+		testwait.Until(t, "offline", func() bool { return c.Leader("t", 0) < 0 })
 		r.set("unclean.leader.election.enable", "true")
-		eventually(t, ctx, "the other one leads", func() bool { return c.Leader("t", 0) == other })
+		testwait.Until(t, "the other one leads", func() bool { return c.Leader("t", 0) == other })
 	})
 }
 
@@ -251,7 +252,7 @@ func TestBrokerConfigsOfOneAndAll(t *testing.T) {
 			return b.cfg.TopicSettings(b.view.Image(), topic).Log.RetentionMillis
 		}
 		require.EqualValues(t, 1000, millis(1))
-		eventually(t, ctx, "the other broker follows", func() bool { return millis(2) == 2000 })
+		testwait.Until(t, "the other broker follows", func() bool { return millis(2) == 2000 })
 		code, _ = r.tell(1, "1", "log.retention.ms", nil)
 		require.Zero(t, code)
 		require.EqualValues(t, 2000, millis(1))
@@ -294,7 +295,7 @@ func TestBrokerConfigsOfOtherTools(t *testing.T) {
 		written := `{"version":1,"config":{"message.max.bytes":"200","min.insync.replicas":"many","broker.id":"7","confluent.key":"x"}}`
 		_, err := session.Create(ctx, "/config/brokers/<default>", []byte(written), zk.Persistent)
 		require.NoError(t, err)
-		eventually(t, ctx, "it is followed", func() bool {
+		testwait.Until(t, "it is followed", func() bool {
 			return strings.HasPrefix(r.configs(kmsg.ConfigResourceTypeTopic, "t")["max.message.bytes"], "200 DYNAMIC_DEFAULT")
 		})
 		require.Equal(t, "1 DEFAULT_CONFIG | min.insync.replicas=1 DEFAULT_CONFIG", r.configs(kmsg.ConfigResourceTypeTopic, "t")["min.insync.replicas"])

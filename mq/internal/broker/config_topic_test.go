@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -109,7 +110,7 @@ func TestTinySegments(t *testing.T) {
 		for _, value := range []string{"a", "b", "c"} {
 			r.mustProduce("tiny", 0, -1, keyedRecord("k", value))
 		}
-		eventually(t, ctx, "the log is compacted", func() bool { return len(r.readAll(1, "tiny", 0)) == 2 })
+		testwait.Until(t, "the log is compacted", func() bool { return len(r.readAll(1, "tiny", 0)) == 2 })
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
 		r.mustProduce("tiny", 0, -1, keyedRecord("other", "d"))

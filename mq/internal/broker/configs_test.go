@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -153,7 +154,7 @@ func TestSettingsHoldOnceTheyAreShown(t *testing.T) {
 		"described": func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 			_, err := c.Broker(1).view.Session().ZK.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(limit), -1)
 			require.NoError(t, err)
-			eventually(t, ctx, "the setting is shown", func() bool {
+			testwait.Until(t, "the setting is shown", func() bool {
 				return strings.HasPrefix(r.configs(kmsg.ConfigResourceTypeTopic, "t")["max.message.bytes"], "10 ")
 			})
 		},

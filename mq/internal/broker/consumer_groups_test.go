@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -60,7 +61,7 @@ func (c *rawConsumer) beat(tell bool) kerr.Code {
 // settle sends heartbeats of all members until each has as many partitions as it is to have.
 func settle(ctx context.Context, t *testing.T, want int, members ...*rawConsumer) {
 	t.Helper()
-	eventually(t, ctx, "the group settles", func() bool {
+	testwait.Until(t, "the group settles", func() bool {
 		for _, c := range members {
 			require.Zero(t, c.beat(true))
 		}
@@ -148,7 +149,7 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		defer func() { require.NoError(t, cl.Close()) }()
 		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Features: layout.Features{Sparse: true, Transactions: true}}), zk.AnyVersion)
 		require.NoError(t, err)
-		eventually(t, ctx, "the broker has noticed", func() bool { return !knows() })
+		testwait.Until(t, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))
 		require.False(t, finalized())
 	})

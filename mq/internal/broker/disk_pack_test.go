@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
@@ -109,7 +110,7 @@ func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
 		b := c.Broker(c.Leader("t", 0))
 		_, err := b.view.Session().ZK.Set(ctx, layout.IncarnationPath(b.ID()%3+1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
-		eventually(t, ctx, "the broker knows", func() bool { return !b.view.Image().Packs() })
+		testwait.Until(t, "the broker knows", func() bool { return !b.view.Image().Packs() })
 		r.mustProduce("t", 0, 1, records(nil, "a"))
 		require.False(t, isPacked(b, "t", 0))
 	})
@@ -133,7 +134,7 @@ func TestDamagedJournal(t *testing.T) {
 			require.NoError(t, c.Restart(ctx, id))
 		}
 		r.mustProduce("t", 0, -1, records(nil, "b"))
-		eventually(t, ctx, "it is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "it is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 		require.Equal(t, map[int64]string{0: "a", 1: "b"}, r.readAll(c.Leader("t", 0), "t", 0))
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -48,7 +49,7 @@ func (r *rawClient) stableOffset(name, topic string) (offset int64) {
 	req.SetVersion(7)
 	req.Group, req.RequireStable = name, true
 	req.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}
-	eventually(r.t, r.ctx, "the offset is stable", func() bool {
+	testwait.Until(r.t, "the offset is stable", func() bool {
 		resp := r.ask(name, req, func(resp kmsg.Response) int16 { return resp.(*kmsg.OffsetFetchResponse).ErrorCode })
 		p := resp.(*kmsg.OffsetFetchResponse).Topics[0].Partitions[0]
 		offset = max(p.Offset, 0)
@@ -100,7 +101,7 @@ func TestExactlyOnce(t *testing.T) {
 					if down = r.coordinator("g"); rng.IntN(2) == 0 {
 						down = r.txnCoordinator("worker")
 					}
-					eventually(t, ctx, "every partition can do without it", func() bool { return !lastInSync(c, down) })
+					testwait.Until(t, "every partition can do without it", func() bool { return !lastInSync(c, down) })
 					require.NoError(t, c.Kill(down))
 					deaths++
 				}
@@ -132,7 +133,7 @@ func TestExactlyOnce(t *testing.T) {
 					}
 				}
 				for p := range want {
-					eventually(t, ctx, "all is committed", func() bool { return len(r.readCommitted("out", int32(p))) >= len(want[p]) })
+					testwait.Until(t, "all is committed", func() bool { return len(r.readCommitted("out", int32(p))) >= len(want[p]) })
 					require.Equal(t, want[p], r.readCommitted("out", int32(p)))
 				}
 				require.Positive(t, deaths)

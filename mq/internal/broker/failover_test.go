@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
@@ -147,10 +148,10 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 		s.stat(layout.SuspicionPath(s.victim))
 
 		elected := s.stat(layout.ControllerPath)
-		eventually(t, ctx, "the suspicion ends with the session", func() bool { return s.stat(layout.SuspicionsPath).NumChildren == 0 })
+		testwait.Until(t, "the suspicion ends with the session", func() bool { return s.stat(layout.SuspicionsPath).NumChildren == 0 })
 		require.Equal(t, elected, s.stat(layout.ControllerPath), "the old session does not take the successor's znode with it")
 		require.NoError(t, s.c.Restart(ctx, s.victim))
-		eventually(t, ctx, "the broker is in sync again", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "the broker is in sync again", func() bool { return len(s.c.InSync("t", 0)) == 3 })
 	})
 }
 
@@ -199,7 +200,7 @@ func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
 		require.Len(t, s.c.InSync("t", 0), 3)
 
 		s.net.fail(addr, nil)
-		eventually(t, ctx, "it leads again once it accepts connections", func() bool { return s.leads("t") })
+		testwait.Until(t, "it leads again once it accepts connections", func() bool { return s.leads("t") })
 		require.NoError(t, s.c.Kill(s.victim))
 		s.produceToAll()
 		s.stat(layout.BrokerPath(s.victim))
@@ -210,8 +211,8 @@ func TestBrokerWithNothingToFetchRefutes(t *testing.T) {
 	withVictims(t, nil, func(ctx context.Context, t *testing.T, s failoverStage) {
 		s.do(s.other, &kmsg.DeleteTopicsRequest{Version: 4, TopicNames: []string{"t"}, TimeoutMillis: 5000})
 		s.net.fail(s.c.Broker(s.victim).Addr(), syscall.ECONNREFUSED)
-		eventually(t, ctx, "it is suspected", func() bool { return len(s.metadata().Brokers) == 2 })
-		eventually(t, ctx, "it is back", func() bool { return len(s.metadata().Brokers) == 3 })
+		testwait.Until(t, "it is suspected", func() bool { return len(s.metadata().Brokers) == 2 })
+		testwait.Until(t, "it is back", func() bool { return len(s.metadata().Brokers) == 3 })
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -167,7 +168,7 @@ func TestGroupOfTwo(t *testing.T) {
 
 		joined := make(chan *kmsg.JoinGroupResponse)
 		go func() { joined <- b.join("g", "") }()
-		eventually(t, ctx, "the first member hears of the second", func() bool { return a.heartbeat("g", ja) == kerr.RebalanceInProgress })
+		testwait.Until(t, "the first member hears of the second", func() bool { return a.heartbeat("g", ja) == kerr.RebalanceInProgress })
 		ja = a.join("g", ja.MemberID)
 		jb := <-joined
 		require.Equal(t, ja.Generation, jb.Generation)
@@ -195,7 +196,7 @@ func TestGroupOfTwo(t *testing.T) {
 		require.Equal(t, "Dead", d.Groups[1].State)
 
 		// The member that is left falls silent.
-		eventually(t, ctx, "the group becomes empty", func() bool {
+		testwait.Until(t, "the group becomes empty", func() bool {
 			return a.do(1, describe).(*kmsg.DescribeGroupsResponse).Groups[0].State == "Empty"
 		})
 		del := kmsg.NewPtrDeleteGroupsRequest()
@@ -225,7 +226,7 @@ func TestGroupSurvivesItsCoordinator(t *testing.T) {
 			require.Equal(t, kerr.None, r.commit("g", j.MemberID, j.Generation, int64(100+i)))
 			require.NoError(t, c.Restart(ctx, victim))
 			for part := range int32(4) {
-				eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, backend.OffsetsTopic, part)) == 3 })
+				testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, backend.OffsetsTopic, part)) == 3 })
 			}
 			require.Equal(t, int64(100+i), r.committed("g"))
 		}
@@ -366,7 +367,7 @@ func TestOffsetsGoWithTheirTopic(t *testing.T) {
 		req.TimeoutMillis, req.TopicNames = 10_000, []string{"t"}
 		require.Zero(t, r.do(r.any(), req).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
 		r.create("t", 1, 3, nil)
-		eventually(t, ctx, "the offset is forgotten", func() bool { return r.committed("g") == -1 })
+		testwait.Until(t, "the offset is forgotten", func() bool { return r.committed("g") == -1 })
 	})
 }
 
@@ -566,7 +567,7 @@ func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 		require.Equal(t, kerr.None, r.commit(name, "", -1, 7))
 		require.NoError(t, c.Kill(r.coordinator(name)))
 		r.deleteTopic(r.any(), "t")
-		eventually(t, ctx, "the offset is forgotten", func() bool { return r.committed(name) == -1 })
+		testwait.Until(t, "the offset is forgotten", func() bool { return r.committed(name) == -1 })
 	})
 }
 
@@ -633,7 +634,7 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 		}
 		require.Zero(t, r.createOn(controller, "t", controller))
 		late := r.coordinator(name)
-		eventually(t, ctx, "the coordinator knows the topic", func() bool { return r.commit(name, "", -1, 7) == kerr.None })
+		testwait.Until(t, "the coordinator knows the topic", func() bool { return r.commit(name, "", -1, 7) == kerr.None })
 		cutOff(c, late)
 		r.deleteTopic(controller, "t")
 		require.Zero(t, r.createOn(controller, "t", controller))
@@ -641,7 +642,7 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 		require.Equal(t, kerr.None, r.commit(name, "", -1, 3))
 		c.memory.Heal()
 		id := c.Broker(controller).view.Image().Topics.Get("t").ID
-		eventually(t, ctx, "the coordinator hears of the new topic", func() bool { return c.Broker(late).view.Image().Topics.Get("t").ID == id })
+		testwait.Until(t, "the coordinator hears of the new topic", func() bool { return c.Broker(late).view.Image().Topics.Get("t").ID == id })
 		synctest.Wait()
 		require.Equal(t, int64(3), r.committed(name))
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -32,7 +33,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
 		codes := make(chan kerr.Code, 1)
 		groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
-		eventually(t, ctx, "the others leave the in-sync set", func() bool { return len(isr(c, backend.OffsetsTopic, partition)) == 1 })
+		testwait.Until(t, "the others leave the in-sync set", func() bool { return len(isr(c, backend.OffsetsTopic, partition)) == 1 })
 		require.Equal(t, kerr.CoordinatorNotAvailable, <-codes)
 		offsets, code := groups.Fetch("g", []group.TopicPartition{commit.TopicPartition}, true)
 		require.Equal(t, kerr.None, code)
@@ -40,7 +41,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 		for _, id := range c.IDs() {
 			c.Disk(id).Resume()
 		}
-		eventually(t, ctx, "the commit is replicated", func() bool { return r.committed("g") == 6 })
+		testwait.Until(t, "the commit is replicated", func() bool { return r.committed("g") == 6 })
 		require.Equal(t, leader, r.coordinator("g"))
 	})
 }
@@ -77,7 +78,7 @@ func (x *txnBench) stable() (kerr.Code, int64) {
 func (x *txnBench) endOffsets(how batch.ControlType) {
 	x.t.Helper()
 	partition := group.PartitionFor("g", 4)
-	eventually(x.t, x.ctx, "the marker is written", func() bool {
+	testwait.Until(x.t, "the marker is written", func() bool {
 		p, code := x.c.Broker(x.r.coordinator("g")).host.Find(backend.OffsetsTopic, partition)
 		if code != kerr.None {
 			return false

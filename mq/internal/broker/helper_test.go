@@ -110,7 +110,7 @@ func (r *rawClient) create(name string, partitions int32, replicas int16, config
 // awaitTopic returns when every running broker knows the topic.
 func (r *rawClient) awaitTopic(name string) {
 	r.t.Helper()
-	eventually(r.t, r.ctx, "every broker knows the topic", func() bool {
+	testwait.Until(r.t, "every broker knows the topic", func() bool {
 		return !slices.ContainsFunc(r.c.IDs(), func(id int32) bool {
 			b := r.c.Broker(id)
 			return b != nil && b.view.Image().Topics.Get(name) == nil
@@ -226,7 +226,7 @@ func (r *rawClient) latest(id int32, topic string, partition int32, committed bo
 // readAll reads a partition from its start to its high watermark, once that has caught up: values by offset.
 func (r *rawClient) readAll(id int32, topic string, partition int32) map[int64]string {
 	r.t.Helper()
-	eventually(r.t, r.ctx, "the leader knows its high watermark", func() bool {
+	testwait.Until(r.t, "the leader knows its high watermark", func() bool {
 		p, err := r.latest(id, topic, partition, false)
 		require.NoError(r.t, err)
 		return kerr.Code(p.ErrorCode) != kerr.OffsetNotAvailable
@@ -243,13 +243,6 @@ func (r *rawClient) readAll(id int32, topic string, partition int32) map[int64]s
 		next, err = codec.EachRecord(p.RecordBatches, next, func(at int64, _, value []byte) { out[at] = string(value) })
 		require.NoError(r.t, err)
 	}
-}
-
-// eventually polls until ok holds, in the time of the test's bubble. It polls only while the cluster is at rest, so
-// what ok sees on one broker has also reached that broker's replicas, and the others that are connected.
-func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) {
-	t.Helper()
-	testwait.Until(t, what, ok)
 }
 
 // startTestCluster starts a cluster that ends with the test's bubble.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -30,7 +31,7 @@ func TestDamagedReplicasDoNotLead(t *testing.T) {
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Restart(ctx, id))
 		}
-		eventually(t, ctx, "another one leads", func() bool { l := c.Leader("t", 0); return l >= 0 && l != first })
+		testwait.Until(t, "another one leads", func() bool { l := c.Leader("t", 0); return l >= 0 && l != first })
 		r.mustProduce("t", 0, -1, records(nil, "b"))
 		require.Equal(t, map[int64]string{0: "a", 1: "b"}, r.readAll(c.Leader("t", 0), "t", 0))
 	})
@@ -46,7 +47,7 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 		r.close()
 		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(dir, "meta")))
 		require.NoError(t, c.Restart(ctx, 1))
-		eventually(t, ctx, "it is elected", func() bool { return c.Leader("t", 0) == 1 })
+		testwait.Until(t, "it is elected", func() bool { return c.Leader("t", 0) == 1 })
 		synctest.Wait()
 		began := time.Now()
 		p, err := r.fetch(1, "t", 0, 0, 0)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -54,7 +55,7 @@ func TestFollowersOfAPipeliningProducerStayInSync(t *testing.T) {
 func TestFollowersThatFallBehindLeave(t *testing.T) {
 	withTopic(t, oneBatchAFetch, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		slowFollowers(c, r)
-		eventually(t, ctx, "the followers leave", func() bool {
+		testwait.Until(t, "the followers leave", func() bool {
 			for range 3 {
 				r.mustProduce("t", 0, 1, records(nil, "v"))
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -107,7 +108,7 @@ func (s lossStage) serving() int32 {
 // expect waits until the running brokers are ready, and checks that the partition has its first n records.
 func (s lossStage) expect(n int) {
 	s.t.Helper()
-	eventually(s.t, s.ctx, "the partition is served", func() bool { return s.serving() > 0 })
+	testwait.Until(s.t, "the partition is served", func() bool { return s.serving() > 0 })
 	for _, id := range s.order {
 		if b := s.c.Broker(id); b != nil {
 			require.NoError(s.t, b.Ready(s.ctx))
@@ -214,7 +215,7 @@ func TestLateReplicaSetsItsTailAside(t *testing.T) {
 		// Without a saved high watermark, only the partition's state tells the replica that its tail was acknowledged.
 		require.NoError(t, s.c.mu.brokers[s.order[2]].disk.Remove("broker/"+offsetsFile))
 		s.start(s.order...)
-		eventually(t, s.ctx, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
 		for _, id := range s.order[1:] {
 			require.Equal(t, tail, s.setAside(id))
 			require.EqualValues(t, 5, s.c.Broker(id).Stats().RecordsSetAside)
@@ -231,7 +232,7 @@ func TestLateReplicaSetsItsTailAside(t *testing.T) {
 		s.stop(s.order[1])
 		pause(s.ctx, 11*time.Minute)
 		s.start(s.order[1])
-		eventually(t, s.ctx, "the file has expired", func() bool { return len(s.setAside(s.order[1])) == 0 })
+		testwait.Until(t, "the file has expired", func() bool { return len(s.setAside(s.order[1])) == 0 })
 	})
 }
 
@@ -242,7 +243,7 @@ func TestSetAsideRecordsGoWithTheirTopic(t *testing.T) {
 		s.expect(5)
 		require.NotEmpty(t, s.setAside(s.order[1]))
 		require.Equal(t, kerr.None, s.c.Broker(s.c.Controller()).admin.DeleteTopic(s.ctx, "t", layout.ID{}).Code)
-		eventually(t, s.ctx, "the file is gone", func() bool { return len(s.setAside(s.order[1])) == 0 })
+		testwait.Until(t, "the file is gone", func() bool { return len(s.setAside(s.order[1])) == 0 })
 	})
 }
 
@@ -261,7 +262,7 @@ func TestFollowerKeepsWhatItCannotSetAside(t *testing.T) {
 		b, err := Start(s.ctx, cfg)
 		require.NoError(t, err)
 		defer b.Close()
-		eventually(t, s.ctx, "it says so", func() bool { return s.count("cannot be set aside") > 0 })
+		testwait.Until(t, "it says so", func() bool { return s.count("cannot be set aside") > 0 })
 		require.EqualValues(t, lossRecords, b.Stats().Replicas[0].LogEnd)
 		require.NotContains(t, s.c.InSync("t", 0), id)
 		mended.Store(true)
@@ -296,7 +297,7 @@ func TestPersonAcceptsALossWhileReplicasAreAbsent(t *testing.T) {
 		s.stop(s.order[2], s.order[1], bad)
 		s.cut(bad, 5)
 		s.start(bad)
-		eventually(t, s.ctx, "it advises an election", func() bool { return s.count("vivarium elect -type unclean t 0") > 0 })
+		testwait.Until(t, "it advises an election", func() bool { return s.count("vivarium elect -type unclean t 0") > 0 })
 		s.electUnclean("t", 0)
 		s.expect(5)
 		s.kill(bad)
@@ -314,7 +315,7 @@ func TestBestOfShortReplicasStaysInSync(t *testing.T) {
 				s.cut(id, 3+i+4*oneIf(i == best))
 			}
 			s.start(s.order...)
-			eventually(t, s.ctx, "it says so", func() bool { return s.count("all its replicas have lost records") > 0 })
+			testwait.Until(t, "it says so", func() bool { return s.count("all its replicas have lost records") > 0 })
 			pause(s.ctx, 3*compareWait)
 			require.Equal(t, []int32{s.order[best]}, s.c.InSync("t", 0))
 			require.EqualValues(t, -1, s.serving())
@@ -351,7 +352,7 @@ func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 		s.stop(s.order[2], s.order[1], bad)
 		require.NoError(t, vfs.WriteFile(s.c.mu.brokers[bad].disk, dir+"/meta", []byte("damaged")))
 		s.start(s.order...)
-		eventually(t, s.ctx, "it is marked", func() bool {
+		testwait.Until(t, "it is marked", func() bool {
 			b := s.c.Broker(s.c.Controller())
 			return b != nil && slices.Contains(b.view.Image().Partition("t", 0).State.Offline, bad)
 		})
@@ -371,7 +372,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 	withLossStage(t, nil, func(t *testing.T, s lossStage) {
 		back := s.order[2]
 		reassign := func(replicas []int32) {
-			eventually(t, s.ctx, "a controller takes the reassignment", func() bool {
+			testwait.Until(t, "a controller takes the reassignment", func() bool {
 				b := s.c.Broker(s.c.Controller())
 				return b != nil && b.admin.Reassign(s.ctx, "t", 0, replicas, false).Code == kerr.None
 			})
@@ -381,7 +382,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 		s.kill(back)
 		reassign(s.order)
 		s.start(back)
-		eventually(t, s.ctx, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
 		require.Zero(t, s.count(lossMessage))
 	})
 }
@@ -395,7 +396,7 @@ func TestBestLogDeletesWhatOthersHave(t *testing.T) {
 		require.NoError(t, p.Log().DeleteRecordsBefore(3))
 		s.stop(bad)
 		s.start(s.order...)
-		eventually(t, s.ctx, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
 		r := s.c.Broker(s.serving()).Stats().Replicas[0]
 		require.Equal(t, []int64{3, lossRecords}, []int64{r.LogStart, r.LogEnd})
 		require.Empty(t, s.setAside(s.order[1]))

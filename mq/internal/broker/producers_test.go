@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -16,7 +17,7 @@ func TestCopyAfterDeletionKnowsProducers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withTopic(t, ClusterConfig{Brokers: 2, Servers: 1}, 2, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 				inSync := func(n int) {
-					eventually(t, ctx, "the ISR has changed", func() bool { return len(c.InSync("t", 0)) == n })
+					testwait.Until(t, "the ISR has changed", func() bool { return len(c.InSync("t", 0)) == n })
 				}
 				r.mustProduce("t", 0, -1, records(&producerState{id: 7}, "a"))
 				leader := c.Leader("t", 0)
@@ -27,7 +28,7 @@ func TestCopyAfterDeletionKnowsProducers(t *testing.T) {
 				r.mustProduce("t", 0, 1, records(nil, "d"))
 				p, code := c.Broker(leader).host.Find("t", 0)
 				require.Equal(t, kerr.None, code)
-				eventually(t, ctx, "the records are deleted", func() bool {
+				testwait.Until(t, "the records are deleted", func() bool {
 					_, code := p.DeleteRecords(deleted)
 					return code == kerr.None
 				})

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
@@ -42,6 +43,6 @@ func TestReleaseWithoutTransactionsStaysOutOfSync(t *testing.T) {
 		require.Equal(t, kerr.None, fetchAsReleased("plain"))
 
 		require.NoError(t, c.Restart(ctx, 3))
-		eventually(t, ctx, "the upgraded broker is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
+		testwait.Until(t, "the upgraded broker is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
 	})
 }

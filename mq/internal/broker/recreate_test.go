@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
@@ -82,7 +83,7 @@ func TestDeletedTopicsLeaveNoDirectories(t *testing.T) {
 		for i := range 10 {
 			r.deleteTopic(1, fmt.Sprint("t", i))
 		}
-		eventually(t, ctx, "tombstones go", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
+		testwait.Until(t, "tombstones go", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
 		topics := dataFile(c.Broker(1), topicsDir)
 		require.NoError(t, c.Kill(1))
 		left, err := c.mu.brokers[1].disk.ReadDir(topics)
@@ -99,14 +100,14 @@ func TestClusterKnowsTheNewTopic(t *testing.T) {
 		defer r.close()
 		if c.Controller() == 1 {
 			require.NoError(t, c.Stop(ctx, 1))
-			eventually(t, ctx, "another broker is the controller", func() bool { return c.Controller() > 1 }) // or 1 may win again
+			testwait.Until(t, "another broker is the controller", func() bool { return c.Controller() > 1 }) // or 1 may win again
 			require.NoError(t, c.Restart(ctx, 1))
 		}
 		require.NoError(t, c.Settle(ctx))
 		controller := c.Controller()
 		require.Greater(t, controller, int32(1))
 		require.Zero(t, r.createOn(controller, "t", 2))
-		eventually(t, ctx, "broker 1 knows the topic", func() bool { return c.Broker(1).view.Image().Partition("t", 0) != nil })
+		testwait.Until(t, "broker 1 knows the topic", func() bool { return c.Broker(1).view.Image().Partition("t", 0) != nil })
 		cutOff(c, 1)
 		r.deleteTopic(controller, "t")
 		require.Zero(t, r.createOn(controller, "t", 3))

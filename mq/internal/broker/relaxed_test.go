@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
@@ -69,12 +70,12 @@ func TestRelaxedTopicsAreRemembered(t *testing.T) {
 		require.Equal(t, int32(-1), c.Leader("t", partition))
 		r.close()
 		r.electUnclean("t", partition)
-		eventually(t, ctx, "it leads", func() bool { return c.Leader("t", partition) == 1 })
+		testwait.Until(t, "it leads", func() bool { return c.Leader("t", partition) == 1 })
 		r.mustProduce("t", partition, -1, records(nil, "c"))
 		r.close()
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
-		eventually(t, ctx, "it is trusted again", func() bool { return c.Leader("t", partition) == 1 })
+		testwait.Until(t, "it is trusted again", func() bool { return c.Leader("t", partition) == 1 })
 	})
 }
 
@@ -86,7 +87,7 @@ func TestHardenedTopicsAreTrusted(t *testing.T) {
 		r.close()
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
-		eventually(t, ctx, "it leads", func() bool { return c.Leader("t", partition) == 1 })
+		testwait.Until(t, "it leads", func() bool { return c.Leader("t", partition) == 1 })
 		r.mustProduce("t", partition, -1, records(nil, "c"))
 		require.Len(t, r.readAll(1, "t", partition), 3)
 	})

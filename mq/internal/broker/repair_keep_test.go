@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
@@ -24,7 +25,7 @@ import (
 // requireKept checks that a repair has kept a record, that a restart and vivarium repair know of it, and that it goes
 // with its topic.
 func (w rot) requireKept(id int32, offset int) {
-	eventually(w.t, w.ctx, "the files are kept", func() bool { return w.count("a repaired replica are kept") == 1 })
+	testwait.Until(w.t, "the files are kept", func() bool { return w.count("a repaired replica are kept") == 1 })
 	pause(w.ctx, time.Minute)
 	w.stop(id)
 	report, err := dircheck.Repair(w.ctx, w.disk(id), "broker", false)
@@ -38,7 +39,7 @@ func (w rot) requireKept(id int32, offset int) {
 		return bytes.Contains(files[name], []byte(rotValue(offset)))
 	}))
 	w.deleteTopic(id, "t")
-	eventually(w.t, w.ctx, "they go with the topic", func() bool { return len(w.named(id, logdir.KeptInfix)) == 0 })
+	testwait.Until(w.t, "they go with the topic", func() bool { return len(w.named(id, logdir.KeptInfix)) == 0 })
 }
 
 func TestRepairKeepsWhatASalvagedLeaderLacks(t *testing.T) {
@@ -105,7 +106,7 @@ func TestUnmountedDirectoryIsNoDamage(t *testing.T) {
 
 		require.NoError(t, w.disk(bad).Rename("broker", "mountpoint"))
 		require.NoError(t, w.disk(bad).Rename("unmounted", "broker"))
-		eventually(t, w.ctx, "it rejoins", func() bool { return slices.Contains(w.state().ISR, bad) })
+		testwait.Until(t, "it rejoins", func() bool { return slices.Contains(w.state().ISR, bad) })
 		require.Zero(t, w.count(damageMessage))
 	})
 }
@@ -174,13 +175,13 @@ func TestTurnOfARepairFencesEarlierWrites(t *testing.T) {
 		require.NoError(t, err)
 		w.disk(bad).SetCapacity(total - free + 1<<19) // the repair waits for space
 		w.flip(bad, 2)
-		eventually(t, w.ctx, "the replica is listed", func() bool { return slices.Equal(w.state().Damaged, []int32{bad}) })
+		testwait.Until(t, "the replica is listed", func() bool { return slices.Equal(w.state().Damaged, []int32{bad}) })
 		pause(w.ctx, 3*time.Second)
 		listed := version()
 		require.False(t, held.Load())
 
 		w.disk(bad).SetCapacity(-1)
-		eventually(t, w.ctx, "the files are to be set aside", held.Load)
+		testwait.Until(t, "the files are to be set aside", held.Load)
 		pause(w.ctx, 300*time.Millisecond)
 		require.Equal(t, []int32{bad}, w.state().Damaged)
 		require.Greater(t, version(), listed)

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -144,7 +145,7 @@ func (w rot) whole() {
 		require.NoError(w.t, w.c.Broker(id).Ready(ctx))
 	}
 	sameLogs(w.t, w.ctx, w.c, "t", 0)
-	eventually(w.t, w.ctx, "the list is empty", func() bool { return len(w.state().Damaged) == 0 && len(w.state().ISR) == len(w.order) })
+	testwait.Until(w.t, "the list is empty", func() bool { return len(w.state().Damaged) == 0 && len(w.state().ISR) == len(w.order) })
 	pause(w.ctx, 600*time.Millisecond) // for a new leader's high watermark
 	require.Equal(w.t, w.values, w.readAll(w.c.Leader("t", 0), "t", 0))
 	for _, id := range w.order {
@@ -156,7 +157,7 @@ func (w rot) whole() {
 // scrubbed waits for a whole pass of a broker's scrub.
 func (w rot) scrubbed(id int32, fresh bool) {
 	passes := w.c.Broker(id).host.RepairStats().ScrubPasses + int64(oneIf(!fresh))
-	eventually(w.t, w.ctx, "a pass ends", func() bool { return w.c.Broker(id).host.RepairStats().ScrubPasses > passes })
+	testwait.Until(w.t, "a pass ends", func() bool { return w.c.Broker(id).host.RepairStats().ScrubPasses > passes })
 }
 
 // read returns the values of one fetch.
@@ -285,7 +286,7 @@ func TestDamageIsFoundByItsReaders(t *testing.T) {
 		t.Run(who, func(t *testing.T) {
 			withRot(t, 3, noScrub, func(t *testing.T, w rot) {
 				find(w, w.order[0])
-				eventually(t, w.ctx, "it is repaired", func() bool { return w.count("a damaged replica is repaired") == 1 })
+				testwait.Until(t, "it is repaired", func() bool { return w.count("a damaged replica is repaired") == 1 })
 				w.write()
 				w.whole()
 				require.Equal(t, 1, w.count(damageMessage))
@@ -304,7 +305,7 @@ func TestDamageInDifferentPlaces(t *testing.T) {
 					w.flip(id, 1+4*i)
 					w.flip(id, 3+4*i)
 				}
-				eventually(t, w.ctx, "all are repaired", func() bool {
+				testwait.Until(t, "all are repaired", func() bool {
 					repairing, completed := 0, 0
 					for _, id := range w.order {
 						s := w.c.Broker(id).host.RepairStats()
@@ -333,8 +334,8 @@ func TestDamageInTheSamePlace(t *testing.T) {
 		require.Equal(t, 1, w.count("a repair is stuck"))
 
 		w.deleteTopic(w.any(), "t")
-		eventually(t, w.ctx, "the files go with the topic", func() bool { return len(w.named(1, "topics/"))+len(w.named(2, "topics/")) == 0 })
-		eventually(t, w.ctx, "so does the damage", func() bool { return w.c.Broker(1).Health() == nil && w.c.Broker(2).Health() == nil })
+		testwait.Until(t, "the files go with the topic", func() bool { return len(w.named(1, "topics/"))+len(w.named(2, "topics/")) == 0 })
+		testwait.Until(t, "so does the damage", func() bool { return w.c.Broker(1).Health() == nil && w.c.Broker(2).Health() == nil })
 	})
 }
 
@@ -458,7 +459,7 @@ func TestJournalIsKeptForItsOnlyCopies(t *testing.T) {
 		w.flip(bad, 2)
 		journal := w.named(bad, "/packed/")
 		w.start(bad)
-		eventually(t, w.ctx, "the other one is repaired", func() bool { return len(w.state().ISR) == 3 })
+		testwait.Until(t, "the other one is repaired", func() bool { return len(w.state().ISR) == 3 })
 		require.ErrorContains(t, w.c.Broker(bad).Health(), "alone-0 is damaged, and no other one is in sync: stop the broker and run vivarium repair")
 		require.Zero(t, w.createOn(w.any(), "new", bad))
 		w.mustProduce("new", 0, -1, records(nil, "b"))
@@ -466,7 +467,7 @@ func TestJournalIsKeptForItsOnlyCopies(t *testing.T) {
 		require.Equal(t, 1, w.count("level=ERROR"))
 
 		w.deleteTopic(w.any(), "alone")
-		eventually(t, w.ctx, "the journal goes", func() bool { return len(w.named(bad, "/packed/")) == 0 })
+		testwait.Until(t, "the journal goes", func() bool { return len(w.named(bad, "/packed/")) == 0 })
 		require.Zero(t, w.createOn(w.any(), "later", bad))
 		w.mustProduce("later", 0, -1, records(nil, "c"))
 		require.True(t, isPacked(w.c.Broker(bad), "later", 0))
@@ -602,14 +603,14 @@ func TestRepairBesideAnEarlierRelease(t *testing.T) {
 		w.flip(w.order[1], 5)
 		session, topic := w.c.Broker(w.order[2]).view.Session(), w.c.Broker(1).view.Image().Topics.Get("t")
 		for range 5 {
-			eventually(t, w.ctx, "a replica is listed", func() bool { return len(w.state().Damaged) > 0 || w.count("is repaired") == 2 })
+			testwait.Until(t, "a replica is listed", func() bool { return len(w.state().Damaged) > 0 || w.count("is repaired") == 2 })
 			_, err := session.AmendState(w.ctx, topic, 0, func(s layout.PartitionState) (layout.PartitionState, bool) {
 				s.Damaged = nil
 				return s, true
 			})
 			require.NoError(t, err)
 		}
-		eventually(t, w.ctx, "both are repaired", func() bool { return w.count("is repaired") == 2 })
+		testwait.Until(t, "both are repaired", func() bool { return w.count("is repaired") == 2 })
 		w.whole()
 	})
 }
@@ -630,7 +631,7 @@ func TestUnreadableSectorIsRepaired(t *testing.T) {
 			}
 			return nil
 		})
-		eventually(t, w.ctx, "it is repaired", func() bool { return w.count("is repaired") == 1 })
+		testwait.Until(t, "it is repaired", func() bool { return w.count("is repaired") == 1 })
 		w.whole()
 	})
 }
@@ -674,7 +675,7 @@ func TestRepairsShareTheDiskSpace(t *testing.T) {
 		w.disk(bad).SetCapacity(total - free + 4<<20)
 		w.start(bad)
 		stats := w.c.Broker(bad).host.RepairStats
-		eventually(t, w.ctx, "one is repaired", func() bool { return stats().Completed > 0 })
+		testwait.Until(t, "one is repaired", func() bool { return stats().Completed > 0 })
 		require.Equal(t, 1, stats().Damaged, "the other one waits")
 		w.whole()
 	})

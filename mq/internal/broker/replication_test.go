@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
@@ -33,7 +34,7 @@ func sameLogs(t *testing.T, ctx context.Context, c *Cluster, topic string, parti
 			}
 		}
 	}()
-	eventually(t, ctx, "replicas do not become equal", func() bool {
+	testwait.Until(t, "replicas do not become equal", func() bool {
 		var want *replicas.ReplicaStatus
 		for _, id := range c.IDs() {
 			b := c.Broker(id)
@@ -106,7 +107,7 @@ func TestAcknowledgedSurvivesKills(t *testing.T) {
 				send()
 			}
 			require.NoError(t, c.Restart(ctx, victim))
-			eventually(t, ctx, "the broker returns to the in-sync set", func() bool { return len(isr(c, "t", 0)) == 3 })
+			testwait.Until(t, "the broker returns to the in-sync set", func() bool { return len(isr(c, "t", 0)) == 3 })
 		}
 		sameLogs(t, ctx, c, "t", 0)
 		all := r.readAll(c.Leader("t", 0), "t", 0)
@@ -130,7 +131,7 @@ func TestMinInsyncReplicas(t *testing.T) {
 				require.NoError(t, c.Kill(id))
 			}
 		}
-		eventually(t, ctx, "the dead leave the in-sync set", func() bool { return len(isr(c, "t", 0)) == 1 })
+		testwait.Until(t, "the dead leave the in-sync set", func() bool { return len(isr(c, "t", 0)) == 1 })
 		p, err := r.produce(leader, "t", 0, -1, records(nil, "b"))
 		require.NoError(t, err)
 		require.Equal(t, int16(kerr.NotEnoughReplicas), p.ErrorCode)
@@ -142,7 +143,7 @@ func TestMinInsyncReplicas(t *testing.T) {
 			require.NoError(t, c.Restart(ctx, id))
 		}
 		r.mustProduce("t", 0, -1, records(nil, "d"))
-		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", 0)) == 3 })
+		testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, "t", 0)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 		require.Equal(t, map[int64]string{0: "a", 1: "c", 2: "d"}, r.readAll(c.Leader("t", 0), "t", 0))
 	})
@@ -155,7 +156,7 @@ func TestTopicCreatedWithoutABroker(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		require.NoError(t, c.Kill(3))
-		eventually(t, ctx, "it is gone", func() bool { return len(c.Broker(1).view.Image().Brokers) == 2 })
+		testwait.Until(t, "it is gone", func() bool { return len(c.Broker(1).view.Image().Brokers) == 2 })
 		r.create("t", 2, 3, nil)
 		require.Len(t, isr(c, "t", 0), 2)
 		old := r.do(1, kmsg.NewPtrMetadataRequest()).(*kmsg.MetadataResponse)
@@ -164,7 +165,7 @@ func TestTopicCreatedWithoutABroker(t *testing.T) {
 		require.ElementsMatch(t, []int32{1, 2}, old.Topics[0].Partitions[0].Replicas)
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		require.NoError(t, c.Restart(ctx, 3))
-		eventually(t, ctx, "all are in sync", func() bool { return len(isr(c, "t", 0)) == 3 && len(isr(c, "t", 1)) == 3 })
+		testwait.Until(t, "all are in sync", func() bool { return len(isr(c, "t", 0)) == 3 && len(isr(c, "t", 1)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 	})
 }
@@ -183,9 +184,9 @@ func TestLaggingFollower(t *testing.T) {
 		began := time.Now()
 		r.mustProduce("t", 0, -1, records(nil, "b"))
 		require.Less(t, time.Since(began), 4*time.Second)
-		eventually(t, ctx, "it leaves", func() bool { return !slices.Contains(isr(c, "t", 0), lagging) })
+		testwait.Until(t, "it leaves", func() bool { return !slices.Contains(isr(c, "t", 0), lagging) })
 		c.memory.Heal()
-		eventually(t, ctx, "it returns", func() bool { return len(isr(c, "t", 0)) == 3 })
+		testwait.Until(t, "it returns", func() bool { return len(isr(c, "t", 0)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 	})
 }
@@ -210,7 +211,7 @@ func TestGracefulStop(t *testing.T) {
 			require.Less(t, time.Since(began), 500*time.Millisecond, "stopping broker %d", id)
 			require.NoError(t, c.Restart(ctx, id))
 			for part := range int32(6) {
-				eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", part)) == 3 })
+				testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, "t", part)) == 3 })
 			}
 		}
 	})
@@ -229,18 +230,18 @@ func TestSessionExpiry(t *testing.T) {
 		for s := 1; s <= 3; s++ {
 			c.memory.Partition(hostName(leader), fmt.Sprintf("zk-%d", s))
 		}
-		eventually(t, ctx, "somebody else leads", func() bool {
+		testwait.Until(t, "somebody else leads", func() bool {
 			img := c.Broker(leader%3 + 1).view.Image()
 			return img.Brokers[leader] == nil && img.Leader(img.Partition("t", 0)) != leader
 		})
 		c.memory.Heal()
-		eventually(t, ctx, "it registers again", func() bool {
+		testwait.Until(t, "it registers again", func() bool {
 			session := c.Broker(leader).view.Session()
 			return session != nil && session != before && session.Incarnation() > before.Incarnation()
 		})
 		require.NoError(t, c.Settle(ctx))
 		r.mustProduce("t", 0, -1, records(nil, "b"))
-		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", 0)) == 3 })
+		testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, "t", 0)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 		p, err := r.fetch(c.Leader("t", 0), "t", 0, 0, 0)
 		require.NoError(t, err)
@@ -315,10 +316,10 @@ func TestPreferredLeadersReturn(t *testing.T) {
 		r.create("t", 1, 3, nil)
 		leader := c.Leader("t", 0)
 		require.NoError(t, c.Kill(leader))
-		eventually(t, ctx, "another one leads", func() bool { return c.Leader("t", 0) > 0 && c.Leader("t", 0) != leader })
+		testwait.Until(t, "another one leads", func() bool { return c.Leader("t", 0) > 0 && c.Leader("t", 0) != leader })
 		require.NoError(t, c.Restart(ctx, leader))
 		pause(ctx, c.Broker(1).cfg.LeaderImbalanceCheckInterval)
-		eventually(t, ctx, "the preferred one leads again", func() bool { return c.Leader("t", 0) == leader })
+		testwait.Until(t, "the preferred one leads again", func() bool { return c.Leader("t", 0) == leader })
 	})
 }
 
@@ -346,6 +347,6 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		lagging := leader%3 + 1
 		c.memory.Partition(hostName(leader), hostName(lagging))
 		r.mustProduce("t", 0, 1, records(nil, "b"))
-		eventually(t, ctx, "it leaves", func() bool { return !slices.Contains(isr(c, "t", 0), lagging) })
+		testwait.Until(t, "it leaves", func() bool { return !slices.Contains(isr(c, "t", 0), lagging) })
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
@@ -51,7 +52,7 @@ func TestTransactionsWaitForUpgrades(t *testing.T) {
 		defer func() { require.NoError(t, cl.Close()) }()
 		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
-		eventually(t, ctx, "the broker has noticed", func() bool { return !r.c.Broker(1).view.Image().Transactional() })
+		testwait.Until(t, "the broker has noticed", func() bool { return !r.c.Broker(1).view.Image().Transactional() })
 		require.EqualValues(t, kerr.CoordinatorNotAvailable, r.do(1, find).(*kmsg.FindCoordinatorResponse).ErrorCode)
 		start := kmsg.NewPtrInitProducerIDRequest()
 		start.TransactionalID, start.TransactionTimeoutMillis = new("txn"), 1000

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
@@ -54,7 +55,7 @@ func TestQuietTopicGivesItsRoomBack(t *testing.T) {
 		}
 		for _, id := range c.IDs() {
 			p, _ := c.Broker(id).host.Find("t", 0)
-			eventually(t, ctx, "only the last batch takes room", func() bool { return p.(*replicas.Replica).Log().Size() < 20_000 })
+			testwait.Until(t, "only the last batch takes room", func() bool { return p.(*replicas.Replica).Log().Size() < 20_000 })
 		}
 		leader := c.Leader("t", 0)
 		require.NoError(t, c.Kill(leader))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
@@ -24,7 +25,7 @@ func lookedAt(c *Cluster) int {
 // awaitFull waits until a topic's partitions all have three replicas in sync.
 func awaitFull(t *testing.T, ctx context.Context, c *Cluster, topic string, partitions int32) {
 	t.Helper()
-	eventually(t, ctx, "all in sync", func() bool {
+	testwait.Until(t, "all in sync", func() bool {
 		for p := range partitions {
 			if len(c.InSync(topic, p)) < 3 || c.Leader(topic, p) < 0 {
 				return false

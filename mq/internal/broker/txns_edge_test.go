@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
@@ -42,7 +43,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		chaosEnd(ctx, t, c)
 		require.Equal(t, kerr.None, x.end(true))
 		for p := range int32(3) {
-			eventually(t, ctx, "the transaction is committed", func() bool { return len(r.readCommitted("t", p)) == 1 })
+			testwait.Until(t, "the transaction is committed", func() bool { return len(r.readCommitted("t", p)) == 1 })
 		}
 	})
 }
@@ -109,7 +110,7 @@ func TestProducersExpire(t *testing.T) {
 		require.Equal(t, kerr.None, x.end(true))
 		pause(ctx, time.Second)
 		require.Len(t, log.Producers(), 1)
-		eventually(t, ctx, "the producer is forgotten", func() bool { return len(log.Producers()) == 0 })
+		testwait.Until(t, "the producer is forgotten", func() bool { return len(log.Producers()) == 0 })
 	})
 }
 
@@ -135,7 +136,7 @@ func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
 			c.memory.Partition(hostName(old.ID()), server)
 		}
 		index, _ := statePartition(old.view.Image(), backend.TxnTopic, "x")
-		eventually(t, ctx, "it is replaced", func() bool { l := c.Leader(backend.TxnTopic, index); return l >= 0 && l != old.ID() })
+		testwait.Until(t, "it is replaced", func() bool { l := c.Leader(backend.TxnTopic, index); return l >= 0 && l != old.ID() })
 		end, join, verify = ask()
 		require.Equal(t, []kerr.Code{kerr.NotCoordinator, kerr.NotCoordinator, kerr.NotCoordinator}, []kerr.Code{end, join, verify})
 	})

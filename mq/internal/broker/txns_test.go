@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -141,7 +142,7 @@ func (x *txnProducer) end(commit bool) kerr.Code {
 // has confirmed.
 func (r *rawClient) readCommitted(topic string, partition int32) (out []string) {
 	r.t.Helper()
-	eventually(r.t, r.ctx, "the partition is read up to its last stable offset", func() bool {
+	testwait.Until(r.t, "the partition is read up to its last stable offset", func() bool {
 		end, err := r.latest(r.c.Leader(topic, partition), topic, partition, true)
 		if err != nil || end.ErrorCode != 0 {
 			return false
@@ -237,7 +238,7 @@ func TestTransactions(t *testing.T) {
 						want = append(want, fmt.Sprint("v", i))
 					}
 					for p := range int32(partitions) {
-						eventually(t, ctx, "the outcome is known in every partition", func() bool { return slices.Equal(want, r.readCommitted("t", p)) })
+						testwait.Until(t, "the outcome is known in every partition", func() bool { return slices.Equal(want, r.readCommitted("t", p)) })
 					}
 				}
 				require.Equal(t, kerr.None, x.send("t", 0, "left open"))
@@ -246,7 +247,7 @@ func TestTransactions(t *testing.T) {
 				require.Equal(t, kerr.ProducerFenced, x.end(true))
 				require.Equal(t, kerr.None, successor.send("t", 0, "successor"))
 				require.Equal(t, kerr.None, successor.end(true))
-				eventually(t, ctx, "the successor's record is there", func() bool { return slices.Equal(append(want, "successor"), r.readCommitted("t", 0)) })
+				testwait.Until(t, "the successor's record is there", func() bool { return slices.Equal(append(want, "successor"), r.readCommitted("t", 0)) })
 				require.Equal(t, want, r.readCommitted("t", 1))
 			})
 		})

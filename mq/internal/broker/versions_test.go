@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/zk"
@@ -81,7 +82,7 @@ func TestConsumerFetchSessionsAreBounded(t *testing.T) {
 		require.False(t, granted(other))
 		require.True(t, granted(r), "in the place of its first")
 		r.close()
-		eventually(t, ctx, "a session ends with its connection", func() bool { return granted(other) })
+		testwait.Until(t, "a session ends with its connection", func() bool { return granted(other) })
 	})
 }
 
