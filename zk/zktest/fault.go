@@ -255,13 +255,31 @@ func (e *Ensemble) ExpireSession(id int64) {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
-	if len(e.hook.expire(ctx, id)) == 0 {
+	knowing := e.hook.expire(ctx, id)
+	if len(knowing) == 0 {
 		e.t.Fatalf("zktest: there is no session %#x", id)
 	}
+
+	// A follower can apply the session's creation before the leader does, which until then does not know the session.
+	created := e.appliedZxid(knowing...)
 	e.await(fmt.Sprintf("session %#x to expire", id), func(ctx context.Context) error {
-		if leader, servers := e.Leader(), e.hook.expire(ctx, id); leader == 0 || slices.Contains(servers, leader) {
+		leader := e.Leader()
+		if leader != 0 && e.appliedZxid(leader) < created {
+			return fmt.Errorf("the leader %d has not applied zxid %#x", leader, created)
+		}
+		if servers := e.hook.expire(ctx, id); leader == 0 || slices.Contains(servers, leader) {
 			return fmt.Errorf("the leader is %d, and the servers %v know the session", leader, servers)
 		}
 		return nil
 	})
+}
+
+// appliedZxid returns the highest zxid that one of the servers has applied.
+func (e *Ensemble) appliedZxid(ids ...int64) (zxid int64) {
+	for _, id := range ids {
+		if server := e.Server(id); server != nil {
+			zxid = max(zxid, server.Status().Zxid)
+		}
+	}
+	return zxid
 }
