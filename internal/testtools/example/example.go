@@ -21,9 +21,11 @@ func Test(fn func(t *testing.T)) {
 	defer log.Close()
 	stdout, ran := os.Stdout, false
 	os.Stdout = log // RunTests reports to the file that is the standard output when it begins
-	all := func(pattern, _ string) (bool, error) {
-		return pattern != flag.Lookup("test.skip").Value.String() || pattern == "", nil
-	}
+	// The flags -run and -skip have chosen the Example already, and must not judge the test within it.
+	skip := flag.Lookup("test.skip").Value
+	defer skip.Set(skip.String())
+	_ = skip.Set("")
+	all := func(_, _ string) (bool, error) { return true, nil }
 	passed := testing.RunTests(all, []testing.InternalTest{{Name: "Example", F: func(t *testing.T) {
 		if !ran { // RunTests obeys -count
 			os.Stdout, ran = stdout, true
