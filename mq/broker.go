@@ -9,9 +9,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
-	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
-	"github.com/vivarium-go/vivarium/mq/internal/metrics"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/metrics"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/dircheck"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -82,7 +82,7 @@ type ReplicaStatus struct {
 // reads the logs, and fails if one cannot be read or there is no such replica.
 func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	all, err := b.broker.Replicas(topic)
-	if failed, ok := errors.AsType[*replicas.ReplicaError](err); ok {
+	if failed, ok := errors.AsType[*replicahost.ReplicaError](err); ok {
 		return nil, &OpError{Op: "read replica", Subject: failed.Subject, Err: failed.Err}
 	}
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
@@ -301,7 +301,7 @@ func (c *Client) Close() error {
 //
 // It reads the files that keys name. The error joins a *ConfigError for each invalid key, and contains no password.
 func ClientConfigFromProperties(properties map[string]string) (ClientConfig, error) {
-	f := kafkacfg.OfClient(properties)
+	f := configkeys.OfClient(properties)
 	secure, login := f.ClientSecurity()
 	c := ClientConfig{
 		Seeds: f.Seeds(), ClientID: f.Value("client.id"), TLS: secure, SASL: (*SASLLogin)(login),

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
 // benchCluster gives a client of a cluster of one broker in memory, with a topic of the given number of partitions.

@@ -6,10 +6,10 @@ import (
 	"maps"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -257,7 +257,7 @@ func (c Config) internal() brokercfg.Config {
 		Seed:                     c.Seed,
 		Logger:                   c.Logger,
 	}
-	kafkacfg.CopyFields(&out, &c) // the fields that have a key of their own
+	configkeys.CopyFields(&out, &c) // the fields that have a key of their own
 	return out
 }
 

@@ -12,9 +12,9 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -30,7 +30,7 @@ type FileConfig struct {
 	// BrokerConfig and SharedConfig append to it.
 	Warnings []string
 
-	read kafkacfg.File
+	read configkeys.File
 }
 
 // LoadConfig reads a server.properties. It returns the errors of ParseConfig, or the error of opening the file.
@@ -49,7 +49,7 @@ func LoadConfig(path string) (*FileConfig, error) {
 // protects something and that the broker cannot honour, such as a policy written in Java. The error joins a
 // *ConfigError for each invalid line. ParseConfig opens no file.
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
-	return fileConfigOf(kafkacfg.Parse(file, r, brokercfg.CheckProperty))
+	return fileConfigOf(configkeys.Parse(file, r, brokercfg.CheckProperty))
 }
 
 // ConfigSources are the places from which Apache Kafka takes a server's properties. For the same key, Overrides win
@@ -76,11 +76,11 @@ func (s ConfigSources) Load() (*FileConfig, error) {
 		defer file.Close()
 		text = file
 	}
-	settings := append(kafkacfg.FromEnvironment(s.Environ, kafkacfg.SecretsDir), kafkacfg.FromOverrides(s.Overrides)...)
-	return fileConfigOf(kafkacfg.Parse(s.File, text, brokercfg.CheckProperty, settings...))
+	settings := append(configkeys.FromEnvironment(s.Environ, configkeys.SecretsDir), configkeys.FromOverrides(s.Overrides)...)
+	return fileConfigOf(configkeys.Parse(s.File, text, brokercfg.CheckProperty, settings...))
 }
 
-func fileConfigOf(read *kafkacfg.File) (*FileConfig, error) {
+func fileConfigOf(read *configkeys.File) (*FileConfig, error) {
 	read.Fill(new(Config), false)
 	if err := configErrors(read); err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	c.Properties = read.Fill(&c, true)
 	c.BrokerID = read.ID(broker.StoredID(c.internal()))
 	c.setAccess(&read)
-	c.setListeners(&read, kafkacfg.Hostname)
+	c.setListeners(&read, configkeys.Hostname)
 	read.CheckPorts()
 	c.setZookeeper(&read)
 	if err := c.validateFile(&read); err != nil {
@@ -175,7 +175,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 }
 
 // setUsers gives the server the users of the JAAS file, if zookeeper.set.acl closes the ensemble.
-func (c *NodeConfig) setUsers(f *kafkacfg.File) {
+func (c *NodeConfig) setUsers(f *configkeys.File) {
 	if !c.Broker.ZookeeperSetACL {
 		return
 	}
@@ -200,7 +200,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, read.SessionTimeout()
 	node.setDirs(&read)
 	c.setAccess(&read)
-	c.setListeners(&read, kafkacfg.Hostname)
+	c.setListeners(&read, configkeys.Hostname)
 	read.CheckPorts()
 	if c.ZookeeperSetACL {
 		c.setZookeeperLogin(&read)
@@ -216,7 +216,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 }
 
 // setDirs gives the broker a subdirectory in each of log.dirs, so that their order does not matter.
-func (c *NodeConfig) setDirs(f *kafkacfg.File) {
+func (c *NodeConfig) setDirs(f *configkeys.File) {
 	logs, metadata := f.NodeDirs(broker.IsDataDir)
 	c.DataDir = metadata
 	own := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
@@ -251,28 +251,28 @@ func (f *FileConfig) shared(placed string) (Config, error) {
 }
 
 // validatePart is validateFile for a Config that a cluster or a node will complete.
-func (c Config) validatePart(f *kafkacfg.File) error {
+func (c Config) validatePart(f *configkeys.File) error {
 	c.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
 	c.Zookeeper.Servers, c.DataDir, c.ExtraDataDirs = []string{"localhost"}, "", nil
 	return c.validateFile(f)
 }
 
 // begin returns a copy of the parsed file, which collects the errors of one call.
-func (f *FileConfig) begin() kafkacfg.File {
+func (f *FileConfig) begin() configkeys.File {
 	read := f.read
 	read.JAASFile, read.Logger = f.JAASFile, f.Logger
 	return read
 }
 
-func (c *Config) setAccess(f *kafkacfg.File) {
+func (c *Config) setAccess(f *configkeys.File) {
 	c.QuotaWindow = f.QuotaWindow()
 	if f.Value("authorizer.class.name") != "" {
 		c.Authorizer = &AuthorizerConfig{SuperUsers: f.SuperUsers(), AllowEveryoneIfNoACLFound: f.Value("allow.everyone.if.no.acl.found") == "true"}
 	}
 }
 
-func (c *Config) setListeners(f *kafkacfg.File, hostname func() string) {
-	var all []kafkacfg.Listener
+func (c *Config) setListeners(f *configkeys.File, hostname func() string) {
+	var all []configkeys.Listener
 	all, c.InterBrokerListenerName = f.Listeners(hostname)
 	for _, given := range all {
 		l := Listener{Name: given.Name, Address: given.Address, Advertised: given.Advertised}
@@ -287,13 +287,13 @@ func (c *Config) setListeners(f *kafkacfg.File, hostname func() string) {
 	}
 }
 
-func (c *Config) setZookeeperLogin(f *kafkacfg.File) {
+func (c *Config) setZookeeperLogin(f *configkeys.File) {
 	if user, password := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
 	}
 }
 
-func (c *Config) setZookeeper(f *kafkacfg.File) {
+func (c *Config) setZookeeper(f *configkeys.File) {
 	c.Zookeeper.TLS = f.ZookeeperTLS()
 	c.setZookeeperLogin(f)
 	if c.ZookeeperSetACL && c.Zookeeper.SASL == nil && c.Zookeeper.TLS == nil {
@@ -309,7 +309,7 @@ func (c *Config) setZookeeper(f *kafkacfg.File) {
 }
 
 // validateFile returns the errors of the file that c was built from, with keys in place of field names.
-func (c *Config) validateFile(f *kafkacfg.File) error {
+func (c *Config) validateFile(f *configkeys.File) error {
 	if len(f.Errors) == 0 {
 		for _, err := range c.internal().Violations() {
 			f.Blame(err)
@@ -326,13 +326,13 @@ type ConfigError struct {
 	Err  error
 }
 
-func (e *ConfigError) Error() string { return (*kafkacfg.Error)(e).Error() }
+func (e *ConfigError) Error() string { return (*configkeys.Error)(e).Error() }
 
 // Unwrap returns the underlying error.
 func (e *ConfigError) Unwrap() error { return e.Err }
 
 // configErrors joins the errors that f has recorded. It returns nil if there are none.
-func configErrors(f *kafkacfg.File) error {
+func configErrors(f *configkeys.File) error {
 	all := make([]error, len(f.Errors))
 	for i, e := range f.Errors {
 		all[i] = (*ConfigError)(e)

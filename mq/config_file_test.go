@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 )
 
 // leastFile has the required keys. fileOf appends those that a test does not set.
@@ -227,12 +227,12 @@ func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
 	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "file", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
-		i := slices.IndexFunc(kafkacfg.Keys, func(k *kafkacfg.Key) bool { return k.Use == kafkacfg.InField && k.Field == field.Name })
+		i := slices.IndexFunc(configkeys.Keys, func(k *configkeys.Key) bool { return k.Use == configkeys.InField && k.Field == field.Name })
 		if i < 0 {
-			require.Contains(t, append(ofPrograms, ofSeveralKeys...), field.Name, "add its key to mq/internal/kafkacfg/table.go")
+			require.Contains(t, append(ofPrograms, ofSeveralKeys...), field.Name, "add its key to mq/internal/config/configkeys/table.go")
 			continue
 		}
-		key, value := kafkacfg.Keys[i], "12345"
+		key, value := configkeys.Keys[i], "12345"
 		if field.Type.Kind() == reflect.Bool {
 			value = "true"
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // Assignor divides the partitions of a group's topics among its members (the "protocol" of a classic group). The

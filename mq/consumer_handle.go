@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // HandleConfig says what Consumer.Handle does about records that fail.

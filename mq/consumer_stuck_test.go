@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
 // unknownCommits makes the coordinator refuse commits for topics that are not there, as Apache Kafka does.

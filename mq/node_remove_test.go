@@ -11,7 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -174,7 +174,7 @@ func TestRemovalOfANodeThatCameBack(t *testing.T) {
 		m.start(1, 2, 3)
 		z := surely(zk.Connect(m.ctx, m.nodes[1].ZookeeperConfig()))
 		defer z.Close()
-		surely(z.Create(m.ctx, layout.RemovedPath(3), nil, zk.Persistent))
+		surely(z.Create(m.ctx, zklayout.RemovedPath(3), nil, zk.Persistent))
 		c := surely(m.nodes[1].Connect(m.ctx))
 		defer c.Close()
 		require.NoError(m, c.RemoveNode(m.ctx, 3))

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -82,14 +82,14 @@ func TestProducerIDsAreNewAfterALossInZooKeeper(t *testing.T) {
 			}
 		}
 		takeBlock()
-		earlier, _, err := znodes.Get(ctx, layout.ProducerIDPath)
+		earlier, _, err := znodes.Get(ctx, zklayout.ProducerIDPath)
 		require.NoError(t, err)
 		takeBlock()
 
-		_, err = znodes.Set(ctx, layout.ProducerIDPath, earlier, zk.AnyVersion)
+		_, err = znodes.Set(ctx, zklayout.ProducerIDPath, earlier, zk.AnyVersion)
 		require.NoError(t, err)
 		takeBlock()
-		require.NoError(t, znodes.Delete(ctx, layout.ProducerIDPath, zk.AnyVersion))
+		require.NoError(t, znodes.Delete(ctx, zklayout.ProducerIDPath, zk.AnyVersion))
 		takeBlock()
 	})
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -102,7 +102,7 @@ func TestQueuesWaitForUpgrades(t *testing.T) {
 		keeper, err := t.cluster.Ensemble().Connect(t.ctx)
 		require.NoError(t, err)
 		defer keeper.Close()
-		_, err = keeper.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Features: layout.Features{Sparse: true}}), zk.AnyVersion)
+		_, err = keeper.Set(t.ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Sparse: true}}), zk.AnyVersion)
 		require.NoError(t, errors.Join(err, t.c.sleep(t.ctx, time.Second)))
 		t.c, err = t.cluster.Connect(t.ctx)
 		require.NoError(t, err)

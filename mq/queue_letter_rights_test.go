@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -201,7 +201,7 @@ func TestWorkersWithoutWriteOutlastBrokers(t *testing.T) {
 		keeper, err := s.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer keeper.Close()
-		_, err = keeper.Set(ctx, layout.GroupConfigPath("mail"), layout.EncodeConfig(map[string]string{
+		_, err = keeper.Set(ctx, zklayout.GroupConfigPath("mail"), zklayout.EncodeConfig(map[string]string{
 			share.KeyDeadLetters: deadTopic, share.KeyReset: "earliest", share.KeyIsolation: "read_committed",
 		}), zk.AnyVersion)
 		require.NoError(t, err)

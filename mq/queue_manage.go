@@ -14,12 +14,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // QueueInfo describes a queue, and counts its messages in all priorities and partitions. A message that changes its
@@ -70,12 +70,12 @@ func (i QueueInfo) Unfinished() int64 {
 //
 // Errors: ErrGroupIDNotFound; errors.ErrUnsupported on Apache Kafka, and beside a broker of an earlier release.
 func (c *Client) Queues(ctx context.Context, names ...string) ([]QueueInfo, error) {
-	var asked []manage.Queue
+	var asked []queueadmin.Queue
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		if name == "" {
 			return nil, &OpError{Op: "count queues", Err: ErrInvalidGroupID}
 		}
-		asked = append(asked, manage.Queue{Name: manage.Name(name)})
+		asked = append(asked, queueadmin.Queue{Name: queueadmin.Name(name)})
 	}
 	infos, err := c.countQueues(ctx, asked...)
 	if err != nil {
@@ -98,14 +98,14 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 }
 
 // asConfigured returns the queue for a request that fills in what the cluster does not know yet.
-func (q *Queue) asConfigured() manage.Queue {
-	return manage.Queue{Name: manage.Name(q.cfg.Name), Topics: q.topics[:1], DeadLetters: q.cfg.DeadLetters, Assumed: (*share.Filter)(&q.cfg.Filter)}
+func (q *Queue) asConfigured() queueadmin.Queue {
+	return queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: q.topics[:1], DeadLetters: q.cfg.DeadLetters, Assumed: (*share.Filter)(&q.cfg.Filter)}
 }
 
-func (c *Client) countQueues(ctx context.Context, asked ...manage.Queue) (infos []QueueInfo, _ error) {
+func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (infos []QueueInfo, _ error) {
 	const what = "counting the messages of queues"
 	var since time.Time
-	err := c.manage(ctx, what, true, func(ctx context.Context, cluster *manage.Cluster) error {
+	err := c.manage(ctx, what, true, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		counted, err := cluster.Count(ctx, asked...)
 		infos, err = nil, manageError(what, err)
 		for _, in := range counted {
@@ -131,7 +131,7 @@ func (c *Client) countQueues(ctx context.Context, asked ...manage.Queue) (infos 
 
 // manage calls attempt with the present brokers until it succeeds or fails for good. what names the feature. If the
 // attempt only reads, the first one is brief: a broker that is cut off has resigned, and is not needed.
-func (c *Client) manage(ctx context.Context, what string, brief bool, attempt func(context.Context, *manage.Cluster) error) error {
+func (c *Client) manage(ctx context.Context, what string, brief bool, attempt func(context.Context, *queueadmin.Cluster) error) error {
 	return c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
@@ -146,7 +146,7 @@ func (c *Client) manage(ctx context.Context, what string, brief bool, attempt fu
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		err = attempt(ctx, &manage.Cluster{Brokers: slices.Sorted(maps.Keys(c.cluster.View().Brokers)), Send: c.RoundTrip})
+		err = attempt(ctx, &queueadmin.Cluster{Brokers: slices.Sorted(maps.Keys(c.cluster.View().Brokers)), Send: c.RoundTrip})
 		if err != nil {
 			c.cluster.RefreshSoon()
 		}
@@ -154,9 +154,9 @@ func (c *Client) manage(ctx context.Context, what string, brief bool, attempt fu
 	})
 }
 
-// manageError converts an error of package manage, which may be a nil *manage.Error.
+// manageError converts an error of package queueadmin, which may be a nil *queueadmin.Error.
 func manageError(what string, err error) error {
-	switch e, ok := err.(*manage.Error); {
+	switch e, ok := err.(*queueadmin.Error); {
 	case !ok:
 		return err
 	case e == nil:
@@ -170,11 +170,11 @@ func manageError(what string, err error) error {
 
 // everywhere has all brokers do their parts of an operation, until none is missing in one attempt. It returns that
 // attempt's result, and how many messages all attempts have changed.
-func (q *Queue) everywhere(ctx context.Context, what string, op manage.Op, queue manage.Queue) (r *manage.Result, changed int64, _ error) {
+func (q *Queue) everywhere(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) (r *queueadmin.Result, changed int64, _ error) {
 	if q.producer.isClosed() {
 		return nil, 0, ErrClosed
 	}
-	err := q.c.manage(ctx, what, op == manage.Describe, func(ctx context.Context, cluster *manage.Cluster) error {
+	err := q.c.manage(ctx, what, op == queueadmin.Describe, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		results, err := cluster.Do(ctx, op, queue)
 		if err != nil {
 			return manageError(what, err)
@@ -189,10 +189,10 @@ func (q *Queue) everywhere(ctx context.Context, what string, op manage.Op, queue
 }
 
 // atCoordinator has the coordinator of a group do an operation.
-func (q *Queue) atCoordinator(ctx context.Context, what, group string, op manage.Op, queue manage.Queue) (r manage.Result, _ error) {
+func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queueadmin.Op, queue queueadmin.Queue) (r queueadmin.Result, _ error) {
 	k := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
-	err := k.do(ctx, (&manage.Request{Op: op, Queues: []manage.Queue{queue}}).Message(), func(resp kmsg.Response) error {
-		results, err := manage.Results(resp)
+	err := k.do(ctx, (&queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}).Message(), func(resp kmsg.Response) error {
+		results, err := queueadmin.Results(resp)
 		if err != nil || len(results) != 1 {
 			return cmp.Or(manageError(what, err), ErrProtocol)
 		}
@@ -204,11 +204,11 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op manage
 
 // lookUp returns the queue with the topics that the cluster knows it by. If there are none, they are those of its
 // configuration, and known is false.
-func (q *Queue) lookUp(ctx context.Context, what string) (queue manage.Queue, known bool, _ error) {
+func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue, known bool, _ error) {
 	queue = q.asConfigured()
-	r, _, err := q.everywhere(ctx, what, manage.Describe, manage.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
+	r, _, err := q.everywhere(ctx, what, queueadmin.Describe, queueadmin.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
 	if known = err == nil && len(r.Definition.Topics) > 0; err == nil && !known {
-		r, _, err = q.everywhere(ctx, what, manage.Describe, queue)
+		r, _, err = q.everywhere(ctx, what, queueadmin.Describe, queue)
 	}
 	if err == nil {
 		queue.Topics, queue.DeadLetters = r.Definition.Topics, r.Definition.DeadLetters
@@ -229,13 +229,13 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 	if err == nil && !known {
 		err = q.Declare(ctx)
 	}
-	var users manage.Result
+	var users queueadmin.Result
 	if err == nil {
-		users, err = q.atCoordinator(ctx, what, q.cfg.Name, manage.Users, queue)
+		users, err = q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, queue)
 	}
 	total := int64(0)
 	queue.Unused = users.Unused
-	for _, op := range []manage.Op{manage.PurgeDelayed, manage.Purge} { // a message that becomes due meets the second
+	for _, op := range []queueadmin.Op{queueadmin.PurgeDelayed, queueadmin.Purge} { // a message that becomes due meets the second
 		if err == nil {
 			var n int64
 			_, n, err = q.everywhere(ctx, what, op, queue)
@@ -275,12 +275,12 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if queue.DeadLetters != "" {
 		all.Topics = append(all.Topics, queue.DeadLetters)
 	}
-	users, err := q.atCoordinator(ctx, what, q.cfg.Name, manage.Users, all)
+	users, err := q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, all)
 	if err != nil {
 		return nil, err
 	}
 	queue.Unused = users.Unused
-	if _, _, err := q.everywhere(ctx, what, manage.PurgeDelayed, queue); err != nil {
+	if _, _, err := q.everywhere(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
 		return nil, err
 	}
 	// The group goes last, since a repeated call finds the topics by it.
@@ -298,7 +298,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if err := q.deleteRedriven(ctx); err != nil && (queue.DeadLetters != "" || !errors.Is(err, ErrGroupAuthorizationFailed)) {
 		return nil, err
 	}
-	_, err = q.atCoordinator(ctx, what, q.cfg.Name, manage.Delete, manage.Queue{Name: queue.Name})
+	_, err = q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Delete, queueadmin.Queue{Name: queue.Name})
 	return users.Used, err
 }
 
@@ -368,8 +368,8 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 		queue, _, err := q.lookUp(ctx, what)
 		queue.Cursor = map[int32]int64{}
 		for more := true; more && err == nil; {
-			var r *manage.Result
-			if r, _, err = q.everywhere(ctx, what, manage.ListDelayed, queue); err != nil {
+			var r *queueadmin.Result
+			if r, _, err = q.everywhere(ctx, what, queueadmin.ListDelayed, queue); err != nil {
 				break
 			}
 			more = false
@@ -399,17 +399,17 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 // may be too low. Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) CancelDelayed(ctx context.Context, refs ...string) (int, error) {
 	const what = "cancelling delayed messages"
-	var queue manage.Queue
+	var queue queueadmin.Queue
 	_, err := parseRefs(refs)
 	if err == nil {
 		queue, _, err = q.lookUp(ctx, what)
 	}
 	total := 0
-	for some := range slices.Chunk(refs, manage.RefsMax) {
+	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
 		if err == nil {
 			var n int64
 			queue.Cancel, _ = parseRefs(some)
-			_, n, err = q.everywhere(ctx, what, manage.CancelDelayed, queue)
+			_, n, err = q.everywhere(ctx, what, queueadmin.CancelDelayed, queue)
 			total += int(n)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -453,8 +453,8 @@ func TestManagingBesideAnEarlierRelease(t *testing.T) {
 		z, err := t.cluster.Ensemble().Connect(t.ctx)
 		require.NoError(t, err)
 		defer z.Close()
-		earlier := layout.Incarnation{Features: layout.Features{Queues: true, Wishes: true}}
-		_, err = z.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(earlier), zk.AnyVersion)
+		earlier := zklayout.Incarnation{Features: zklayout.Features{Queues: true, Wishes: true}}
+		_, err = z.Set(t.ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(earlier), zk.AnyVersion)
 		require.NoError(t, err)
 		t.elapse(time.Second)
 		began := time.Now()

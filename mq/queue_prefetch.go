@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A receiver fetches in one of two ways. While its handlers are quick, each session keeps its share of what share.Pace

@@ -17,11 +17,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 const (
@@ -180,8 +180,8 @@ func (d *redriver) save(caller context.Context) error {
 	q, tp := d.q, d.tp
 	offset, metadata := d.done.Encode()
 	if d.marksBytesMax = metadataBytesMax; d.vivarium {
-		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, manage.MarkLetters, manage.Queue{
-			Name: manage.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]manage.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
+		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
+			Name: queueadmin.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]queueadmin.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
 		})
 		if d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax); !errors.Is(err, errors.ErrUnsupported) {
 			return err

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -93,8 +93,8 @@ func TestDelayInTransactionWaitsForUpgrades(t *testing.T) {
 		keeper, err := t.cluster.Ensemble().Connect(t.ctx)
 		require.NoError(t, err)
 		defer keeper.Close()
-		earlier := layout.Incarnation{Features: layout.Features{Queues: true, Transactions: true}}
-		_, err = keeper.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(earlier), zk.AnyVersion)
+		earlier := zklayout.Incarnation{Features: zklayout.Features{Queues: true, Transactions: true}}
+		_, err = keeper.Set(t.ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(earlier), zk.AnyVersion)
 		require.NoError(t, err)
 		t.pass(time.Second)
 		q, p := t.queue(QueueConfig{}), t.transactional("shop")

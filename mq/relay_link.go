@@ -11,10 +11,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
 // TLSStores names the files with a party's certificate and with the authorities that it trusts, as Kafka's keys ssl.*

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
 // Special offsets, for ConsumerConfig.Partitions, Consumer.Seek and Client.ListOffsets.

@@ -10,6 +10,6 @@
 // Kafka's scripts have the flags, output and exit codes of those. The manual is mq/docs/commands.md.
 package main
 
-import "github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+import "github.com/vivarium-go/vivarium/internal/cli/command"
 
 func main() { command.Main() }

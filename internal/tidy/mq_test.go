@@ -16,7 +16,7 @@ var brokerSide = []string{"mq/broker.go", "mq/broker_stats.go", "mq/cluster.go",
 
 func TestClientKnowsNoBroker(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.dir != "mq" && s.dir != "mq/internal/transport" || s.test || slices.Contains(brokerSide, s.path) {
+		if s.dir != "mq" && s.dir != "mq/internal/client/transport" || s.test || slices.Contains(brokerSide, s.path) {
 			continue
 		}
 		for _, imp := range s.ast.Imports {
@@ -28,7 +28,7 @@ func TestClientKnowsNoBroker(t *testing.T) {
 			if own == "mq" {
 				t.Errorf("%s: %s may not import mq", s.at(imp), s.dir)
 			}
-			for _, p := range []string{"zk", "wal", "mq/internal/broker", "mq/internal/brokercfg"} {
+			for _, p := range []string{"zk", "wal", "mq/internal/broker", "mq/internal/config/brokercfg"} {
 				if own == p || strings.HasPrefix(own, p+"/") {
 					t.Errorf("%s: the client may not import %s", s.at(imp), own)
 				}
@@ -39,8 +39,8 @@ func TestClientKnowsNoBroker(t *testing.T) {
 
 // Package mq declares the protocol's error codes for its users, and package kerr is the one table of them.
 func TestEveryErrorCodeIsExported(t *testing.T) {
-	imp := compiled(t, "mq", "mq/internal/kerr")
-	table, err := imp.Import(module + "/mq/internal/kerr")
+	imp := compiled(t, "mq", "mq/internal/protocol/kerr")
+	table, err := imp.Import(module + "/mq/internal/protocol/kerr")
 	require.NoError(t, err)
 	mq, err := imp.Import(module + "/mq")
 	require.NoError(t, err)

@@ -247,15 +247,15 @@ func TestPureStartsNothing(t *testing.T) {
 	}
 }
 
-// kmsg does not validate its input, so only mq/internal/wire, which does, may decode with it.
+// kmsg does not validate its input, so only mq/internal/protocol/wire, which does, may decode with it.
 func TestOnlyWireDecodes(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.test || s.dir == "mq/internal/wire" || !strings.HasPrefix(s.dir+"/", "mq/") {
+		if s.test || s.dir == "mq/internal/protocol/wire" || !strings.HasPrefix(s.dir+"/", "mq/") {
 			continue
 		}
 		ast.Inspect(s.ast, func(n ast.Node) bool {
 			if sel, ok := n.(*ast.SelectorExpr); ok && strings.HasSuffix(sel.Sel.Name, "ReadFrom") {
-				t.Errorf("%s: decodes without mq/internal/wire", s.at(sel))
+				t.Errorf("%s: decodes without mq/internal/protocol/wire", s.at(sel))
 			}
 			return true
 		})

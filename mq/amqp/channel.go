@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 // channel translates between the methods of a channel and the model. The connection's turn guards it.

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
@@ -28,9 +28,9 @@ func TestMessageKeepsItsPropertiesAndBody(t *testing.T) {
 		consumer.OpenChannel(7)
 		publisher.Declare("q")
 		consumer.Consume("q")
-		properties := (&field.Properties{
-			ContentType: "text/plain", DeliveryMode: 2, Timestamp: 5, Zero: field.HasPriority | field.HasType,
-			Headers: field.Table{{Name: "z", Value: field.Int32(1)}, {Name: "a", Value: field.Array(field.Bool(true))}},
+		properties := (&amqpfield.Properties{
+			ContentType: "text/plain", DeliveryMode: 2, Timestamp: 5, Zero: amqpfield.HasPriority | amqpfield.HasType,
+			Headers: amqpfield.Table{{Name: "z", Value: amqpfield.Int32(1)}, {Name: "a", Value: amqpfield.Array(amqpfield.Bool(true))}},
 		}).Append(nil)
 		for i, size := range []int{0, 1, frame.SizeMin - frame.Overhead, frame.SizeMin, 1_200_000} {
 			body := strings.Repeat("0123456", size/7+1)[:size]
@@ -47,7 +47,7 @@ func TestMessageKeepsItsPropertiesAndBody(t *testing.T) {
 func TestMethods(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
 		c := s.connect()
-		red := field.Table{{Name: "colour", Value: field.String("red")}}
+		red := amqpfield.Table{{Name: "colour", Value: amqpfield.String("red")}}
 		get := func(want *frame.GetOK, body string) {
 			s.Helper()
 			c.Send(&frame.Get{Queue: "q"})
@@ -60,7 +60,7 @@ func TestMethods(t *testing.T) {
 		c.Send(&frame.QueueDeclare{Queue: "q", Durable: true, NoWait: true})
 		c.Do(&frame.ExchangeBind{Source: "front", Destination: "back", Key: "k"}, frame.ExchangeBindOK)
 		c.Do(&frame.QueueBind{Queue: "q", Exchange: "back", Arguments: red.Append(nil)}, frame.QueueBindOK)
-		publish, isRed := &frame.Publish{Exchange: "front", Key: "k", Mandatory: true}, (&field.Properties{Headers: red}).Append(nil)
+		publish, isRed := &frame.Publish{Exchange: "front", Key: "k", Mandatory: true}, (&amqpfield.Properties{Headers: red}).Append(nil)
 		expectReturn := func(properties []byte) {
 			s.Helper()
 			c.SendMessage(publish, properties, "lost")
@@ -115,9 +115,9 @@ func TestMethods(t *testing.T) {
 func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
 		publish := method(1, &frame.Publish{})
-		deep := field.Array()
-		for range field.DepthMax {
-			deep = field.Array(deep)
+		deep := amqpfield.Array()
+		for range amqpfield.DepthMax {
+			deep = amqpfield.Array(deep)
 		}
 		violations := 0
 		for _, c := range []struct {
@@ -130,7 +130,7 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 			{wire(payload(9, 1, "")), 501, "unknown_frame"},
 			{wire(payload(frame.TypeMethod, 1, "\x00\x3c\x00\x50")), 501, "cannot decode the arguments of basic.ack"},
 			{wire(method(1, &frame.Get{Queue: "\xff"})), 501, "Malformed UTF-8"},
-			{wire(method(1, &frame.QueueDeclare{Arguments: field.Table{{Value: deep}}.Append(nil)})), 501, "nested more than 32 deep"},
+			{wire(method(1, &frame.QueueDeclare{Arguments: amqpfield.Table{{Value: deep}}.Append(nil)})), 501, "nested more than 32 deep"},
 			{wire(publish, payload(frame.TypeHeader, 1, "\x00\x3c"+strings.Repeat("\x00", 10)+"\x80\x00")), 501, "cannot decode the properties"},
 			{wire(publish, header(1, 1), payload(frame.TypeBody, 1, "ab")), 501, "more than the 1 bytes"},
 			{wire(method(1, frame.TxCommitOK)), 503, "COMMAND_INVALID - unimplemented method"},
@@ -260,7 +260,7 @@ func TestConfirmsPrecedeTheClose(t *testing.T) {
 // A client sends a good conversation with some bytes changed. Whatever the gateway makes of it, it forgets that client.
 func TestDamagedConversations(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
-		arguments := field.Table{{Name: "x-message-ttl", Value: field.Int32(1000)}}.Append(nil)
+		arguments := amqpfield.Table{{Name: "x-message-ttl", Value: amqpfield.Int32(1000)}}.Append(nil)
 		good := bytes.Join([][]byte{
 			wire(method(1, &frame.ConfirmSelect{}), method(1, &frame.QueueDeclare{Exclusive: true, Arguments: arguments}),
 				method(1, &frame.QueueBind{Exchange: "amq.topic", Key: "#"}), method(1, &frame.Qos{PrefetchCount: 1}),

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 // leaveTimeout is how long the end of a connection or channel waits for the cluster.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 var errShutdown = exchange.Refuse(exchange.ConnectionForced, "broker forced connection closure with reason 'shutdown'")
@@ -34,11 +34,11 @@ func unexpectedMethod(state string) error {
 }
 
 // decodeTable decodes the table of a method.
-func decodeTable(encoded frame.Table) (field.Table, error) {
+func decodeTable(encoded frame.Table) (amqpfield.Table, error) {
 	if encoded == nil {
 		return nil, nil
 	}
-	t, _, err := field.DecodeTable(encoded)
+	t, _, err := amqpfield.DecodeTable(encoded)
 	if err != nil {
 		return nil, &frame.Error{Text: fmt.Sprint("cannot decode a table: ", err)}
 	}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 // Gateway serves AMQP clients. All methods are safe for concurrent use.

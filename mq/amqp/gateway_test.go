@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
 func TestSilentClientLosesItsMessages(t *testing.T) {
@@ -68,7 +68,7 @@ func TestClientThatDoesNotReadDelaysNobody(t *testing.T) {
 func TestUnreadRepliesPauseReading(t *testing.T) {
 	withStage(t, amqp.Config{}, func(s *stage) {
 		large, publish := strings.Repeat("x", 100_000), method(1, &frame.Publish{Mandatory: true})
-		properties := field.Properties{Headers: field.Table{{Name: "h", Value: field.String(large)}}}
+		properties := amqpfield.Properties{Headers: amqpfield.Table{{Name: "h", Value: amqpfield.String(large)}}}
 		for _, one := range [][]byte{
 			wire(publish, header(1, len(large)), payload(frame.TypeBody, 1, large)),
 			wire(publish, func(w *frame.Writer) { w.Header(1, 0, properties.Append(nil)) }),

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 const (
@@ -25,19 +25,19 @@ const (
 // start returns the gateway's first method. Clients choose their behaviour by product and version, so these name the
 // RabbitMQ that the gateway stands in for. Celery, for one, decides by them whether its prefetch count is global.
 func start() *frame.Start {
-	var capabilities field.Table
+	var capabilities amqpfield.Table
 	for _, name := range []string{
 		"publisher_confirms", "exchange_exchange_bindings", "basic.nack", "consumer_cancel_notify", "connection.blocked",
 		"consumer_priorities", "authentication_failure_close", "per_consumer_qos", "direct_reply_to",
 	} {
-		capabilities = append(capabilities, field.Entry{Name: name, Value: field.Bool(true)})
+		capabilities = append(capabilities, amqpfield.Entry{Name: name, Value: amqpfield.Bool(true)})
 	}
-	properties := field.Table{
-		{Name: "capabilities", Value: field.Nested(capabilities)},
-		{Name: "product", Value: field.String("RabbitMQ")},
-		{Name: "platform", Value: field.String("Go")},
-		{Name: "information", Value: field.String("vivarium, in place of RabbitMQ")},
-		{Name: "version", Value: field.String("4.2.0")},
+	properties := amqpfield.Table{
+		{Name: "capabilities", Value: amqpfield.Nested(capabilities)},
+		{Name: "product", Value: amqpfield.String("RabbitMQ")},
+		{Name: "platform", Value: amqpfield.String("Go")},
+		{Name: "information", Value: amqpfield.String("vivarium, in place of RabbitMQ")},
+		{Name: "version", Value: amqpfield.String("4.2.0")},
 	}
 	return &frame.Start{Minor: 9, Properties: properties.Append(nil), Mechanisms: "PLAIN AMQPLAIN ANONYMOUS", Locales: "en_US"}
 }
@@ -159,7 +159,7 @@ func (h *handshake) credentials() (c exchange.Credentials, _ error) {
 }
 
 // lookUp returns void for a name that is missing.
-func lookUp(t field.Table, name string) field.Value {
+func lookUp(t amqpfield.Table, name string) amqpfield.Value {
 	v, _ := t.Get(name)
 	return v
 }

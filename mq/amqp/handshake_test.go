@@ -18,7 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
 func TestValidate(t *testing.T) {
@@ -55,15 +55,15 @@ func TestNegotiation(t *testing.T) {
 		c := s.raw()
 		c.Write([]byte(frame.Protocol))
 		start := testamqp.Expect[*frame.Start](c)
-		properties, _, err := field.DecodeTable(start.Properties)
+		properties, _, err := amqpfield.DecodeTable(start.Properties)
 		require.NoError(s, err)
 		require.Contains(s, properties.String(), `"publisher_confirms":true`)
 		require.Contains(s, properties.String(), `"product":"RabbitMQ"`, "Celery's prefetch depends on it")
 		require.Equal(s, "PLAIN AMQPLAIN ANONYMOUS", start.Mechanisms)
 		login := &frame.StartOK{
-			Properties: field.Table{{Name: "connection_name", Value: field.String("till")}}.Append(nil),
+			Properties: amqpfield.Table{{Name: "connection_name", Value: amqpfield.String("till")}}.Append(nil),
 			Mechanism:  "AMQPLAIN",
-			Response:   string(field.Table{{Name: "LOGIN", Value: field.String("ann")}, {Name: "PASSWORD", Value: field.String("x")}}.Append(nil)[4:]),
+			Response:   string(amqpfield.Table{{Name: "LOGIN", Value: amqpfield.String("ann")}, {Name: "PASSWORD", Value: amqpfield.String("x")}}.Append(nil)[4:]),
 		}
 		require.Equal(s, &frame.Tune{ChannelMax: 9, FrameMax: 131072, Heartbeat: 7}, testamqp.Call[*frame.Tune](c, login))
 		c.Write(wire(method(0, &frame.TuneOK{ChannelMax: 2, FrameMax: 4096}), payload(frame.TypeHeartbeat, 0, "")))

@@ -6,8 +6,8 @@ import (
 	"unsafe"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
 const (
@@ -66,11 +66,11 @@ func (ch *channel) takeHeader(f frame.Frame) error {
 		return exchange.Refuse(exchange.PreconditionFailed, "message size %d is larger than configured max size %d", header.BodySize, limit)
 	}
 	in := &ch.content
-	if in.message.Properties, err = field.DecodeProperties(header.Properties); err != nil {
+	if in.message.Properties, err = amqpfield.DecodeProperties(header.Properties); err != nil {
 		return &frame.Error{Text: fmt.Sprint("cannot decode the properties of a message: ", err)}
 	}
 	in.hasHeader, in.bodySize = true, int(header.BodySize)
-	return ch.reserve(len(header.Properties) + cap(in.message.Properties.Headers)*int(unsafe.Sizeof(field.Entry{})))
+	return ch.reserve(len(header.Properties) + cap(in.message.Properties.Headers)*int(unsafe.Sizeof(amqpfield.Entry{})))
 }
 
 // takeBody appends to the body. Its memory grows with what has come, and not with what the header announces.

@@ -12,12 +12,12 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/restore"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
 )
 
-// attempt takes one cut and reads it. Package cut has the steps, and why they give a consistent cut.
+// attempt takes one cut and reads it. Package backupwire has the steps, and why they give a consistent cut.
 type attempt struct {
 	client *mq.Client
 	out    *backupfile.Writer
@@ -33,7 +33,7 @@ type attempt struct {
 type section struct {
 	restore.Section
 	leader *broker
-	log    cut.Log
+	log    backupwire.Log
 }
 
 // run closes its connections when it returns, and so ends whatever the brokers hold for it.
@@ -46,14 +46,14 @@ func (a *attempt) run(ctx context.Context) error {
 	}
 	source := a.brokers[a.number%len(a.brokers)]
 	for ready := !source.begun.Copies; !ready; {
-		if ready, err = askJSON[bool](source, cut.Args{Op: cut.Copy}); err != nil {
+		if ready, err = askJSON[bool](source, backupwire.Args{Op: backupwire.Copy}); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(cut.Args{Op: cut.Hold}); return err })...); err != nil {
+	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(backupwire.Args{Op: backupwire.Hold}); return err })...); err != nil {
 		return err
 	}
-	header, err := askJSON[backupfile.Header](source, cut.Args{Op: cut.Snapshot})
+	header, err := askJSON[backupfile.Header](source, backupwire.Args{Op: backupwire.Snapshot})
 	if err != nil {
 		return err
 	}
@@ -104,10 +104,10 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	for _, b := range cluster.Brokers {
 		all = append(all, &broker{BrokerInfo: b})
 	}
-	args := cut.Args{Op: cut.Begin, KeepMillis: max(a.cfg.KeepMax.Milliseconds(), 1), KeepBytes: a.cfg.KeepBytesMax}
+	args := backupwire.Args{Op: backupwire.Begin, KeepMillis: max(a.cfg.KeepMax.Milliseconds(), 1), KeepBytes: a.cfg.KeepBytesMax}
 	errs := askAll(all, func(b *broker) (err error) {
 		if err = b.connect(ctx, &cfg); err == nil {
-			b.begun, err = askJSON[cut.Begun](b, args)
+			b.begun, err = askJSON[backupwire.Begun](b, args)
 		}
 		return err
 	})
@@ -158,7 +158,7 @@ func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
 		return output(err)
 	}
 	for {
-		znodes, err := source.ask(cut.Args{Op: cut.Znodes})
+		znodes, err := source.ask(backupwire.Args{Op: backupwire.Znodes})
 		if err != nil || len(znodes) == 0 {
 			return err
 		}
@@ -176,7 +176,7 @@ func (a *attempt) match() ([]section, error) {
 		t := a.catalog.Topics[name]
 		for i := range int32(len(t.Replicas)) {
 			state, led := t.States[i]
-			part := cut.Part{Topic: t.ID, Index: i}
+			part := backupwire.Part{Topic: t.ID, Index: i}
 			if !led { // unless its znodes were being deleted while they were read, it has never had a leader
 				if slices.ContainsFunc(a.brokers, func(b *broker) bool { _, listed := b.logs[part]; return listed }) {
 					return nil, fmt.Errorf("%s-%d is being deleted", name, i)
@@ -206,7 +206,7 @@ func (a *attempt) match() ([]section, error) {
 func (a *attempt) copySection(s *section, done int64) (err error) {
 	described := s.Section
 	if s.log.HasProducers {
-		if described.Producers, err = s.leader.ask(cut.Args{Op: cut.Producers, Part: s.log.Part}); err != nil {
+		if described.Producers, err = s.leader.ask(backupwire.Args{Op: backupwire.Producers, Part: s.log.Part}); err != nil {
 			return err
 		}
 	}
@@ -214,7 +214,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		return output(err)
 	}
 	for next := s.Start; next < s.End; {
-		batches, err := s.leader.ask(cut.Args{Op: cut.Batches, Part: s.log.Part, From: next})
+		batches, err := s.leader.ask(backupwire.Args{Op: backupwire.Batches, Part: s.log.Part, From: next})
 		if err != nil {
 			return err
 		}
@@ -235,7 +235,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 	return nil
 }
 
-func askJSON[T any](b *broker, args cut.Args) (value T, err error) {
+func askJSON[T any](b *broker, args backupwire.Args) (value T, err error) {
 	body, err := b.ask(args)
 	if err == nil {
 		err = json.Unmarshal(body, &value)

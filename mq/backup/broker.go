@@ -12,19 +12,19 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
 // broker is an attempt's connection to a broker, and what that has reported.
 type broker struct {
 	mq.BrokerInfo
 	conn  *peer.Conn
-	begun cut.Begun
-	logs  map[cut.Part]cut.Log // nil unless it has held appends for the cut
+	begun backupwire.Begun
+	logs  map[backupwire.Part]backupwire.Log // nil unless it has held appends for the cut
 }
 
 // connect makes a connection that is closed when ctx ends.
@@ -52,7 +52,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	b.conn.Patience = cfg.RequestTimeout
 	_ = nc.SetDeadline(time.Now().Add(cfg.DialTimeout)) // on a closed connection the request fails too
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 3, cut.Software, "0"
+	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 3, backupwire.Software, "0"
 	resp, err := b.conn.Ask(req)
 	if err != nil {
 		return err
@@ -61,7 +61,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	if versions.ErrorCode != 0 {
 		return mq.Error(versions.ErrorCode)
 	}
-	if !slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == cut.Key }) {
+	if !slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == backupwire.Key }) {
 		return fatal{fmt.Errorf("%w: a backup needs a release of vivarium that has backups on every broker", mq.ErrUnsupportedVersion)}
 	}
 	if cfg.SASL == nil {
@@ -75,17 +75,17 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 }
 
 // ask returns the body of the response, which is valid until the next request.
-func (b *broker) ask(args cut.Args) ([]byte, error) {
+func (b *broker) ask(args backupwire.Args) ([]byte, error) {
 	wait := b.conn.Patience
-	if args.Op == cut.Cut {
-		wait += cut.CommitWait
+	if args.Op == backupwire.Cut {
+		wait += backupwire.CommitWait
 	}
 	_ = b.conn.Net.SetDeadline(time.Now().Add(wait)) // on a closed connection the request fails too
-	got, err := b.conn.Ask(&cut.Request{Args: args})
+	got, err := b.conn.Ask(&backupwire.Request{Args: args})
 	if err != nil {
 		return nil, fmt.Errorf("broker %d: %w", b.ID, err)
 	}
-	switch resp := got.(*cut.Response); resp.Code {
+	switch resp := got.(*backupwire.Response); resp.Code {
 	case kerr.None:
 		return resp.Body, nil
 	case kerr.ClusterAuthorizationFailed, kerr.PolicyViolation:
@@ -97,8 +97,8 @@ func (b *broker) ask(args cut.Args) ([]byte, error) {
 
 // cut asks for the ends of the logs, which lets appends go on.
 func (b *broker) cut() error {
-	logs, err := askJSON[[]cut.Log](b, cut.Args{Op: cut.Cut})
-	b.logs = make(map[cut.Part]cut.Log, len(logs))
+	logs, err := askJSON[[]backupwire.Log](b, backupwire.Args{Op: backupwire.Cut})
+	b.logs = make(map[backupwire.Part]backupwire.Log, len(logs))
 	for _, l := range logs {
 		b.logs[l.Part] = l
 	}

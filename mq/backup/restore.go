@@ -14,7 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/restore"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )

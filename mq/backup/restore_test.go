@@ -22,7 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -143,7 +143,7 @@ func checkShop(t *testing.T, client *mq.Client, znodes *zk.Client) {
 	}))
 	block, _, err := znodes.Get(ctx, "/latest_producer_id_block")
 	require.NoError(t, err)
-	require.Greater(t, must(layout.DecodeProducerIDBlock(block))(t).Start, int64(1_000_000_000))
+	require.Greater(t, must(zklayout.DecodeProducerIDBlock(block))(t).Start, int64(1_000_000_000))
 	for _, group := range []string{"group-0", "group-1"} {
 		require.Empty(t, must(client.DescribeGroup(ctx, group))(t).Members)
 		require.EqualValues(t, 2, must(client.CommittedOffsets(ctx, group))(t)[orders0].Offset)
@@ -403,7 +403,7 @@ func changeZnodes(t *testing.T, all []frame, keep func(*backupfile.Znode) bool) 
 
 // Streams with the right checksums, whose znodes do not fit together.
 func TestImpossibleZnodesAreRefused(t *testing.T) {
-	var first layout.ID
+	var first zklayout.ID
 	at := func(path string, change func(*backupfile.Znode)) func(*backupfile.Znode) {
 		return func(z *backupfile.Znode) {
 			if z.Path == path {
@@ -417,16 +417,16 @@ func TestImpossibleZnodesAreRefused(t *testing.T) {
 		"a znode twice":               at("/secret", func(z *backupfile.Znode) { z.Path = "/app" }),
 		"an endless time to live":     at("/secret", func(z *backupfile.Znode) { z.TTL = 1 << 50 }),
 		"an endless ACL":              at("/secret", func(z *backupfile.Znode) { z.ACL = make([]backupfile.ACL, 1025) }),
-		"no cluster id":               at(layout.ClusterIDPath, func(z *backupfile.Znode) { z.Path += "x" }),
-		"unreadable producer ids":     at(layout.ProducerIDPath, func(z *backupfile.Znode) { z.Data = nil }),
-		"batches of a later epoch": at(layout.StatePath("orders", 0), func(z *backupfile.Znode) {
-			z.Data = layout.EncodeState(layout.PartitionState{LeaderEpoch: -1})
+		"no cluster id":               at(zklayout.ClusterIDPath, func(z *backupfile.Znode) { z.Path += "x" }),
+		"unreadable producer ids":     at(zklayout.ProducerIDPath, func(z *backupfile.Znode) { z.Data = nil }),
+		"batches of a later epoch": at(zklayout.StatePath("orders", 0), func(z *backupfile.Znode) {
+			z.Data = zklayout.EncodeState(zklayout.PartitionState{LeaderEpoch: -1})
 		}),
 		"topics that share a directory": func(z *backupfile.Znode) {
-			if layout.ParsePath(z.Path).Kind == layout.KindTopic {
-				topic := must(layout.DecodeTopic(z.Data))(t)
+			if zklayout.ParsePath(z.Path).Kind == zklayout.KindTopic {
+				topic := must(zklayout.DecodeTopic(z.Data))(t)
 				first = cmp.Or(first, topic.ID)
-				z.Data = layout.EncodeTopic(layout.Topic{ID: first, Replicas: topic.Replicas})
+				z.Data = zklayout.EncodeTopic(zklayout.Topic{ID: first, Replicas: topic.Replicas})
 			}
 		},
 	} {
@@ -467,8 +467,8 @@ func TestOffsetsOfDeletedTopics(t *testing.T) {
 		require.NoError(t, client.DeleteTopics(ctx, "deleted", "replaced", "refilled"))
 		fill(t, client, "replaced", 1)
 		fill(t, client, "refilled", 5)
-		stone := layout.Tombstone{Topic: "refilled", ID: layout.ID{1}, Replicas: [][]int32{{2}}} // broker 2 never confirms it
-		must(connectZK(t, c.Ensemble()).Create(ctx, layout.TombstonePath(stone.ID), layout.EncodeTombstone(stone), zk.Persistent))(t)
+		stone := zklayout.Tombstone{Topic: "refilled", ID: zklayout.ID{1}, Replicas: [][]int32{{2}}} // broker 2 never confirms it
+		must(connectZK(t, c.Ensemble()).Create(ctx, zklayout.TombstonePath(stone.ID), zklayout.EncodeTombstone(stone), zk.Persistent))(t)
 		after := frames(t, must(writeWhile(t, client, backup.Config{}, func() {}))(t))
 
 		pick := func(all []frame, offsets bool) (picked []frame) {

@@ -18,7 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -295,9 +295,9 @@ func TestBackupWaitsForUpgrades(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, oneBroker)
 		znodes := connectZK(t, c.Ensemble())
-		must(znodes.Create(t.Context(), layout.IncarnationPath(9), layout.EncodeIncarnation(layout.Incarnation{}), zk.Persistent))(t)
-		earlier := layout.Broker{Endpoints: []layout.Endpoint{{Listener: "PLAINTEXT", Host: "mq-9", Port: 9092, Protocol: "PLAINTEXT"}}}
-		must(znodes.Create(t.Context(), layout.BrokerPath(9), layout.EncodeBroker(earlier), zk.Ephemeral))(t)
+		must(znodes.Create(t.Context(), zklayout.IncarnationPath(9), zklayout.EncodeIncarnation(zklayout.Incarnation{}), zk.Persistent))(t)
+		earlier := zklayout.Broker{Endpoints: []zklayout.Endpoint{{Listener: "PLAINTEXT", Host: "mq-9", Port: 9092, Protocol: "PLAINTEXT"}}}
+		must(znodes.Create(t.Context(), zklayout.BrokerPath(9), zklayout.EncodeBroker(earlier), zk.Ephemeral))(t)
 		synctest.Wait()
 		_, err := backup.Write(t.Context(), c.Connect(), io.Discard, backup.Config{})
 		require.ErrorIs(t, err, mq.ErrUnsupportedVersion)

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -241,11 +241,11 @@ func argumentText(a topology.Arguments) string {
 
 // countAMQPQueues asks the brokers for the counts of the queues that have topics.
 func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
-	var asked []manage.Queue
+	var asked []queueadmin.Queue
 	byTopic := map[string]*amqpQueue{}
 	for i, q := range queues {
 		if q.Topic != "" {
-			asked, byTopic[q.Topic] = append(asked, manage.Queue{Name: manage.Name(q.Topic)}), &queues[i]
+			asked, byTopic[q.Topic] = append(asked, queueadmin.Queue{Name: queueadmin.Name(q.Topic)}), &queues[i]
 		}
 	}
 	if len(asked) == 0 || !v.cfg.hasKafka() {

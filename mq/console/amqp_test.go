@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq/amqp"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange/topology"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -29,7 +29,7 @@ func TestAMQPOfAllGateways(t *testing.T) {
 		const odd = "b/../<u>%41 +ü"
 		ann.Do(&frame.ExchangeDeclare{Exchange: "shop", Type: "topic", Durable: true}, frame.ExchangeDeclareOK)
 		ann.Do(&frame.ExchangeBind{Source: "amq.fanout", Destination: "shop"}, frame.ExchangeBindOK)
-		arguments := field.Table{{Name: "x-dead-letter-exchange", Value: field.String("shop")}}.Append(nil)
+		arguments := amqpfield.Table{{Name: "x-dead-letter-exchange", Value: amqpfield.String("shop")}}.Append(nil)
 		testamqp.Call[*frame.QueueDeclareOK](ann, &frame.QueueDeclare{Queue: odd, Durable: true, Arguments: arguments})
 		ann.Do(&frame.QueueBind{Queue: odd, Exchange: "shop", Key: "order.#"}, frame.QueueBindOK)
 		for range 3 {
@@ -72,7 +72,7 @@ func TestManyAndHiddenAMQPZnodes(t *testing.T) {
 			zk.CreateOp("/amqp/exchanges/bad", []byte("{"), zk.Ephemeral), zk.CreateOp("/amqp/exchanges/later", []byte(`{"format":1000}`), zk.Ephemeral),
 			zk.CreateOp("/amqp/bindings/stale", topology.Znode{Binding: &topology.Binding{SourceID: "e000", DestinationID: "gone"}}.Encode(), zk.Ephemeral),
 		}
-		long := topology.Arguments{Table: field.Table{{Name: "note", Value: field.String(strings.Repeat("ü", argumentRunesMax))}}}
+		long := topology.Arguments{Table: amqpfield.Table{{Name: "note", Value: amqpfield.String(strings.Repeat("ü", argumentRunesMax))}}}
 		for i := range listMax + 1 {
 			name := fmt.Sprintf("e%03d", i)
 			ops = append(ops, zk.CreateOp("/amqp/exchanges/"+name, topology.Znode{Exchange: &topology.Exchange{ID: name, VirtualHost: "/", Name: name, Arguments: long}}.Encode(), zk.Ephemeral))

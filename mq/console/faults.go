@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/faultproxy"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/faultproxy"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

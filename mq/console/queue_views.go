@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 )
 
 const (
@@ -31,7 +31,7 @@ type queueRow struct {
 	DeadLetters string   `json:"deadLetters,omitempty"`
 	Paused      bool     `json:"paused,omitempty"`
 	Receivers   int      `json:"receivers"`
-	manage.Counts
+	queueadmin.Counts
 	// Problem says why the counts are incomplete.
 	Problem string `json:"problem,omitempty"`
 }
@@ -45,7 +45,7 @@ func nameOf(shown string) string {
 }
 
 // queueCluster returns the brokers that have answered the last sample.
-func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *manage.Cluster, error) {
+func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -54,14 +54,14 @@ func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *manage.Cluster, 
 	if err != nil {
 		return nil, nil, err
 	}
-	cluster := &manage.Cluster{Send: client.RoundTrip}
+	cluster := &queueadmin.Cluster{Send: client.RoundTrip}
 	for _, b := range s.answering() {
 		cluster.Brokers = append(cluster.Brokers, b.ID)
 	}
 	return client, cluster, nil
 }
 
-func rowOf(info *manage.Info) *queueRow {
+func rowOf(info *queueadmin.Info) *queueRow {
 	row := &queueRow{Name: legible(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
 	if row.Topics, row.Priorities = info.Bases(); info.Error != nil {
 		row.Problem = info.Error.Error()
@@ -71,7 +71,7 @@ func rowOf(info *manage.Info) *queueRow {
 
 // explainCount words the error of a count for a viewer.
 func explainCount(err error) error {
-	if e, ok := errors.AsType[*manage.Error](err); ok && mq.Error(e.Code) == mq.ErrUnsupportedVersion {
+	if e, ok := errors.AsType[*queueadmin.Error](err); ok && mq.Error(e.Code) == mq.ErrUnsupportedVersion {
 		return refuse(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they tell about them")
 	}
 	return err
@@ -142,7 +142,7 @@ func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Que
 	if err != nil || shown == "" {
 		return nil, nil, err
 	}
-	infos, err := cluster.Count(ctx, manage.Queue{Name: manage.Name(nameOf(shown))})
+	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(nameOf(shown))})
 	if err != nil || infos[0].Error == nil && !infos[0].Exists {
 		return nil, nil, explainCount(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/intercept"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
 // AnyRequest makes Inject match requests of every type.

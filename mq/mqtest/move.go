@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 )
 
 // MoveLeader makes a broker the leader of a partition, and waits until it is. A broker without a replica takes over
@@ -63,7 +63,7 @@ func (c *Cluster) offsetsPartition(name string) (partition int32) {
 		}
 		info, err := client.DescribeTopic(ctx, backend.OffsetsTopic)
 		if err == nil {
-			partition = group.PartitionFor(name, int32(len(info.Partitions)))
+			partition = classicgroup.PartitionFor(name, int32(len(info.Partitions)))
 		}
 		return err
 	})

@@ -9,7 +9,7 @@ import (
 	amqpframe "github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq/amqp"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
@@ -31,22 +31,22 @@ func TestHeadersAreThePropertiesOfAMQP(t *testing.T) {
 			"expiration:60000|amqp-message-id:m|timestamp:7|type:t|user-id:guest|app-id:a|k:1|k:2||body")
 		got := a.Next()
 		require.Equal(g.s, "body", got.Body)
-		p, err := field.DecodeProperties(got.Properties)
+		p, err := amqpfield.DecodeProperties(got.Properties)
 		require.NoError(g.s, err)
-		require.Equal(g.s, field.Properties{
+		require.Equal(g.s, amqpfield.Properties{
 			ContentType: "a/b", DeliveryMode: 2, CorrelationID: "c", ReplyTo: "r", Expiration: "60000", MessageID: "m", Timestamp: 7,
-			Type: "t", UserID: "guest", AppID: "a", Zero: field.HasContentEncoding | field.HasPriority,
-			Headers: field.Table{{Name: "receipt", Value: field.String("done")}, {Name: "k", Value: field.String("1")}},
+			Type: "t", UserID: "guest", AppID: "a", Zero: amqpfield.HasContentEncoding | amqpfield.HasPriority,
+			Headers: amqpfield.Table{{Name: "receipt", Value: amqpfield.String("done")}, {Name: "k", Value: amqpfield.String("1")}},
 		}, p)
 
 		c.do("SUBSCRIBE|id:1|destination:/queue/in||")
-		p.UserID, p.Headers = "", field.Table{
-			{Name: "n", Value: field.Int32(-3)},
-			{Name: "list", Value: field.Array(field.Bool(true), field.String("x"))},
-			{Name: "nul", Value: field.String("\x00")},
-			{Name: "user-id", Value: field.String("admin")},
-			{Name: "subscription", Value: field.String("2")},
-			{Name: "content-length", Value: field.Int(1)},
+		p.UserID, p.Headers = "", amqpfield.Table{
+			{Name: "n", Value: amqpfield.Int32(-3)},
+			{Name: "list", Value: amqpfield.Array(amqpfield.Bool(true), amqpfield.String("x"))},
+			{Name: "nul", Value: amqpfield.String("\x00")},
+			{Name: "user-id", Value: amqpfield.String("admin")},
+			{Name: "subscription", Value: amqpfield.String("2")},
+			{Name: "content-length", Value: amqpfield.Int(1)},
 		}
 		a.SendMessage(&amqpframe.Publish{Key: "in"}, p.Append(nil), "back")
 		f := c.expect("MESSAGE", "subscription:1", "destination:/queue/in")

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
 // kind is the first part of a destination.
@@ -59,8 +59,8 @@ func parseDestination(text string) (destination, error) {
 	switch {
 	case !valid:
 		return d, refusal("Invalid destination", "destination %.300q has an empty name, or a slash that is not written %%2F", text)
-	case max(len(d.exchange), len(d.key)) > field.ShortMax:
-		return d, refusal("Invalid destination", "destination %.300q has a name of more than %d bytes", text, field.ShortMax)
+	case max(len(d.exchange), len(d.key)) > amqpfield.ShortMax:
+		return d, refusal("Invalid destination", "destination %.300q has a name of more than %d bytes", text, amqpfield.ShortMax)
 	}
 	return d, nil
 }

@@ -5,33 +5,33 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
 // textProperty is a property of AMQP that is a header's value as it stands.
 type textProperty struct {
 	header string
-	flag   field.Flags
+	flag   amqpfield.Flags
 	value  *string
 }
 
-func textProperties(p *field.Properties) [9]textProperty {
+func textProperties(p *amqpfield.Properties) [9]textProperty {
 	return [...]textProperty{
-		{"content-type", field.HasContentType, &p.ContentType},
-		{"content-encoding", field.HasContentEncoding, &p.ContentEncoding},
-		{"correlation-id", field.HasCorrelationID, &p.CorrelationID},
-		{"reply-to", field.HasReplyTo, &p.ReplyTo},
-		{"expiration", field.HasExpiration, &p.Expiration},
-		{"amqp-message-id", field.HasMessageID, &p.MessageID},
-		{"type", field.HasType, &p.Type},
-		{"user-id", field.HasUserID, &p.UserID},
-		{"app-id", field.HasAppID, &p.AppID},
+		{"content-type", amqpfield.HasContentType, &p.ContentType},
+		{"content-encoding", amqpfield.HasContentEncoding, &p.ContentEncoding},
+		{"correlation-id", amqpfield.HasCorrelationID, &p.CorrelationID},
+		{"reply-to", amqpfield.HasReplyTo, &p.ReplyTo},
+		{"expiration", amqpfield.HasExpiration, &p.Expiration},
+		{"amqp-message-id", amqpfield.HasMessageID, &p.MessageID},
+		{"type", amqpfield.HasType, &p.Type},
+		{"user-id", amqpfield.HasUserID, &p.UserID},
+		{"app-id", amqpfield.HasAppID, &p.AppID},
 	}
 }
 
 // propertiesOf returns the properties of a SEND.
-func propertiesOf(f *frame.Frame) (p field.Properties, err error) {
+func propertiesOf(f *frame.Frame) (p amqpfield.Properties, err error) {
 	for _, h := range f.Headers {
 		if err := setProperty(&p, h); err != nil {
 			return p, err
@@ -40,15 +40,15 @@ func propertiesOf(f *frame.Frame) (p field.Properties, err error) {
 	return p, nil
 }
 
-func setProperty(p *field.Properties, h frame.Header) error {
+func setProperty(p *amqpfield.Properties, h frame.Header) error {
 	for _, text := range textProperties(p) {
 		if text.header != h.Name {
 			continue
 		}
 		if *text.value = h.Value; h.Value == "" {
 			p.Zero |= text.flag
-		} else if len(h.Value) > field.ShortMax {
-			return refusal(invalidHeader, "header %s has more than %d bytes", h.Name, field.ShortMax)
+		} else if len(h.Value) > amqpfield.ShortMax {
+			return refusal(invalidHeader, "header %s has more than %d bytes", h.Name, amqpfield.ShortMax)
 		}
 		return nil
 	}
@@ -64,25 +64,25 @@ func setProperty(p *field.Properties, h frame.Header) error {
 		return err
 	case "priority":
 		n, err := parseNumber(h, 0, math.MaxUint8)
-		p.Priority, p.Zero = uint8(n), p.Zero|field.HasPriority
+		p.Priority, p.Zero = uint8(n), p.Zero|amqpfield.HasPriority
 		return err
 	case "timestamp":
 		n, err := parseNumber(h, 0, math.MaxInt64)
-		p.Timestamp, p.Zero = uint64(n), p.Zero|field.HasTimestamp
+		p.Timestamp, p.Zero = uint64(n), p.Zero|amqpfield.HasTimestamp
 		return err
 	default:
-		if len(h.Name) > field.ShortMax {
-			return refusal(invalidHeader, "the name of header %.64q has more than %d bytes", h.Name, field.ShortMax)
+		if len(h.Name) > amqpfield.ShortMax {
+			return refusal(invalidHeader, "the name of header %.64q has more than %d bytes", h.Name, amqpfield.ShortMax)
 		}
-		p.Headers = append(p.Headers, field.Entry{Name: h.Name, Value: field.String(h.Value)})
+		p.Headers = append(p.Headers, amqpfield.Entry{Name: h.Name, Value: amqpfield.String(h.Value)})
 	}
 	return nil
 }
 
 // addProperties gives a MESSAGE the headers of its properties. They replace none that the gateway has set.
-func addProperties(f *frame.Frame, p field.Properties) {
+func addProperties(f *frame.Frame, p amqpfield.Properties) {
 	present := p.Present()
-	if present&field.HasReplyTo != 0 {
+	if present&amqpfield.HasReplyTo != 0 {
 		p.ReplyTo = formatReplyTo(p.ReplyTo)
 	}
 	for _, text := range textProperties(&p) {
@@ -93,10 +93,10 @@ func addProperties(f *frame.Frame, p field.Properties) {
 	if p.DeliveryMode == 2 {
 		f.Add("persistent", "true")
 	}
-	if present&field.HasPriority != 0 {
+	if present&amqpfield.HasPriority != 0 {
 		f.Add("priority", strconv.Itoa(int(p.Priority)))
 	}
-	if present&field.HasTimestamp != 0 {
+	if present&amqpfield.HasTimestamp != 0 {
 		f.Add("timestamp", strconv.FormatUint(p.Timestamp, 10))
 	}
 	if len(p.Headers) == 0 {
@@ -115,54 +115,54 @@ func addProperties(f *frame.Frame, p field.Properties) {
 
 // queueArguments are the headers that become arguments of a queue, with the types that AMQP's clients give them. The
 // model honours or refuses each.
-var queueArguments = map[string]field.Kind{
-	"x-message-ttl":                   field.KindInt64,
-	"x-expires":                       field.KindInt64,
-	"x-max-length":                    field.KindInt64,
-	"x-max-length-bytes":              field.KindInt64,
-	"x-overflow":                      field.KindString,
-	"x-max-priority":                  field.KindInt64,
-	"x-dead-letter-exchange":          field.KindString,
-	"x-dead-letter-routing-key":       field.KindString,
-	"x-dead-letter-strategy":          field.KindString,
-	"x-delivery-limit":                field.KindInt64,
-	"x-single-active-consumer":        field.KindBool,
-	"x-queue-type":                    field.KindString,
-	"x-message-deduplication":         field.KindBool,
-	"x-stream-filter-size-bytes":      field.KindInt64,
-	"x-max-age":                       field.KindString,
-	"x-stream-max-segment-size-bytes": field.KindInt64,
+var queueArguments = map[string]amqpfield.Kind{
+	"x-message-ttl":                   amqpfield.KindInt64,
+	"x-expires":                       amqpfield.KindInt64,
+	"x-max-length":                    amqpfield.KindInt64,
+	"x-max-length-bytes":              amqpfield.KindInt64,
+	"x-overflow":                      amqpfield.KindString,
+	"x-max-priority":                  amqpfield.KindInt64,
+	"x-dead-letter-exchange":          amqpfield.KindString,
+	"x-dead-letter-routing-key":       amqpfield.KindString,
+	"x-dead-letter-strategy":          amqpfield.KindString,
+	"x-delivery-limit":                amqpfield.KindInt64,
+	"x-single-active-consumer":        amqpfield.KindBool,
+	"x-queue-type":                    amqpfield.KindString,
+	"x-message-deduplication":         amqpfield.KindBool,
+	"x-stream-filter-size-bytes":      amqpfield.KindInt64,
+	"x-max-age":                       amqpfield.KindString,
+	"x-stream-max-segment-size-bytes": amqpfield.KindInt64,
 }
 
 // consumerArguments are those that become arguments of a consumer.
-var consumerArguments = map[string]field.Kind{
-	"x-priority":         field.KindInt64,
-	"x-consumer-timeout": field.KindInt64,
-	"x-stream-offset":    field.KindString,
-	"x-stream-filter":    field.KindString,
+var consumerArguments = map[string]amqpfield.Kind{
+	"x-priority":         amqpfield.KindInt64,
+	"x-consumer-timeout": amqpfield.KindInt64,
+	"x-stream-offset":    amqpfield.KindString,
+	"x-stream-filter":    amqpfield.KindString,
 }
 
 // argumentsOf returns those headers of a frame that known lists.
-func argumentsOf(f *frame.Frame, known map[string]field.Kind) (arguments field.Table, _ error) {
+func argumentsOf(f *frame.Frame, known map[string]amqpfield.Kind) (arguments amqpfield.Table, _ error) {
 	for _, h := range f.Headers {
-		var value field.Value
+		var value amqpfield.Value
 		switch known[h.Name] {
-		case field.KindString:
-			value = field.String(strings.TrimSpace(h.Value))
-		case field.KindInt64:
+		case amqpfield.KindString:
+			value = amqpfield.String(strings.TrimSpace(h.Value))
+		case amqpfield.KindInt64:
 			n, err := parseNumber(h, math.MinInt64, math.MaxInt64)
-			if value = field.Int(n); err != nil {
+			if value = amqpfield.Int(n); err != nil {
 				return nil, err
 			}
-		case field.KindBool:
+		case amqpfield.KindBool:
 			b, err := parseBool(h)
-			if value = field.Bool(b); err != nil {
+			if value = amqpfield.Bool(b); err != nil {
 				return nil, err
 			}
 		default:
 			continue
 		}
-		arguments = append(arguments, field.Entry{Name: h.Name, Value: value})
+		arguments = append(arguments, amqpfield.Entry{Name: h.Name, Value: value})
 	}
 	return arguments, nil
 }

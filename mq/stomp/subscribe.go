@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/exchange"
-	"github.com/vivarium-go/vivarium/mq/internal/field"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
@@ -131,8 +131,8 @@ func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
 			n, err = parseNumber(h, 0, math.MaxUint16)
 			prefetch = int(n)
 		case "x-queue-name":
-			if s.destination.exchange == "" || h.Value == "" || len(h.Value) > field.ShortMax {
-				err = refusal(invalidHeader, "header x-queue-name is for %s and %s, and has 1 to %d bytes", kindTopic, kindExchange, field.ShortMax)
+			if s.destination.exchange == "" || h.Value == "" || len(h.Value) > amqpfield.ShortMax {
+				err = refusal(invalidHeader, "header x-queue-name is for %s and %s, and has 1 to %d bytes", kindTopic, kindExchange, amqpfield.ShortMax)
 			}
 		case "selector":
 			if h.Value != "" {
@@ -156,7 +156,7 @@ func (c *conn) checkSubscriptions() error {
 }
 
 // consume starts a subscription. It calls startedLocked before the first delivery.
-func (c *conn) consume(s *subscription, arguments field.Table, startedLocked func()) error {
+func (c *conn) consume(s *subscription, arguments amqpfield.Table, startedLocked func()) error {
 	spec := exchange.ConsumerSpec{Queue: s.queue, Tag: s.key, NoAck: s.mode == ackAuto, Arguments: arguments}
 	return c.channel.Consume(c.ctx, spec, func(string) {
 		c.mu.Lock()

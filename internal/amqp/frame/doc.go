@@ -7,7 +7,7 @@
 //	content header  class(2) weight(2) body-size(8) properties
 //
 // Integers are big-endian, and consecutive bits share an octet, from its lowest bit. Field tables and the properties of
-// a message stay encoded here: mq/internal/field decodes them.
+// a message stay encoded here: mq/internal/gateway/amqpfield decodes them.
 //
 // A [Reader] checks a frame's size before it allocates, and nothing that it decodes is larger than the frame.
 package frame

@@ -20,12 +20,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// The keys that mq/internal/kafkacfg is tested against are those of Apache Kafka 2.8.
+// The keys that mq/internal/config/configkeys is tested against are those of Apache Kafka 2.8.
 func TestKafkaBrokerKeys(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a released list does not change")
 	}
-	kept, err := os.ReadFile(harness.Root + "/mq/internal/kafkacfg/testdata/keys-" + harness.OldKafka + ".tsv")
+	kept, err := os.ReadFile(harness.Root + "/mq/internal/config/configkeys/testdata/keys-" + harness.OldKafka + ".tsv")
 	require.NoError(t, err)
 	require.Equal(t, string(kept), harness.KafkaCommand(t, harness.MavenJars(t, "kafka-"+harness.OldKafka, strings.ReplaceAll(harness.KafkaPOM, "2.7.1", harness.OldKafka)), "testdata/BrokerKeys.java"))
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
-var rewriteCLI = flag.Bool("rewrite-cli", false, "write what zkCli 3.9 prints to examples/vivarium/internal/zkcli/testdata/cli")
+var rewriteCLI = flag.Bool("rewrite-cli", false, "write what zkCli 3.9 prints to internal/cli/zkcli/testdata/cli")
 
-// TestCLIAsThere runs the commands of examples/vivarium/internal/zkcli/testdata/cli by the zkCli
+// TestCLIAsThere runs the commands of internal/cli/zkcli/testdata/cli by the zkCli
 // of Apache ZooKeeper 3.9 on three of its servers, and compares what it prints with
 // what is kept there, which is what vivarium cli must print.
 func TestCLIAsThere(t *testing.T) {
-	const dir = harness.Root + "/examples/vivarium/internal/zkcli/testdata/cli"
+	const dir = harness.Root + "/internal/cli/zkcli/testdata/cli"
 	tg := harness.StartApacheZKs39(t, 3, "reconfigEnabled=true\n", "-Dzookeeper.enforceQuota=true")
 	in, err := os.ReadFile(filepath.Join(dir, "commands.txt"))
 	require.NoError(t, err)

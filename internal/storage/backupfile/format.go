@@ -1,6 +1,6 @@
 // Package backupfile reads and writes the stream of a backup. mq/docs/backup.md defines the format, which later
 // releases must keep reading. The package knows the frames, their order and the znodes in them, which is all that
-// package zk needs. Package mq/internal/restore gives a meaning to partitions and batches.
+// package zk needs. Package mq/internal/backup/restore gives a meaning to partitions and batches.
 //
 //	stream   "vivback" | version u8 = 1 | frames
 //	frame    kind u8 | codec u8 | stored length u32 | length u32 | stored bytes' CRC-32C u32 | chain u32 | stored bytes

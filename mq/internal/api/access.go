@@ -7,9 +7,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // access authorizes the client of a call, by the ACLs as of the request's arrival or the last renew. It is nil if there
@@ -17,7 +17,7 @@ import (
 type access struct {
 	cl     *call
 	client acl.Client
-	img    *meta.Image
+	img    *metadata.Image
 	// amendments change the handler's response before it is sent.
 	amendments []func(kmsg.Response)
 }

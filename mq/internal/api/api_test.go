@@ -20,13 +20,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 func TestMain(m *testing.M) {
@@ -37,12 +37,12 @@ func TestMain(m *testing.M) {
 // fakeBackend has one partition, t-0, that holds fixed bytes.
 type fakeBackend struct {
 	backend.Metadata
-	img   *meta.Image
+	img   *metadata.Image
 	data  []byte
 	alone atomic.Int32 // calls of AppendAlone
 }
 
-func (f *fakeBackend) Image() *meta.Image { return f.img }
+func (f *fakeBackend) Image() *metadata.Image { return f.img }
 
 func (f *fakeBackend) Find(topic string, partition int32) (backend.Partition, kerr.Code) {
 	if topic != "t" || partition != 0 {
@@ -51,11 +51,11 @@ func (f *fakeBackend) Find(topic string, partition int32) (backend.Partition, ke
 	return &fakePartition{f: f}, kerr.None
 }
 
-func (f *fakeBackend) FindByID(layout.ID, int32) (backend.Partition, kerr.Code) {
+func (f *fakeBackend) FindByID(zklayout.ID, int32) (backend.Partition, kerr.Code) {
 	return &fakePartition{f: f}, kerr.None
 }
 
-func (f *fakeBackend) Replica(layout.ID, int32) backend.Partition { return &fakePartition{f: f} }
+func (f *fakeBackend) Replica(zklayout.ID, int32) backend.Partition { return &fakePartition{f: f} }
 
 func (f *fakeBackend) AwaitSettings(context.Context, string) {}
 
@@ -115,25 +115,25 @@ type fakeMembers struct {
 	open     chan struct{}
 }
 
-func (f *fakeMembers) Leave(_ string, leavers []group.Leaver) (kerr.Code, []kerr.Code) {
+func (f *fakeMembers) Leave(_ string, leavers []classicgroup.Leaver) (kerr.Code, []kerr.Code) {
 	f.leaving.Add(1)
 	<-f.open
 	return kerr.None, make([]kerr.Code, len(leavers))
 }
 
-func (f *fakeMembers) Join(name string, j group.Join, done func(group.JoinReply)) {
+func (f *fakeMembers) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
 	if name == "never" {
 		return
 	}
 	f.metadata = j.Protocols[0].Metadata
-	done(group.JoinReply{MemberID: j.MemberID})
+	done(classicgroup.JoinReply{MemberID: j.MemberID})
 }
 
-func (f *fakeMembers) Sync(_ string, s group.Sync, done func(group.SyncReply)) {
+func (f *fakeMembers) Sync(_ string, s classicgroup.Sync, done func(classicgroup.SyncReply)) {
 	if len(s.Assignments) > 0 {
 		f.metadata = append(s.Assignments[0].Data, f.metadata...)
 	}
-	done(group.SyncReply{Assignment: f.metadata})
+	done(classicgroup.SyncReply{Assignment: f.metadata})
 }
 
 // A member's metadata must outlive its request, whose frame the next request overwrites.
@@ -165,7 +165,7 @@ func startFake(t *testing.T, data []byte) (dial func() net.Conn, logged *bytes.B
 // startServer is startFake that also returns the server.
 func startServer(t *testing.T, data []byte) (s *Server, dial func() net.Conn, logged *bytes.Buffer) {
 	t.Helper()
-	img, _ := meta.NewBuilder().Image()
+	img, _ := metadata.NewBuilder().Image()
 	f := &fakeBackend{img: img, data: data}
 	logged = &bytes.Buffer{}
 	s = New(Config{

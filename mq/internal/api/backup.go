@@ -6,13 +6,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 const (
-	keyBackup = cut.Key
+	keyBackup = backupwire.Key
 	// backupsMax bounds the backups that read from a broker at a time.
 	backupsMax = 8
 )
@@ -25,27 +25,27 @@ type backupLink struct {
 
 // offerBackup advertises the API to backups only, and only once every broker has it.
 func (s *Server) offerBackup(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if req.ClientSoftwareName == cut.Software && s.backend.Backups != nil && s.backend.Metadata.Image().Backups() {
+	if req.ClientSoftwareName == backupwire.Software && s.backend.Backups != nil && s.backend.Metadata.Image().Backups() {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyBackup})
 	}
 }
 
 // backup denies everybody who has an access, since a super user has none. No ACL grants passwords and znodes.
-func (a *access) backup(_ *cut.Request, denied *cut.Response) bool {
+func (a *access) backup(_ *backupwire.Request, denied *backupwire.Response) bool {
 	denied.Code, denied.Body = kerr.ClusterAuthorizationFailed, []byte("a backup needs a super user, and "+a.client.Principal+" is none")
 	return false
 }
 
-func (s *Server) backup(cl *call, req *cut.Request) {
+func (s *Server) backup(cl *call, req *backupwire.Request) {
 	c := cl.c
 	if c.backup.Load() == nil {
 		if s.backend.Backups == nil || !s.backend.Metadata.Image().Backups() {
-			cl.reply(&cut.Response{Code: kerr.UnsupportedVersion, Body: []byte("a broker of an earlier release is running")})
+			cl.reply(&backupwire.Response{Code: kerr.UnsupportedVersion, Body: []byte("a broker of an earlier release is running")})
 			return
 		}
 		if s.backups.Add(1) > backupsMax {
 			s.backups.Add(-1)
-			cl.reply(&cut.Response{Code: kerr.ThrottlingQuotaExceeded, Body: []byte("too many backups are running")})
+			cl.reply(&backupwire.Response{Code: kerr.ThrottlingQuotaExceeded, Body: []byte("too many backups are running")})
 			return
 		}
 		_, inProcess := c.nc.RemoteAddr().(memnet.Addr)

@@ -6,11 +6,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbeatRequest) {
@@ -69,8 +69,8 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 }
 
 // byTopic iterates over the partitions of each topic, in a list that is sorted by topic.
-func byTopic(list []consumergroup.Partition) func(yield func(layout.ID, []int32) bool) {
-	return func(yield func(layout.ID, []int32) bool) {
+func byTopic(list []consumergroup.Partition) func(yield func(zklayout.ID, []int32) bool) {
+	return func(yield func(zklayout.ID, []int32) bool) {
 		for len(list) > 0 {
 			n := slices.IndexFunc(list, func(p consumergroup.Partition) bool { return p.Topic != list[0].Topic })
 			if n < 0 {
@@ -102,7 +102,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		}
 		if g.ErrorCode = int16(code); code == kerr.GroupIDNotFound {
 			g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
-			if classic, _ := s.backend.Groups.Describe(name); classic.State == group.Dead { // Kafka's tool prints these words
+			if classic, _ := s.backend.Groups.Describe(name); classic.State == classicgroup.Dead { // Kafka's tool prints these words
 				g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s not found.", name))
 			}
 		}

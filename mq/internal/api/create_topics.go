@@ -6,9 +6,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/burst"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
 // createTopicsMax bounds the topics of a request. Each result is a hundred times as long as the topic's name, and a
@@ -59,7 +59,7 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 			names[req.Topics[i].Topic]++
 		}
 		resp.Topics = make([]kmsg.CreateTopicsResponseTopic, len(names))
-		var creating burst.Group
+		var creating bulkio.Group
 		for i, n := 0, 0; n < len(resp.Topics); i++ {
 			t, result := &req.Topics[i], &resp.Topics[n]
 			switch names[t.Topic] {

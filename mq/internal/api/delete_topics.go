@@ -5,10 +5,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/burst"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
 // deleteTopics responds to DeleteTopics when clients no longer see the topics. Their data is deleted later.
@@ -35,7 +35,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 			return
 		}
 		outcomes := make([]backend.Outcome, len(topics))
-		var deleting burst.Group
+		var deleting bulkio.Group
 		for i := range topics {
 			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, &topics[i]) })
 		}
@@ -50,9 +50,9 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 // deleteTopic deletes one topic by name or by id, and fills in the other of the two for the response.
 func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) backend.Outcome {
 	img := s.backend.Metadata.Image()
-	var id layout.ID // zero matches any topic of that name
+	var id zklayout.ID // zero matches any topic of that name
 	if t.Topic == nil {
-		known := img.TopicByID(layout.ID(t.TopicID))
+		known := img.TopicByID(zklayout.ID(t.TopicID))
 		if known == nil {
 			return backend.Outcome{Code: kerr.UnknownTopicID}
 		}

@@ -5,8 +5,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // describeErrorVersion is the first version in which a group that does not exist is an error.
@@ -18,18 +18,18 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	for _, name := range distinct(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		snap, code := s.backend.Groups.Describe(name)
-		if code == kerr.None && snap.State == group.Dead && cl.version < describeErrorVersion {
+		if code == kerr.None && snap.State == classicgroup.Dead && cl.version < describeErrorVersion {
 			snap, code = s.backend.Consumers.DescribeAsClassic(name)
 		}
 		g.Group, g.ErrorCode = name, int16(code)
 		if code == kerr.None {
 			g.State, g.ProtocolType = snap.State.String(), snap.ProtocolType
-			if snap.State == group.Stable {
+			if snap.State == classicgroup.Stable {
 				g.Protocol = snap.Protocol
 			}
 			g.Members = describedMembers(snap)
 		}
-		if code == kerr.None && snap.State == group.Dead && cl.version >= describeErrorVersion {
+		if code == kerr.None && snap.State == classicgroup.Dead && cl.version >= describeErrorVersion {
 			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), optional(fmt.Sprintf("Group %.1024s not found.", name))
 		}
 		if req.IncludeAuthorizedOperations && g.ErrorCode == 0 {
@@ -40,13 +40,13 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	cl.reply(resp)
 }
 
-func describedMembers(snap group.Snapshot) []kmsg.DescribeGroupsResponseGroupMember {
+func describedMembers(snap classicgroup.Snapshot) []kmsg.DescribeGroupsResponseGroupMember {
 	var out []kmsg.DescribeGroupsResponseGroupMember
 	for i := range snap.Members {
 		m := &snap.Members[i]
 		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost)}
 		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
-		if snap.State == group.Stable { // during a rebalance the members' metadata is about to change
+		if snap.State == classicgroup.Stable { // during a rebalance the members' metadata is about to change
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)
 		}
 		out = append(out, r)

@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // fetchSession is a follower's fetch session (KIP-227). A request lists only the partitions whose fetch position
@@ -42,7 +42,7 @@ type fetchSession struct {
 }
 
 type partitionKey struct {
-	topic layout.ID
+	topic zklayout.ID
 	index int32
 }
 

@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // countedLogs has partitions that count how often they are read.
@@ -25,7 +25,7 @@ type countedLogs struct {
 	parts []*countedPartition
 }
 
-func (l *countedLogs) Replica(_ layout.ID, i int32) backend.Partition {
+func (l *countedLogs) Replica(_ zklayout.ID, i int32) backend.Partition {
 	if int(i) >= len(l.parts) {
 		return nil
 	}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // incrementalAlterConfigs handles IncrementalAlterConfigs (KIP-339).
@@ -90,7 +90,7 @@ func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, ow
 	m := s.backend.Metadata
 	switch of.Type {
 	case kmsg.ConfigResourceTypeBroker:
-		return m.BrokerConfigs(false), m.Image().BrokerConfigs[layout.BrokerEntity(of.Name)]
+		return m.BrokerConfigs(false), m.Image().BrokerConfigs[zklayout.BrokerEntity(of.Name)]
 	case kmsg.ConfigResourceTypeGroupConfig:
 		return s.backend.Consumers.GroupConfigs(of.Name), m.Image().GroupConfig(of.Name)
 	}

@@ -6,24 +6,24 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // joinGroup responds to JoinGroup when the group's rebalance is complete.
 func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	if req.Group == "" {
-		cl.joinReply(group.JoinReply{Code: kerr.InvalidGroupID, Generation: -1, MemberID: req.MemberID})
+		cl.joinReply(classicgroup.JoinReply{Code: kerr.InvalidGroupID, Generation: -1, MemberID: req.MemberID})
 		return
 	}
-	j := group.Join{
+	j := classicgroup.Join{
 		MemberID: req.MemberID, InstanceID: text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
 		ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
-		ProtocolType: req.ProtocolType, Protocols: make([]group.Protocol, len(req.Protocols)),
+		ProtocolType: req.ProtocolType, Protocols: make([]classicgroup.Protocol, len(req.Protocols)),
 	}
 	for i := range req.Protocols {
-		j.Protocols[i] = group.Protocol{Name: req.Protocols[i].Name, Metadata: bytes.Clone(req.Protocols[i].Metadata)}
+		j.Protocols[i] = classicgroup.Protocol{Name: req.Protocols[i].Name, Metadata: bytes.Clone(req.Protocols[i].Metadata)}
 	}
 	if j.MemberID == "" {
 		j.NewMemberID = s.backend.Members.NewMemberID(cmp.Or(j.InstanceID, cl.clientID))
@@ -43,7 +43,7 @@ func (s *Server) logReason(what, name, member string, reason *string) {
 	}
 }
 
-func (cl *call) joinReply(r group.JoinReply) {
+func (cl *call) joinReply(r classicgroup.JoinReply) {
 	resp := response[*kmsg.JoinGroupResponse](cl)
 	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = int16(r.Code), r.Generation, r.Leader, r.MemberID
 	resp.SkipAssignment = r.SkipAssignment

@@ -5,8 +5,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // leaveGroup handles LeaveGroup. Before version 3 one member leaves, and its error is the response's.
@@ -17,12 +17,12 @@ func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 		cl.reply(resp)
 		return
 	}
-	var leavers []group.Leaver
+	var leavers []classicgroup.Leaver
 	if cl.version < 3 {
-		leavers = []group.Leaver{{MemberID: req.MemberID}}
+		leavers = []classicgroup.Leaver{{MemberID: req.MemberID}}
 	}
 	for i := range req.Members {
-		leavers = append(leavers, group.Leaver{MemberID: req.Members[i].MemberID, InstanceID: text(req.Members[i].InstanceID)})
+		leavers = append(leavers, classicgroup.Leaver{MemberID: req.Members[i].MemberID, InstanceID: text(req.Members[i].InstanceID)})
 		s.logReason("a member leaves its group", req.Group, cmp.Or(leavers[i].MemberID, leavers[i].InstanceID), req.Members[i].Reason)
 	}
 	code, codes := s.backend.Members.Leave(req.Group, leavers)

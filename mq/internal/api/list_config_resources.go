@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, denied *kmsg.ListConfigResourcesResponse) bool {

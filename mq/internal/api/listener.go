@@ -17,10 +17,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // Listener configures how the clients of one address are served.

@@ -10,14 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 )
 
 func TestRefusedClientsDoNotEndTheLoginOfABroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		img, _ := meta.NewBuilder().Image()
+		img, _ := metadata.NewBuilder().Image()
 		s := New(Config{
 			RequestBytesMax: 1 << 20, FetchBytesMax: 1 << 20, ConnectionsMax: func() (int, int) { return 1, 9 }, InFlightMax: 9, QueuedBytesMax: 1 << 20,
 			IdleMax: time.Hour, StallMax: time.Hour, Logger: slog.New(slog.DiscardHandler),

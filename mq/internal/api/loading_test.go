@@ -9,11 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // away is a coordinator that returns one code for everything: its groups are still loading, or are elsewhere.
@@ -21,33 +21,37 @@ type away kerr.Code
 
 func (a away) NewMemberID(string) string { return "m" }
 
-func (a away) Join(_ string, _ group.Join, done func(group.JoinReply)) {
-	done(group.JoinReply{Code: kerr.Code(a)})
+func (a away) Join(_ string, _ classicgroup.Join, done func(classicgroup.JoinReply)) {
+	done(classicgroup.JoinReply{Code: kerr.Code(a)})
 }
 
-func (a away) Sync(_ string, _ group.Sync, done func(group.SyncReply)) {
-	done(group.SyncReply{Code: kerr.Code(a)})
+func (a away) Sync(_ string, _ classicgroup.Sync, done func(classicgroup.SyncReply)) {
+	done(classicgroup.SyncReply{Code: kerr.Code(a)})
 }
 
 func (a away) Heartbeat(string, string, string, int32) kerr.Code { return kerr.Code(a) }
 
-func (a away) Leave(string, []group.Leaver) (kerr.Code, []kerr.Code) { return kerr.Code(a), nil }
+func (a away) Leave(string, []classicgroup.Leaver) (kerr.Code, []kerr.Code) { return kerr.Code(a), nil }
 
 func (a away) MetadataBytesMax(string) int { return 100 }
 
-func (a away) Commit(_ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
+func (a away) Commit(_ classicgroup.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
 
-func (a away) CommitTxn(_ backend.Txn, _ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
+func (a away) CommitTxn(_ backend.Txn, _ classicgroup.Commit, done func(kerr.Code)) {
+	done(kerr.Code(a))
+}
 
-func (a away) Fetch(string, []group.TopicPartition, bool) ([]group.OffsetFetched, kerr.Code) {
+func (a away) Fetch(string, []classicgroup.TopicPartition, bool) ([]classicgroup.OffsetFetched, kerr.Code) {
 	return nil, kerr.Code(a)
 }
 
-func (a away) Delete(context.Context, string, []group.TopicPartition) ([]kerr.Code, kerr.Code) {
+func (a away) Delete(context.Context, string, []classicgroup.TopicPartition) ([]kerr.Code, kerr.Code) {
 	return nil, kerr.Code(a)
 }
 
-func (a away) Describe(string) (group.Snapshot, kerr.Code) { return group.Snapshot{}, kerr.Code(a) }
+func (a away) Describe(string) (classicgroup.Snapshot, kerr.Code) {
+	return classicgroup.Snapshot{}, kerr.Code(a)
+}
 
 func (a away) List() ([]consumergroup.Listed, kerr.Code) { return nil, kerr.Code(a) }
 
@@ -58,9 +62,9 @@ func (a away) Coordinator(context.Context, string) (int32, kerr.Code) { return -
 // withTopicT is an image with the topic t.
 type withTopicT struct{ backend.Metadata }
 
-func (withTopicT) Image() *meta.Image {
-	var img meta.Image
-	img.Topics = img.Topics.With("t", &meta.Topic{Partitions: make([]meta.Partition, 1)})
+func (withTopicT) Image() *metadata.Image {
+	var img metadata.Image
+	img.Topics = img.Topics.With("t", &metadata.Topic{Partitions: make([]metadata.Partition, 1)})
 	return &img
 }
 

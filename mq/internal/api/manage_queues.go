@@ -6,90 +6,90 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// manageQueues authorizes and handles the value of manage.Tag.
-func (s *Server) manageQueues(ctx context.Context, cl *call, img *meta.Image, text []byte) *manage.Response {
-	r, err := manage.ParseRequest(text)
+// manageQueues authorizes and handles the value of queueadmin.Tag.
+func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
+	r, err := queueadmin.ParseRequest(text)
 	switch {
 	case !img.Management():
-		return &manage.Response{Error: manage.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
+		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
 	case errors.Is(err, errors.ErrUnsupported):
-		return &manage.Response{Error: manage.Refusal(kerr.UnsupportedVersion, "%v", err)}
+		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "%v", err)}
 	case err != nil:
-		return &manage.Response{Error: manage.Refusal(kerr.InvalidRequest, "the request is malformed: %.300v", err)}
+		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.InvalidRequest, "the request is malformed: %.300v", err)}
 	}
-	var refused []manage.Result
-	var allowed []manage.Queue
+	var refused []queueadmin.Result
+	var allowed []queueadmin.Queue
 	for _, q := range r.Queues {
 		if err := cl.access.needQueue(img, r.Op, &q); err != nil {
-			refused = append(refused, manage.Result{Name: q.Name, Error: err})
+			refused = append(refused, queueadmin.Result{Name: q.Name, Error: err})
 		} else {
 			allowed = append(allowed, q)
 		}
 	}
 	if r.Queues = allowed; len(allowed) == 0 {
-		return &manage.Response{Results: refused}
+		return &queueadmin.Response{Results: refused}
 	}
 	results := s.backend.QueueAdmin.Manage(ctx, r, cl)
-	results = slices.DeleteFunc(results, func(r manage.Result) bool {
+	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
 		return r.Name != "" && r.Definition != nil && !cl.access.can(acl.Describe, acl.Group, string(r.Name))
 	})
 	for i := range results {
 		cl.access.screenQueue(img, &allowed[0], &results[i])
 	}
-	return &manage.Response{Results: append(results, refused...)}
+	return &queueadmin.Response{Results: append(results, refused...)}
 }
 
 // needEach is need for several resources, with an error that names the first that is denied.
-func (a *access) needEach(op acl.Operation, t acl.Type, names ...string) *manage.Error {
+func (a *access) needEach(op acl.Operation, t acl.Type, names ...string) *queueadmin.Error {
 	for _, name := range names {
 		if code := a.need(op, t, name); code != kerr.None {
-			return manage.Refusal(code, "%s on %s %.250q", acl.Operations[op], acl.Types[t], name)
+			return queueadmin.Refusal(code, "%s on %s %.250q", acl.Operations[op], acl.Types[t], name)
 		}
 	}
 	return nil
 }
 
 // needQueue authorizes an operation on a queue. Where a lesser right will do with less effect, it changes q instead.
-func (a *access) needQueue(img *meta.Image, op manage.Op, q *manage.Queue) *manage.Error {
+func (a *access) needQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name)
 	if len(name) > backend.GroupNameMax {
-		return manage.Refusal(kerr.InvalidGroupID, "the name has %d bytes", len(name))
+		return queueadmin.Refusal(kerr.InvalidGroupID, "the name has %d bytes", len(name))
 	}
 	if name == "" { // all queues
 		return nil
 	}
-	group := func(op acl.Operation) *manage.Error { return a.needEach(op, acl.Group, name) }
-	topics := func(op acl.Operation) *manage.Error { return a.needEach(op, acl.Topic, q.Topics...) }
-	var needs []*manage.Error
+	group := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
+	topics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
+	var needs []*queueadmin.Error
 	switch op {
-	case manage.CountDelayed, manage.CountMessages:
+	case queueadmin.CountDelayed, queueadmin.CountMessages:
 		needs = append(needs, topics(countRight(img, q)))
-	case manage.CountDead:
+	case queueadmin.CountDead:
 		needs = append(needs, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
-	case manage.ListDelayed:
+	case queueadmin.ListDelayed:
 		needs = append(needs, topics(acl.Read))
-	case manage.CancelDelayed:
+	case queueadmin.CancelDelayed:
 		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
-	case manage.PurgeDelayed, manage.Purge: // any member could accept these messages unhandled
+	case queueadmin.PurgeDelayed, queueadmin.Purge: // any member could accept these messages unhandled
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.can(acl.Delete, acl.Topic, topic) })
-	case manage.MarkLetters:
+	case queueadmin.MarkLetters:
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
-	case manage.Users:
+	case queueadmin.Users:
 		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 		if q.Deleting && q.DeadLetters != "" {
 			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 		}
 	}
-	if op == manage.Delete || q.Deleting {
+	if op == queueadmin.Delete || q.Deleting {
 		needs = append(needs, group(acl.Delete), group(acl.AlterConfigs))
 	}
 	return cmp.Or(group(acl.Describe), cmp.Or(needs...))
@@ -97,7 +97,7 @@ func (a *access) needQueue(img *meta.Image, op manage.Op, q *manage.Queue) *mana
 
 // countRight returns the right on its topics that counting a queue takes. A count under a filter tells about headers.
 // So Describe is enough only for a queue without one, or for one that a reader of these topics has declared.
-func countRight(img *meta.Image, q *manage.Queue) acl.Operation {
+func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
 	if q.Assumed != nil && config[share.KeyReset] == "" && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0 {
 		return acl.Read
@@ -113,9 +113,9 @@ func countRight(img *meta.Image, q *manage.Queue) acl.Operation {
 }
 
 // screenQueue applies the rights that depend on a result. q is the first queue of the request.
-func (a *access) screenQueue(img *meta.Image, q *manage.Queue, r *manage.Result) {
+func (a *access) screenQueue(img *metadata.Image, q *queueadmin.Queue, r *queueadmin.Result) {
 	if d := r.Definition; d != nil && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) }) {
-		r.Definition, r.Error = nil, manage.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
+		r.Definition, r.Error = nil, queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
 	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
 		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.can(acl.Delete, acl.Topic, topic) })

@@ -6,13 +6,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
@@ -93,7 +93,7 @@ func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataRespons
 
 // clientImage returns the image for a response that tells the client where to go. If the client should rather ask
 // another broker, the connection closes after that response.
-func (cl *call) clientImage() *meta.Image {
+func (cl *call) clientImage() *metadata.Image {
 	s := cl.c.s
 	if s.cfg.ClientImage == nil {
 		return s.backend.Metadata.Image()
@@ -134,8 +134,8 @@ const (
 )
 
 // requestedTopic describes one topic asked for by name or id.
-func (s *Server) requestedTopic(img *meta.Image, req *kmsg.MetadataRequestTopic, create bool, listener string) kmsg.MetadataResponseTopic {
-	if id := layout.ID(req.TopicID); !id.IsZero() {
+func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTopic, create bool, listener string) kmsg.MetadataResponseTopic {
+	if id := zklayout.ID(req.TopicID); !id.IsZero() {
 		if t := img.TopicByID(id); t != nil {
 			return topicFor(img, t, listener)
 		}
@@ -164,12 +164,12 @@ func unknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataRespon
 }
 
 // brokerFor describes a live broker to the clients of a listener. It returns false if the broker has no such listener.
-func brokerFor(b *meta.Broker, listener string) (kmsg.MetadataResponseBroker, bool) {
+func brokerFor(b *metadata.Broker, listener string) (kmsg.MetadataResponseBroker, bool) {
 	e, ok := b.Endpoint(listener)
 	return kmsg.MetadataResponseBroker{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)}, ok
 }
 
-func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResponseTopic {
+func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.MetadataResponseTopic {
 	r := kmsg.NewMetadataResponseTopic()
 	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, backend.InternalTopic(t.Name)
 	r.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
@@ -187,7 +187,7 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 			}
 		}
 		if leader := img.Brokers[out.Leader]; leader == nil {
-			out.ErrorCode, out.Leader = int16(kerr.LeaderNotAvailable), layout.NoLeader
+			out.ErrorCode, out.Leader = int16(kerr.LeaderNotAvailable), zklayout.NoLeader
 		} else if _, ok := leader.Endpoint(listener); !ok {
 			out.ErrorCode = int16(kerr.ListenerNotFound)
 		}
@@ -198,7 +198,7 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 // topicRef is a topic as a request names it: by name or by id, according to its version.
 type topicRef struct {
 	name string
-	id   layout.ID
+	id   zklayout.ID
 }
 
 // partitionRef is a partition as a request names it.
@@ -208,7 +208,7 @@ type partitionRef struct {
 }
 
 // topicName returns the name of the topic with an id, or "".
-func topicName(img *meta.Image, id [16]byte) string {
+func topicName(img *metadata.Image, id [16]byte) string {
 	if t := img.TopicByID(id); t != nil {
 		return t.Name
 	}

@@ -5,10 +5,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 
 // offsetCommit responds to OffsetCommit when the offsets are replicated.
 func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
-	c := s.newCommit(cl.version >= offsetIDsVersion, group.Commit{
+	c := s.newCommit(cl.version >= offsetIDsVersion, classicgroup.Commit{
 		Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation,
 		Retention: req.RetentionTimeMillis, Epochs: cl.version >= commitEpochsVersion,
 	})
@@ -29,7 +29,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 			if cl.version < 6 {
 				p.LeaderEpoch = -1
 			}
-			c.add(t.Topic, t.TopicID, p.Partition, group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
+			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
 		}
 	}
 	reply := func(code kerr.Code) {
@@ -57,8 +57,8 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 // commit collects the offsets of an OffsetCommit or a TxnOffsetCommit. A partition that does not exist, or whose
 // metadata is too long, fails by itself and is left out.
 type commit struct {
-	group.Commit
-	img         *meta.Image
+	classicgroup.Commit
+	img         *metadata.Image
 	metadataMax int
 	byID        bool        // the request names topics by id
 	codes       []kerr.Code // for each partition of the request, why it was left out
@@ -66,11 +66,11 @@ type commit struct {
 	anyExists bool
 }
 
-func (s *Server) newCommit(byID bool, c group.Commit) *commit {
+func (s *Server) newCommit(byID bool, c classicgroup.Commit) *commit {
 	return &commit{Commit: c, img: s.backend.Metadata.Image(), metadataMax: s.backend.Offsets.MetadataBytesMax(c.Group), byID: byID}
 }
 
-func (c *commit) add(topic string, id layout.ID, partition int32, o group.Offset) {
+func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgroup.Offset) {
 	if c.byID {
 		topic = topicName(c.img, id)
 	}
@@ -83,7 +83,7 @@ func (c *commit) add(topic string, id layout.ID, partition int32, o group.Offset
 	case len(o.Metadata) > c.metadataMax:
 		code, c.anyExists = kerr.OffsetMetadataTooLarge, true
 	default:
-		c.Offsets = append(c.Offsets, group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
+		c.Offsets = append(c.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
 		c.anyExists = true
 	}
 	c.codes = append(c.codes, code)

@@ -3,8 +3,8 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
@@ -16,10 +16,10 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			return
 		}
 		img := s.backend.Metadata.Image()
-		var requested []group.TopicPartition
+		var requested []classicgroup.TopicPartition
 		for i := range req.Topics {
 			for j := range req.Topics[i].Partitions {
-				if tp := (group.TopicPartition{Topic: req.Topics[i].Topic, Partition: req.Topics[i].Partitions[j].Partition}); img.Partition(tp.Topic, tp.Partition) != nil {
+				if tp := (classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: req.Topics[i].Partitions[j].Partition}); img.Partition(tp.Topic, tp.Partition) != nil {
 					requested = append(requested, tp)
 				}
 			}
@@ -33,7 +33,7 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			t := kmsg.OffsetDeleteResponseTopic{Topic: req.Topics[i].Topic}
 			for j := range req.Topics[i].Partitions {
 				p := kmsg.OffsetDeleteResponseTopicPartition{Partition: req.Topics[i].Partitions[j].Partition, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
-				if len(requested) > 0 && requested[0] == (group.TopicPartition{Topic: t.Topic, Partition: p.Partition}) {
+				if len(requested) > 0 && requested[0] == (classicgroup.TopicPartition{Topic: t.Topic, Partition: p.Partition}) {
 					p.ErrorCode = int16(codes[0])
 					requested, codes = requested[1:], codes[1:]
 				}

@@ -5,9 +5,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // offsetFetchGroupsVersion is the first version that asks for many groups.
@@ -27,13 +27,13 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 		cl.reply(resp)
 		return
 	}
-	var requested []group.TopicPartition
+	var requested []classicgroup.TopicPartition
 	if req.Topics != nil {
-		requested = []group.TopicPartition{}
+		requested = []classicgroup.TopicPartition{}
 	}
 	for i := range req.Topics {
 		for _, p := range req.Topics[i].Partitions {
-			requested = append(requested, group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
+			requested = append(requested, classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
 		}
 	}
 	requested = distinct(requested)
@@ -49,11 +49,11 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 }
 
 // replyOffsets responds to a request of the versions that name one group.
-func replyOffsets(cl *call, requested []group.TopicPartition, offsets []group.OffsetFetched, code kerr.Code) {
+func replyOffsets(cl *call, requested []classicgroup.TopicPartition, offsets []classicgroup.OffsetFetched, code kerr.Code) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
 	resp.ErrorCode = int16(code)
 	if code != kerr.None {
-		offsets = make([]group.OffsetFetched, len(requested))
+		offsets = make([]classicgroup.OffsetFetched, len(requested))
 		for i := range offsets {
 			offsets[i].TopicPartition = requested[i]
 		}
@@ -78,9 +78,9 @@ func replyOffsets(cl *call, requested []group.TopicPartition, offsets []group.Of
 // offsetFetchGroup returns the result for one of many groups. From version 9 on a member identifies itself.
 func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
 	resp := kmsg.OffsetFetchResponseGroup{Group: g.Group}
-	var requested []group.TopicPartition
+	var requested []classicgroup.TopicPartition
 	if g.Topics != nil {
-		requested = []group.TopicPartition{}
+		requested = []classicgroup.TopicPartition{}
 	}
 	img, byID := s.backend.Metadata.Image(), cl.version >= offsetIDsVersion
 	var unknown []kmsg.OffsetFetchResponseGroupTopic
@@ -92,11 +92,11 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 			}
 		}
 		for _, p := range g.Topics[i].Partitions {
-			requested = append(requested, group.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
+			requested = append(requested, classicgroup.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
 		}
 	}
 	requested = distinct(requested)
-	var offsets []group.OffsetFetched
+	var offsets []classicgroup.OffsetFetched
 	code := s.backend.Consumers.ValidateFetch(g.Group, text(g.MemberID), g.MemberEpoch)
 	if code == kerr.None {
 		offsets, code = s.backend.Offsets.Fetch(g.Group, requested, stable)
@@ -129,7 +129,7 @@ func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.O
 	return out
 }
 
-func fetchedOffset(o *group.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPartition {
+func fetchedOffset(o *classicgroup.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPartition {
 	p := noOffset(o.Partition, kerr.None)
 	switch {
 	case o.Unstable:

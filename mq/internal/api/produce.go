@@ -8,19 +8,19 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/burst"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
 // produceOp is a Produce request whose partitions complete one by one.
 type produceOp struct {
 	cl     *call
 	resp   kmsg.ProduceResponse
-	cold   burst.Group  // appends that wait for the disk; the handler owns it
+	cold   bulkio.Group // appends that wait for the disk; the handler owns it
 	budget codec.Budget // bounds what the request's batches decompress to
 
 	mu      sync.Mutex

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // countedConn counts the reads that have returned.
@@ -33,7 +33,7 @@ func (c *countedConn) Read(p []byte) (int, error) {
 // and the reader responds to the followers itself only if no other request follows: they then get all in one response.
 func TestProduceReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		img, _ := meta.NewBuilder().Image()
+		img, _ := metadata.NewBuilder().Image()
 		f := &fakeBackend{img: img}
 		s := New(Config{
 			RequestBytesMax: 1 << 20, ConnectionsMax: func() (int, int) { return 9, 9 }, InFlightMax: 9, QueuedBytesMax: 1 << 20,

@@ -7,11 +7,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/burst"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
 // alterReassignments responds to AlterPartitionReassignments (KIP-455) when the reassignments have begun.
@@ -22,7 +22,7 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
 			return
 		}
-		var moving burst.Group
+		var moving bulkio.Group
 		for _, t := range req.Topics {
 			responses := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
 			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: responses})
@@ -56,7 +56,7 @@ func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignment
 	})
 }
 
-func reassignmentsOf(t *meta.Topic, wanted func(string, int32) bool) (moving []kmsg.ListPartitionReassignmentsResponseTopicPartition) {
+func reassignmentsOf(t *metadata.Topic, wanted func(string, int32) bool) (moving []kmsg.ListPartitionReassignmentsResponseTopicPartition) {
 	for n := range int32(len(t.Partitions)) {
 		if len(t.Adding[n])+len(t.Removing[n]) > 0 && wanted(t.Name, n) {
 			moving = append(moving, kmsg.ListPartitionReassignmentsResponseTopicPartition{

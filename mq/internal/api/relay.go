@@ -10,12 +10,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
 const (
@@ -55,7 +55,7 @@ type relayLink struct {
 
 	// The hub's mutex guards the rest.
 	rights       relay.Rights
-	authorizedBy *meta.Image // the image that rights were computed from
+	authorizedBy *metadata.Image // the image that rights were computed from
 	poll         *call
 	responded    time.Time
 }
@@ -66,7 +66,7 @@ func requestFor(key kmsg.Key) kmsg.Request {
 	case keyRelay:
 		return new(relay.Request)
 	case keyBackup:
-		return new(cut.Request)
+		return new(backupwire.Request)
 	}
 	return key.Request()
 }

@@ -14,11 +14,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/intercept"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 )
 
 // Config holds the limits of a Server. Each must be set and positive, unless its comment says otherwise.
@@ -56,7 +56,7 @@ type Config struct {
 	AwaitFailover func(working bool)
 	// ClientImage returns the image for responses that tell clients where to go, and whether the connection is to be
 	// closed after the response, so that the client asks another broker. Nil: the backend's image, and never.
-	ClientImage func() (img *meta.Image, dismiss bool)
+	ClientImage func() (img *metadata.Image, dismiss bool)
 	// FollowerFetched is called for each request of a follower's fetch session. When its result changes, the session
 	// shows all open fetches to their replicas again. It may be nil.
 	FollowerFetched func() (round int64)

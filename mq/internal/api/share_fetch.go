@@ -8,12 +8,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
@@ -53,7 +53,7 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 }
 
 // name adds a partition without acknowledgements.
-func (op *shareOp) name(topic layout.ID, index int32) *backend.ShareAcks {
+func (op *shareOp) name(topic zklayout.ID, index int32) *backend.ShareAcks {
 	named := wire.Extend(&op.Parts)
 	named.Part, named.Acks = share.Part{Topic: topic, Index: index}, named.Acks[:0]
 	return named

@@ -8,30 +8,30 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // shareAdminMax bounds a request about the offsets of share groups, which has no timeout of its own.
 const shareAdminMax = 20 * time.Second
 
 // shareAdmin handles such a request in the background.
-func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *meta.Image) kmsg.Response) {
+func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *metadata.Image) kmsg.Response) {
 	cl.backgroundFor(shareAdminMax, func(ctx context.Context) { cl.reply(build(ctx, s.backend.Metadata.Image())) })
 }
 
 // describeShareGroupOffsets handles DescribeShareGroupOffsets. A missing group has no offsets, which is not an error.
 func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
-	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
-		if b := wire.Tagged(&req.UnknownTags, manage.Tag); b != nil {
-			resp.UnknownTags.Set(manage.Tag, manage.JSON(s.manageQueues(ctx, cl, img, b)))
+		if b := wire.Tagged(&req.UnknownTags, queueadmin.Tag); b != nil {
+			resp.UnknownTags.Set(queueadmin.Tag, queueadmin.JSON(s.manageQueues(ctx, cl, img, b)))
 			return resp
 		}
 		for _, rg := range distinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
@@ -62,7 +62,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 }
 
 // sharedTopics names the partitions in which a group has progress.
-func sharedTopics(img *meta.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
+func sharedTopics(img *metadata.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
 	for i, p := range progress {
 		t := img.TopicByID(p.Topic)
 		if t == nil {
@@ -76,7 +76,7 @@ func sharedTopics(img *meta.Image, progress []share.Progress) (out []kmsg.Descri
 	return out
 }
 
-func (s *Server) shareOffsetsOf(ctx context.Context, img *meta.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
 	t.Topic = rt.Topic
 	t.TopicID, _, _ = img.Topic(rt.Topic)
 	for _, index := range distinct(rt.Partitions) {
@@ -110,7 +110,7 @@ func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.Descr
 }
 
 // vacantShare checks that a group's offsets may be changed, which requires that it has no members.
-func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string, create bool) kerr.Code {
+func (s *Server) vacantShare(ctx context.Context, img *metadata.Image, group string, create bool) kerr.Code {
 	switch {
 	case group == "":
 		return kerr.InvalidGroupID
@@ -123,7 +123,7 @@ func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string,
 // alterShareGroupOffsets restarts a group at the given offsets, without delivery counts, or with the state in
 // share.StateTag.
 func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffsetsRequest) {
-	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, true); code != kerr.None {
 			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
@@ -149,7 +149,7 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 }
 
 // resetShare replaces a group's state in one partition.
-func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
+func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
 	p.Partition = rp.Partition
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
 	if tag := wire.Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
@@ -169,7 +169,7 @@ func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, 
 }
 
 func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOffsetsRequest) {
-	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, false); code != kerr.None {
 			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
@@ -188,7 +188,7 @@ func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOff
 }
 
 // shareCounts returns one group's result for a request with share.CountsTag. It has a topic entry for each partition.
-func (s *Server) shareCounts(img *meta.Image, group string) kmsg.DescribeShareGroupOffsetsResponseGroup {
+func (s *Server) shareCounts(img *metadata.Image, group string) kmsg.DescribeShareGroupOffsetsResponseGroup {
 	g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: group}
 	for part, counts := range s.backend.ShareStates.Counts(group) {
 		t := img.TopicByID(part.Topic)

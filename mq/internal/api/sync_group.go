@@ -5,21 +5,21 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // syncGroup responds to SyncGroup when the leader's assignment is replicated.
 func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
-	sy := group.Sync{
+	sy := classicgroup.Sync{
 		MemberID: req.MemberID, InstanceID: text(req.InstanceID), Generation: req.Generation,
 		ProtocolType: text(req.ProtocolType), Protocol: text(req.Protocol),
 	}
 	for i := range req.GroupAssignment {
 		a := &req.GroupAssignment[i]
-		sy.Assignments = append(sy.Assignments, group.Assignment{MemberID: a.MemberID, Data: bytes.Clone(a.MemberAssignment)})
+		sy.Assignments = append(sy.Assignments, classicgroup.Assignment{MemberID: a.MemberID, Data: bytes.Clone(a.MemberAssignment)})
 	}
-	reply := func(r group.SyncReply) {
+	reply := func(r classicgroup.SyncReply) {
 		if r.Code == kerr.CoordinatorLoadInProgress {
 			r.Code = kerr.RebalanceInProgress // as Kafka does: a rebalance is lost with its coordinator, and the member joins again
 		}
@@ -32,7 +32,7 @@ func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 		cl.reply(resp)
 	}
 	if req.Group == "" {
-		reply(group.SyncReply{Code: kerr.InvalidGroupID})
+		reply(classicgroup.SyncReply{Code: kerr.InvalidGroupID})
 		return
 	}
 	cl.inline = false

@@ -4,7 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
 // api is one Kafka API: the versions served, and its handler.
@@ -13,7 +13,7 @@ type api struct {
 	// hidden APIs are not advertised, since only brokers use them.
 	hidden bool
 	// needs, if set, reports whether the API is advertised in a cluster.
-	needs func(img *meta.Image) bool
+	needs func(img *metadata.Image) bool
 	// requestBytesMax bounds its frames; 0: apiRequestBytesMax.
 	requestBytesMax int
 	handle          func(*Server, *call)
@@ -59,15 +59,15 @@ var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 		kmsg.DeleteGroups:               {max: 3, handle: handler((*Server).deleteGroups)},
 		kmsg.ElectLeaders:               {max: 2, handle: handler((*Server).electLeaders)},
 		kmsg.IncrementalAlterConfigs:    {max: 1, handle: handler((*Server).incrementalAlterConfigs)},
-		kmsg.AlterPartitionAssignments:  {max: 1, needs: (*meta.Image).Reassignments, handle: handler((*Server).alterReassignments)},
-		kmsg.ListPartitionReassignments: {needs: (*meta.Image).Reassignments, handle: handler((*Server).listReassignments)},
+		kmsg.AlterPartitionAssignments:  {max: 1, needs: (*metadata.Image).Reassignments, handle: handler((*Server).alterReassignments)},
+		kmsg.ListPartitionReassignments: {needs: (*metadata.Image).Reassignments, handle: handler((*Server).listReassignments)},
 		kmsg.OffsetDelete:               {handle: handler((*Server).offsetDelete)},
 		kmsg.DescribeCluster:            {max: 2, handle: handler((*Server).describeCluster)},
 		kmsg.DescribeProducers:          {handle: handler((*Server).describeProducers)},
 		kmsg.DescribeTransactions:       {handle: handler((*Server).describeTransactions)},
 		kmsg.ListTransactions:           {max: 2, handle: handler((*Server).listTransactions)},
-		kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
-		kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
+		kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*metadata.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
+		kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*metadata.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
 		kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
 		kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)}, // see offerRemoval
 		kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
@@ -84,14 +84,14 @@ var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 		kmsg.DescribeUserSCRAMCredentials: {handle: handler((*Server).describeUserSCRAMCredentials)},
 		kmsg.AlterUserSCRAMCredentials:    {handle: handler((*Server).alterUserSCRAMCredentials)},
 
-		kmsg.ShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupHeartbeat)},
-		kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
-		kmsg.ShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareFetch)},
-		kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareAcknowledge)},
+		kmsg.ShareGroupHeartbeat:       {min: 1, max: 1, needs: (*metadata.Image).Queues, handle: handler((*Server).shareGroupHeartbeat)},
+		kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*metadata.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
+		kmsg.ShareFetch:                {min: 1, max: 2, needs: (*metadata.Image).Queues, handle: handler((*Server).shareFetch)},
+		kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*metadata.Image).Queues, handle: handler((*Server).shareAcknowledge)},
 		kmsg.WriteShareGroupState:      {hidden: true, handle: handler((*Server).writeShareGroupState)},
-		kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
-		kmsg.AlterShareGroupOffsets:    {needs: (*meta.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
-		kmsg.DeleteShareGroupOffsets:   {needs: (*meta.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
+		kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*metadata.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
+		kmsg.AlterShareGroupOffsets:    {needs: (*metadata.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
+		kmsg.DeleteShareGroupOffsets:   {needs: (*metadata.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
 		keyRelay:  {handle: handler((*Server).relay)},
 		keyBackup: {handle: handler((*Server).backup)},
@@ -109,7 +109,7 @@ func (a *api) serves(version int16) bool {
 }
 
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, sorted by key.
-func apiVersionsKeys(img *meta.Image) []kmsg.ApiVersionsResponseApiKey {
+func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		a := apis.Get()[key]

@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -53,7 +53,7 @@ func forgetting(user string) acl.Change {
 	return acl.Change{Remove: &acl.Filter{Principal: new("User:" + user), Operation: kmsg.ACLOperationAny, PermissionType: kmsg.ACLPermissionTypeAny}}
 }
 
-func mayRead(img *meta.Image, user string) bool {
+func mayRead(img *metadata.Image, user string) bool {
 	return img.ACLs.Judge(acl.Client{Principal: "User:" + user}, acl.Read, acl.Topic, longResource.Name) == acl.Allowed
 }
 
@@ -94,7 +94,7 @@ func (l *longList) requireFolded(denied ...string) {
 func (l *longList) downgrade(broker int32) {
 	features := l.c.Broker(broker).view.Image().Features[broker]
 	features.ACLJournals = false
-	_, err := l.zk.Set(l.ctx, layout.IncarnationPath(broker), layout.EncodeIncarnation(layout.Incarnation{Features: features}), zk.AnyVersion)
+	_, err := l.zk.Set(l.ctx, zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: features}), zk.AnyVersion)
 	require.NoError(l.t, err)
 	time.Sleep(time.Second)
 }
@@ -135,9 +135,9 @@ func TestACLJournalsUnderConcurrentChanges(t *testing.T) {
 		outcomes := make(chan backend.Outcome, 100)
 		for _, id := range l.c.IDs() {
 			b := l.c.Broker(id)
-			require.NoError(t, b.view.Await(ctx, func(img *meta.Image) bool { return mayRead(img, "ann") && !mayRead(img, "eve") }))
+			require.NoError(t, b.view.Await(ctx, func(img *metadata.Image) bool { return mayRead(img, "ann") && !mayRead(img, "eve") }))
 			watchers.Go(func() {
-				if b.view.Await(ctx, func(img *meta.Image) bool { return !mayRead(img, "ann") || mayRead(img, "eve") }) == nil {
+				if b.view.Await(ctx, func(img *metadata.Image) bool { return !mayRead(img, "ann") || mayRead(img, "eve") }) == nil {
 					t.Errorf("an image of broker %d judges wrongly", id)
 				}
 			})

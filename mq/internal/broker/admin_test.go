@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -36,15 +36,15 @@ func TestForwardedChangeWithoutAnAnswer(t *testing.T) {
 			}
 		}()
 		b := c.Broker(other)
-		at, client := layout.BrokerPath(c.Controller()), b.view.Session().ZK
+		at, client := zklayout.BrokerPath(c.Controller()), b.view.Session().ZK
 		data, _, err := client.Get(ctx, at)
 		require.NoError(t, err)
-		reg, err := layout.DecodeBroker(data)
+		reg, err := zklayout.DecodeBroker(data)
 		require.NoError(t, err)
 		reg.Endpoints[0].Host, reg.Endpoints[0].Port = "silent", 9092
-		_, err = client.Set(ctx, at, layout.EncodeBroker(reg), zk.AnyVersion)
+		_, err = client.Set(ctx, at, zklayout.EncodeBroker(reg), zk.AnyVersion)
 		require.NoError(t, err)
-		require.NoError(t, b.view.Await(ctx, func(img *meta.Image) bool { return img.Brokers[img.Controller].Endpoints[0].Host == "silent" }))
+		require.NoError(t, b.view.Await(ctx, func(img *metadata.Image) bool { return img.Brokers[img.Controller].Endpoints[0].Host == "silent" }))
 		req := kmsg.NewPtrDeleteTopicsRequest()
 		req.SetVersion(5)
 		req.TimeoutMillis, req.TopicNames = 10_000, []string{"t"}

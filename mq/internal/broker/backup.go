@@ -11,13 +11,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/partition"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -30,7 +30,8 @@ const (
 	commitPause = 5 * time.Millisecond
 )
 
-// backup implements backend.Backup: it is this broker's part in one attempt of a backup. Package cut has the steps.
+// backup implements backend.Backup: it is this broker's part in one attempt of a backup. Package backupwire has the
+// steps.
 type backup struct {
 	*parts
 	ctx        context.Context // ends with the connection, or at a bound
@@ -40,10 +41,10 @@ type backup struct {
 
 	// turn is held while a request is served or the bounds are checked, and guards the rest.
 	turn    chan struct{}
-	next    cut.Op // the first of the steps Begin to Cut that may still come
-	bounds  cut.Args
+	next    backupwire.Op // the first of the steps Begin to Cut that may still come
+	bounds  backupwire.Args
 	began   time.Time
-	logs    map[cut.Part]*pinnedLog
+	logs    map[backupwire.Part]*pinnedLog
 	release func() bool // of the appends; nil unless Hold has come
 	copy    *znodeCopy  // nil unless Copy has come
 	znodes  *backupfile.Reader
@@ -52,8 +53,8 @@ type backup struct {
 
 // pinnedLog is a partition that the broker leads.
 type pinnedLog struct {
-	cut.Log
-	replica *replicas.Replica // nil, like pin, if the replica did not lead
+	backupwire.Log
+	replica *replicahost.Replica // nil, like pin, if the replica did not lead
 	pin     *partition.Pin
 	done    bool // the pin is released
 }
@@ -66,7 +67,7 @@ type backupRefusal struct {
 
 func (b *parts) newBackup(ctx context.Context, privileged bool) backend.Backup {
 	ctx, cancel := context.WithCancel(ctx)
-	return &backup{parts: b, ctx: ctx, cancel: cancel, privileged: privileged, turn: make(chan struct{}, 1), logs: map[cut.Part]*pinnedLog{}}
+	return &backup{parts: b, ctx: ctx, cancel: cancel, privileged: privileged, turn: make(chan struct{}, 1), logs: map[backupwire.Part]*pinnedLog{}}
 }
 
 // Run implements backend.Backup.
@@ -108,7 +109,7 @@ func (l *pinnedLog) unpin() {
 // checkBounds returns why the backup cannot go on, or nil. The time counts even if no log is pinned, since a client
 // that hangs would keep the snapshot of the znodes, and its place among the backups that a broker serves.
 func (b *backup) checkBounds() error {
-	if b.next > cut.Begin && time.Since(b.began).Milliseconds() > b.bounds.KeepMillis {
+	if b.next > backupwire.Begin && time.Since(b.began).Milliseconds() > b.bounds.KeepMillis {
 		return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
 	}
 	kept := int64(0)
@@ -128,53 +129,53 @@ func (b *backup) checkBounds() error {
 }
 
 // Serve implements backend.Backup.
-func (b *backup) Serve(dst []byte, req *cut.Args) []byte {
+func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 	b.turn <- struct{}{}
 	defer func() { <-b.turn }()
-	out, err := b.serve(new(cut.Response).AppendTo(dst), req)
+	out, err := b.serve(new(backupwire.Response).AppendTo(dst), req)
 	if err == nil {
 		return out
 	}
-	resp := cut.Response{Code: kerr.BrokerNotAvailable, Body: []byte(err.Error())}
+	resp := backupwire.Response{Code: kerr.BrokerNotAvailable, Body: []byte(err.Error())}
 	if refusal, ok := errors.AsType[backupRefusal](err); ok {
 		resp.Code = refusal.code
 	}
 	return resp.AppendTo(dst)
 }
 
-func (b *backup) serve(dst []byte, req *cut.Args) ([]byte, error) {
+func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	switch {
 	case b.ended != nil:
 		return nil, b.ended
-	case req.Op <= cut.Cut && req.Op < b.next, req.Op != cut.Begin && b.next == cut.Begin:
+	case req.Op <= backupwire.Cut && req.Op < b.next, req.Op != backupwire.Begin && b.next == backupwire.Begin:
 		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
-	case req.Op == cut.Copy:
+	case req.Op == backupwire.Copy:
 		return b.awaitCopy(dst)
 	}
-	b.next = max(b.next, min(req.Op, cut.Cut)+1)
+	b.next = max(b.next, min(req.Op, backupwire.Cut)+1)
 	switch req.Op {
-	case cut.Begin:
+	case backupwire.Begin:
 		return b.begin(dst, req)
-	case cut.Hold:
-		if b.release = b.host.HoldAppends(cut.Lease); b.release == nil {
+	case backupwire.Hold:
+		if b.release = b.host.HoldAppends(backupwire.Lease); b.release == nil {
 			return nil, errors.New("another backup is taking its cut")
 		}
 		b.pinLeaders()
 		return dst, nil
-	case cut.Snapshot:
+	case backupwire.Snapshot:
 		return b.snapshot(dst)
-	case cut.Cut:
+	case backupwire.Cut:
 		return b.cut(dst)
-	case cut.Znodes:
+	case backupwire.Znodes:
 		return b.readZnodes(dst)
 	}
 	l := b.logs[req.Part]
 	switch {
 	case l == nil || l.Problem != "":
 		return nil, fmt.Errorf("partition %d of topic %v is not in the cut", req.Part.Index, req.Part.Topic)
-	case req.Op == cut.Producers:
+	case req.Op == backupwire.Producers:
 		return append(dst, l.pin.Producers...), nil
-	case req.Op == cut.Batches && !l.done:
+	case req.Op == backupwire.Batches && !l.done:
 		return l.read(dst, req.From)
 	}
 	return nil, fmt.Errorf("step %d of a backup is unknown, or out of order", req.Op)
@@ -185,7 +186,7 @@ func appendJSON[T any](dst []byte, value T) ([]byte, error) {
 	return append(dst, body...), err
 }
 
-func (b *backup) begin(dst []byte, req *cut.Args) ([]byte, error) {
+func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
 	b.bounds, b.began = *req, time.Now()
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
@@ -197,25 +198,25 @@ func (b *backup) begin(dst []byte, req *cut.Args) ([]byte, error) {
 
 // pinLeaders pins the logs that the broker has begun to lead since the last call. It lists those that it ought to lead
 // too, so that a partition which is not listed is known to have had no append here.
-func (b *backup) pinLeaders() (seen cut.Begun) {
+func (b *backup) pinLeaders() (seen backupwire.Begun) {
 	for _, p := range b.host.All() {
-		part := cut.Part(p.Key())
+		part := backupwire.Part(p.Key())
 		if epoch, _, leads := p.Leadership(); leads && (b.logs[part] == nil || b.logs[part].pin == nil) {
 			pin := p.Log().Pin()
-			b.logs[part] = &pinnedLog{Log: cut.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
+			b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
 		}
 	}
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
-			p, part := &t.Partitions[i], cut.Part{Topic: t.ID, Index: int32(i)}
+			p, part := &t.Partitions[i], backupwire.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)
 			if p.Version >= 0 && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
-				b.logs[part], leader = &pinnedLog{Log: cut.Log{Part: part, Problem: "its leader does not serve it"}}, layout.NoLeader
+				b.logs[part], leader = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}, zklayout.NoLeader
 			}
-			if leader == layout.NoLeader && p.Version >= 0 {
+			if leader == zklayout.NoLeader && p.Version >= 0 {
 				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)
-			} else if leader != layout.NoLeader && !slices.Contains(seen.Leaders, leader) {
+			} else if leader != zklayout.NoLeader && !slices.Contains(seen.Leaders, leader) {
 				seen.Leaders = append(seen.Leaders, leader)
 			}
 		}
@@ -232,9 +233,9 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 		}
 	}
 	if b.release == nil || !b.release() {
-		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", cut.Lease)
+		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", backupwire.Lease)
 	}
-	ctx, cancel := context.WithTimeout(b.ctx, cut.CommitWait)
+	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
 	defer cancel()
 	for waiting = slices.DeleteFunc(waiting, settled); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
 		waiting = slices.DeleteFunc(waiting, settled)
@@ -242,7 +243,7 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	for _, l := range waiting {
 		l.Problem = "its last records are not replicated: too few replicas are in sync"
 	}
-	logs := make([]cut.Log, 0, len(b.logs))
+	logs := make([]backupwire.Log, 0, len(b.logs))
 	for _, l := range b.logs {
 		if logs = append(logs, l.Log); l.Problem != "" || l.Start == l.End {
 			l.unpin()

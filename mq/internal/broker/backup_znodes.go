@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/cut"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/mirror"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/zkmirror"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -25,7 +25,7 @@ const copyPause = 100 * time.Millisecond
 
 // znodeCopy is the znodes of an ensemble in other processes. The other fields are valid once walked is closed.
 type znodeCopy struct {
-	*mirror.Mirror
+	*zkmirror.Mirror
 	client *zk.Client
 	walked chan struct{}
 	err    error
@@ -33,7 +33,7 @@ type znodeCopy struct {
 
 // awaitCopy begins to copy the znodes at its first call, and appends whether that has ended.
 func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
-	if b.next != cut.Hold {
+	if b.next != backupwire.Hold {
 		return nil, errors.New("the copy of the znodes comes before the hold")
 	}
 	if b.copy == nil {
@@ -78,7 +78,7 @@ func (c *znodeCopy) walk(b *backup, chroot string) (err error) {
 		}
 		c.client.Abandon() // it has no ephemerals
 	})
-	c.Mirror = mirror.New(c.client, mirror.Config{Chroot: chroot, Public: !b.privileged, BytesMax: b.bounds.KeepBytes})
+	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: chroot, Public: !b.privileged, BytesMax: b.bounds.KeepBytes})
 	return c.Walk(b.ctx)
 }
 
@@ -97,7 +97,7 @@ func explainCopy(err error) error {
 	switch {
 	case errors.Is(err, zk.ErrNoAuth):
 		return backupRefusal{kerr.ClusterAuthorizationFailed, fmt.Errorf("the broker's login to the ensemble may not read all znodes: %w", err)}
-	case errors.Is(err, mirror.ErrTooLarge):
+	case errors.Is(err, zkmirror.ErrTooLarge):
 		return backupRefusal{kerr.PolicyViolation, fmt.Errorf("%w (KeepBytesMax, --keep-bytes)", err)}
 	}
 	return err
@@ -145,7 +145,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	if session == nil {
 		return nil, errors.New("it has no session with the ensemble")
 	}
-	ctx, cancel := context.WithTimeout(b.ctx, cut.Lease)
+	ctx, cancel := context.WithTimeout(b.ctx, backupwire.Lease)
 	defer cancel()
 	if err := session.ZK.Sync(ctx, "/"); err != nil {
 		return nil, err
@@ -175,7 +175,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 }
 
 // countBrokers counts the brokers that run or have replicas.
-func countBrokers(img *meta.Image) int {
+func countBrokers(img *metadata.Image) int {
 	ids := img.BrokerIDs()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
@@ -204,7 +204,7 @@ func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 		err = explainCopy(err)
 	case !b.privileged:
 		err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error {
-			if mirror.ReadableByAll(z.ACL) {
+			if zkmirror.ReadableByAll(z.ACL) {
 				return nil
 			}
 			return backupRefusal{kerr.ClusterAuthorizationFailed, errors.New(

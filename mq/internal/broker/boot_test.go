@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/mount"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/mountid"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -198,7 +198,7 @@ func TestRelaxedTopicsWaitAfterAnotherMount(t *testing.T) {
 		require.NoError(t, os.RemoveAll(name))
 		d.run(ctx, t, func(c *Cluster, r *rawClient) { d.whole(ctx, t, c, r) })
 		noted, _ := os.ReadFile(name)
-		require.Equal(t, mount.ID(d.cfg.DataDir), string(noted))
+		require.Equal(t, mountid.ID(d.cfg.DataDir), string(noted))
 		require.NoError(t, os.WriteFile(name, []byte("another mount"), 0o600))
 		d.run(ctx, t, func(c *Cluster, _ *rawClient) {
 			synctest.Wait()

@@ -14,16 +14,16 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
@@ -110,12 +110,12 @@ func (b *Broker) start(ctx context.Context) error {
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
-	b.host = replicas.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
+	b.host = replicahost.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
 	b.groups = newGroupCoordinator(&b.parts, b.queues)
 	b.clocks = newClockWatch(&b.parts, b.queues.ClockStepped)
-	b.host.Hooks = replicas.Hooks{ConfirmTxn: b.txns.confirm, TxnEnded: b.groups.txnEnded, RoleChanged: func(p *replicas.Replica, role replica.Role) {
+	b.host.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.confirm, TxnEnded: b.groups.txnEnded, RoleChanged: func(p *replicahost.Replica, role replicastate.Role) {
 		b.groups.roleChanged(p, role)
 		b.txns.roleChanged(p, role)
 		b.queues.roleChanged(p, role)
@@ -138,14 +138,14 @@ func (b *Broker) start(ctx context.Context) error {
 	}
 	b.wg.Go(func() { b.keepAlive(session) })
 	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
-	return b.view.Await(ctx, func(img *meta.Image) bool {
+	return b.view.Await(ctx, func(img *metadata.Image) bool {
 		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // perhaps no longer the first session
 		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
 	})
 }
 
 // imageChanged passes a new image on to the replicas, the counters, the log and the groups.
-func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
+func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
 		b.host.Changed(changed)
 	} else {

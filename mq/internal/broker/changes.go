@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
 const (
@@ -67,7 +67,7 @@ type changeLog struct {
 	mu sync.Mutex
 	// told is the last image whose changes a controller has seen. While there is none it stays, so that the next
 	// controller reports what ended the last one.
-	told    *meta.Image
+	told    *metadata.Image
 	pending []*change
 	byTopic map[changeKey]*change
 }
@@ -82,7 +82,7 @@ func newChangeLog(self int32, log *slog.Logger) *changeLog {
 }
 
 // see takes a new image, in which these topics differ from before.
-func (c *changeLog) see(before, img *meta.Image, topics []string) {
+func (c *changeLog) see(before, img *metadata.Image, topics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.told
@@ -117,11 +117,11 @@ func (c *changeLog) see(before, img *meta.Image, topics []string) {
 }
 
 // sameIncarnation reports whether a broker has the same registration in two images.
-func sameIncarnation(a, b *meta.Image, id int32) bool {
+func sameIncarnation(a, b *metadata.Image, id int32) bool {
 	return a.Brokers[id] != nil && b.Brokers[id] != nil && a.Brokers[id].Czxid == b.Brokers[id].Czxid
 }
 
-func (c *changeLog) compareBrokersLocked(old, img *meta.Image) {
+func (c *changeLog) compareBrokersLocked(old, img *metadata.Image) {
 	for _, id := range old.BrokerIDs() {
 		if !sameIncarnation(old, img, id) {
 			c.pending = append(c.pending, &change{kind: brokerLeft, from: []int32{id}})
@@ -139,14 +139,14 @@ func (c *changeLog) compareBrokersLocked(old, img *meta.Image) {
 
 // known returns a broker as a list, which is empty for NoLeader.
 func known(broker int32) []int32 {
-	if broker == layout.NoLeader {
+	if broker == zklayout.NoLeader {
 		return nil
 	}
 	return []int32{broker}
 }
 
 // serving returns the broker that serves a partition, if one does.
-func serving(s *layout.PartitionState) []int32 {
+func serving(s *zklayout.PartitionState) []int32 {
 	if s.Pending != "" {
 		return nil
 	}
@@ -158,7 +158,7 @@ func without(brokers, others []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(brokers), func(b int32) bool { return slices.Contains(others, b) })
 }
 
-func (c *changeLog) compareStatesLocked(topic string, index int32, was, now *layout.PartitionState) {
+func (c *changeLog) compareStatesLocked(topic string, index int32, was, now *zklayout.PartitionState) {
 	note := func(kind changeKind, from, to []int32) {
 		ch := c.byTopic[changeKey{kind, topic}]
 		if ch == nil {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -38,7 +38,7 @@ func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c
 			}
 			slow.Store(0)
 			chaosEnd(ctx, t, c)
-			pause(ctx, 2*replicas.CompactPeriod)
+			pause(ctx, 2*replicahost.CompactPeriod)
 			require.Positive(t, slowed.Load())
 		})
 	})

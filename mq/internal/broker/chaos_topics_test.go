@@ -13,12 +13,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
 const (
@@ -36,7 +36,7 @@ const (
 // records within recoveryMax, and nothing is left of deleted topics.
 func TestTopicChaos(t *testing.T) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
-		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[logdir.Key]map[int64]string{}, last: map[string]layout.ID{}}
+		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[logdir.Key]map[int64]string{}, last: map[string]zklayout.ID{}}
 		s.c = startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 		s.run()
 	})
@@ -53,7 +53,7 @@ type topicChaos struct {
 
 	mu   sync.Mutex
 	told map[logdir.Key]map[int64]string // what was acknowledged or read, by offset
-	last map[string]layout.ID            // the last topic of each name, zero if that is not known
+	last map[string]zklayout.ID          // the last topic of each name, zero if that is not known
 	// producers counts the identities given out.
 	producers, acked, topics int
 	slowest                  time.Duration // recovery
@@ -127,7 +127,7 @@ func (s *topicChaos) checkDisks() {
 		left, err := b.dirs.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
 		require.NoError(s.t, err)
 		left = slices.DeleteFunc(left, func(name string) bool {
-			id, err := layout.ParseID(name)
+			id, err := zklayout.ParseID(name)
 			return err == nil && b.view.Image().TopicByID(id) != nil
 		})
 		require.Empty(s.t, left, "broker %d keeps what is left of deleted topics", id)
@@ -262,7 +262,7 @@ func (s *topicChaos) recreate(r *rawClient, rng *rand.Rand, name string) {
 
 // create creates a topic and returns its id, zero if there is one: a controller that is cut off may say so of one that
 // is gone.
-func (s *topicChaos) create(r *rawClient, rng *rand.Rand, name string) (id layout.ID) {
+func (s *topicChaos) create(r *rawClient, rng *rand.Rand, name string) (id zklayout.ID) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.SetVersion(7)
 	req.TimeoutMillis = 1000
@@ -316,7 +316,7 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 }
 
 // recovers waits until every partition of the topic that has a name takes records, and returns the topic.
-func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
+func (s *topicChaos) recovers(r *rawClient, name string) (t *metadata.Topic) {
 	healed := time.Now()
 	s.mu.Lock()
 	id := s.last[name]
@@ -334,7 +334,7 @@ func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 }
 
 // check checks what is in the topic that has a name in the end.
-func (s *topicChaos) check(r *rawClient, name string, t *meta.Topic) {
+func (s *topicChaos) check(r *rawClient, name string, t *metadata.Topic) {
 	for i := range t.Partitions {
 		of := logdir.Key{Topic: t.ID, Index: int32(i)}
 		all := r.readAll(s.c.Leader(name, of.Index), name, of.Index)

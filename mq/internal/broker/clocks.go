@@ -12,9 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
 const (
@@ -42,7 +42,7 @@ func newClockWatch(b *parts, stepped func()) *clockWatch {
 }
 
 // imageChanged has new brokers asked at once.
-func (w *clockWatch) imageChanged(before, img *meta.Image) {
+func (w *clockWatch) imageChanged(before, img *metadata.Image) {
 	if before.BrokersMark() != img.BrokersMark() {
 		wake.Up(w.wake)
 	}
@@ -79,7 +79,7 @@ type clockResponse struct {
 }
 
 // compare asks all witnesses at once.
-func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *meta.Image) {
+func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image) {
 	var asked []*clockResponse
 	var wg sync.WaitGroup
 	for id, b := range img.Brokers {

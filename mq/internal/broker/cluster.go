@@ -16,11 +16,11 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/faultproxy"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/faultproxy"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -289,7 +289,7 @@ func (c *Cluster) Settle(ctx context.Context) error {
 		}
 	}
 	for _, b := range running {
-		err := b.view.Await(ctx, func(img *meta.Image) bool {
+		err := b.view.Await(ctx, func(img *metadata.Image) bool {
 			if img.Brokers[img.Controller] == nil || len(img.Brokers) < len(running) {
 				return false
 			}
@@ -308,10 +308,10 @@ func (c *Cluster) Settle(ctx context.Context) error {
 
 // newest returns the newest state of a partition in the metadata of the running brokers, with its image. A broker may
 // not know yet that the topic was created anew, which restarts its versions.
-func (c *Cluster) newest(topic string, partition int32) (*meta.Partition, *meta.Image) {
-	var best *meta.Partition
-	var img *meta.Image
-	newer := func(i *meta.Image, p *meta.Partition) bool {
+func (c *Cluster) newest(topic string, partition int32) (*metadata.Partition, *metadata.Image) {
+	var best *metadata.Partition
+	var img *metadata.Image
+	newer := func(i *metadata.Image, p *metadata.Partition) bool {
 		return cmp.Or(cmp.Compare(i.Topics.Get(topic).Czxid, img.Topics.Get(topic).Czxid), cmp.Compare(p.Version, best.Version)) > 0
 	}
 	for _, id := range c.IDs() {
@@ -524,11 +524,11 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 	for _, other := range c.IDs() {
 		b := c.Broker(other)
-		if b == nil || b.view.Await(ctx, func(img *meta.Image) bool { return img.Brokers[id] == nil }) != nil {
+		if b == nil || b.view.Await(ctx, func(img *metadata.Image) bool { return img.Brokers[id] == nil }) != nil {
 			continue
 		}
 		for _, t := range b.view.Image().Topics.All() {
-			if slices.ContainsFunc(t.Partitions, func(p meta.Partition) bool { return slices.Contains(p.Replicas, id) }) {
+			if slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return slices.Contains(p.Replicas, id) }) {
 				return true
 			}
 		}

@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/restore"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -59,7 +59,7 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 // restoredChroot returns the chroot that a restore has noted in an ensemble, or "". It counts only while there is no
 // cluster at the root, so that nobody can lead brokers away from theirs. z has no chroot.
 func restoredChroot(ctx context.Context, z *zk.Client) (string, error) {
-	found, err := z.MultiRead(ctx, zk.GetOp(layout.ChrootPath), zk.GetOp(layout.IncarnationsPath))
+	found, err := z.MultiRead(ctx, zk.GetOp(zklayout.ChrootPath), zk.GetOp(zklayout.IncarnationsPath))
 	if err != nil || found[0].Err != nil || !errors.Is(found[1].Err, zk.ErrNoNode) {
 		return "", err
 	}

@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
 // keyedRecord is a batch of one record; an empty value is a tombstone.
@@ -33,7 +33,7 @@ func keyedRecord(key, value string) []byte {
 }
 
 // values is what the records of a broker's replica amount to.
-func values(t *testing.T, p *replicas.Replica) map[string]string {
+func values(t *testing.T, p *replicahost.Replica) map[string]string {
 	out := map[string]string{}
 	for next := p.Log().LogStart(); next < p.Log().LEO(); {
 		b, err := p.Log().Read(nil, next, 1<<20, p.Log().LEO())
@@ -71,7 +71,7 @@ func TestDeletedWhileAway(t *testing.T) {
 			want[key] = value
 			r.mustProduce("t", 0, -1, keyedRecord(key, value))
 		}
-		log := func(id int32) *replicas.Replica { return c.Broker(id).host.OfTopic("t")[0] }
+		log := func(id int32) *replicahost.Replica { return c.Broker(id).host.OfTopic("t")[0] }
 		testwait.Until(t, "the tombstone is gone", func() bool { return log(leader).Log().Erased() > 0 })
 		require.Equal(t, want, values(t, log(leader)))
 
@@ -100,13 +100,13 @@ func TestOffsetsAreCompacted(t *testing.T) {
 		metadata := fmt.Sprintf("%0*d", 4000, 1)
 		commit := func(i int64) {
 			done := make(chan kerr.Code, 1)
-			var offsets []group.OffsetCommit
+			var offsets []classicgroup.OffsetCommit
 			for p := range int32(50) {
-				offsets = append(offsets, group.OffsetCommit{
-					TopicPartition: group.TopicPartition{Topic: "t", Partition: p}, Offset: group.Offset{Offset: i, LeaderEpoch: -1, Metadata: metadata},
+				offsets = append(offsets, classicgroup.OffsetCommit{
+					TopicPartition: classicgroup.TopicPartition{Topic: "t", Partition: p}, Offset: classicgroup.Offset{Offset: i, LeaderEpoch: -1, Metadata: metadata},
 				})
 			}
-			b.groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: offsets}, func(code kerr.Code) { done <- code })
+			b.groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: offsets}, func(code kerr.Code) { done <- code })
 			require.Equal(t, kerr.None, <-done)
 		}
 		testwait.Until(t, "the coordinator is there", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })

@@ -13,10 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -315,10 +315,10 @@ func TestBrokerConfigsAreAnnounced(t *testing.T) {
 		defer r.close()
 		news := func() (out []string) {
 			session := c.Broker(1).view.Session().ZK
-			names, _, err := session.Children(ctx, layout.ConfigChangesPath)
+			names, _, err := session.Children(ctx, zklayout.ConfigChangesPath)
 			require.NoError(t, err)
 			for _, name := range names {
-				data, _, err := session.Get(ctx, layout.ConfigChangesPath+"/"+name)
+				data, _, err := session.Get(ctx, zklayout.ConfigChangesPath+"/"+name)
 				require.NoError(t, err)
 				out = append(out, name+" "+string(data))
 			}

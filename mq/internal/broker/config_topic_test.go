@@ -9,11 +9,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
 func TestCompactionLagsDoNotContradict(t *testing.T) {
@@ -61,7 +61,7 @@ func TestTimesOfCompaction(t *testing.T) {
 			r.mustProduce(name, 0, -1, keyedRecord("k", "old"))
 			r.mustProduce(name, 0, -1, keyedRecord("k", "new"))
 		}
-		pause(ctx, 3*replicas.CompactPeriod)
+		pause(ctx, 3*replicahost.CompactPeriod)
 		for name := range topics {
 			r.mustProduce(name, 0, -1, keyedRecord("other", "value"))
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -55,7 +55,7 @@ func TestForeignConfigsStay(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		session := c.Broker(1).view.Session().ZK
 		foreign := map[string]string{"of.a.later.release": "false"}
-		_, err := session.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(foreign), -1)
+		_, err := session.Set(ctx, zklayout.TopicConfigPath("t"), zklayout.EncodeConfig(foreign), -1)
 		require.NoError(t, err)
 		require.Zero(t, r.alter("retention.ms", "5", kmsg.IncrementalAlterConfigOpSet))
 		require.Equal(t, map[string]string{"of.a.later.release": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics.Get("t").Config)
@@ -108,7 +108,7 @@ func TestAlteringLeavesNothingBehind(t *testing.T) {
 		for _, v := range []string{"1", "2", "3"} {
 			require.Zero(t, r.alter("retention.ms", v, kmsg.IncrementalAlterConfigOpSet))
 		}
-		left, _, err := c.Broker(1).view.Session().ZK.Children(ctx, layout.ConfigChangesPath)
+		left, _, err := c.Broker(1).view.Session().ZK.Children(ctx, zklayout.ConfigChangesPath)
 		require.NoError(t, err)
 		require.Empty(t, left)
 	})
@@ -152,7 +152,7 @@ func TestSettingsHoldOnceTheyAreShown(t *testing.T) {
 			require.Zero(t, resp.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode)
 		},
 		"described": func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-			_, err := c.Broker(1).view.Session().ZK.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(limit), -1)
+			_, err := c.Broker(1).view.Session().ZK.Set(ctx, zklayout.TopicConfigPath("t"), zklayout.EncodeConfig(limit), -1)
 			require.NoError(t, err)
 			testwait.Until(t, "the setting is shown", func() bool {
 				return strings.HasPrefix(r.configs(kmsg.ConfigResourceTypeTopic, "t")["max.message.bytes"], "10 ")

@@ -12,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -147,7 +147,7 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		cl, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
-		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Features: layout.Features{Sparse: true, Transactions: true}}), zk.AnyVersion)
+		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Sparse: true, Transactions: true}}), zk.AnyVersion)
 		require.NoError(t, err)
 		testwait.Until(t, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))

@@ -15,10 +15,10 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/pack"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -79,7 +79,7 @@ func (c *NodeConfig) fresh() (bool, error) {
 		}
 		for _, name := range names {
 			switch path := filepath.Join(dir, name); {
-			case kafkacfg.IsApacheData(name):
+			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
 			case c.ID == 1 && used && dir == servers && strings.HasPrefix(name, "zk-"): // see uniteServers
 			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
@@ -136,7 +136,7 @@ func (c *NodeConfig) snapshotServers(ctx context.Context, root string, servers i
 		return err
 	}
 	next := filepath.Join(root, unitingName)
-	if err := pack.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := packfs.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {
@@ -225,7 +225,7 @@ func (c *NodeConfig) takeNested() error {
 		l := &b.Listeners[0]
 		o.note("the addresses of Broker.Listeners[0]", l.Address+l.Advertised != "" || l.Network != nil)
 	}
-	o.note("Server.ID", differs(s.ID, kafkacfg.ServerID(c.ID)))
+	o.note("Server.ID", differs(s.ID, configkeys.ServerID(c.ID)))
 	o.note("Server.Servers", len(s.Servers) > 0)
 	o.note("Server.Peers", differs(s.Peers, zk.Network(c.Network)))
 	o.note("Server.PeerListen", byHosts && s.PeerListen != "")

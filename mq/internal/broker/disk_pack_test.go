@@ -14,10 +14,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/pack"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -108,7 +108,7 @@ func wipedBrokerPacks(ctx context.Context, t *testing.T) {
 func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: packing}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		b := c.Broker(c.Leader("t", 0))
-		_, err := b.view.Session().ZK.Set(ctx, layout.IncarnationPath(b.ID()%3+1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		_, err := b.view.Session().ZK.Set(ctx, zklayout.IncarnationPath(b.ID()%3+1), zklayout.EncodeIncarnation(zklayout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
 		testwait.Until(t, "the broker knows", func() bool { return !b.view.Image().Packs() })
 		r.mustProduce("t", 0, 1, records(nil, "a"))
@@ -124,7 +124,7 @@ func TestDamagedJournal(t *testing.T) {
 	withTopic(t, cfg, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		require.True(t, isPacked(c.Broker(1), "t", 0))
-		journal := dataFile(c.Broker(1), topicsDir, pack.JournalDir)
+		journal := dataFile(c.Broker(1), topicsDir, packfs.JournalDir)
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Kill(id))
 		}

@@ -18,10 +18,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -131,7 +131,7 @@ func (s *shelf) led() (all []int32) {
 	return all
 }
 
-func (s *shelf) state(n int32) layout.PartitionState {
+func (s *shelf) state(n int32) zklayout.PartitionState {
 	return s.c.Broker(1).view.Image().Partition("t", n).State
 }
 

@@ -3,7 +3,7 @@
 //
 //	api         connections and requests, which reach the others through the interfaces of package backend
 //	admin       requests that change the cluster
-//	replicas    the replicas of partitions
+//	replicahost the replicas of partitions
 //	zksession   the ZooKeeper session, the metadata and the controller
 //	logdir      the data directories
 //	peer        connections to other brokers
@@ -61,8 +61,8 @@
 //
 // # Backups
 //
-// backup.go is a broker's part in the steps of package cut, for one connection. backup_znodes.go reads the znodes,
-// from the server in this process or through package mirror.
+// backup.go is a broker's part in the steps of package backupwire, for one connection. backup_znodes.go reads the
+// znodes, from the server in this process or through package zkmirror.
 //
 // # Metrics
 //

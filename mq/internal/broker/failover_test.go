@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -144,12 +144,12 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 				require.Equal(t, []int32{s.victim}, p.OfflineReplicas)
 			}
 		}
-		s.stat(layout.BrokerPath(s.victim))
-		s.stat(layout.SuspicionPath(s.victim))
+		s.stat(zklayout.BrokerPath(s.victim))
+		s.stat(zklayout.SuspicionPath(s.victim))
 
-		elected := s.stat(layout.ControllerPath)
-		testwait.Until(t, "the suspicion ends with the session", func() bool { return s.stat(layout.SuspicionsPath).NumChildren == 0 })
-		require.Equal(t, elected, s.stat(layout.ControllerPath), "the old session does not take the successor's znode with it")
+		elected := s.stat(zklayout.ControllerPath)
+		testwait.Until(t, "the suspicion ends with the session", func() bool { return s.stat(zklayout.SuspicionsPath).NumChildren == 0 })
+		require.Equal(t, elected, s.stat(zklayout.ControllerPath), "the old session does not take the successor's znode with it")
 		require.NoError(t, s.c.Restart(ctx, s.victim))
 		testwait.Until(t, "the broker is in sync again", func() bool { return len(s.c.InSync("t", 0)) == 3 })
 	})
@@ -191,11 +191,11 @@ func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
 		s.net.fail(addr, syscall.ECONNREFUSED)
 		s.produceToAll()
 		pause(ctx, zksession.RefuteAfter/2)
-		require.Zero(t, s.stat(layout.SuspicionsPath).NumChildren, "the broker fetches")
+		require.Zero(t, s.stat(zklayout.SuspicionsPath).NumChildren, "the broker fetches")
 		before := s.c.Broker(s.other).view.Image()
 		pause(ctx, longSession)
 		require.Same(t, before, s.c.Broker(s.other).view.Image(), "nothing changes any more")
-		require.EqualValues(t, 2, s.stat(layout.SuspicionsPath).Cversion, "created and deleted")
+		require.EqualValues(t, 2, s.stat(zklayout.SuspicionsPath).Cversion, "created and deleted")
 		require.False(t, s.leads("t"))
 		require.Len(t, s.c.InSync("t", 0), 3)
 
@@ -203,7 +203,7 @@ func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
 		testwait.Until(t, "it leads again once it accepts connections", func() bool { return s.leads("t") })
 		require.NoError(t, s.c.Kill(s.victim))
 		s.produceToAll()
-		s.stat(layout.BrokerPath(s.victim))
+		s.stat(zklayout.BrokerPath(s.victim))
 	})
 }
 
@@ -224,7 +224,7 @@ func TestOnlyRefusalsRaiseSuspicions(t *testing.T) {
 		for _, err := range []error{nil, syscall.ECONNRESET, syscall.EHOSTUNREACH, os.ErrDeadlineExceeded} {
 			s.net.fail(s.c.Broker(s.victim).Addr(), err)
 			pause(ctx, 3*zksession.RedialPauseMax)
-			require.Zero(t, s.stat(layout.SuspicionsPath).Cversion, "%v", err)
+			require.Zero(t, s.stat(zklayout.SuspicionsPath).Cversion, "%v", err)
 		}
 	})
 }
@@ -233,6 +233,6 @@ func TestFailoverSwitchedOff(t *testing.T) {
 	withVictims(t, map[string]string{"fast.failover.enable": "false"}, func(_ context.Context, t *testing.T, s failoverStage) {
 		require.NoError(t, s.c.Kill(s.victim))
 		s.produceToAll()
-		require.Zero(t, s.stat(layout.SuspicionsPath).Cversion)
+		require.Zero(t, s.stat(zklayout.SuspicionsPath).Cversion)
 	})
 }

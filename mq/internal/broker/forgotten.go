@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -35,7 +35,7 @@ func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error 
 			return fmt.Errorf("recovering %v: %w", f, err)
 		}
 
-		err = b.view.Await(ctx, func(img *meta.Image) bool {
+		err = b.view.Await(ctx, func(img *metadata.Image) bool {
 			t := img.TopicByID(f.ID)
 			return t != nil && len(t.Partitions) >= f.Partitions
 		})
@@ -48,13 +48,13 @@ func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error 
 }
 
 // soleAssignment returns the assignment of a topic whose partitions are all on this broker.
-func (b *Broker) soleAssignment(id layout.ID, partitions int) []byte {
-	return layout.EncodeTopic(layout.Topic{ID: id, Replicas: slices.Repeat([][]int32{{b.cfg.BrokerID}}, partitions)})
+func (b *Broker) soleAssignment(id zklayout.ID, partitions int) []byte {
+	return zklayout.EncodeTopic(zklayout.Topic{ID: id, Replicas: slices.Repeat([][]int32{{b.cfg.BrokerID}}, partitions)})
 }
 
 // recoverPartitions adds the partitions that a known topic has lost. Its settings and ACLs stay.
-func (b *Broker) recoverPartitions(ctx context.Context, s *zksession.Session, t *meta.Topic, partitions int) error {
-	_, err := s.ZK.Set(ctx, layout.TopicPath(t.Name), b.soleAssignment(t.ID, partitions), t.Version)
+func (b *Broker) recoverPartitions(ctx context.Context, s *zksession.Session, t *metadata.Topic, partitions int) error {
+	_, err := s.ZK.Set(ctx, zklayout.TopicPath(t.Name), b.soleAssignment(t.ID, partitions), t.Version)
 	return err
 }
 
@@ -71,13 +71,13 @@ func (b *Broker) recoverTopic(ctx context.Context, s *zksession.Session, f logdi
 		}
 	}
 
-	if err := s.ZK.Delete(ctx, layout.TopicConfigPath(name), zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
+	if err := s.ZK.Delete(ctx, zklayout.TopicConfigPath(name), zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
-	_, err := s.ZK.Multi(ctx, zksession.Ops(&b.cfg, []layout.Op{
-		layout.Create(layout.TopicConfigPath(name), layout.EncodeConfig(recoveredConfig(name))),
-		layout.Create(layout.TopicPath(name), b.soleAssignment(f.ID, f.Partitions)),
-		layout.Create(layout.TopicMarkPath(name, f.ID), nil),
+	_, err := s.ZK.Multi(ctx, zksession.Ops(&b.cfg, []zklayout.Op{
+		zklayout.Create(zklayout.TopicConfigPath(name), zklayout.EncodeConfig(recoveredConfig(name))),
+		zklayout.Create(zklayout.TopicPath(name), b.soleAssignment(f.ID, f.Partitions)),
+		zklayout.Create(zklayout.TopicMarkPath(name, f.ID), nil),
 	})...)
 	return err
 }

@@ -14,18 +14,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 // groupCoordinator coordinates the groups in those partitions of __consumer_offsets that this broker leads (R13). It
@@ -54,7 +54,7 @@ type groupCoordinator struct {
 func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source(), rosterTurns: newRosterTurns()}
 	g.mu.deleted = map[string]int64{}
-	cfg := group.Config{
+	cfg := classicgroup.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
 		SessionTimeoutMax: b.cfg.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: b.cfg.GroupInitialRebalanceDelay.Milliseconds(),
 		KeptSuffix:       share.RedriveSuffix,
@@ -89,10 +89,10 @@ func (g *groupCoordinator) countMetadata() {
 }
 
 // roleChanged is called with each role of a replica, in order. It never blocks.
-func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
+func (g *groupCoordinator) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 	switch {
 	case p.Topic() != backend.OffsetsTopic:
-	case role.Kind == replica.Leader:
+	case role.Kind == replicastate.Leader:
 		g.shards.Lead(p.Key().Index, p.StateLog(), role.Epoch)
 	default:
 		g.shards.Resign(p.Key().Index)
@@ -101,7 +101,7 @@ func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 
 // topicsChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics
 // with tombstones: the cluster may have been killed before its coordinators heard of them.
-func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []string) {
+func (g *groupCoordinator) topicsChanged(before, after *metadata.Image, changed []string) {
 	for _, name := range changed {
 		if old := before.Topics.Get(name); old != nil && !old.ID.IsZero() {
 			g.forgetIfDeleted(after, name, old.ID)
@@ -115,7 +115,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 }
 
 // forgetIfDeleted removes the offsets of a topic, unless the image has it.
-func (g *groupCoordinator) forgetIfDeleted(img *meta.Image, name string, id layout.ID) {
+func (g *groupCoordinator) forgetIfDeleted(img *metadata.Image, name string, id zklayout.ID) {
 	at := g.cfg.Clock.Now()
 	oldest := at - deletedKept.Milliseconds()
 	if current := img.Topics.Get(name); current != nil {
@@ -160,7 +160,7 @@ func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
 	if t == nil {
 		return nil, kerr.NotCoordinator
 	}
-	s := g.shards.Shard(group.PartitionFor(name, int32(len(t.Partitions))))
+	s := g.shards.Shard(classicgroup.PartitionFor(name, int32(len(t.Partitions))))
 	if s == nil {
 		return nil, kerr.NotCoordinator
 	}
@@ -206,7 +206,7 @@ func (g *groupCoordinator) NewMemberID(name string) string {
 }
 
 // Join implements backend.Members.
-func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinReply)) {
+func (g *groupCoordinator) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
 	_, code := g.shard(name)
 	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.cfg.QueuedRequestBytesMax {
 		g.metadata.Add(-size)
@@ -219,18 +219,18 @@ func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinR
 		}, done)
 	}
 	if code != kerr.None {
-		done(group.JoinReply{Code: code, Generation: -1, MemberID: j.MemberID})
+		done(classicgroup.JoinReply{Code: code, Generation: -1, MemberID: j.MemberID})
 	}
 }
 
 // Sync implements backend.Members.
-func (g *groupCoordinator) Sync(name string, sy group.Sync, done func(group.SyncReply)) {
+func (g *groupCoordinator) Sync(name string, sy classicgroup.Sync, done func(classicgroup.SyncReply)) {
 	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		sy.Token = token
 		groups.Sync(now, name, sy)
 	}, done)
 	if code != kerr.None {
-		done(group.SyncReply{Code: code})
+		done(classicgroup.SyncReply{Code: code})
 	}
 }
 
@@ -244,7 +244,7 @@ func (g *groupCoordinator) Heartbeat(name, member, instance string, generation i
 }
 
 // Leave implements backend.Members.
-func (g *groupCoordinator) Leave(name string, leavers []group.Leaver) (kerr.Code, []kerr.Code) {
+func (g *groupCoordinator) Leave(name string, leavers []classicgroup.Leaver) (kerr.Code, []kerr.Code) {
 	var codes []kerr.Code
 	code := g.do(name, func(groups *consumergroup.Groups, now int64) { codes = groups.Leave(now, name, leavers) })
 	return code, codes
@@ -259,7 +259,7 @@ func (g *groupCoordinator) MetadataBytesMax(name string) int {
 }
 
 // Commit implements backend.Offsets.
-func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
+func (g *groupCoordinator) Commit(c classicgroup.Commit, done func(kerr.Code)) {
 	if s, code := g.shard(c.Group); code == kerr.CoordinatorLoadInProgress {
 		s.AwaitLoad(coordinatorWait) // librdkafka tries a commit three times, and hands this code to its caller
 	}
@@ -271,7 +271,7 @@ func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
 
 // CommitTxn implements backend.Offsets. It first has the group's partition join the transaction, or verifies that it
 // has.
-func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(kerr.Code)) {
+func (g *groupCoordinator) CommitTxn(t backend.Txn, c classicgroup.Commit, done func(kerr.Code)) {
 	s, code := g.shard(c.Group)
 	var p backend.Partition
 	if code == kerr.None {
@@ -320,14 +320,14 @@ func (g *groupCoordinator) txnEnded(partition int32, producer, markerOffset int6
 }
 
 // Fetch implements backend.Offsets.
-func (g *groupCoordinator) Fetch(name string, partitions []group.TopicPartition, stable bool) ([]group.OffsetFetched, kerr.Code) {
-	var offsets []group.OffsetFetched
+func (g *groupCoordinator) Fetch(name string, partitions []classicgroup.TopicPartition, stable bool) ([]classicgroup.OffsetFetched, kerr.Code) {
+	var offsets []classicgroup.OffsetFetched
 	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { offsets = groups.Committed(name, partitions, stable) })
 	return offsets, code
 }
 
 // Delete implements backend.Offsets.
-func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions []group.TopicPartition) ([]kerr.Code, kerr.Code) {
+func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions []classicgroup.TopicPartition) ([]kerr.Code, kerr.Code) {
 	var codes []kerr.Code
 	code := g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		codes = groups.DeleteOffsets(now, token, name, partitions)
@@ -358,8 +358,8 @@ func (g *groupCoordinator) await(ctx context.Context, name string, request func(
 }
 
 // Describe implements backend.Groups. A group that does not exist is described as Dead.
-func (g *groupCoordinator) Describe(name string) (group.Snapshot, kerr.Code) {
-	var snap group.Snapshot
+func (g *groupCoordinator) Describe(name string) (classicgroup.Snapshot, kerr.Code) {
+	var snap classicgroup.Snapshot
 	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.Describe(name) })
 	return snap, code
 }
@@ -438,7 +438,7 @@ func (g *groupCoordinator) DescribeConsumer(name string) (consumergroup.Descript
 }
 
 // DescribeAsClassic implements backend.Consumers.
-func (g *groupCoordinator) DescribeAsClassic(name string) (snap group.Snapshot, code kerr.Code) {
+func (g *groupCoordinator) DescribeAsClassic(name string) (snap classicgroup.Snapshot, code kerr.Code) {
 	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
 	return snap, code
 }

@@ -13,16 +13,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -261,7 +261,7 @@ func TestLargeCommitFailsAlone(t *testing.T) {
 		groups := c.Broker(1).groups
 		commit := func(name string, offsets int) <-chan kerr.Code {
 			done := make(chan kerr.Code, 1)
-			cm := group.Commit{Group: name, Generation: -1, Offsets: make([]group.OffsetCommit, offsets)}
+			cm := classicgroup.Commit{Group: name, Generation: -1, Offsets: make([]classicgroup.OffsetCommit, offsets)}
 			for i := range cm.Offsets {
 				cm.Offsets[i].Topic, cm.Offsets[i].Partition, cm.Offsets[i].Metadata = "t", int32(i), strings.Repeat("m", 4096)
 			}
@@ -381,8 +381,8 @@ func TestCommitBehindADeletion(t *testing.T) {
 		codes := make(chan kerr.Code, 2)
 		go func() { codes <- groups.DeleteGroup(ctx, "g") }()
 		synctest.Wait()
-		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
-		groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
+		commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
+		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 		resume()
 		require.Equal(t, kerr.None, <-codes)
 		require.Equal(t, kerr.None, <-codes)
@@ -502,17 +502,17 @@ func TestFetchWhileCommitting(t *testing.T) {
 func commitWhileLocked(c *Cluster, name string, offset int64, codes chan<- kerr.Code, fn func()) {
 	p := offsetsPartition(c, name)
 	defer p.Pause()()
-	commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: offset, Metadata: "note"}}
-	c.Broker(1).groups.Commit(group.Commit{Group: name, Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
+	commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: offset, Metadata: "note"}}
+	c.Broker(1).groups.Commit(classicgroup.Commit{Group: name, Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 	synctest.Wait()
 	fn()
 }
 
 // offsetsPartition is broker 1's replica of the partition that a group's offsets are in.
-func offsetsPartition(c *Cluster, name string) *replicas.Replica {
+func offsetsPartition(c *Cluster, name string) *replicahost.Replica {
 	partitions := c.Broker(1).view.Image().Topics.Get(backend.OffsetsTopic).Partitions
-	p, _ := c.Broker(1).host.Find(backend.OffsetsTopic, group.PartitionFor(name, int32(len(partitions))))
-	return p.(*replicas.Replica)
+	p, _ := c.Broker(1).host.Find(backend.OffsetsTopic, classicgroup.PartitionFor(name, int32(len(partitions))))
+	return p.(*replicahost.Replica)
 }
 
 // Groups without members or offsets, which anybody can make up, are not kept for as long as offsets are.
@@ -524,7 +524,7 @@ func TestEmptyGroupsAreForgotten(t *testing.T) {
 		r.coordinator("g")
 		for _, name := range []string{"a", "b"} {
 			j := r.join(name, "")
-			code, _ := groups.Leave(name, []group.Leaver{{MemberID: j.MemberID}})
+			code, _ := groups.Leave(name, []classicgroup.Leaver{{MemberID: j.MemberID}})
 			require.Equal(t, kerr.None, code)
 		}
 		for _, s := range groups.shards.Shards() {
@@ -575,7 +575,7 @@ func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 func TestOffsetsAreForgottenAfterAKill(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 7))
-		stone := layout.Tombstone{Topic: "t", ID: c.Broker(1).view.Image().Topics.Get("t").ID, Replicas: [][]int32{{1, 2}}} // 2 never confirms
+		stone := zklayout.Tombstone{Topic: "t", ID: c.Broker(1).view.Image().Topics.Get("t").ID, Replicas: [][]int32{{1, 2}}} // 2 never confirms
 		restart := func(meanwhile func()) {
 			require.NoError(t, c.Kill(1))
 			r.close()
@@ -587,10 +587,10 @@ func TestOffsetsAreForgottenAfterAKill(t *testing.T) {
 			z, err := c.Ensemble().Connect(ctx)
 			require.NoError(t, err)
 			defer z.Close()
-			_, err = z.Create(ctx, layout.TombstonePath(stone.ID), layout.EncodeTombstone(stone), zk.Persistent)
+			_, err = z.Create(ctx, zklayout.TombstonePath(stone.ID), zklayout.EncodeTombstone(stone), zk.Persistent)
 			require.NoError(t, err)
-			require.NoError(t, z.DeleteAll(ctx, layout.TopicPath("t")))
-			require.NoError(t, z.DeleteAll(ctx, layout.TopicConfigPath("t")))
+			require.NoError(t, z.DeleteAll(ctx, zklayout.TopicPath("t")))
+			require.NoError(t, z.DeleteAll(ctx, zklayout.TopicConfigPath("t")))
 		})
 		require.Equal(t, int64(-1), r.committed("g"))
 
@@ -611,7 +611,7 @@ func TestGroupJoinedAfterAPause(t *testing.T) {
 		defer r.close()
 		j := r.join("g", "")
 		r.sync("g", j)
-		code, codes := c.Broker(1).groups.Leave("g", []group.Leaver{{MemberID: j.MemberID}})
+		code, codes := c.Broker(1).groups.Leave("g", []classicgroup.Leaver{{MemberID: j.MemberID}})
 		require.Equal(t, kerr.None, code)
 		require.Equal(t, []kerr.Code{kerr.None}, codes)
 		pause(ctx, time.Minute)
@@ -657,9 +657,9 @@ func TestMembersMetadataIsBounded(t *testing.T) {
 		defer r.close()
 		require.Equal(t, int64(-1), r.committed("g"))
 		join := func(name string) (code kerr.Code) {
-			j := group.Join{NewMemberID: "m", SessionTimeout: 10_000, ProtocolType: "consumer"}
-			j.Protocols = []group.Protocol{{Name: "range", Metadata: make([]byte, 200<<10)}}
-			c.Broker(1).groups.Join(name, j, func(r group.JoinReply) { code = r.Code })
+			j := classicgroup.Join{NewMemberID: "m", SessionTimeout: 10_000, ProtocolType: "consumer"}
+			j.Protocols = []classicgroup.Protocol{{Name: "range", Metadata: make([]byte, 200<<10)}}
+			c.Broker(1).groups.Join(name, j, func(r classicgroup.JoinReply) { code = r.Code })
 			pause(ctx, 2*coordinator.TickPeriod)
 			return code
 		}
@@ -684,9 +684,9 @@ func TestCommitToAResigningCoordinator(t *testing.T) {
 		s.Close()
 		codes := make(chan kerr.Code, 3)
 		groups := c.Broker(1).groups
-		groups.Commit(group.Commit{Group: "g", Generation: -1}, func(code kerr.Code) { codes <- code })
-		groups.Join("g", group.Join{NewMemberID: "m"}, func(r group.JoinReply) { codes <- r.Code })
-		groups.Sync("g", group.Sync{MemberID: "m"}, func(r group.SyncReply) { codes <- r.Code })
+		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1}, func(code kerr.Code) { codes <- code })
+		groups.Join("g", classicgroup.Join{NewMemberID: "m"}, func(r classicgroup.JoinReply) { codes <- r.Code })
+		groups.Sync("g", classicgroup.Sync{MemberID: "m"}, func(r classicgroup.SyncReply) { codes <- r.Code })
 		for range 3 {
 			require.Equal(t, kerr.NotCoordinator, <-codes)
 		}
@@ -699,7 +699,7 @@ func TestGroupInUseIsNotDeleted(t *testing.T) {
 		r.sync("g", r.join("g", ""))
 		groups := c.Broker(1).groups
 		require.Equal(t, kerr.NonEmptyGroup, groups.DeleteGroup(ctx, "g"))
-		_, code := groups.Delete(ctx, "g", []group.TopicPartition{{Topic: "t"}})
+		_, code := groups.Delete(ctx, "g", []classicgroup.TopicPartition{{Topic: "t"}})
 		require.Equal(t, kerr.NonEmptyGroup, code)
 		require.Equal(t, kerr.GroupIDNotFound, groups.DeleteGroup(ctx, "nobody"))
 	})

@@ -11,11 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A commit whose client was told that it is not replicated may be so later, since its record stays in the log. The
@@ -24,18 +24,18 @@ func TestCommitReplicatedLate(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 5))
 		leader := r.coordinator("g")
-		groups, partition := c.Broker(leader).groups, group.PartitionFor("g", 4)
+		groups, partition := c.Broker(leader).groups, classicgroup.PartitionFor("g", 4)
 		for _, id := range c.IDs() {
 			if id != leader {
 				c.Disk(id).Hang()
 			}
 		}
-		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
+		commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
 		codes := make(chan kerr.Code, 1)
-		groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
+		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 		testwait.Until(t, "the others leave the in-sync set", func() bool { return len(isr(c, backend.OffsetsTopic, partition)) == 1 })
 		require.Equal(t, kerr.CoordinatorNotAvailable, <-codes)
-		offsets, code := groups.Fetch("g", []group.TopicPartition{commit.TopicPartition}, true)
+		offsets, code := groups.Fetch("g", []classicgroup.TopicPartition{commit.TopicPartition}, true)
 		require.Equal(t, kerr.None, code)
 		require.True(t, offsets[0].Unstable)
 		for _, id := range c.IDs() {
@@ -77,7 +77,7 @@ func (x *txnBench) stable() (kerr.Code, int64) {
 // endOffsets ends the transaction of producer 7 where group g is.
 func (x *txnBench) endOffsets(how batch.ControlType) {
 	x.t.Helper()
-	partition := group.PartitionFor("g", 4)
+	partition := classicgroup.PartitionFor("g", 4)
 	testwait.Until(x.t, "the marker is written", func() bool {
 		p, code := x.c.Broker(x.r.coordinator("g")).host.Find(backend.OffsetsTopic, partition)
 		if code != kerr.None {
@@ -112,7 +112,7 @@ func TestOffsetsOfTransactions(t *testing.T) {
 			require.Equal(t, kerr.None, code)
 			require.EqualValues(t, 5+i, offset)
 		}
-		partition := group.PartitionFor("g", 4)
+		partition := classicgroup.PartitionFor("g", 4)
 		asked := strings.Join(x.coordinator.asked, "; ")
 		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d false", backend.OffsetsTopic, partition), "AddOffsetsToTxn has had it join")
 		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d true", backend.OffsetsTopic, partition), "from version 5 on this request does")

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -136,10 +136,10 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	}
 	// Clients come as soon as the broker is registered, and what it led before may have another leader by now, or be
 	// deleted.
-	b.host.Register(layout.NoIncarnation)
+	b.host.Register(zklayout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
-		Incarnation: layout.Incarnation{Directories: b.dirs.Registration(), Features: layout.Features{
+		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true, Repairs: true,
 			Management: true, Passes: true, Removals: true,
@@ -195,11 +195,11 @@ func generateID(ctx context.Context, cfg *brokercfg.Config) (int32, error) {
 		return 0, err
 	}
 	defer c.Close()
-	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.Znodes.ACL(layout.SeqIDPath)...); err != nil {
+	if err := c.EnsurePath(ctx, zklayout.SeqIDPath, cfg.Znodes.ACL(zklayout.SeqIDPath)...); err != nil {
 		return 0, err
 	}
 	for {
-		st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
+		st, err := c.Set(ctx, zklayout.SeqIDPath, nil, zk.AnyVersion)
 		if err != nil {
 			return 0, err
 		}
@@ -207,7 +207,7 @@ func generateID(ctx context.Context, cfg *brokercfg.Config) (int32, error) {
 		if id > math.MaxInt32 {
 			return 0, errors.New("no id is left above reserved.broker.max.id")
 		}
-		switch _, _, err := c.Get(ctx, layout.IncarnationPath(int32(id))); {
+		switch _, _, err := c.Get(ctx, zklayout.IncarnationPath(int32(id))); {
 		case errors.Is(err, zk.ErrNoNode):
 			return int32(id), nil
 		case err != nil:

@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -58,25 +58,25 @@ func (c *Cluster) ensembleConnections() (n int) {
 // leftBehind reports whether a registration in the caller's ensemble, which other clusters may use, is of a former
 // process: it is from before the ensemble's last start or election, and names a directory of this cluster that is idle.
 func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
-	data, _, err := z.Get(ctx, c.chroot+layout.IncarnationPath(id))
+	data, _, err := z.Get(ctx, c.chroot+zklayout.IncarnationPath(id))
 	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 {
 		return false
 	}
-	former, err := layout.DecodeIncarnation(data)
+	former, err := zklayout.DecodeIncarnation(data)
 	return err == nil && logdir.IdleAmong(cmp.Or(c.cfg.FS, vfs.OS), BrokerDir(c.brokerRoot, id), former.Directories)
 }
 
 // dropRegistration deletes a broker's registration if it is dead, and with it that session's claim to be the
 // controller. z sees them below chroot. After an error the broker waits for that session.
 func dropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
-	own, controller := chroot+layout.BrokerPath(id), chroot+layout.ControllerPath
+	own, controller := chroot+zklayout.BrokerPath(id), chroot+zklayout.ControllerPath
 	found, err := z.MultiRead(ctx, zk.GetOp(own), zk.GetOp(controller))
 	if err != nil || found[0].Err != nil || !dead(found[0].Stat) {
 		return
 	}
 	ops := []zk.Op{zk.DeleteOp(own, zk.AnyVersion)}
-	if c, err := layout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
-		ops = append(ops, zk.CheckOp(chroot+layout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
+	if c, err := zklayout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+		ops = append(ops, zk.CheckOp(chroot+zklayout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
 	}
 	_, _ = z.Multi(ctx, ops...)
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/intercept"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/quota"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -145,10 +145,10 @@ func (b *Broker) connectionRate() int {
 const stallMax = 30 * time.Second
 
 // endpoints are the addresses to register.
-func (b *Broker) endpoints() []layout.Endpoint {
-	out := make([]layout.Endpoint, len(b.bound))
+func (b *Broker) endpoints() []zklayout.Endpoint {
+	out := make([]zklayout.Endpoint, len(b.bound))
 	for i, l := range b.bound {
-		out[i] = layout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.Protocol()}
+		out[i] = zklayout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.Protocol()}
 	}
 	return out
 }
@@ -209,12 +209,12 @@ func (b *Broker) shareSaltSecret(ctx context.Context, c *zk.Client) error {
 // as the hashed passwords below it, and neither Kafka nor earlier releases read its data.
 func saltSecret(ctx context.Context, c *zk.Client) ([]byte, error) {
 	for {
-		data, stat, err := c.Get(ctx, layout.UserConfigsPath)
+		data, stat, err := c.Get(ctx, zklayout.UserConfigsPath)
 		if err != nil || len(data) > 0 {
 			return data, err
 		}
 		data = fmt.Appendf(nil, `{"version":1,"salt_secret":%q}`, rand.Text())
-		if _, err = c.Set(ctx, layout.UserConfigsPath, data, stat.Version); !errors.Is(err, zk.ErrBadVersion) {
+		if _, err = c.Set(ctx, zklayout.UserConfigsPath, data, stat.Version); !errors.Is(err, zk.ErrBadVersion) {
 			return data, err
 		}
 	}

@@ -18,13 +18,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/aside"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/partition"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -57,7 +57,7 @@ func withLossStage(t *testing.T, properties map[string]string, fn func(t *testin
 			}
 			s.mustProduce("t", 0, -1, records(nil, fmt.Sprint(i)))
 		}
-		pause(ctx, 2*replicas.CheckpointPeriod) // for the saved high watermarks
+		pause(ctx, 2*replicahost.CheckpointPeriod) // for the saved high watermarks
 		fn(t, s)
 	})
 }
@@ -129,9 +129,9 @@ func (s lossStage) expect(n int) {
 // setAside returns the values in a broker's set-aside files, by offset.
 func (s lossStage) setAside(id int32) map[int64]string {
 	disk, values := s.c.mu.brokers[id].disk, map[int64]string{}
-	names, _ := disk.ReadDir("broker/" + aside.DirName)
+	names, _ := disk.ReadDir("broker/" + setaside.DirName)
 	for _, name := range names {
-		data, err := vfs.ReadFile(disk, "broker/"+aside.DirName+"/"+name, 1<<20)
+		data, err := vfs.ReadFile(disk, "broker/"+setaside.DirName+"/"+name, 1<<20)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // the broker has removed it meanwhile
 		}
@@ -242,7 +242,7 @@ func TestSetAsideRecordsGoWithTheirTopic(t *testing.T) {
 		s.start(s.order...)
 		s.expect(5)
 		require.NotEmpty(t, s.setAside(s.order[1]))
-		require.Equal(t, kerr.None, s.c.Broker(s.c.Controller()).admin.DeleteTopic(s.ctx, "t", layout.ID{}).Code)
+		require.Equal(t, kerr.None, s.c.Broker(s.c.Controller()).admin.DeleteTopic(s.ctx, "t", zklayout.ID{}).Code)
 		testwait.Until(t, "the file is gone", func() bool { return len(s.setAside(s.order[1])) == 0 })
 	})
 }
@@ -378,7 +378,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 			})
 		}
 		reassign(s.order[:2])
-		pause(s.ctx, 2*replicas.CheckpointPeriod)
+		pause(s.ctx, 2*replicahost.CheckpointPeriod)
 		s.kill(back)
 		reassign(s.order)
 		s.start(back)

@@ -16,13 +16,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -116,17 +116,17 @@ func (n *Node) start(ctx context.Context) error {
 	n.wg.Go(n.keep)
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
-		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *meta.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
+		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
 	}
-	n.awaitBrokers(ctx, nodePatience, func(img *meta.Image, id int32) bool { return img.Brokers[id] != nil })
+	n.awaitBrokers(ctx, nodePatience, func(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil })
 	return ctx.Err()
 }
 
 // awaitBrokers waits, within a limit, for a controller and for the broker of every voter.
-func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*meta.Image, int32) bool) {
+func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*metadata.Image, int32) bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_ = n.Broker.view.Await(ctx, func(img *meta.Image) bool {
+	_ = n.Broker.view.Await(ctx, func(img *metadata.Image) bool {
 		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, n.brokerOf(s)) }
 		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
 	})
@@ -154,7 +154,7 @@ func (n *Node) Token() string { return n.cfg.Broker.Owner.Token }
 // brokerOf returns the id of the broker that runs beside a server.
 func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 	for _, h := range n.hosts {
-		if kafkacfg.ServerID(h.id) == s.ID {
+		if configkeys.ServerID(h.id) == s.ID {
 			return h.id
 		}
 	}
@@ -162,7 +162,7 @@ func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 	known := n.Broker.view.Image().Features
 	if _, ok := known[int32(s.ID)]; !ok {
 		for _, id := range slices.Sorted(maps.Keys(known)) {
-			if kafkacfg.ServerID(id) == s.ID {
+			if configkeys.ServerID(id) == s.ID {
 				return id
 			}
 		}

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -91,7 +91,7 @@ func parseHost(text string) (nodeHost, error) {
 
 // spec is the host's line in the ensemble's configuration.
 func (h nodeHost) spec() zk.ServerSpec {
-	s := zk.ServerSpec{ID: kafkacfg.ServerID(h.id), Peer: peer.HostPort(h.name, h.quorum)}
+	s := zk.ServerSpec{ID: configkeys.ServerID(h.id), Peer: peer.HostPort(h.name, h.quorum)}
 	if h.zookeeper != 0 {
 		s.Client = peer.HostPort(h.name, h.zookeeper)
 	}

@@ -14,13 +14,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/controller"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -91,12 +91,12 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 
 // isNode implements brokercfg.Owner.IsNode.
 func (n *Node) isNode(id int32) bool {
-	_, member := memberOf(n.Server.Membership(), kafkacfg.ServerID(id))
+	_, member := memberOf(n.Server.Membership(), configkeys.ServerID(id))
 	return member && !n.departures.Load().has(id)
 }
 
 // liveNodes are the members whose brokers run, without those that are being removed.
-func (n *Node) liveNodes(members zk.Membership, img *meta.Image) []int32 {
+func (n *Node) liveNodes(members zk.Membership, img *metadata.Image) []int32 {
 	leaving := n.departures.Load().leaving
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
 		return img.Suspected(id) || slices.Contains(leaving, id) || !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
@@ -180,7 +180,7 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 // widen plans more replicas for partitions that have fewer than usual only because the cluster was too small: those
 // with a replica on every node that the cluster had, and those of internal topics. lacking counts all such partitions,
 // including those that are being copied or wait their turn.
-func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
+func widen(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics.Keys() {
 		if !img.Deleting[name] && (had < len(nodes) || backend.InternalTopic(name)) {

@@ -12,16 +12,16 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
 // by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
 // record removals, see departures.
-const nodesPath = layout.NodesPath
+const nodesPath = zklayout.NodesPath
 
 // nodePatience is how long a start waits for other nodes that may be down. It is longer than a server's pause between
 // two dials.
@@ -132,7 +132,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		return n.claimPlace(ctx, fresh)
 	}
 	// The quorum port of closed nodes would refuse this one without saying why.
-	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
+	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
 		return zksession.ExplainNoAuth(err)
 	}
 	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
@@ -149,7 +149,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 			return nil
 		}
 		overdue := expiry.Overdue(asking)
-		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && overdue {
+		if _, _, err := c.Get(asking, zklayout.BrokerPath(n.cfg.ID)); err == nil && overdue {
 			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
 		}
 		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
@@ -220,9 +220,9 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 
 // registeredBefore reports whether a broker's registration is older than a zxid.
 func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
-	names, _, err := n.super.Children(ctx, layout.BrokerIDsPath)
+	names, _, err := n.super.Children(ctx, zklayout.BrokerIDsPath)
 	for _, name := range names {
-		_, st, err := n.super.Get(ctx, path.Join(layout.BrokerIDsPath, name))
+		_, st, err := n.super.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
 		if !errors.Is(err, zk.ErrNoNode) && (err != nil || st.Czxid < zxid) {
 			return true, err
 		}
@@ -279,7 +279,7 @@ func passing(err error) bool {
 	if errors.Is(err, ErrNodeRemoved) {
 		return false
 	}
-	return zksession.OutcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
+	return zksession.OutcomeOf(err) == zklayout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
 }
 
 // enter makes the node a member at its current address. A new member is an observer, on which no quorum depends, until
@@ -345,7 +345,7 @@ func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, e
 // createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
 // a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
 func (n *Node) createGrown(ctx context.Context, nodes int) error {
-	brokers, _, err := n.super.Children(ctx, layout.IncarnationsPath)
+	brokers, _, err := n.super.Children(ctx, zklayout.IncarnationsPath)
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}

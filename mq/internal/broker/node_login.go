@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/znodeacl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

@@ -12,22 +12,22 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/controller"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // A node is removed in four steps. Any node takes the first, and the controller's node the others.
 //
-//  1. The znode layout.LeavingPath is created, unless the removal would lose the quorum or a last copy.
+//  1. The znode zklayout.LeavingPath is created, unless the removal would lose the quorum or a last copy.
 //  2. The node's replicas move to the others.
 //  3. A reconfiguration takes its server out of the ensemble. A node that sees this stops.
 //  4. Once its broker's registration has ended, the cluster forgets the broker, and the znode becomes
-//     layout.RemovedPath. That one keeps the node from joining again with its old directory.
+//     zklayout.RemovedPath. That one keeps the node from joining again with its old directory.
 
 // ErrNodeRemoved is mq.ErrNodeRemoved.
 var ErrNodeRemoved = errors.New("the node was removed from its cluster")
@@ -47,7 +47,7 @@ func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departur
 	}
 	names, _, err := c.Children(ctx, nodesPath)
 	for _, name := range names {
-		for prefix, ids := range map[string]*[]int32{layout.LeavingPrefix: &d.leaving, layout.RemovedPrefix: &d.removed} {
+		for prefix, ids := range map[string]*[]int32{zklayout.LeavingPrefix: &d.leaving, zklayout.RemovedPrefix: &d.removed} {
 			text, is := strings.CutPrefix(path.Join(nodesPath, name), prefix)
 			if id, err := strconv.ParseInt(text, 10, 32); is && err == nil {
 				*ids = append(*ids, int32(id))
@@ -62,7 +62,7 @@ func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departur
 func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
 	switch gone := n.departures.Load(); {
 	case slices.Contains(gone.removed, n.cfg.ID) && (fresh || member):
-		return n.super.Delete(ctx, layout.RemovedPath(n.cfg.ID), zk.AnyVersion)
+		return n.super.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
 	case gone.has(n.cfg.ID) && !member:
 		return fmt.Errorf("%w: to add it again, start it with an empty directory", ErrNodeRemoved)
 	}
@@ -72,7 +72,7 @@ func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
 // leave ends a node that is no longer a member. After a power failure the others need its vote until they have stored
 // an entry that follows the reconfiguration, so it makes a write first.
 func (n *Node) leave(ctx context.Context) error {
-	if _, err := n.super.Set(ctx, layout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
+	if _, err := n.super.Set(ctx, zklayout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
 	n.log.Info("this node has been removed from the cluster, and stops")
@@ -111,7 +111,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		return out, err
 	}
 	members, _, err := c.Config(ctx)
-	_, member := memberOf(members, kafkacfg.ServerID(id))
+	_, member := memberOf(members, configkeys.ServerID(id))
 	wasRemoved := slices.Contains(gone.removed, id)
 	if err != nil || wasRemoved && !member {
 		return out, err
@@ -125,9 +125,9 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 			return out, nil
 		}
 		// The version keeps two removals from each counting on the other node.
-		ops := []zk.Op{zk.SetOp(nodesPath, grown, st.Version), zk.CreateOp(layout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
+		ops := []zk.Op{zk.SetOp(nodesPath, grown, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
 		if wasRemoved { // it has joined again with an earlier release
-			ops = append(ops, zk.DeleteOp(layout.RemovedPath(id), zk.AnyVersion))
+			ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
 		}
 		if _, err := c.Multi(ctx, ops...); err != nil {
 			return out, err
@@ -172,7 +172,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 		return n.reassign(ctx, plan.moves)
 	}
 	at := slices.IndexFunc(leaving, func(id int32) bool {
-		_, member := memberOf(members, kafkacfg.ServerID(id))
+		_, member := memberOf(members, configkeys.ServerID(id))
 		return plan.left[id] == 0 && (member || plan.img.Brokers[id] == nil)
 	})
 	if at < 0 {
@@ -184,7 +184,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	if plan = n.planRemoval(members, n.Broker.view.Image(), leaving); plan.left[id] > 0 {
 		return nil
 	}
-	if _, member := memberOf(members, kafkacfg.ServerID(id)); !member {
+	if _, member := memberOf(members, configkeys.ServerID(id)); !member {
 		return n.forget(ctx, plan.img, id, len(members.Servers), version)
 	}
 	if plan.lacksQuorum() != "" {
@@ -192,7 +192,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	}
 	change := zk.Reconfiguration{Version: members.Version}
 	for _, s := range members.Servers {
-		if s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s)); s.ID != kafkacfg.ServerID(id) {
+		if s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s)); s.ID != configkeys.ServerID(id) {
 			change.Members = append(change.Members, s)
 		}
 	}
@@ -201,22 +201,22 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 }
 
 // forget deletes what the cluster knows of a removed node's broker, which then no longer counts as one that is down.
-func (n *Node) forget(ctx context.Context, img *meta.Image, id int32, members int, version int32) error {
+func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, members int, version int32) error {
 	acl := n.cfg.Broker.Znodes.ACL
 	for topic, t := range img.Tombstones {
-		if confirm := layout.TombstoneConfirmPath(topic, id); !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
+		if confirm := zklayout.TombstoneConfirmPath(topic, id); !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
 			if _, err := n.super.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...); err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
 				return err
 			}
 		}
 	}
-	for _, znode := range []string{layout.SuspicionPath(id), layout.ReportPath(id), layout.IncarnationPath(id)} {
+	for _, znode := range []string{zklayout.SuspicionPath(id), zklayout.ReportPath(id), zklayout.IncarnationPath(id)} {
 		if err := n.super.Delete(ctx, znode, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}
 	}
 	_, err := n.super.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grown.Load()), members)), version),
-		zk.DeleteOp(layout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(layout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
+		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
 	if err == nil {
 		n.log.Info("a node has been removed", "removed", id, "nodes", members)
 	}
@@ -225,7 +225,7 @@ func (n *Node) forget(ctx context.Context, img *meta.Image, id int32, members in
 
 // removal is what it takes to do without some nodes.
 type removal struct {
-	img     *meta.Image
+	img     *metadata.Image
 	leaving []int32
 	staying []int32 // the other members
 	live    []int32 // those of them that run
@@ -256,7 +256,7 @@ func (r *removal) lacksQuorum() string {
 	return ""
 }
 
-func (n *Node) planRemoval(members zk.Membership, img *meta.Image, leaving []int32) *removal {
+func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving []int32) *removal {
 	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, holds: map[int32]int{}, left: map[int32]int{}}
 	for _, s := range members.Servers {
 		id := n.brokerOf(s)

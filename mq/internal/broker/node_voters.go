@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -23,7 +23,7 @@ func (c *NodeConfig) voters() (hosts []nodeHost, err error) {
 	if len(c.Hosts) > 0 {
 		return nil, errors.New("both Hosts and Voters are set, want one of them")
 	}
-	all, err := kafkacfg.ParseVoters(c.Voters)
+	all, err := configkeys.ParseVoters(c.Voters)
 	if err != nil {
 		return nil, fmt.Errorf("among the voters: %w", err)
 	}

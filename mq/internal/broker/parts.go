@@ -7,14 +7,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/admin"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
 // coordinatorWait is how long a FindCoordinator request waits for a coordinator to be elected.
@@ -22,12 +22,12 @@ const coordinatorWait = 3 * time.Second
 
 // statePartition returns the partition of an internal topic that holds the state of a group or a transactional id. It
 // returns false if the topic does not exist yet.
-func statePartition(img *meta.Image, topic, name string) (int32, bool) {
+func statePartition(img *metadata.Image, topic, name string) (int32, bool) {
 	t := img.Topics.Get(topic)
 	if t == nil || len(t.Partitions) == 0 {
 		return 0, false
 	}
-	return group.PartitionFor(name, int32(len(t.Partitions))), true
+	return classicgroup.PartitionFor(name, int32(len(t.Partitions))), true
 }
 
 // coordinatorOf returns the leader of that partition. The first request creates the topic.
@@ -39,7 +39,7 @@ func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partition
 	}
 	b.view.AwaitFailover(false)
 	leader := int32(-1)
-	err := b.view.Await(ctx, func(newest *meta.Image) bool {
+	err := b.view.Await(ctx, func(newest *metadata.Image) bool {
 		img, _ := b.host.ClientImage()
 		index, ok := statePartition(img, topic, name)
 		if ok {
@@ -61,7 +61,7 @@ type parts struct {
 	random *random
 	dialer *peer.Dialer
 	view   *zksession.View
-	host   *replicas.Host
+	host   *replicahost.Host
 	admin  *admin.Admin
 }
 

@@ -7,23 +7,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/queues"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queuehost"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
-// queueHost runs the service of package queues, and implements its Cluster.
+// queueHost runs the service of package queuehost, and implements its Cluster.
 type queueHost struct {
-	*queues.Service
+	*queuehost.Service
 	*parts
 	// Calls to share-state stores have their own connections. Acknowledgements wait for those calls, and must not wait
 	// behind a write of dead letters.
@@ -35,7 +35,7 @@ func startQueues(b *parts) *queueHost {
 	q := &queueHost{parts: b}
 	q.calls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
-	q.Service = queues.Start(b.ctx, queues.Config{
+	q.Service = queuehost.Start(b.ctx, queuehost.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.alerts,
@@ -51,8 +51,8 @@ func (q *queueHost) close() {
 }
 
 // roleChanged is called with each role of a replica, in order. It never blocks.
-func (q *queueHost) roleChanged(p *replicas.Replica, role replica.Role) {
-	leads := role.Kind == replica.Leader
+func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) {
+	leads := role.Kind == replicastate.Leader
 	if !leads {
 		q.Demoted(p.Key().Topic)
 	}
@@ -66,31 +66,31 @@ func (q *queueHost) roleChanged(p *replicas.Replica, role replica.Role) {
 	}
 }
 
-// Image implements queues.Cluster.
-func (q *queueHost) Image() *meta.Image { return q.view.Image() }
+// Image implements queuehost.Cluster.
+func (q *queueHost) Image() *metadata.Image { return q.view.Image() }
 
-// Settings implements queues.Cluster.
-func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
+// Settings implements queuehost.Cluster.
+func (q *queueHost) Settings(img *metadata.Image, group string) *share.Settings {
 	return q.cfg.ShareSettings(img, group)
 }
 
-// Rules implements queues.Cluster.
-func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
+// Rules implements queuehost.Cluster.
+func (q *queueHost) Rules(img *metadata.Image, t *metadata.Topic) queuehost.Rules {
 	set := q.cfg.TopicSettings(img, t)
-	return queues.Rules{BatchBytesMax: set.Log.MaxMessageBytes, NeedsKeys: set.Log.Compacts, Deletes: set.Retains}
+	return queuehost.Rules{BatchBytesMax: set.Log.MaxMessageBytes, NeedsKeys: set.Log.Compacts, Deletes: set.Retains}
 }
 
-// Positions implements queues.Cluster.
+// Positions implements queuehost.Cluster.
 func (q *queueHost) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range q.groups.shards.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			own := map[group.TopicPartition]bool{}
+			own := map[classicgroup.TopicPartition]bool{}
 			if except != "" {
 				for _, o := range groups.Committed(except+share.RedriveSuffix, nil, false) {
 					own[o.TopicPartition] = true
 				}
 			}
-			groups.EachPosition(topics, func(tp group.TopicPartition, offset int64) {
+			groups.EachPosition(topics, func(tp classicgroup.TopicPartition, offset int64) {
 				if !own[tp] {
 					keep(tp.Topic, tp.Partition, offset)
 				}
@@ -104,7 +104,7 @@ func (q *queueHost) Positions(topics map[string]int32, except string, keep func(
 	return covered
 }
 
-// Create implements queues.Cluster.
+// Create implements queuehost.Cluster.
 func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
@@ -118,19 +118,19 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	return q.admin.EnsureTopic(ctx, topic, -1, -1, config)
 }
 
-// AddLetterSources implements queues.Cluster.
+// AddLetterSources implements queuehost.Cluster.
 func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string) kerr.Code {
 	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
 	return q.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
 }
 
-// RaiseBatchBytesMax implements queues.Cluster.
+// RaiseBatchBytesMax implements queuehost.Cluster.
 func (q *queueHost) RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code {
 	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
 	return q.admin.AlterConfig(ctx, of, map[string]*string{"max.message.bytes": new(strconv.Itoa(bytes))}, false, false).Code
 }
 
-// Ask implements queues.Cluster.
+// Ask implements queuehost.Cluster.
 func (q *queueHost) Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
 	if req.Key() == int16(kmsg.WriteShareGroupState) {
 		return peer.Ask(ctx, q.calls, broker, req)

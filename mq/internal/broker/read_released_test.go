@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -21,12 +21,12 @@ func TestReleaseWithoutTransactionsStaysOutOfSync(t *testing.T) {
 	withTopic(t, ClusterConfig{Servers: 1}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.create("plain", 1, 3, nil)
 		require.NoError(t, c.Stop(ctx, 3))
-		st, err := c.Broker(1).view.Session().ZK.Set(ctx, layout.IncarnationPath(3), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		st, err := c.Broker(1).view.Session().ZK.Set(ctx, zklayout.IncarnationPath(3), zklayout.EncodeIncarnation(zklayout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
 		fetchAsReleased := func(topic string) kerr.Code {
 			p, img := c.newest(topic, 0)
 			req := kmsg.NewPtrFetchRequest()
-			req.Version, req.ReplicaState.ID, req.ReplicaState.Epoch = replicas.FetchVersion, 3, int64(st.Version)
+			req.Version, req.ReplicaState.ID, req.ReplicaState.Epoch = replicahost.FetchVersion, 3, int64(st.Version)
 			asked := kmsg.NewFetchRequestTopicPartition()
 			asked.CurrentLeaderEpoch, asked.PartitionMaxBytes = p.State.LeaderEpoch, 1<<20
 			req.Topics = []kmsg.FetchRequestTopic{{TopicID: img.Topics.Get(topic).ID, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}

@@ -7,12 +7,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // rosterTurns lets one update of a roster run at a time. Groups share the slots by their hash.
@@ -34,7 +34,7 @@ func (g *groupCoordinator) ShareSettings(name string) *share.Settings {
 func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *share.Wish) (a share.Agreement, out backend.Outcome) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
-	turn := g.rosterTurns[group.PartitionFor(name, int32(len(g.rosterTurns)))]
+	turn := g.rosterTurns[classicgroup.PartitionFor(name, int32(len(g.rosterTurns)))]
 	select {
 	case turn <- struct{}{}:
 		out = g.updateRoster(ctx, name, member, own)
@@ -65,7 +65,7 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 }
 
 // levelsOf returns the Levels and KeepsFinished of a share.Agreement.
-func levelsOf(img *meta.Image, topic string) (levels int, keepsFinished bool) {
+func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
 	name := append(make([]byte, 0, 300), topic...)
 	for level := range share.PrioritiesMax {
 		if t := img.Topics.Get(string(name)); t != nil {
@@ -79,7 +79,7 @@ func levelsOf(img *meta.Image, topic string) (levels int, keepsFinished bool) {
 var stampSeed = maphash.MakeSeed()
 
 // stampOf returns the Stamp of a share.Agreement. epoch is that of the group, which changes with its members.
-func stampOf(img *meta.Image, group, topic string, epoch int32) uint64 {
+func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
 	stamp := struct {
 		config                int64
 		epoch                 int32

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -46,14 +46,14 @@ func TestAnotherAddressWaitsForTheSession(t *testing.T) {
 		z, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer z.Close()
-		before, err := z.Exists(ctx, layout.IncarnationPath(1))
+		before, err := z.Exists(ctx, zklayout.IncarnationPath(1))
 		require.NoError(t, err)
 		require.NoError(t, c.Kill(1))
 		c.mu.brokers[1].listen[0].Address = "mq-1:9093"
 		soon, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		require.ErrorIs(t, c.Restart(soon, 1), context.DeadlineExceeded)
-		after, err := z.Exists(ctx, layout.IncarnationPath(1))
+		after, err := z.Exists(ctx, zklayout.IncarnationPath(1))
 		require.NoError(t, err)
 		require.Equal(t, before, after, "the original is not fenced")
 	})
@@ -126,12 +126,12 @@ func TestCopyOnTheSameEnsemble(t *testing.T) {
 func requireUndisturbed(ctx context.Context, t *testing.T, c *Cluster, start func() error) {
 	z, err := c.Ensemble().Connect(ctx)
 	require.NoError(t, err)
-	read := zk.GetOp(layout.IncarnationPath(1))
-	before, err := z.MultiRead(ctx, read, zk.GetOp(layout.BrokerPath(1)))
+	read := zk.GetOp(zklayout.IncarnationPath(1))
+	before, err := z.MultiRead(ctx, read, zk.GetOp(zklayout.BrokerPath(1)))
 	require.NoError(t, err)
 	require.NoError(t, z.Close())
 	require.ErrorContains(t, start(), "broker 1 is registered already")
-	after, err := c.Broker(1).view.Session().ZK.MultiRead(ctx, read, zk.GetOp(layout.BrokerPath(1)))
+	after, err := c.Broker(1).view.Session().ZK.MultiRead(ctx, read, zk.GetOp(zklayout.BrokerPath(1)))
 	require.NoError(t, err)
 	require.Equal(t, before, after)
 }

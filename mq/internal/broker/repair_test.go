@@ -24,12 +24,12 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/aside"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -66,7 +66,7 @@ func withRot(t *testing.T, copies int, cfg brokercfg.Config, fn func(t *testing.
 		for range rotRecords {
 			w.write()
 		}
-		pause(ctx, replicas.CheckpointPeriod+time.Second) // for the saved high watermarks, and the first scrub
+		pause(ctx, replicahost.CheckpointPeriod+time.Second) // for the saved high watermarks, and the first scrub
 		fn(t, w)
 	})
 }
@@ -83,7 +83,7 @@ func (w rot) write() {
 
 func (w rot) disk(id int32) *vfs.Mem { return w.c.mu.brokers[id].disk }
 
-func (w rot) state() layout.PartitionState {
+func (w rot) state() zklayout.PartitionState {
 	return w.c.Broker(w.any()).view.Image().Partition("t", 0).State
 }
 
@@ -245,7 +245,7 @@ func (w rot) damageEachFile(end func(rot, int32), harm func([]byte) []byte, pack
 	w.scrubbed(bad, true)
 	w.whole()
 	require.Equal(w.t, found, w.count("damaged"))
-	require.Empty(w.t, w.named(bad, aside.DirName))
+	require.Empty(w.t, w.named(bad, setaside.DirName))
 }
 
 // A read finds the damage, the leader hands over, and the broker says so once.
@@ -280,7 +280,7 @@ func TestDamageIsFoundByItsReaders(t *testing.T) {
 				w.mustProduce("c", 0, -1, records(nil, rotValue(50+i)))
 			}
 			w.flip(bad, 51)
-			pause(w.ctx, 2*replicas.CompactPeriod)
+			pause(w.ctx, 2*replicahost.CompactPeriod)
 		},
 	} {
 		t.Run(who, func(t *testing.T) {
@@ -530,7 +530,7 @@ func TestScrubGoesOnAfterARestart(t *testing.T) {
 		for range 6 {
 			w.kill(1)
 			w.start(1)
-			pause(w.ctx, replicas.ScrubDelay+25*time.Second)
+			pause(w.ctx, replicahost.ScrubDelay+25*time.Second)
 			require.LessOrEqual(t, w.c.Broker(1).Stats().Repair.ScrubbedBytes, int64(27*4096))
 			if w.c.Broker(1).Stats().Repair.ScrubPasses > 0 {
 				break
@@ -604,7 +604,7 @@ func TestRepairBesideAnEarlierRelease(t *testing.T) {
 		session, topic := w.c.Broker(w.order[2]).view.Session(), w.c.Broker(1).view.Image().Topics.Get("t")
 		for range 5 {
 			testwait.Until(t, "a replica is listed", func() bool { return len(w.state().Damaged) > 0 || w.count("is repaired") == 2 })
-			_, err := session.AmendState(w.ctx, topic, 0, func(s layout.PartitionState) (layout.PartitionState, bool) {
+			_, err := session.AmendState(w.ctx, topic, 0, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 				s.Damaged = nil
 				return s, true
 			})
@@ -688,7 +688,7 @@ func TestDeletedTopicLeavesNoWatermark(t *testing.T) {
 		saved := func() bool { return bytes.Contains(w.files(1)["broker/offsets"], id[:]) }
 		require.True(t, saved())
 		w.deleteTopic(1, "t")
-		pause(w.ctx, 2*replicas.CheckpointPeriod)
+		pause(w.ctx, 2*replicahost.CheckpointPeriod)
 		require.False(t, saved())
 	})
 }

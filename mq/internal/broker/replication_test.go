@@ -14,9 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -35,7 +35,7 @@ func sameLogs(t *testing.T, ctx context.Context, c *Cluster, topic string, parti
 		}
 	}()
 	testwait.Until(t, "replicas do not become equal", func() bool {
-		var want *replicas.ReplicaStatus
+		var want *replicahost.ReplicaStatus
 		for _, id := range c.IDs() {
 			b := c.Broker(id)
 			if b == nil {
@@ -343,7 +343,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader := c.Leader("t", 0)
 		stalled.Store(dataFile(c.Broker(leader), offsetsFile))
-		pause(ctx, 2*replicas.CheckpointPeriod)
+		pause(ctx, 2*replicahost.CheckpointPeriod)
 		lagging := leader%3 + 1
 		c.memory.Partition(hostName(leader), hostName(lagging))
 		r.mustProduce("t", 0, 1, records(nil, "b"))

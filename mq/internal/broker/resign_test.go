@@ -19,10 +19,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -368,15 +368,15 @@ func TestNoSuccessor(t *testing.T) {
 // Beside a broker of an earlier release nothing is reported.
 func TestNoReportsBesideAnEarlierRelease(t *testing.T) {
 	withWard(t, brokercfg.Config{}, func(t *testing.T, w *ward) {
-		client, path := w.c.Broker(2).view.Session().ZK, layout.IncarnationPath(3)
-		_, err := client.Set(w.ctx, path, layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		client, path := w.c.Broker(2).view.Session().ZK, zklayout.IncarnationPath(3)
+		_, err := client.Set(w.ctx, path, zklayout.EncodeIncarnation(zklayout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
 		own := w.ledBy(1)
 		w.c.Disk(1).Hang()
 		_ = w.c.Broker(1).Health()
 		pause(w.ctx, 2*handOverWithin)
 		require.ErrorContains(t, w.c.Broker(1).Health(), "stalled disk")
-		reports, _, err := client.Children(w.ctx, layout.ReportsPath)
+		reports, _, err := client.Children(w.ctx, zklayout.ReportsPath)
 		require.NoError(t, err)
 		require.Empty(t, reports)
 		require.Equal(t, own, w.ledBy(1))

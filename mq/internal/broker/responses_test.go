@@ -8,8 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -50,7 +50,7 @@ func TestTransactionsWaitForUpgrades(t *testing.T) {
 		cl, err := r.c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
-		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
 		testwait.Until(t, "the broker has noticed", func() bool { return !r.c.Broker(1).view.Image().Transactional() })
 		require.EqualValues(t, kerr.CoordinatorNotAvailable, r.do(1, find).(*kmsg.FindCoordinatorResponse).ErrorCode)

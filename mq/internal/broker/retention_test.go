@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
 // Retention acts while records come, on every replica, and brokers in memory give back what it takes.
@@ -55,7 +55,7 @@ func TestQuietTopicGivesItsRoomBack(t *testing.T) {
 		}
 		for _, id := range c.IDs() {
 			p, _ := c.Broker(id).host.Find("t", 0)
-			testwait.Until(t, "only the last batch takes room", func() bool { return p.(*replicas.Replica).Log().Size() < 20_000 })
+			testwait.Until(t, "only the last batch takes room", func() bool { return p.(*replicahost.Replica).Log().Size() < 20_000 })
 		}
 		leader := c.Leader("t", 0)
 		require.NoError(t, c.Kill(leader))

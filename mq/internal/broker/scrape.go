@@ -9,22 +9,22 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/manage"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
 // Scrape is the state of the whole cluster as one broker collects it for metrics.
 type Scrape struct {
-	Image *meta.Image
+	Image *metadata.Image
 	// Listener is the name of the scraping broker's first listener.
 	Listener string
 	Brokers  []BrokerScrape
 	// Queues lacks those whose coordinator has not responded.
-	Queues []*manage.Info
+	Queues []*queueadmin.Info
 }
 
 // BrokerScrape is what one broker reports of the partitions that it leads and the groups that it coordinates. If Err is
@@ -32,7 +32,7 @@ type Scrape struct {
 type BrokerScrape struct {
 	ID             int32
 	Err            error
-	Oldest, Newest map[group.TopicPartition]int64
+	Oldest, Newest map[classicgroup.TopicPartition]int64
 	Offsets        []kmsg.OffsetFetchResponseGroup
 	Shares         []kmsg.DescribeShareGroupOffsetsResponseGroup
 	// Members and ShareMembers count the members of each consumer group and share group.
@@ -71,12 +71,12 @@ func (b *Broker) Scrape(ctx context.Context) Scrape {
 }
 
 // scrapeQueues counts the messages of all queues, over connections of its own.
-func (b *Broker) scrapeQueues(ctx context.Context, img *meta.Image) []*manage.Info {
+func (b *Broker) scrapeQueues(ctx context.Context, img *metadata.Image) []*queueadmin.Info {
 	ctx, cancel := context.WithCancel(ctx)
 	sender := peer.NewSender(ctx, b.dialer, b.view.Image, peer.Pipeline)
 	defer sender.Close()
 	defer cancel()
-	cluster := manage.Cluster{Brokers: img.BrokerIDs(), Send: func(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
+	cluster := queueadmin.Cluster{Brokers: img.BrokerIDs(), Send: func(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
 		return peer.Ask(ctx, sender, broker, req)
 	}}
 	queues, _ := cluster.Count(ctx)
@@ -107,7 +107,7 @@ func (q *scraper) ok(code int16) bool {
 	return code == 0
 }
 
-func (q *scraper) offsets(img *meta.Image, at int64) map[group.TopicPartition]int64 {
+func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicPartition]int64 {
 	var topics []kmsg.ListOffsetsRequestTopic
 	for _, t := range img.Topics.All() {
 		asked := kmsg.ListOffsetsRequestTopic{Topic: t.Name}
@@ -120,12 +120,12 @@ func (q *scraper) offsets(img *meta.Image, at int64) map[group.TopicPartition]in
 			topics = append(topics, asked)
 		}
 	}
-	found := map[group.TopicPartition]int64{}
+	found := map[classicgroup.TopicPartition]int64{}
 	for some := range slices.Chunk(topics, scrapeTopicsMax) {
 		for _, t := range scrapeAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
 			for _, p := range t.Partitions {
 				if q.ok(p.ErrorCode) {
-					found[group.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+					found[classicgroup.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
 				}
 			}
 		}

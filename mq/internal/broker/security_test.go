@@ -20,15 +20,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/quota"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
-	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -310,7 +310,7 @@ func TestRefusalsWithoutANameOrAnAnswer(t *testing.T) {
 }
 
 // aim fills a request so that it is about the topic "secret", or a group of that name, in some way.
-func aim(rng *rand.Rand, v reflect.Value, id layout.ID) {
+func aim(rng *rand.Rand, v reflect.Value, id zklayout.ID) {
 	switch v.Kind() {
 	case reflect.Struct:
 		for f, field := range v.Fields() {
@@ -492,7 +492,7 @@ func TestOldNotificationsExpire(t *testing.T) {
 		change(60)
 		time.Sleep(16 * time.Minute)
 		change(100)
-		left, _, err := g.c.Broker(1).view.Session().ZK.Children(g.ctx, layout.LiteralACLChangesPath)
+		left, _, err := g.c.Broker(1).view.Session().ZK.Children(g.ctx, zklayout.LiteralACLChangesPath)
 		require.NoError(t, err)
 		require.Len(t, left, 100)
 	})

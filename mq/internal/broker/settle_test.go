@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/partition"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -45,7 +45,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 		require.Greater(t, readAtAStart(), batches*size)
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
-		pause(ctx, replicas.SettlePeriod+time.Second)
+		pause(ctx, replicahost.SettlePeriod+time.Second)
 		require.Less(t, readAtAStart(), batches*size/3)
 	})
 }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -46,7 +46,7 @@ func TestStartOutlivesItsSession(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
 		cfg := c.config(&clusterBroker{id: 2, disk: vfs.NewMem(), listen: c.listeners(2)})
-		cfg.Zookeeper.Network = &tripNetwork{Network: cfg.Network, path: layout.BrokerPath(2), trip: sync.OnceFunc(func() {
+		cfg.Zookeeper.Network = &tripNetwork{Network: cfg.Network, path: zklayout.BrokerPath(2), trip: sync.OnceFunc(func() {
 			pause(ctx, 100*time.Millisecond) // for the response to the registration
 			c.memory.Partition(hostName(2), "zk-1")
 			time.AfterFunc(5*time.Second, c.memory.Heal)

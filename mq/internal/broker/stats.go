@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
 // Stats is mq.BrokerStats.
@@ -17,16 +17,16 @@ type Stats struct {
 	Controller                               bool
 	Connections                              map[string]int
 	Requests                                 map[string]api.RequestStats
-	Traffic                                  replicas.Traffic
-	Topics                                   map[string]replicas.Traffic
-	Replicas                                 []replicas.ReplicaStats
+	Traffic                                  replicahost.Traffic
+	Topics                                   map[string]replicahost.Traffic
+	Replicas                                 []replicahost.ReplicaStats
 	Leaders, UnderReplicated, UnderMinInsync int
 	OfflineReplicas, OfflinePartitions       int
 	ISRShrinks, ISRExpands, UncleanElections int64
 	SessionsExpired, RecordsSetAside         int64
 	QueueMessagesLost                        int64
-	Compaction                               replicas.CompactionStats
-	Repair                                   replicas.RepairStats
+	Compaction                               replicahost.CompactionStats
+	Repair                                   replicahost.RepairStats
 	Resignations                             int64
 	Disks                                    []DiskStats
 }
@@ -43,7 +43,7 @@ func (b *Broker) disks() (all []DiskStats) {
 	for _, d := range b.dirs.All() {
 		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full(), Failing: d.Failure() != nil}
 		if fault := d.Condition(); !s.Failing {
-			s.Stalled, s.Failing = fault == layout.DiskStalled, fault == layout.DiskFailing
+			s.Stalled, s.Failing = fault == zklayout.DiskStalled, fault == zklayout.DiskFailing
 		}
 		if !s.Stalled {
 			s.TotalBytes, s.FreeBytes = d.Size()
@@ -57,7 +57,7 @@ func (b *Broker) disks() (all []DiskStats) {
 type events struct{ shrinks, expands, unclean, expired atomic.Int64 }
 
 // count compares two images. Changes that undo each other between the two are not seen.
-func (e *events) count(self int32, before, after *meta.Image, changed []string) {
+func (e *events) count(self int32, before, after *metadata.Image, changed []string) {
 	for _, name := range changed {
 		old, now := before.Topics.Get(name), after.Topics.Get(name)
 		if old == nil || now == nil || old.ID != now.ID {
@@ -122,10 +122,10 @@ func oneIf(ok bool) int {
 	return 0
 }
 
-// Replicas returns what the broker holds of a topic's partitions, as [replicas.Host.Status] does.
-func (b *Broker) Replicas(topic string) ([]replicas.ReplicaStatus, error) {
+// Replicas returns what the broker holds of a topic's partitions, as [replicahost.Host.Status] does.
+func (b *Broker) Replicas(topic string) ([]replicahost.ReplicaStatus, error) {
 	return b.host.Status(topic)
 }
 
 // CompactionStats returns the progress of compaction.
-func (b *Broker) CompactionStats() replicas.CompactionStats { return b.host.CompactionStats() }
+func (b *Broker) CompactionStats() replicahost.CompactionStats { return b.host.CompactionStats() }

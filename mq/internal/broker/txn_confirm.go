@@ -5,10 +5,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
 // confirmRequest asks the coordinator of a transaction about a partition.
@@ -20,7 +20,7 @@ type confirmRequest struct {
 
 func (p *confirmRequest) Fail(error) { p.done(kerr.NotEnoughReplicas) }
 
-// confirm implements replicas.Hooks.ConfirmTxn. The code is None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH,
+// confirm implements replicahost.Hooks.ConfirmTxn. The code is None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH,
 // INVALID_PRODUCER_ID_MAPPING, CONCURRENT_TRANSACTIONS (only with add), or NOT_ENOUGH_REPLICAS, which makes producers
 // retry. The coordinator's epoch is the one in this broker's image.
 func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32)) {

@@ -9,12 +9,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/txn"
-	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -132,7 +132,7 @@ func (t *txnCoordinator) gone(part txn.Partition) bool {
 	}
 	ctx, cancel := context.WithTimeout(t.ctx, zksession.CallTimeout)
 	defer cancel()
-	path := layout.TopicPath(part.Topic)
+	path := zklayout.TopicPath(part.Topic)
 	if err := session.ZK.Sync(ctx, path); err != nil {
 		return false
 	}
@@ -140,7 +140,7 @@ func (t *txnCoordinator) gone(part txn.Partition) bool {
 	if err != nil {
 		return errors.Is(err, zk.ErrNoNode)
 	}
-	topic, err := layout.DecodeTopic(data)
+	topic, err := zklayout.DecodeTopic(data)
 	return err == nil && int(part.Index) >= len(topic.Replicas)
 }
 

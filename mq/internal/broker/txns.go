@@ -6,15 +6,15 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/replicas"
-	"github.com/vivarium-go/vivarium/mq/internal/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -55,10 +55,10 @@ func (t *txnCoordinator) wait() {
 }
 
 // roleChanged is called with each role of a replica, in order. It never blocks.
-func (t *txnCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
+func (t *txnCoordinator) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 	switch {
 	case p.Topic() != backend.TxnTopic:
-	case role.Kind == replica.Leader:
+	case role.Kind == replicastate.Leader:
 		t.shards.Lead(p.Key().Index, p.StateLog(), role.Epoch)
 	default:
 		t.shards.Resign(p.Key().Index)
@@ -132,7 +132,7 @@ func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.
 		} else {
 			refuse()
 		}
-	}, zk.CheckOp(layout.StatePath(backend.TxnTopic, s.Partition()), p.Version))
+	}, zk.CheckOp(zklayout.StatePath(backend.TxnTopic, s.Partition()), p.Version))
 }
 
 func notGranted(code kerr.Code) txn.Granted {

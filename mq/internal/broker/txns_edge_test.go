@@ -9,11 +9,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/group"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A coordinator finds a decision in its log that the third in-sync replica lacks. If it wrote markers and died, that
@@ -68,7 +68,7 @@ func TestTransactionOutlivesItsPartition(t *testing.T) {
 // AddOffsetsToTxn may be the first request that needs __consumer_offsets.
 func TestOffsetsJoinBeforeTheirTopicExists(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
-		require.NotZero(t, group.PartitionFor("g", 4))
+		require.NotZero(t, classicgroup.PartitionFor("g", 4))
 		x := r.newTxnProducer("x", false, time.Minute)
 		require.Equal(t, kerr.None, x.commitOffset("g", "t", 7))
 		require.Equal(t, kerr.None, x.end(true))

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // Log is a partition's log on its leader. Its values are comparable.

@@ -1,7 +1,7 @@
 // Package fsm defines the pure state machines that package coordinator replicates.
 package fsm
 
-import "github.com/vivarium-go/vivarium/mq/internal/kerr"
+import "github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 
 // Machine is a coordinator's state for one partition of an internal topic, while one broker leads it. It does no I/O,
 // reads no clock and starts no goroutine. One goroutine at a time calls it, and its output comes from Ready. Each

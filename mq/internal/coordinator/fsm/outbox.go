@@ -3,7 +3,7 @@ package fsm
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // Outbox collects a machine's output and tracks its writes in flight. The zero value is empty.

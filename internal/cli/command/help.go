@@ -1,0 +1,156 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+)
+
+// help lists the subcommands, or describes the one that args names.
+func help(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	words, err := cmdline.Arguments("help", "[COMMAND]", args, stderr)
+	if err != nil {
+		return err
+	}
+	if len(words) == 0 {
+		_, err := io.WriteString(stdout, overview())
+		return err
+	}
+	c, _ := find(words[0])
+	if c.run == nil {
+		return unknown(words[0])
+	}
+	_, err = io.WriteString(stdout, c.describe(ctx))
+	return err
+}
+
+func overview() string {
+	var text strings.Builder
+	text.WriteString("vivarium runs ZooKeeper and Kafka in one program, and is a client of both.\n\nusage: vivarium COMMAND [FLAGS]\n")
+	for _, s := range sections() {
+		fmt.Fprintf(&text, "\n%s\n", s.title)
+		for _, c := range s.commands {
+			fmt.Fprintf(&text, "  %-20s %s\n  %-20s   %s\n", c.name, c.summary, "", c.exampleLine())
+		}
+	}
+	text.WriteString("\nFlags take one dash or two, and -server is --bootstrap-server. vivarium help COMMAND lists a command's flags.\n")
+	return text.String()
+}
+
+func (c subcommand) exampleLine() string {
+	return strings.TrimSpace("vivarium " + c.name + " " + c.example)
+}
+
+// describe returns the command's summary, example and flags.
+func (c subcommand) describe(ctx context.Context) string {
+	return fmt.Sprintf("%s: %s\n\n    %s\n\n%s", c.name, c.summary, c.exampleLine(), c.usage(ctx))
+}
+
+// usage returns what the command prints for -h.
+func (c subcommand) usage(ctx context.Context) string {
+	var text strings.Builder
+	_ = c.run(ctx, []string{"-h"}, &text, &text) // the error only says that help was printed
+	return text.String()
+}
+
+// unknown returns the error for a name that is no subcommand, with the nearest one if the name looks like a slip.
+func unknown(name string) error {
+	hint, nearest := "vivarium help lists them", 1+min(2, len(name)/3)
+	for _, s := range sections() {
+		for _, c := range s.commands {
+			if d := distance(name, c.name); d < nearest {
+				hint, nearest = "did you mean "+c.name+"?", d
+			}
+		}
+	}
+	return fmt.Errorf("%w: %q is not a command; %s", cmdline.ErrUsage, name, hint)
+}
+
+// distance counts the insertions, deletions and replacements of bytes that turn a into b.
+func distance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0]++
+		for j := range len(b) {
+			if a[i] != b[j] {
+				diagonal++
+			}
+			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
+		}
+	}
+	return row[len(b)]
+}
+
+// listedWord matches a flag or a verb in a command's usage.
+var listedWord = regexp.MustCompile(`(?m)^  ([-a-zA-Z][-.\w]*)`)
+
+// bashCompletion takes the names of the commands, and a case for each command. File names are the fallback.
+const bashCompletion = `_vivarium() {
+  local words
+  case "$COMP_CWORD:${COMP_WORDS[1]}" in
+    1:* | 2:help) words='%s' ;;
+%s  esac
+  COMPREPLY=($(compgen -W "$words" -- "${COMP_WORDS[COMP_CWORD]}"))
+}
+complete -o default -F _vivarium vivarium
+`
+
+// zshCompletion takes the commands with their summaries, and a case for each command.
+const zshCompletion = `#compdef vivarium
+_vivarium() {
+  local -a commands choices
+  if (( CURRENT == 2 )) || [[ $CURRENT:$words[2] == 3:help ]]; then
+    commands=(
+%s    )
+    _describe command commands
+    return
+  fi
+  case $words[2] in
+%s  esac
+  compadd -a choices || _files
+}
+if [[ $funcstack[1] == _vivarium ]]; then _vivarium; else compdef _vivarium vivarium; fi
+`
+
+// completion prints a script for bash or zsh.
+func completion(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	words, err := cmdline.Arguments("completion", "SHELL\n  bash\tload it with: source <(vivarium completion bash)\n  zsh\tlikewise, after compinit", args, stderr)
+	if err != nil {
+		return err
+	}
+	zsh := slices.Equal(words, []string{"zsh"})
+	if !zsh && !slices.Equal(words, []string{"bash"}) {
+		return fmt.Errorf("%w: completion needs bash or zsh, not %q", cmdline.ErrUsage, strings.Join(words, " "))
+	}
+	var names, cases strings.Builder
+	for _, s := range sections() {
+		for _, c := range s.commands {
+			var choices []string
+			for _, m := range listedWord.FindAllStringSubmatch(c.usage(ctx), -1) {
+				choices = append(choices, m[1])
+			}
+			if zsh {
+				fmt.Fprintf(&names, "      '%s:%s'\n", c.name, strings.ReplaceAll(c.summary, "'", `'\''`))
+				fmt.Fprintf(&cases, "    %s) choices=(%s) ;;\n", c.name, strings.Join(choices, " "))
+			} else {
+				names.WriteString(c.name + " ")
+				fmt.Fprintf(&cases, "    *:%s) words='%s' ;;\n", c.name, strings.Join(choices, " "))
+			}
+		}
+	}
+	script := bashCompletion
+	if zsh {
+		script = zshCompletion
+	}
+	_, err = fmt.Fprintf(stdout, script, names.String(), cases.String())
+	return err
+}

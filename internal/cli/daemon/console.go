@@ -1,0 +1,136 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/console"
+)
+
+// Console serves the console of a cluster that runs elsewhere.
+func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	set, cfg := cmdline.NewFlags("console"), console.Config{}
+	brokers := cmdline.ServerFlag(set, "", "host:port[,host:port…] of Kafka brokers", "kafka")
+	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
+	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
+	secure := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
+	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
+	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
+	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
+	err := cmdline.Parse(set, args, stderr)
+	switch {
+	case err != nil:
+		return err
+	case *brokers == "" && *servers == "":
+		return fmt.Errorf("%w: console needs -kafka or -zookeeper", cmdline.ErrUsage)
+	case *port > math.MaxUint16:
+		return fmt.Errorf("%w: -port %d is no port", cmdline.ErrUsage, *port)
+	}
+	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig); err != nil {
+		return err
+	}
+	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*secure, *jaas); err != nil {
+		return err
+	}
+	if *servers != "" {
+		cfg.Zookeeper.Servers = strings.Split(*servers, ",")
+	}
+	page, err := console.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer page.Close()
+	if *check {
+		return checked(stdout, nil)
+	}
+	l, err := net.Listen("tcp", address(int(*port), 1))
+	if err != nil {
+		return fmt.Errorf("-port: %w", err)
+	}
+	defer serveHTTP(l, "console", page, logging.newLog(stderr)).Close()
+	fmt.Fprintf(stdout, "ready console=http://%s/\n", l.Addr())
+	<-ctx.Done()
+	return nil
+}
+
+// upConsole is the console of up. Without -console-port it does nothing.
+type upConsole struct {
+	address  string
+	cfg      console.Config
+	listener net.Listener
+	stop     func() // idempotent; set by listen
+}
+
+func (c *upConsole) addFlags(set *flag.FlagSet) {
+	set.Func("console-port", "serve the console, a web page without a login, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
+		port, err := strconv.ParseUint(text, 10, 16)
+		if err != nil {
+			return errors.New("not a port")
+		}
+		c.address = address(int(port), 1)
+		return nil
+	})
+	set.BoolVar(&c.cfg.AllowWrites, "console-writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
+	set.BoolVar(&c.cfg.AllowFaults, "console-faults", false, "let the console kill, restart, cut off and slow down brokers and servers")
+}
+
+// validate rejects flags that conflict.
+func (c *upConsole) validate() error {
+	if c.address == "" && (c.cfg.AllowWrites || c.cfg.AllowFaults) {
+		return fmt.Errorf("%w: -console-writes and -console-faults need -console-port", cmdline.ErrUsage)
+	}
+	return nil
+}
+
+// listen takes the port before anything is started.
+func (c *upConsole) listen() (err error) {
+	if c.stop = func() {}; c.address == "" {
+		return nil
+	}
+	if c.listener, err = net.Listen("tcp", c.address); err != nil {
+		return fmt.Errorf("-console-port: %w", err)
+	}
+	c.stop = func() { _ = c.listener.Close() }
+	return nil
+}
+
+// network returns the TCP network of the brokers, with fault injection if -console-faults is set.
+func (c *upConsole) network() mq.Network {
+	if c.cfg.AllowFaults {
+		return console.NewFaultNetwork()
+	}
+	return &struct {
+		net.Dialer
+		net.ListenConfig
+	}{}
+}
+
+// serve starts the console, and returns its part of the ready line.
+func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
+	if c.listener == nil {
+		return ""
+	}
+	c.cfg.Cluster = cluster
+	page, _ := console.New(c.cfg) // cannot fail with a cluster
+	server := serveHTTP(c.listener, "console", page, log)
+	c.stop = func() {
+		_, _ = server.Close(), page.Close()
+		if c.cfg.AllowFaults && cluster.Ensemble().Leader() == 0 {
+			_ = cluster.Close() // injected faults have left no quorum, which a controlled shutdown needs
+		}
+	}
+	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())
+}
+
+func (c *upConsole) close() { c.stop() }

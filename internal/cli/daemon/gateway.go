@@ -1,0 +1,207 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// gatewayShutdownTimeout is the gateways' part of the time for a stop. Without a quorum they can save nothing, and the
+// broker needs the rest.
+const gatewayShutdownTimeout = 5 * time.Second
+
+// gatewayFlags are the flags of each of the protocols, in their order.
+type gatewayFlags [len(protocols)]protocolFlags
+
+type protocolFlags struct {
+	address       string // empty: no gateway
+	file          string
+	allowInsecure bool
+}
+
+func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
+	for i, p := range protocols {
+		f := &all[i]
+		usage := fmt.Sprintf("serve %s at `[HOST:]PORT`, such as %d; a port alone is on 127.0.0.1", strings.ToUpper(p.name), p.port)
+		set.Func(p.name, usage, func(at string) (err error) {
+			f.address, err = hostAndPort(at)
+			return err
+		})
+		set.Func(p.name+"-config", fmt.Sprintf("a `file` with the %s of -%s", p.fileHas, p.name), func(path string) error {
+			if f.file = path; path == "" { // as from a variable that is not set, which must not open the gateway to all
+				return errors.New("the name is empty")
+			}
+			return nil
+		})
+		set.BoolVar(&f.allowInsecure, p.name+"-allow-insecure", false, "let -"+p.name+" serve other machines without TLS or without a login")
+	}
+}
+
+// gateways are those that a command's flags ask for. There may be none.
+type gateways []*gateway
+
+type gateway struct {
+	name    string
+	site    site
+	config  gatewayConfig
+	running runningGateway // set by start
+}
+
+// site is the part of a gateway's configuration that does not come from its file.
+type site struct {
+	address       string
+	allowInsecure bool
+	log           *slog.Logger
+	cluster       *mq.Cluster
+	node          *mq.Node
+	zookeeper     zk.ClientConfig
+}
+
+// runningGateway is the Gateway of any protocol.
+type runningGateway interface {
+	Addr() string
+	Health() error
+	MetricsHandler() http.Handler
+	Shutdown(context.Context) error
+	Close() error
+}
+
+// load reads the files and validates the configurations, before anything starts.
+func (all *gatewayFlags) load(log *slog.Logger) (loaded gateways, _ error) {
+	for i, f := range all {
+		if f == (protocolFlags{}) {
+			continue
+		}
+		g, err := f.load(protocols[i], log)
+		if err != nil {
+			return nil, err
+		}
+		for _, other := range loaded {
+			if other.site.address == f.address && !strings.HasSuffix(f.address, ":0") {
+				return nil, fmt.Errorf("%w: -%s and -%s have the same address", cmdline.ErrUsage, other.name, g.name)
+			}
+		}
+		loaded = append(loaded, g)
+	}
+	return loaded, nil
+}
+
+func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
+	if f.address == "" {
+		return nil, fmt.Errorf("%w: -%s-config and -%[2]s-allow-insecure need -%[2]s", cmdline.ErrUsage, p.name)
+	}
+	config, err := p.load(f.file, log)
+	if err != nil {
+		return nil, fmt.Errorf("-%s-config: %w", p.name, err)
+	}
+	at := site{address: f.address, allowInsecure: true, log: log}
+	if err := config.validate(at); err != nil {
+		return nil, fmt.Errorf("-%s: %w", p.name, err)
+	}
+	if at.allowInsecure = f.allowInsecure; config.validate(at) != nil {
+		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.secured)
+	}
+	return &gateway{name: p.name, site: at, config: config}, nil
+}
+
+// together calls do for all gateways at once, so that their waits for a cluster that does not serve do not add up.
+func (all gateways) together(do func(*gateway) error) error {
+	errs := make([]error, len(all))
+	var calls sync.WaitGroup
+	for i, g := range all {
+		calls.Go(func() { errs[i] = do(g) })
+	}
+	calls.Wait()
+	return errors.Join(errs...)
+}
+
+// start starts all gateways or none, on a cluster or on a node, with the brokers' login at the ensemble.
+func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Node, brokers zk.ClientConfig) error {
+	err := all.together(func(g *gateway) error {
+		g.site.cluster, g.site.node, g.site.zookeeper = cluster, node, zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
+		running, err := g.config.start(ctx, g.site)
+		if err != nil {
+			return fmt.Errorf("-%s: %w", g.name, err)
+		}
+		g.running = running
+		return nil
+	})
+	if err != nil {
+		all.shutdown(context.WithoutCancel(ctx))
+	}
+	return err
+}
+
+// addrs is the gateways' part of the ready line.
+func (all gateways) addrs() (text string) {
+	for _, g := range all {
+		text += fmt.Sprintf(" %s=%s", g.name, g.running.Addr())
+	}
+	return text
+}
+
+func (all gateways) health() (err error) {
+	for _, g := range all {
+		err = cmp.Or(err, g.running.Health())
+	}
+	return err
+}
+
+// monitored adds the gateways to the health and the metrics of s.
+func (all gateways) monitored(m *monitor, s healthChecker, metrics http.Handler) *http.ServeMux {
+	routes := m.attach(withGateways{s, all}, metrics)
+	for _, g := range all {
+		routes.Handle("/metrics/"+g.name, g.running.MetricsHandler())
+	}
+	return routes
+}
+
+// withGateways is healthy only if its gateways are too. It is ready without them: a fault of a gateway's topics shows
+// on all nodes at once, and must neither take their brokers out of a load balancer nor block a rolling restart.
+type withGateways struct {
+	healthChecker
+	gateways gateways
+}
+
+func (w withGateways) Health() error { return cmp.Or(w.healthChecker.Health(), w.gateways.health()) }
+
+// shutdown lets the gateways that run save their clients' state, for which they need the brokers.
+func (all gateways) shutdown(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, gatewayShutdownTimeout)
+	defer cancel()
+	_ = all.together(func(g *gateway) error {
+		if g.running == nil {
+			return nil
+		}
+		if err := g.running.Shutdown(ctx); err != nil { // as after a kill, which loses nothing that was acknowledged
+			g.site.log.Warn("the "+strings.ToUpper(g.name)+" gateway has stopped abruptly", "err", err)
+		}
+		return nil
+	})
+}
+
+// nodeWithGateways ends its gateways before its node.
+type nodeWithGateways struct {
+	*mq.Node
+	gateways gateways
+}
+
+func (n nodeWithGateways) Shutdown(ctx context.Context) error {
+	n.gateways.shutdown(ctx)
+	return n.Node.Shutdown(ctx)
+}
+
+func (n nodeWithGateways) Close() error {
+	return errors.Join(n.gateways.together(func(g *gateway) error { return g.running.Close() }), n.Node.Close())
+}

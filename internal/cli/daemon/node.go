@@ -1,0 +1,179 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"path/filepath"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// nodeFlags are the flags that node shares with broker, which runs a node if its file is that of a KRaft server.
+type nodeFlags struct {
+	sources       kafkaSources
+	monitor       *monitor
+	log           *logFlags
+	check         *bool
+	allowInsecure bool
+	nodeOnly      nodeOnlyFlags
+}
+
+// nodeOnlyFlags mean nothing to a broker with zookeeper.connect.
+type nodeOnlyFlags struct {
+	listen, cert, key, ca string
+	isNew, survivor       bool
+	gateways              gatewayFlags
+}
+
+func newNodeFlags(set *flag.FlagSet) *nodeFlags {
+	f := &nodeFlags{monitor: newMonitor(set), log: addLogFlags(set, slog.LevelInfo), check: addCheckFlag(set)}
+	f.sources.addFlags(set)
+	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
+	n := &f.nodeOnly
+	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
+	set.StringVar(&n.cert, "tls-cert", "", "PEM file with this node's certificate")
+	set.StringVar(&n.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
+	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
+	set.BoolVar(&n.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
+	set.BoolVar(&n.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
+	n.gateways.addFlags(set)
+	return f
+}
+
+// apply adds the flags to a node's configuration.
+func (f *nodeFlags) apply(cfg *mq.NodeConfig, log *slog.Logger) (err error) {
+	n := &f.nodeOnly
+	cfg.ListenHost, cfg.AllowInsecure, cfg.Server.Bootstrap, cfg.Logger = n.listen, f.allowInsecure, n.isNew, log
+	switch {
+	case *f.check && n.survivor:
+		err = fmt.Errorf("%w: -check does not go with -survivor", cmdline.ErrUsage)
+	case n.cert != "" && n.ca != "":
+		cfg.TLS, err = mq.TLSStores{KeyStore: n.cert, KeyFile: n.key, TrustStore: n.ca, ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}.Load()
+	case n.cert+n.key+n.ca != "":
+		err = fmt.Errorf("%w: TLS needs both -tls-cert and -tls-ca", cmdline.ErrUsage)
+	}
+	return err
+}
+
+var errNodeUsage = fmt.Errorf("%w: node needs -id (from 1), -hosts and -data, or a -config with process.roles=broker,controller", cmdline.ErrUsage)
+
+// Node runs a ZooKeeper server and a broker of a cluster of several machines in the foreground.
+func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	set := cmdline.NewFlags("node")
+	f := newNodeFlags(set)
+	id := set.Int("id", -1, "this node's place in -hosts, from 1; without -hosts, its node.id")
+	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM; - for a removed node")
+	data := set.String("data", "", "directory for this node's data")
+	set.StringVar(&f.sources.File, "kafka-config", "", "a server.properties. With -hosts its id, roles, directories, ensemble and first listener's address do not count; "+
+		"without, it describes the whole node by process.roles=broker,controller")
+	set.StringVar(&f.sources.File, "config", "", "the same as -kafka-config")
+	if err := cmdline.Parse(set, args, stderr); err != nil {
+		return err
+	}
+	sources := &f.sources
+	switch byHosts := *hosts != ""; {
+	case byHosts && (*id < 1 || *id > math.MaxInt32 || *data == ""), !byHosts && !sources.given():
+		return errNodeUsage
+	case byHosts && sources.given():
+		sources.Overrides = append(sources.Overrides, "process.roles=")
+	case !byHosts:
+		if *id != -1 {
+			sources.Overrides = append(sources.Overrides, fmt.Sprint("node.id=", *id))
+		}
+		if *data != "" {
+			sources.Overrides = append(sources.Overrides, "log.dirs="+*data, "metadata.log.dir=")
+		}
+	}
+	log := f.log.newLog(stderr)
+	file, err := sources.load(log)
+	if err != nil {
+		return err
+	}
+	if *hosts == "" && !file.KRaft() {
+		return errNodeUsage
+	}
+	cfg, err := convert(file, log, (*mq.FileConfig).NodeConfig)
+	if err != nil {
+		return err
+	}
+	if *hosts != "" {
+		cfg.ID, cfg.Hosts, cfg.DataDir = int32(*id), strings.Split(*hosts, ","), *data
+	}
+	return f.run(ctx, cfg, stdout, log)
+}
+
+// run serves as a node, or does what -check or -survivor asks for.
+func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer, log *slog.Logger) error {
+	if err := f.apply(&cfg, log); err != nil {
+		return err
+	}
+	gateways, err := f.nodeOnly.gateways.load(log)
+	if err != nil {
+		return err
+	}
+	if len(cfg.Voters) > 0 {
+		warnOfTemporaryDir(cmp.Or(cfg.Broker.DataDir, cfg.DataDir), log)
+	}
+	switch {
+	case *f.check:
+		return checked(stdout, cfg.Validate())
+	case f.nodeOnly.survivor:
+		return recoverNode(&cfg, stdout)
+	}
+	stop, err := f.monitor.listen(log)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	manager := findManager(log)
+	manager.notify("STATUS=waits for the other nodes")
+	n, err := mq.StartNode(ctx, cfg)
+	if errors.Is(err, mq.ErrNodeRemoved) {
+		log.Error("the node does not start", "err", err)
+		return cmdline.ExitCode(2) // as for a wrong flag, so that a service manager does not start it again
+	}
+	if err != nil {
+		return unlessStopped(ctx, err, log)
+	}
+	if err := gateways.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
+		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerShutdownTimeout)
+		defer cancel()
+		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
+	}
+	gateways.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateways.addrs()
+	if len(cfg.Hosts) > 0 {
+		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
+	}
+	err = serve(ctx, service{
+		stoppable: nodeWithGateways{n, gateways}, manager: manager, timeout: brokerShutdownTimeout,
+		ready: func() (string, error) { return addrs, nil },
+		state: func() string { return statusLine(cmp.Or(n.Health(), gateways.health()), "serves "+addrs) },
+	}, stdout, log)
+	if errors.Is(err, mq.ErrNodeRemoved) {
+		return nil
+	}
+	return err
+}
+
+// recoverNode turns a stopped node's znodes into a new ensemble. The node does not start, so nobody can leave the flag
+// in a service's command line.
+func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
+	const serverIDMax = 254
+	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters
+	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))})
+	if err == nil {
+		fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
+	}
+	return err
+}

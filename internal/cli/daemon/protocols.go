@@ -1,0 +1,138 @@
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+
+	"github.com/vivarium-go/vivarium/internal/cli/gatewayfile"
+	"github.com/vivarium-go/vivarium/internal/cli/mqttcli"
+	"github.com/vivarium-go/vivarium/mq/amqp"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/stomp"
+)
+
+// protocol is one kind of gateway.
+type protocol struct {
+	name    string // of its flag
+	port    int    // the usual one
+	fileHas string
+	secured string // what it needs to serve other machines
+	// load reads a file, or returns the defaults if the path is empty.
+	load func(path string, log *slog.Logger) (gatewayConfig, error)
+}
+
+var protocols = [...]protocol{
+	{"mqtt", 1883, "TLS, routes, users, rules and limits", "an -mqtt-config with TLS and users", loadMQTT},
+	{"amqp", 5672, "TLS, virtual hosts and limits", "an -amqp-config with TLS, and brokers with logins", loadAMQP},
+	{"stomp", 61613, "TLS, virtual hosts and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP},
+}
+
+// gatewayConfig is what a gateway's file says.
+type gatewayConfig interface {
+	validate(site) error
+	start(context.Context, site) (runningGateway, error)
+}
+
+type mqttConfig mqtt.Config
+
+func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
+	if path == "" {
+		return mqttConfig{}, nil
+	}
+	cfg, err := mqttcli.Load(path, log)
+	return mqttConfig(cfg), err
+}
+
+func (c mqttConfig) at(s site) mqtt.Config {
+	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	return mqtt.Config(c)
+}
+
+func (c mqttConfig) validate(s site) error { return c.at(s).Validate() }
+
+func (c mqttConfig) start(ctx context.Context, s site) (runningGateway, error) {
+	return mqtt.Start(ctx, c.at(s))
+}
+
+// exchangeSettings are the fields that amqp.Config and stomp.Config have in common.
+type exchangeSettings struct {
+	virtualHosts                                             *[]string
+	connections, messageBytes, queues, bindings, memoryBytes *int
+}
+
+// keywords returns those of the settings. valid checks the configuration that has them.
+func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[string]gatewayfile.Keyword {
+	return map[string]gatewayfile.Keyword{
+		"virtual-host": {Arguments: "NAME", Repeats: true, Apply: func(args []string) error {
+			if err := f.Once("virtual-host " + args[0]); err != nil {
+				return err
+			}
+			*s.virtualHosts = append(*s.virtualHosts, args[0])
+			return valid()
+		}},
+		"connections-max":   gatewayfile.Number(s.connections, valid),
+		"message-bytes-max": gatewayfile.Number(s.messageBytes, valid),
+		"queues-max":        gatewayfile.Number(s.queues, valid),
+		"bindings-max":      gatewayfile.Number(s.bindings, valid),
+		"memory-bytes-max":  gatewayfile.Number(s.memoryBytes, valid),
+	}
+}
+
+type amqpConfig amqp.Config
+
+func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
+	if path == "" {
+		return amqpConfig{}, nil
+	}
+	var (
+		c amqp.Config
+		f gatewayfile.File
+	)
+	valid := func() error { return c.Validate() }
+	keywords := exchangeSettings{&c.VirtualHosts, &c.ConnectionsMax, &c.MessageBytesMax, &c.QueuesMax, &c.BindingsMax, &c.MemoryBytesMax}.keywords(&f, valid)
+	maps.Copy(keywords, map[string]gatewayfile.Keyword{
+		"channels-max": gatewayfile.Number(&c.ChannelsMax, valid),
+		"heartbeat":    gatewayfile.Duration(&c.Heartbeat, valid),
+	})
+	c.TLS, err = f.Load(path, log, func(text string) error { return f.Parse(text, keywords) })
+	return amqpConfig(c), err
+}
+
+func (c amqpConfig) at(s site) amqp.Config {
+	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	return amqp.Config(c)
+}
+
+func (c amqpConfig) validate(s site) error { return c.at(s).Validate() }
+
+func (c amqpConfig) start(ctx context.Context, s site) (runningGateway, error) {
+	return amqp.Start(ctx, c.at(s))
+}
+
+type stompConfig stomp.Config
+
+func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
+	if path == "" {
+		return stompConfig{}, nil
+	}
+	var (
+		c stomp.Config
+		f gatewayfile.File
+	)
+	valid := func() error { return c.Validate() }
+	keywords := exchangeSettings{&c.VirtualHosts, &c.ConnectionsMax, &c.MessageBytesMax, &c.QueuesMax, &c.BindingsMax, &c.MemoryBytesMax}.keywords(&f, valid)
+	c.TLS, err = f.Load(path, log, func(text string) error { return f.Parse(text, keywords) })
+	return stompConfig(c), err
+}
+
+func (c stompConfig) at(s site) stomp.Config {
+	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	return stomp.Config(c)
+}
+
+func (c stompConfig) validate(s site) error { return c.at(s).Validate() }
+
+func (c stompConfig) start(ctx context.Context, s site) (runningGateway, error) {
+	return stomp.Start(ctx, c.at(s))
+}

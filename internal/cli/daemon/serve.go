@@ -1,0 +1,62 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+)
+
+// stoppable is a ZooKeeper server or a broker that has been started.
+type stoppable interface {
+	Done() <-chan struct{}
+	Err() error
+	Shutdown(context.Context) error
+	Close() error
+}
+
+// service is what a process runs in the foreground.
+type service struct {
+	stoppable
+	manager *manager
+	timeout time.Duration                    // of a graceful stop
+	ready   func() (addrs string, err error) // waits until clients are served
+	state   func() string                    // the status line for the service manager
+}
+
+// serve prints the ready line once the service serves clients, and shuts the service down when ctx ends.
+func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) error {
+	unfollow := s.manager.follow(s.state)
+	if addrs, err := s.ready(); err == nil {
+		fmt.Fprintln(stdout, "ready", addrs)
+		unfollow()
+		s.manager.notify("READY=1")
+		unfollow = s.manager.follow(s.state) // replaces the status of the start at once
+		select {
+		case <-ctx.Done():
+		case <-s.Done():
+		}
+	}
+	unfollow()
+	s.manager.notify("STOPPING=1", "STATUS=stopping")
+	if ctx.Err() == nil {
+		return errors.Join(s.Err(), s.Close())
+	}
+	log.Info("stopping")
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout)
+	defer cancel()
+	return s.Shutdown(stopCtx)
+}
+
+// unlessStopped returns the error of a start, or nil if the operator stopped the server before it served clients.
+func unlessStopped(ctx context.Context, err error, log *slog.Logger) error {
+	if !cmdline.Interrupted(ctx, err) {
+		return err
+	}
+	log.Info("stopped before clients were served", "while", err)
+	return nil
+}

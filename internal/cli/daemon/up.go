@@ -1,0 +1,283 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	startTimeout    = time.Minute
+	shutdownTimeout = 10 * time.Second
+	membersMax      = 100
+)
+
+// upFlags is the command line of up.
+type upFlags struct {
+	servers, brokers  int
+	zkPort, kafkaPort int
+	data, zkConfig    string
+	kafka             kafkaSources
+	check             *bool
+	console           upConsole
+	gateways          gatewayFlags
+	monitor           *monitor
+	log               *logFlags
+}
+
+func parseUp(args []string, stderr io.Writer) (upFlags, error) {
+	var f upFlags
+	set := cmdline.NewFlags("up")
+	set.IntVar(&f.servers, "servers", 3, "ZooKeeper servers")
+	set.IntVar(&f.brokers, "brokers", 3, "Kafka brokers")
+	set.IntVar(&f.zkPort, "zk-port", 2181, "port of the first server, the others follow; 0: free ones")
+	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
+	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
+	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
+	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
+	f.kafka.addFlags(set)
+	f.monitor, f.check, f.log = newMonitor(set), addCheckFlag(set), addLogFlags(set, slog.LevelWarn)
+	f.console.addFlags(set)
+	f.gateways.addFlags(set)
+	if err := cmdline.Parse(set, args, stderr); err != nil {
+		return f, err
+	}
+	for name, n := range map[string]int{"-servers": f.servers, "-brokers": f.brokers} {
+		if n < 1 || n > membersMax {
+			return f, fmt.Errorf("%w: %s %d is not between 1 and %d", cmdline.ErrUsage, name, n, membersMax)
+		}
+	}
+	for name, p := range map[string]int{"-zk-port": f.zkPort, "-kafka-port": f.kafkaPort} {
+		if p < 0 || p > 65535-membersMax {
+			return f, fmt.Errorf("%w: %s %d is not a port", cmdline.ErrUsage, name, p)
+		}
+	}
+	return f, f.console.validate()
+}
+
+// address returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.
+func address(port, n int) string {
+	if port > 0 {
+		port += n - 1
+	}
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
+}
+
+// Up runs an ensemble and a cluster in this process until ctx ends. The ZooKeeper servers reach one another in memory;
+// clients connect over TCP.
+func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f, err := parseUp(args, stderr)
+	if err != nil {
+		return err
+	}
+	log := f.log.newLog(stderr)
+	settings, err := f.settings(log)
+	if err != nil {
+		return err
+	}
+	gateways, err := f.gateways.load(log)
+	if err != nil {
+		return err
+	}
+	if *f.check {
+		return checked(stdout, settings.validate())
+	}
+	if err := f.console.listen(); err != nil {
+		return err
+	}
+	defer f.console.close()
+	stopMonitor, err := f.monitor.listen(logFlags{json: f.log.json}.newLog(stderr)) // only the log names the port
+	if err != nil {
+		return err
+	}
+	defer stopMonitor()
+	manager := findManager(log)
+	ensemble, cluster, err := startBoth(ctx, &f, settings, log)
+	if err != nil {
+		return unlessStopped(ctx, err, log)
+	}
+	if err := gateways.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
+		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
+	}
+	gateways.monitored(f.monitor, cluster, cluster.MetricsHandler())
+	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
+	addrs += gateways.addrs() + f.console.serve(cluster, log)
+	fmt.Fprintln(stdout, "ready", addrs)
+	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
+		f.suggest(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
+	}
+	manager.notify("READY=1")
+	unfollow := manager.follow(func() string { return statusLine(cmp.Or(ensemble.Health(), gateways.health()), "serves "+addrs) })
+	<-ctx.Done()
+	unfollow()
+	manager.notify("STOPPING=1", "STATUS=stopping")
+	log.Info("stopping")
+	f.console.close()
+	gateways.shutdown(context.WithoutCancel(ctx))
+	return stopBoth(ctx, ensemble, cluster)
+}
+
+// stopBoth shuts the cluster and its ensemble down, also if ctx has ended.
+func stopBoth(ctx context.Context, ensemble *zk.Ensemble, cluster *mq.Cluster) error {
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	defer cancel()
+	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
+}
+
+// suggest tells a person where the data is and what to try.
+func (f *upFlags) suggest(w io.Writer, kafka, zookeeper string) {
+	data := "The data is in memory, and ends with this process; -data DIR keeps it."
+	if f.data != "" {
+		data = "The data is in " + f.data + "."
+	}
+	zookeeper, _, _ = strings.Cut(zookeeper, ",")
+	fmt.Fprintf(w, `
+Kafka clients connect to %[1]s, ZooKeeper clients to %[2]s.
+%[3]s
+Try, in another terminal:
+
+    vivarium topics -server %[1]s --create --topic orders
+    echo hello | vivarium console-producer -server %[1]s --topic orders
+    vivarium console-consumer -server %[1]s --topic orders --from-beginning --max-messages 1
+    vivarium cli -server %[2]s ls /
+
+Ctrl-C stops the cluster. -console-port 8080 serves a web page, and -log-level info shows the log.
+-mqtt 1883, -amqp 5672 and -stomp 61613 serve those protocols.
+`, kafka, zookeeper, data)
+}
+
+// upSettings are what all servers and all brokers of up share.
+type upSettings struct {
+	server zk.Config
+	broker mq.Config
+	login  *zk.SASLLogin // of the brokers at the ensemble
+}
+
+// settings reads the files and variables that the flags name.
+func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
+	if s.server, s.login, err = serverSettings(f.zkConfig, log); err != nil {
+		return s, err
+	}
+	file, err := f.kafka.load(log)
+	if err != nil {
+		return s, err
+	}
+	if s.broker, err = convert(file, log, (*mq.FileConfig).SharedConfig); err != nil {
+		return s, err
+	}
+	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil { // the login that zookeeper.set.acl needs
+		users := map[string]string{own.User: own.Password}
+		maps.Copy(users, s.server.SASLUsers)
+		s.login, s.server.SASLUsers = own, users
+	}
+	if s.broker.ZookeeperSetACL && s.login == nil {
+		return s, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", cmp.Or(f.kafka.File, "the brokers' properties"))
+	}
+	return s, nil
+}
+
+// validate checks the servers' settings as those of one member. SharedConfig has checked the brokers'.
+func (s upSettings) validate() error {
+	const ensembleTickTime = 50 * time.Millisecond // the default of StartEnsemble
+	c := s.server
+	c.ID, c.Servers, c.TickTime = 1, []zk.ServerSpec{{ID: 1, Peer: address(0, 1)}}, cmp.Or(c.TickTime, ensembleTickTime)
+	return c.Validate()
+}
+
+// startBoth starts the ensemble and the cluster on it, or neither.
+func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
+	f.console.cfg.Zookeeper.SASL = s.login
+	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	memory := zk.NewMemoryNetwork()
+	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
+		Servers: f.servers, Network: memory, DataDir: dataRoot(f.data, "zk"), Logger: log, Server: s.server,
+		Clients: func(id int64) []zk.Endpoint {
+			host := "zk-" + strconv.FormatInt(id, 10)
+			return []zk.Endpoint{
+				{Network: memory.Host(host), Address: host + ":2181"},
+				{Address: address(f.zkPort, int(id))},
+			}
+		},
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	s.broker.Zookeeper = zk.ClientConfig{} // its login is s.login
+	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
+		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
+		DataDir: dataRoot(f.data, "mq"), Logger: log,
+		Broker: s.broker,
+		Listen: func(id int32) []mq.Listener {
+			all := slices.Clone(s.broker.Listeners) // further ones get free ports
+			all[0].Address = address(f.kafkaPort, int(id))
+			return all
+		},
+	})
+	if err != nil {
+		return nil, nil, errors.Join(err, ensemble.Close())
+	}
+	return ensemble, cluster, nil
+}
+
+// serverSettings reads the settings of a zoo.cfg that apply to every server. If clients must use SASL, it also returns
+// the brokers' login, which is the section Client of the JAAS file.
+func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.SASLLogin, err error) {
+	if path == "" {
+		return zk.Config{}, nil, nil
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return zk.Config{}, nil, err
+	}
+	defer file.Close()
+	f, err := zk.ParseConfig(path, file)
+	if err != nil {
+		return zk.Config{}, nil, err
+	}
+	takeJavaOptions(f)
+	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
+		return zk.Config{}, nil, err
+	}
+	if slices.Contains(f.Server.RequireAuth, "sasl") && f.JAASFile != "" {
+		brokers, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
+	}
+	for _, w := range f.Warnings {
+		log.Warn(path, "warning", w)
+	}
+	return f.Server, brokers, err
+}
+
+// dataRoot returns the directory that holds zk-ID or mq-ID, by the kind zk or mq. That is dir, except where an earlier
+// release of up has made a subdirectory for each kind.
+func dataRoot(dir, kind string) string {
+	if _, err := os.Stat(filepath.Join(dir, "mq", "mq-1")); dir != "" && err == nil {
+		return filepath.Join(dir, kind)
+	}
+	return dir
+}
+
+// zookeeperAddrs are the TCP addresses of the servers.
+func zookeeperAddrs(e *zk.Ensemble) string {
+	var addrs []string
+	for _, id := range e.IDs() {
+		all := e.Server(id).Addrs()
+		addrs = append(addrs, all[len(all)-1].String())
+	}
+	return strings.Join(addrs, ",")
+}

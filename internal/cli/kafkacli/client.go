@@ -1,0 +1,140 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// clientSettings merges the client's properties. Single properties override the file, and flags that set a property
+// override both.
+func (c *call) clientSettings() (*settings, error) {
+	s, err := c.readSettings("command-config", "command-property")
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range c.tool.flags {
+		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.has(d.name()) {
+			if key == "group.id" && s.text(key, c.text(d.name())) != c.text(d.name()) {
+				s.refuse(key, "contradicts "+c.typed(d.name()))
+			}
+			s.set(key, c.text(d.name()), c.typed(d.name()))
+		}
+	}
+	c.timeout = cmp.Or(s.millis("default.api.timeout.ms"), s.millis("max.block.ms"), c.timeout)
+	return s, s.err
+}
+
+// clientConfig converts properties to the configuration of the connections to the brokers.
+func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
+	cfg, err := mq.ClientConfigFromProperties(s.values)
+	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
+		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.places[at.Key]), at.Line, at.Key), at.Err)
+	}
+	cfg.ClientID, cfg.RequestTimeout = cmp.Or(cfg.ClientID, clientID), cmp.Or(cfg.RequestTimeout, 30*time.Second)
+	return cfg, cmp.Or(err, s.err)
+}
+
+// connect sets c.client. With --zookeeper, the brokers are those that are registered there.
+func (c *call) connect(clientID string) error {
+	if !c.props.has(cmdline.JAASOption) {
+		c.props.set(cmdline.JAASOption, c.javaOption(cmdline.JAASOption), "KAFKA_OPTS")
+	}
+	cfg, err := clientConfig(c.props, clientID)
+	if err == nil && c.zookeeper != nil {
+		cfg.Seeds, err = c.registeredAddrs()
+	}
+	if err != nil {
+		return err
+	}
+	if len(cfg.Seeds) == 0 {
+		return usagef("--bootstrap-server is missing")
+	}
+	if c.env.network != nil {
+		cfg.Network = c.env.network
+	}
+	c.progress(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
+	c.client, err = cmdline.ConnectKafka(c.step(), cfg, func(line string) { c.printError(errors.New(line)) })
+	c.endStep() // or a command that goes on without steps would be reported as waiting
+	c.doing("waiting for the brokers")
+	return err
+}
+
+// adminClientID is the client id of Kafka's admin tools, to which quotas may apply.
+const adminClientID = "adminclient-1"
+
+func producerConfig(s *settings) (mq.ProducerConfig, error) {
+	codecs := map[string]mq.Compression{"": mq.CompressionGzip} // --compression-codec without a value
+	for codec := range mq.CompressionZstd + 1 {
+		codecs[codec.String()] = codec
+	}
+	cfg := mq.ProducerConfig{
+		Acks:                choice(s, "acks", "all", map[string]mq.Acks{"all": mq.AcksAll, "-1": mq.AcksAll, "1": mq.AcksLeader, "0": mq.AcksNone}),
+		DisableIdempotence:  !s.boolean("enable.idempotence", true),
+		Compression:         choice(s, "compression.type", "none", codecs),
+		Linger:              s.millis("linger.ms"),
+		BatchBytesMax:       min(cmp.Or(s.count("max.request.size"), 1<<20), recordBytesMax),
+		BufferBytesMax:      s.count("buffer.memory"),
+		InFlightMax:         min(s.count("max.in.flight.requests.per.connection"), 5),
+		DeliveryTimeout:     s.millis("delivery.timeout.ms"),
+		UnknownTopicTimeout: cmp.Or(s.millis("max.block.ms"), time.Minute),
+		TransactionalID:     s.text("transactional.id", ""),
+		AutoCreateTopics:    true,
+	}
+	if cfg.TransactionalID != "" {
+		cfg.TransactionTimeout = s.millis("transaction.timeout.ms")
+	}
+	switch className(s.text("partitioner.class", "")) {
+	case "", "DefaultPartitioner":
+	case "RoundRobinPartitioner":
+		var turn int32 // a command sends from one goroutine
+		cfg.Partitioner = func(_ *mq.Record, partitions, _ int32) int32 {
+			chosen := turn % partitions
+			turn = chosen + 1
+			return chosen
+		}
+	default:
+		s.refuse("partitioner.class", noJava)
+	}
+	return cfg, s.err
+}
+
+// recordBytesMax is the most that mq.ProducerConfig.BatchBytesMax may be.
+const recordBytesMax = 8 << 20
+
+func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
+	cfg := mq.ConsumerConfig{
+		Group:             s.text("group.id", ""),
+		Rack:              s.text("client.rack", ""),
+		GroupProtocol:     choice(s, "group.protocol", "classic", map[string]mq.GroupProtocol{"classic": mq.GroupProtocolClassic, "consumer": mq.GroupProtocolConsumer}),
+		InstanceID:        s.text("group.instance.id", ""),
+		AutoOffsetReset:   choice(s, "auto.offset.reset", reset, map[string]mq.Reset{"earliest": mq.ResetEarliest, "latest": mq.ResetLatest, "none": mq.ResetNone}),
+		Isolation:         choice(s, "isolation.level", "read_uncommitted", map[string]mq.Isolation{"read_uncommitted": mq.ReadUncommitted, "read_committed": mq.ReadCommitted}),
+		SessionTimeout:    s.millis("session.timeout.ms"),
+		HeartbeatInterval: s.millis("heartbeat.interval.ms"),
+		RebalanceTimeout:  s.millis("max.poll.interval.ms"),
+		FetchWaitMax:      s.millis("fetch.max.wait.ms"),
+		FetchBytesMin:     s.count("fetch.min.bytes"),
+		FetchBytesMax:     s.count("fetch.max.bytes"),
+		PartitionBytesMax: s.count("max.partition.fetch.bytes"),
+	}
+	if s.boolean("enable.auto.commit", true) && cfg.Group != "" {
+		cfg.AutoCommitInterval = cmp.Or(s.millis("auto.commit.interval.ms"), 5*time.Second)
+	}
+	assignors := map[string]mq.Assignor{"RangeAssignor": mq.RangeAssignor, "RoundRobinAssignor": mq.RoundRobinAssignor}
+	classes := commaList(s.text("partition.assignment.strategy", ""))
+	for _, class := range classes {
+		if a := assignors[className(class)]; a != nil {
+			cfg.Assignors = append(cfg.Assignors, a)
+		}
+	}
+	if len(classes) > 0 && len(cfg.Assignors) == 0 {
+		s.refuse("partition.assignment.strategy", noJava)
+	}
+	return cfg, s.err
+}

@@ -1,0 +1,185 @@
+package kafkacli
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/transfer"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// copyTool replaces none of Kafka's scripts, so it is not in the list scripts.
+var copyTool = &tool{
+	name: "copy", about: "copies topics to another cluster, with their settings, delayed messages, groups and queues", run: copyTopics,
+	flags: []flag{
+		{"from|bootstrap-server|server", "HOST:PORT", "brokers of the source"},
+		{"to", "HOST:PORT", "brokers of the target"},
+		{"from-config", "FILE", "properties of the source's client"},
+		{"to-config", "FILE", "properties of the target's client; compression.type is lz4 unless they say otherwise"},
+		{"state", "DIR", "where the copy notes its progress; a run with the same directory goes on from there"},
+		{"topics", "PATTERN", "a regular expression for whole names; without it all topics but the internal ones"},
+		{"groups", "PATTERN", "the same for groups; '' for none"},
+		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
+		{"follow", "", "go on with new records, topics and positions until interrupted"},
+		{"verify", "", "copy nothing: compare what was copied"},
+		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,security,settings"},
+		{"timeout-ms", "INT", "give up when nothing has advanced for so long; 120000"},
+	},
+}
+
+// logProgressEvery is how often a long command logs its progress if standard error is not a terminal.
+const logProgressEvery = 10 * time.Second
+
+func copyTopics(c *call) error {
+	cfg, err := c.copyConfig()
+	if err != nil {
+		return err
+	}
+	from, errFrom := c.readSide("from")
+	to, errTo := c.readSide("to")
+	if err := cmp.Or(errFrom, errTo); err != nil {
+		return err
+	}
+	if !to.has("compression.type") {
+		to.set("compression.type", "lz4", "the default")
+	}
+	producer, err := producerConfig(to)
+	if err != nil {
+		return err
+	}
+	cfg.Compression = producer.Compression
+	if cfg.Source, err = c.connectSide(from); err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	defer cfg.Source.Close()
+	if cfg.Target, err = c.connectSide(to); err != nil {
+		return fmt.Errorf("target: %w", err)
+	}
+	if c.has("verify") {
+		sum, err := transfer.Verify(c.ctx, cfg)
+		if err == nil {
+			c.printf("verified %s removed=%d behind=%d\n", counts(sum), sum.Removed, sum.Behind)
+			c.printLeft(sum)
+		}
+		return err
+	}
+	sum, err := transfer.Copy(c.ctx, cfg)
+	switch {
+	case err == nil:
+		c.printf("copied %s\n", counts(sum))
+		c.printLeft(sum)
+	case c.ctx.Err() != nil: // exec prints nothing then
+		c.printError(err)
+	}
+	return err
+}
+
+func counts(s transfer.Summary) string {
+	text := fmt.Sprintf("topics=%d partitions=%d records=%d positions=%d", s.Topics, s.Partitions, s.Records, s.Positions)
+	if s.Delayed > 0 || s.Queues > 0 {
+		text += fmt.Sprintf(" delayed=%d queue-positions=%d", s.Delayed, s.Queues)
+	}
+	return text
+}
+
+func (c *call) printLeft(s transfer.Summary) {
+	for _, left := range s.Left {
+		c.printf("%s\n", left)
+	}
+}
+
+// accepted reads --accept.
+func (c *call) accepted() (kinds []transfer.Kind, _ error) {
+	if c.has("accept") && !c.has("verify") {
+		return nil, usagef("--accept goes with --verify")
+	}
+	for _, word := range commaList(c.text("accept")) {
+		if !slices.Contains(transfer.Kinds, transfer.Kind(word)) {
+			return nil, usagef("--accept: %q is none of %v", word, transfer.Kinds)
+		}
+		kinds = append(kinds, transfer.Kind(word))
+	}
+	return kinds, nil
+}
+
+// copyConfig reads the flags that apply to the copy as a whole.
+func (c *call) copyConfig() (transfer.Config, error) {
+	if len(c.stray) > 0 {
+		return transfer.Config{}, usagef("topics are chosen by --topics")
+	}
+	if c.text("state") == "" {
+		return transfer.Config{}, usagef("--state is missing")
+	}
+	c.timeout = milliseconds(c.number("timeout-ms", 120_000))
+	topics, errTopics := c.chooser("topics")
+	groups, errGroups := c.chooser("groups")
+	accept, errAccept := c.accepted()
+	cfg := transfer.Config{
+		Dir: c.text("state"), Topics: topics, Groups: groups, Replicas: int(c.number("replication-factor", 0)), Follow: c.has("follow"),
+		Accept: accept, Timeout: c.timeout, Progress: c.showProgress("offsets"), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
+	}
+	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
+}
+
+// chooser returns a predicate for the names that match a flag's pattern. Without the flag all names match.
+func (c *call) chooser(name string) (func(string) bool, error) {
+	if !c.has(name) {
+		return func(string) bool { return true }, nil
+	}
+	pattern, err := regexp.Compile("^(?:" + c.text(name) + ")$")
+	if err != nil {
+		return nil, usagef("%s: %v", c.typed(name), err)
+	}
+	return pattern.MatchString, nil
+}
+
+// readSide returns the properties of the client that --from or --to is about.
+func (c *call) readSide(side string) (*settings, error) {
+	s, err := c.readSettings(side+"-config", "")
+	if err != nil {
+		return nil, err
+	}
+	if c.has(side) {
+		s.set("bootstrap.servers", c.text(side), c.typed(side))
+	}
+	if s.text("bootstrap.servers", "") == "" {
+		return nil, usagef("--%s is missing", side)
+	}
+	return s, nil
+}
+
+// connectSide connects to one cluster. The call closes only the client that was connected last.
+func (c *call) connectSide(s *settings) (*mq.Client, error) {
+	c.props = s
+	err := c.connect("vivarium-copy")
+	return c.client, err
+}
+
+// showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
+func (c *call) showProgress(unit string) func(done, total int64) {
+	began, terminal := time.Now(), isTerminal(c.env.stderr)
+	told := began
+	return func(done, total int64) {
+		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
+		if done > total {
+			text = fmt.Sprintf("%d %s", done, unit)
+		}
+		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
+		if c.progress(func() string { return text }); !terminal && time.Since(told) >= logProgressEvery {
+			told = time.Now()
+			c.warnf("vivarium %s: %s\n", c.tool.name, text)
+		}
+	}
+}
+
+// warnings is an io.Writer for a screen's standard error.
+type warnings struct{ screen *screen }
+
+func (w warnings) Write(b []byte) (int, error) {
+	w.screen.warnf("%s", b)
+	return len(b), nil
+}

@@ -1,0 +1,250 @@
+package kafkacli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// tool is one command with flags in the style of Kafka's scripts.
+type tool struct {
+	name   string // the word after vivarium
+	script string // the name of Kafka's script, without its suffix
+	about  string
+	verbs  []verb // if there are any, the command line names one, and the call has it as a flag
+	flags  []flag
+	run    func(*call) error
+	// failed prints an error on standard output, for the scripts that do so, and returns the exit status. If it is nil,
+	// errors go to standard error and the status is 1.
+	failed func(*call, error) int
+}
+
+// scripts are the tools that replace one of Kafka's scripts.
+var scripts = []*tool{
+	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
+	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool, reassignTool, logDirsTool,
+	shareGroupsTool, consoleShareConsumerTool, perfShareConsumerTool, allGroupsTool, transactionsTool, clusterTool,
+}
+
+// find is [Find] for the tool itself.
+func find(name string) *tool {
+	for _, t := range []*tool{copyTool, backupTool, restoreTool} { // Kafka has no such scripts
+		if name == t.name {
+			return t
+		}
+	}
+	script := strings.TrimSuffix(strings.TrimSuffix(name, ".exe"), ".sh")
+	for _, t := range scripts {
+		if name == t.name || script == t.script {
+			return t
+		}
+	}
+	return nil
+}
+
+// environment is what a tool gets from the process, or from a test.
+type environment struct {
+	stdin          io.Reader
+	stdout, stderr io.Writer
+	getenv         func(string) string
+	network        mq.Network // to the brokers and ZooKeeper; nil means TCP
+	asScript       bool       // the tool was called by the name of Kafka's script
+}
+
+// interrupted is the exit status of a command whose context has ended. A JVM exits with it after SIGINT.
+const interrupted = 130
+
+// release is the major version of Kafka whose output is printed, where releases differ.
+type release int
+
+const (
+	kafka2 release = iota
+	kafka3
+	kafka4
+)
+
+var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
+
+// releaseVariable is the environment variable that chooses the release.
+const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
+
+// since returns now if the output is that of release r or later, and before otherwise.
+func since[T any](c *call, r release, now, before T) T {
+	if c.release >= r {
+		return now
+	}
+	return before
+}
+
+// call is one run of a command. Only the goroutine that runs the command uses it, apart from the screen.
+type call struct {
+	*flags
+	*screen
+	ctx     context.Context
+	tool    *tool
+	env     environment
+	release release
+
+	props        *settings // of the client
+	client       *mq.Client
+	cluster      mq.ClusterInfo // cached; empty until the first request
+	zookeeper    *zk.Client
+	identified   bool               // logged in to ZooKeeper, by a password or a certificate
+	znodesHidden bool               // the brokers' znodes are not world-readable
+	timeout      time.Duration      // of one step
+	endStep      context.CancelFunc // cancels the last step
+	rows         []json.RawMessage  // of --json
+}
+
+// exec runs the command and returns its exit status.
+func (t *tool) exec(ctx context.Context, args []string, env environment) int {
+	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), release: kafka4, timeout: time.Minute, endStep: func() {}}
+	defer c.close()
+	err := c.start(args)
+	_, misused := errors.AsType[usageError](err)
+	switch lost := c.outputError(); {
+	case ctx.Err() != nil:
+		return interrupted
+	case errors.Is(lost, syscall.EPIPE): // the reader has seen enough, as head does
+		return 0
+	case lost != nil:
+		err = lost
+	case err == nil:
+		return 0
+	case errors.Is(err, errHelp):
+		if c.warnf("%s", t.help()); c.has("help") && !env.asScript {
+			return 0
+		}
+		return 1 // as the scripts
+	case misused:
+		err = fmt.Errorf("%w; --help lists the flags", err)
+	case t.failed != nil && !c.muted:
+		return t.failed(c, err)
+	}
+	c.printError(err)
+	return 1
+}
+
+var errHelp = errors.New("help is wanted")
+
+func (c *call) start(args []string) (err error) {
+	if c.flags, err = parseFlags(c.tool.flags, args); err != nil {
+		return err
+	}
+	if name := c.env.getenv(releaseVariable); name != "" {
+		if c.release = release(slices.Index(releaseNames, name)); c.release < 0 {
+			return usagef("%s is %q, which is none of %s", releaseVariable, name, strings.Join(releaseNames, ", "))
+		}
+	}
+	switch {
+	case len(args) == 0 || c.has("help"):
+		return errHelp
+	case c.has("version"):
+		c.printf("%s.0 (vivarium)\n", releaseNames[c.release])
+		return nil
+	}
+	if len(c.tool.verbs) > 0 {
+		if err := c.takeVerb(c.tool.verbs); err != nil {
+			return err
+		}
+	}
+	for _, word := range c.stray {
+		c.printError(fmt.Errorf("%q belongs to no flag and is ignored", word)) // the scripts ignore it silently
+	}
+	if c.props, err = c.clientSettings(); err != nil {
+		return err
+	}
+	if c.has("json") {
+		return c.runForJSON()
+	}
+	return c.tool.run(c)
+}
+
+// printError prints an error on standard error.
+func (c *call) printError(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
+
+// step returns the context for the next request and its retries, and cancels the previous step's. If the step takes
+// long, standard error says what the command is doing.
+func (c *call) step() context.Context {
+	c.endStep()
+	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+	stop := cmdline.AfterPatience(func() {
+		if what := c.takeActivity(); what != "" {
+			c.printError(errors.New("still " + what))
+		}
+	})
+	c.endStep = func() {
+		stop()
+		cancel()
+	}
+	return ctx
+}
+
+func (c *call) close() {
+	c.endStep()
+	if c.client != nil {
+		_ = c.client.Close()
+	}
+	if c.zookeeper != nil {
+		_ = c.zookeeper.Close()
+	}
+	c.stopProgress()
+}
+
+// Find returns the tool with a name such as topics, kafka-topics, kafka-topics.sh or kafka-topics.exe, or nil if there
+// is none. The command's error is always a [cmdline.ExitCode], that of Kafka's script.
+func Find(name string) cmdline.Command {
+	t := find(name)
+	if t == nil {
+		return nil
+	}
+	return func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+		signal.Ignore(syscall.SIGPIPE) // a consumer whose pipe was closed still commits and leaves its group
+		code := t.exec(ctx, args, environment{stdin: os.Stdin, stdout: stdout, stderr: stderr, getenv: os.Getenv, asScript: name != t.name})
+		if code == interrupted && strings.HasPrefix(context.Cause(ctx).Error(), syscall.SIGTERM.String()) {
+			code = 128 + int(syscall.SIGTERM)
+		}
+		return cmdline.ExitCode(code)
+	}
+}
+
+// Links creates symbolic links to this program with the names of Kafka's scripts. It overwrites nothing.
+func Links(_ context.Context, args []string, stdout, stderr io.Writer) error {
+	args, err := cmdline.Arguments("links", "DIR", args, stderr)
+	if err != nil {
+		return err
+	}
+	if len(args) != 1 {
+		return fmt.Errorf("%w: links DIR", cmdline.ErrUsage)
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(args[0], 0o755); err != nil {
+		return err
+	}
+	for _, t := range scripts {
+		link := filepath.Join(args[0], t.script+".sh")
+		if target, _ := os.Readlink(link); target != self {
+			if err := os.Symlink(self, link); err != nil {
+				return err
+			}
+		}
+		fmt.Fprintln(stdout, link)
+	}
+	return nil
+}

@@ -1,0 +1,172 @@
+package kafkacli
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// connectZookeeper sets c.zookeeper. As the scripts do, it logs in by the JAAS file that KAFKA_OPTS names.
+func (c *call) connectZookeeper(servers string) (err error) {
+	cfg := zk.ClientConfig{Servers: []string{servers}, Network: c.env.network}
+	if c.has("zk-tls-config-file") {
+		if cfg.TLS, err = zk.ClientTLSFromProperties(c.text("zk-tls-config-file")); err != nil {
+			return err
+		}
+	}
+	if file := c.javaOption(cmdline.JAASOption); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
+		if cfg.SASL, err = zk.SASLLoginFromJAAS(file, cmp.Or(c.javaOption("zookeeper.sasl.clientconfig"), "Client")); err != nil {
+			c.printError(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
+		}
+	}
+	c.identified = cfg.SASL != nil || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
+	c.doing("waiting for ZooKeeper at %s", servers)
+	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
+		return err
+	}
+	if err := c.zookeeper.Sync(c.step(), "/"); err != nil { // the last command may have spoken to another server
+		return err
+	}
+	list, _, err := c.zookeeper.ACL(c.step(), "/brokers")
+	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
+	return nil // an error that matters recurs at the command's own znodes
+}
+
+func (c *call) javaOption(name string) string { return cmdline.JavaOption(c.env.getenv, name) }
+
+// children returns a znode's children in order; none if it is not there.
+func (c *call) children(path string) ([]string, error) {
+	names, _, err := c.zookeeper.Children(c.step(), path)
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil, nil
+	}
+	slices.Sort(names)
+	return names, err
+}
+
+// absent is the version of a znode that is not there.
+const absent = -1
+
+// readZnode reads JSON into v, if there is any, and returns the znode's version.
+func (c *call) readZnode(path string, v any) (int32, error) {
+	data, stat, err := c.zookeeper.Get(c.step(), path)
+	if errors.Is(err, zk.ErrNoNode) {
+		return absent, nil
+	}
+	if err == nil && len(data) > 0 {
+		if err = json.Unmarshal(data, v); err != nil {
+			err = fmt.Errorf("znode %s: %w", path, err)
+		}
+	}
+	return stat.Version, err
+}
+
+// configZnode is the value of znodes below /config.
+type configZnode struct {
+	Version int               `json:"version"`
+	Config  map[string]string `json:"config"`
+}
+
+// registeredAddrs returns for each live broker its first listener with the client's security protocol.
+func (c *call) registeredAddrs() (addrs []string, _ error) {
+	ids, err := c.children("/brokers/ids")
+	if err != nil {
+		return nil, err
+	}
+	if len(ids) == 0 {
+		return nil, fmt.Errorf("no broker is registered at %s: are they running, and is the chroot that of their zookeeper.connect?", c.text("zookeeper"))
+	}
+	protocol := c.props.text("security.protocol", "PLAINTEXT")
+	for _, id := range ids {
+		var broker struct {
+			Endpoints []string
+			Protocols map[string]string `json:"listener_security_protocol_map"`
+		}
+		if _, err := c.readZnode("/brokers/ids/"+id, &broker); err != nil {
+			return nil, err
+		}
+		for _, endpoint := range broker.Endpoints {
+			if name, addr, _ := strings.Cut(endpoint, "://"); strings.EqualFold(cmp.Or(broker.Protocols[name], name), protocol) {
+				addrs = append(addrs, addr)
+				break
+			}
+		}
+	}
+	if len(addrs) == 0 {
+		return nil, fmt.Errorf("the brokers make this change, and none has a %s listener: say with --command-config how to reach them", protocol)
+	}
+	return addrs, nil
+}
+
+// changeNotification is the sequential znode that notifies brokers of a change.
+type changeNotification struct {
+	prefix string
+	data   []byte
+}
+
+// updateZnode changes a znode's value with edit, and creates the notification in the same multi, which also has the
+// operations that edit returns. It starts over after a conflict with another writer.
+func updateZnode[V any](c *call, path string, news changeNotification, edit func(*V) (keep bool, also []zk.Op, _ error)) error {
+	for {
+		var v V
+		version, err := c.readZnode(path, &v)
+		if err != nil {
+			return err
+		}
+		keep, also, err := edit(&v)
+		if err != nil || !keep && version == absent {
+			return err
+		}
+		if err := cmp.Or(c.makeParents(path), c.makeParents(news.prefix)); err != nil {
+			return err
+		}
+		op := zk.SetOp(path, jsonOf(v), version)
+		if version == absent {
+			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
+		} else if below, _ := c.children(path); !keep && len(below) == 0 {
+			op = zk.DeleteOp(path, version)
+		}
+		notify := zk.CreateOp(news.prefix, news.data, zk.PersistentSequential, c.znodeACL(news.prefix)...)
+		_, err = c.zookeeper.Multi(c.step(), append(also, op, notify)...)
+		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+			return err
+		}
+	}
+}
+
+func (c *call) makeParents(path string) error {
+	for i := 1; i < len(path); i++ {
+		if path[i] != '/' {
+			continue
+		}
+		_, err := c.zookeeper.Exists(c.step(), path[:i])
+		if errors.Is(err, zk.ErrNoNode) {
+			_, err = c.zookeeper.Create(c.step(), path[:i], nil, zk.Persistent, c.znodeACL(path[:i])...)
+		}
+		if errors.Is(err, zk.ErrNoNode) {
+			return fmt.Errorf("the chroot does not exist yet, vivarium cli can create it: %w", err)
+		}
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return err
+		}
+	}
+	return nil
+}
+
+// znodeACL returns the ACL that Kafka's tools give a new znode: after a login only that identity may change the znode,
+// or read passwords. If the cluster's znodes are not world-readable, neither is the new one.
+func (c *call) znodeACL(path string) []zk.ACL {
+	switch {
+	case !c.identified:
+		return nil
+	case strings.HasPrefix(path, "/config/users"), c.znodesHidden:
+		return []zk.ACL{zk.AuthACL(zk.PermAll)}
+	}
+	return []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
+}

@@ -1,0 +1,150 @@
+package mqttcli
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/cli/gatewayfile"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+)
+
+// Load reads a file and the certificates that it names, which are relative to its directory. An error names the line.
+// The caller adds the cluster and the address.
+func Load(path string, log *slog.Logger) (_ mqtt.Config, err error) {
+	f := newFile()
+	if f.cfg.TLS, err = f.Load(path, log, f.parse); err != nil {
+		return mqtt.Config{}, err
+	}
+	return f.config(), nil
+}
+
+// file is what a file says.
+type file struct {
+	gatewayfile.File
+	cfg   mqtt.Config
+	users map[string]hash
+	rules rules
+	// needs are what rules require of lines that may come later.
+	needs []need
+}
+
+func newFile() *file { return &file{users: map[string]hash{}, rules: rules{}} }
+
+// need is a rule that makes sense only if clients log in.
+type need struct {
+	line int
+	user string // whom it names, or everybody
+}
+
+// parse reads a text that properties.Decode returned. Its errors are of type *properties.Error.
+func (f *file) parse(text string) error {
+	valid := func() error { return f.cfg.Validate() }
+	err := f.Parse(text, map[string]gatewayfile.Keyword{
+		"route": {Arguments: "FILTER TOPIC", Repeats: true, Apply: f.addRoute},
+		"user":  {Arguments: "NAME HASH", Repeats: true, Apply: f.addUser},
+		"allow": {Arguments: "USER publish|subscribe|both|connect FILTER", Repeats: true, Apply: f.addRule},
+
+		"packet-bytes-max":         gatewayfile.Number(&f.cfg.PacketBytesMax, valid),
+		"connections-max":          gatewayfile.Number(&f.cfg.ConnectionsMax, valid),
+		"sessions-max":             gatewayfile.Number(&f.cfg.SessionsMax, valid),
+		"subscriptions-max":        gatewayfile.Number(&f.cfg.SubscriptionsMax, valid),
+		"shared-subscriptions-max": gatewayfile.Number(&f.cfg.SharedSubscriptionsMax, valid),
+		"in-flight-max":            gatewayfile.Number(&f.cfg.InFlightMax, valid),
+		"retained-bytes-max":       gatewayfile.Number(&f.cfg.RetainedBytesMax, valid),
+		"session-expiry-max":       gatewayfile.Duration(&f.cfg.SessionExpiryMax, valid),
+		"keep-alive-max":           gatewayfile.Duration(&f.cfg.KeepAliveMax, valid),
+	})
+	if err != nil {
+		return err
+	}
+	return f.check()
+}
+
+func (f *file) addRoute(args []string) error {
+	route := mqtt.Route{Filter: args[0], Topic: args[1]}
+	if err := (mqtt.Config{Routes: []mqtt.Route{route}}).Validate(); err != nil {
+		return errors.New(strings.TrimPrefix(err.Error(), "mqtt: Config.Routes[0]: "))
+	}
+	if strings.ContainsAny(route.Filter, "{}") {
+		return errors.New("a route has no placeholders: + stands for any level")
+	}
+	for _, earlier := range f.cfg.Routes {
+		if (rule{levels: strings.Split(earlier.Filter, "/")}).covers(route.Filter, subject{}) {
+			return fmt.Errorf("no message gets here, because the route in line %d comes first", f.LineOf("route "+earlier.Filter))
+		}
+	}
+	f.cfg.Routes = append(f.cfg.Routes, route)
+	return f.Once("route " + route.Filter)
+}
+
+func checkName(name string) error {
+	if name == "" || name == everybody {
+		return fmt.Errorf("%q cannot be a user's name", name)
+	}
+	return gatewayfile.CheckVisible(name)
+}
+
+func (f *file) addUser(args []string) (err error) {
+	name := args[0]
+	if err := checkName(name); err != nil {
+		return err
+	}
+	if f.users[name], err = parseHash(args[1]); err != nil {
+		return err
+	}
+	return f.Once("user " + name)
+}
+
+func (f *file) addRule(args []string) error {
+	user := args[0]
+	r, err := parseRule(args[1], args[2])
+	if err != nil {
+		return err
+	}
+	if user != everybody || r.rights == mayConnect || slices.Contains(r.levels, userLevel) {
+		f.needs = append(f.needs, need{f.Line(), user})
+	}
+	f.rules[user] = append(f.rules[user], r)
+	return nil
+}
+
+// byCertificate reports whether a client's user is the name in its certificate.
+func (f *file) byCertificate() bool { return f.LineOf("tls-ca") != 0 && len(f.users) == 0 }
+
+func (f *file) hasLogin() bool { return f.byCertificate() || len(f.users) > 0 }
+
+// check rejects lines that would have no effect, and a file that would let nobody do anything.
+func (f *file) check() error {
+	fault := func(line int, key, text string) error {
+		return &properties.Error{Line: line, Key: key, Err: errors.New(text)}
+	}
+	for _, n := range f.needs {
+		_, known := f.users[n.user]
+		switch {
+		case !f.hasLogin():
+			return fault(n.line, "allow", "this rule needs a login: add a user, or tls-ca")
+		case !known && n.user != everybody && !f.byCertificate():
+			return fault(n.line, "allow", fmt.Sprintf("there is no user %q", n.user))
+		}
+	}
+	if f.hasLogin() && !f.rules.have(mayPublish|maySubscribe) {
+		return fault(0, "", `no rule lets a user publish or subscribe; the line "allow * both #" lets all do everything`)
+	}
+	return nil
+}
+
+// config adds the hooks.
+func (f *file) config() mqtt.Config {
+	cfg := f.cfg
+	if f.hasLogin() {
+		cfg.Authenticate = newLogins(f.users, f.rules).authenticate
+	}
+	if len(f.rules) > 0 {
+		cfg.Authorize = f.rules.authorize
+	}
+	return cfg
+}

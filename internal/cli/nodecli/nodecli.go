@@ -1,0 +1,111 @@
+package nodecli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	connectTimeout = time.Minute
+	// progressPeriod is how often a command says what it is waiting for.
+	progressPeriod = 5 * time.Second
+)
+
+// connector is the flags that lead to a cluster.
+type connector struct {
+	set            *flag.FlagSet
+	server, config *string
+}
+
+func newConnector(command string) connector {
+	set := cmdline.NewFlags(command)
+	return connector{set, cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers"), set.String("command-config", "", cmdline.CommandConfigUsage)}
+}
+
+func (f connector) connect(ctx context.Context, stderr io.Writer) (*mq.Client, error) {
+	cfg, err := cmdline.KafkaClient(*f.server, *f.config)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	return cmdline.ConnectKafka(ctx, cfg, func(line string) { fmt.Fprintf(stderr, "vivarium %s: %s\n", f.set.Name(), line) })
+}
+
+// Remove takes a node out of its cluster, and waits until that is done.
+func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f := newConnector("remove-node")
+	id := f.set.Int("id", -1, "the node to remove, alive or dead")
+	if err := cmdline.Parse(f.set, args, stderr); err != nil {
+		return err
+	}
+	if *id < 0 || *id > math.MaxInt32 {
+		return fmt.Errorf("%w: remove-node [-server HOST:PORT,…] -id N", cmdline.ErrUsage)
+	}
+	c, err := f.connect(ctx, stderr)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for {
+		bounded, cancel := context.WithTimeout(ctx, progressPeriod)
+		err := c.RemoveNode(bounded, int32(*id))
+		waited := bounded.Err() != nil && ctx.Err() == nil
+		switch cancel(); {
+		case err == nil:
+			fmt.Fprintf(stdout, "node %d is removed\n", *id)
+			return nil
+		case !waited:
+			return err
+		}
+		progress := err.Error()
+		if op, ok := errors.AsType[*mq.OpError](err); ok {
+			progress = cmp.Or(op.Detail, "no broker has responded yet")
+		}
+		fmt.Fprintf(stderr, "vivarium remove-node: node %d: %s\n", *id, progress)
+	}
+}
+
+// Spread evens out the partitions over the brokers, and waits until they have moved.
+func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f := newConnector("spread")
+	if err := cmdline.Parse(f.set, args, stderr); err != nil {
+		return err
+	}
+	c, err := f.connect(ctx, stderr)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	watching, stop := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for {
+			select {
+			case <-watching.Done():
+				return
+			case <-time.After(progressPeriod):
+			}
+			if moving, err := c.Reassignments(watching); err == nil {
+				fmt.Fprintf(stderr, "vivarium spread: %d partitions are moving\n", len(moving))
+			}
+		}
+	})
+	moved, err := c.SpreadPartitions(ctx)
+	stop()
+	watcher.Wait()
+	if err == nil {
+		fmt.Fprintf(stdout, "%d partitions were reassigned\n", moved)
+	}
+	return err
+}

@@ -1,0 +1,231 @@
+package queuecli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// verb is the first word after the subcommand's name.
+type verb struct {
+	name, words, about string
+	// flags are those that it takes besides commonFlags.
+	flags []string
+	run   func(*call) error
+}
+
+var (
+	commonFlags = []string{"server", "bootstrap-server", "command-config", "timeout"}
+	// placeFlags say where a queue is, so that the brokers need not know.
+	placeFlags   = []string{"topic", "priorities", "dead-letters"}
+	declareFlags = []string{
+		"subject", "header", "any-header", "order-by-key", "duplicate-window", "duplicate-window-fixed", "deliveries-max", "durable-locks", "lock-duration",
+		"delete-finished",
+	}
+)
+
+func placeAnd(more ...string) []string { return slices.Concat(placeFlags, more) }
+
+const withRefs = "NAME REF… | NAME -all"
+
+var verbs = []verb{
+	{"list", "[NAME…]", "count the messages of all queues, or of some; the default", []string{"json"}, (*call).list},
+	{"declare", "NAME -topic TOPIC", "create a queue or replace its declaration", placeAnd(declareFlags...), (*call).declare},
+	{"pause", "NAME", "stop deliveries", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Pause(c.ctx), "paused") })},
+	{"resume", "NAME", "continue them", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Resume(c.ctx), "resumed") })},
+	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", placeFlags, onQueue((*call).purge)},
+	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", placeFlags, onQueue((*call).delete)},
+	{"delayed", "NAME", "list delayed messages", placeAnd("json", "limit"), onQueue((*call).delayed)},
+	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", placeAnd("all"), onQueue((*call).cancel)},
+	{"dead", "NAME", "list dead letters with their reasons", placeAnd("json", "limit"), onQueue((*call).dead)},
+	{"redrive", withRefs, "send dead letters back to the queue", placeAnd("all"), onQueue((*call).redrive)},
+	{"drop", withRefs, "discard dead letters", placeAnd("all"), onQueue((*call).drop)},
+}
+
+// call is one run of the command.
+type call struct {
+	ctx    context.Context
+	client *mq.Client
+	stdout io.Writer
+	verb   verb
+	// words are the names of queues for list, and otherwise the references after cfg.Name.
+	words []string
+
+	server, commandConfig *string
+	timeout               time.Duration
+	json, all             bool
+	limit                 uint
+	cfg                   mq.QueueConfig
+}
+
+// Run runs the subcommand.
+func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	return run(ctx, nil, args, stdout, stderr)
+}
+
+// run is Run on a network, or on TCP if that is nil.
+func run(ctx context.Context, network mq.Network, args []string, stdout, stderr io.Writer) error {
+	c := &call{stdout: stdout}
+	if err := c.parse(args, stderr); err != nil {
+		return err
+	}
+	cfg, err := cmdline.KafkaClient(*c.server, *c.commandConfig)
+	if err != nil {
+		return err
+	}
+	var cancel context.CancelFunc
+	c.ctx, cancel = context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	warn := func(line string) { fmt.Fprintln(stderr, "vivarium queues:", line) }
+	if network != nil {
+		cfg.Network = network
+	}
+	if c.client, err = cmdline.ConnectKafka(c.ctx, cfg, warn); err != nil {
+		return err
+	}
+	defer c.client.Close()
+	if f, ok := stderr.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		defer cmdline.AfterPatience(func() { warn(c.verb.name + " is waiting for the brokers") })()
+	}
+	if err := c.verb.run(c); err != nil {
+		return fmt.Errorf("queues %s: %w", c.verb.name, err)
+	}
+	return nil
+}
+
+func (c *call) flags() *flag.FlagSet {
+	set, cfg := cmdline.NewFlags("queues"), &c.cfg
+	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
+	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
+	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
+	set.BoolVar(&c.json, "json", false, "list, delayed, dead: print JSON, with whole keys and values")
+	set.UintVar(&c.limit, "limit", 0, "delayed, dead: print this many at most; 0: all")
+	set.BoolVar(&c.all, "all", false, "cancel, redrive, drop: all that the queue lists")
+	set.StringVar(&cfg.Topic, "topic", "", "the queue's topic; without it the brokers are asked for this and the next two")
+	set.IntVar(&cfg.Priorities, "priorities", 0, "with -topic: the number of priorities")
+	set.StringVar(&cfg.DeadLetters, "dead-letters", "", "with -topic: the `topic` for messages that are given up")
+	set.Func("subject", "declare: a `pattern` such as orders.*.eu; may be repeated", func(pattern string) error {
+		cfg.Filter.Subjects = append(cfg.Filter.Subjects, pattern)
+		return nil
+	})
+	cfg.Filter.Headers = map[string]string{}
+	set.Func("header", "declare: a header that messages must have, as `name=value`; may be repeated", func(pair string) error {
+		name, value, ok := strings.Cut(pair, "=")
+		if _, again := cfg.Filter.Headers[name]; !ok || again {
+			return errors.New("want name=value, and each name once")
+		}
+		cfg.Filter.Headers[name] = value
+		return nil
+	})
+	set.BoolVar(&cfg.Filter.AnyHeader, "any-header", false, "declare: one of the headers is enough")
+	set.BoolVar(&cfg.OrderByKey, "order-by-key", false, "declare: hold a message until the last one with its key is finished")
+	set.DurationVar(&cfg.DuplicateWindow, "duplicate-window", 0, "declare: pass over a message whose id was sent within this time")
+	set.BoolVar(&cfg.DuplicateWindowFixed, "duplicate-window-fixed", false, "declare: count that window from the copy that was taken")
+	set.IntVar(&cfg.DeliveriesMax, "deliveries-max", 0, "declare: give a message up after so many deliveries; -1: never")
+	set.BoolVar(&cfg.DurableLocks, "durable-locks", false, "declare: replicate locks")
+	set.DurationVar(&cfg.LockDuration, "lock-duration", 0, "declare: how long an unresponsive receiver keeps its messages")
+	set.BoolVar(&cfg.DeleteFinished, "delete-finished", false, "declare: have the topic delete what all its queues have finished")
+	return set
+}
+
+func usagef(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", cmdline.ErrUsage, fmt.Sprintf(format, args...))
+}
+
+// parseMixed parses flags that stand anywhere before a --, and returns the other words.
+func parseMixed(set *flag.FlagSet, args []string) (words []string, _ error) {
+	for len(args) > 0 {
+		if err := set.Parse(args); err != nil {
+			return nil, err
+		}
+		rest := set.Args()
+		if parsed := len(args) - len(rest); len(rest) == 0 || parsed > 0 && args[parsed-1] == "--" {
+			return append(words, rest...), nil
+		}
+		words, args = append(words, rest[0]), rest[1:]
+	}
+	return words, nil
+}
+
+func (c *call) parse(args []string, stderr io.Writer) error {
+	set := c.flags()
+	words, err := parseMixed(set, args)
+	if errors.Is(err, flag.ErrHelp) {
+		fmt.Fprintln(stderr, "usage: vivarium queues [VERB [NAME]] [FLAGS]")
+		for _, v := range verbs {
+			fmt.Fprintf(stderr, "  %-30s %s\n", v.name+" "+v.words, v.about)
+		}
+		set.SetOutput(stderr)
+		set.PrintDefaults()
+		return err
+	} else if err != nil {
+		return usagef("%v", err)
+	}
+	if len(words) == 0 {
+		words = []string{"list"}
+	}
+	i := slices.IndexFunc(verbs, func(v verb) bool { return v.name == words[0] })
+	if i < 0 {
+		return usagef("queues has no verb %q; -h lists them", words[0])
+	}
+	c.verb, c.words = verbs[i], words[1:]
+	set.Visit(func(f *flag.Flag) {
+		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
+			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
+		} else if slices.Contains(placeFlags, f.Name) && c.cfg.Topic == "" {
+			err = usagef("-%s needs a -topic", f.Name)
+		}
+	})
+	if err != nil || c.verb.name == "list" {
+		return err
+	}
+	if len(c.words) == 0 || c.verb.name == "declare" && c.cfg.Topic == "" || (len(c.words) > 1) != (c.verb.words == withRefs && !c.all) {
+		return usagef("queues %s %s", c.verb.name, c.verb.words)
+	}
+	c.cfg.Name, c.words = c.words[0], c.words[1:]
+	return nil
+}
+
+// onQueue makes a verb of a function that needs the named queue.
+func onQueue(do func(*call, *mq.Queue) error) func(*call) error {
+	return func(c *call) error {
+		if c.cfg.Topic == "" {
+			if err := c.findQueue(); err != nil {
+				return err
+			}
+		}
+		q, err := c.client.NewQueue(c.cfg)
+		if err != nil {
+			return usagef("%v", err)
+		}
+		defer q.Close()
+		return do(c, q)
+	}
+}
+
+// findQueue asks the brokers for the queue's topics. Counts that are incomplete do not matter for that.
+func (c *call) findQueue() error {
+	infos, err := c.client.Queues(c.ctx, c.cfg.Name)
+	switch {
+	case errors.Is(err, mq.ErrGroupIDNotFound):
+		return fmt.Errorf("there is no queue %q", c.cfg.Name)
+	case len(infos) == 0 || len(infos[0].Topics) == 0:
+		return fmt.Errorf("%w; name the queue's topic with -topic", cmp.Or(err, errors.New("the queue has read nothing yet")))
+	case len(infos[0].Topics) > 1 && c.verb.name == "redrive":
+		return fmt.Errorf("the queue reads %s; name the one that the letters go to with -topic and -dead-letters", strings.Join(infos[0].Topics, " and "))
+	}
+	c.cfg.Topic, c.cfg.Priorities, c.cfg.DeadLetters = infos[0].Topics[0], infos[0].Priorities, infos[0].DeadLetters
+	return nil
+}

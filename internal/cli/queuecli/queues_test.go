@@ -1,0 +1,84 @@
+package queuecli
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+func TestWrongUse(t *testing.T) {
+	for line, why := range map[string]string{
+		"empty mail": "no verb", "purge": "purge NAME", "purge a b": "purge NAME", "drop mail": "REF", "drop mail 0-1 -all": "REF", "declare mail": "-topic",
+		"purge mail -json": "takes no -json", "dead mail -dead-letters d": "needs a -topic", "declare q -topic t -header x": "name=value",
+	} {
+		err := Run(t.Context(), strings.Fields(line), nil, nil)
+		require.ErrorIs(t, err, cmdline.ErrUsage, line)
+		require.ErrorContains(t, err, why)
+	}
+	var help strings.Builder
+	require.ErrorIs(t, Run(t.Context(), []string{"-h"}, nil, &help), flag.ErrHelp)
+	require.Contains(t, help.String(), "\n  redrive NAME")
+}
+
+func TestAQueueFromDeclareToDelete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		try := func(line string) (string, error) {
+			var out strings.Builder
+			err := run(t.Context(), cluster.Network, append([]string{"--bootstrap-server", cluster.Addrs()[0]}, strings.Fields(line)...), &out, t.Output())
+			return strings.Join(strings.Fields(out.String()), " "), err
+		}
+		ok := func(line string) string {
+			t.Helper()
+			out, err := try(line)
+			require.NoError(t, err, line)
+			return out
+		}
+		require.Equal(t, "[]", ok("-json"))
+		require.Equal(t, "declared mail", ok("declare mail -topic orders -priorities 2 -dead-letters dead"))
+		q, err := cluster.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", Priorities: 2})
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("a\x1b[2J")}, &mq.Message{}, &mq.Message{}))
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, m.Settle(t.Context(), mq.Reject(errors.New("no\nline"))))
+			if m.Offset == 2 {
+				break
+			}
+		}
+		late := &mq.Message{Value: []byte{0xff}, Delay: time.Hour, Priority: 1}
+		require.NoError(t, q.Send(t.Context(), late, late, late, &mq.Message{}))
+		time.Sleep(2 * time.Second)
+		require.Equal(t, "paused mail", ok("pause mail"))
+		require.Contains(t, ok(""), "STATE mail orders 1 0 0 0 3 3 2s 0 paused")
+		require.Equal(t, "resumed mail", ok("resume -- mail"))
+
+		require.Regexp(t, `VALUE 0-0 \S+ 1 "no\\nline" - - "a\\x1b\[2J"$`, ok("dead mail -limit 1"))
+		require.Equal(t, "redriven 1", ok("redrive mail 0-1"))
+		out, err := try("drop mail 0-0 0-1")
+		require.Equal(t, "dropped 1", out)
+		require.ErrorContains(t, err, "1 of the 2")
+		require.Equal(t, "dropped 1", ok("drop mail -all"))
+		require.Equal(t, "[]", ok("dead mail -json"))
+
+		var listed []messageJSON
+		require.NoError(t, json.Unmarshal([]byte(ok("delayed mail --json")), &listed))
+		require.Len(t, listed, 3)
+		require.Equal(t, []any{1, []byte{0xff}}, []any{listed[0].Priority, listed[0].Value.Base64})
+		require.Equal(t, "cancelled 1", ok("cancel mail "+listed[0].Ref))
+		require.Equal(t, "purged 4", ok("purge mail"))
+		require.Equal(t, "deleted mail", ok("delete mail"))
+		_, err = try("purge mail")
+		require.ErrorContains(t, err, `there is no queue "mail"`)
+	})
+}

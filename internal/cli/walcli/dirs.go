@@ -1,0 +1,153 @@
+package walcli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// dirRow is a topic's directory or, with -partitions, a partition's.
+type dirRow struct {
+	Topic      string `json:"topic"`
+	Partition  *int32 `json:"partition,omitempty"`
+	Partitions int    `json:"partitions"`
+	Packed     int    `json:"packed"`
+	Bytes      int64  `json:"bytes"`
+	Directory  string `json:"directory"`
+}
+
+// Dirs prints which topic each directory of the stopped brokers at and below some paths holds, and its size.
+func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	flags := cmdline.NewFlags("dirs")
+	each := flags.Bool("partitions", false, "a line for each partition, not for each topic")
+	asJSON := flags.Bool("json", false, "print a JSON array")
+	paths, err := parsePaths(flags, "dirs [-partitions] [--json] DIR…", args, stderr)
+	if err != nil {
+		return err
+	}
+	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
+	for _, path := range paths {
+		before := len(r.dirs)
+		if err := r.find(filepath.Clean(path)); err != nil {
+			return err
+		}
+		if len(r.dirs) == before && !r.isLogDir(filepath.Clean(path)) {
+			return fmt.Errorf("there is no data directory of a broker at or below %s", path)
+		}
+	}
+	if !slices.ContainsFunc(r.dirs, isBrokerDir) {
+		return fmt.Errorf("there is no data directory of a broker at or below %s", strings.Join(paths, " "))
+	}
+	var replicas []mq.StoredReplica
+	for _, dir := range r.dirs {
+		if isBrokerDir(dir) {
+			found, err := mq.ListDataDir(dir)
+			if err != nil {
+				return err
+			}
+			replicas = append(replicas, found...)
+		}
+	}
+	r.nameTopics(replicas, stderr)
+	rows := dirRows(replicas, *each)
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(rows)
+	}
+	table := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "TOPIC\tPARTITIONS\tPACKED\tBYTES\tDIRECTORY")
+	for _, row := range rows {
+		name := cmp.Or(row.Topic, "(unknown)")
+		if row.Partition != nil {
+			name = fmt.Sprint(name, "-", *row.Partition)
+		}
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%s\n", name, row.Partitions, row.Packed, row.Bytes, row.Directory)
+	}
+	return table.Flush()
+}
+
+// topicZnode matches the path of a topic's znode, below any chroot.
+var topicZnode = regexp.MustCompile(`/brokers/topics/([\w.-]+)$`)
+
+// nameTopics looks the topics that a broker has not named up in the znodes of stopped ZooKeeper servers.
+func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
+	unnamed := func(p mq.StoredReplica) bool { return p.Topic == "" }
+	var failed []error
+	for _, dir := range r.serverDirs() {
+		if !slices.ContainsFunc(replicas, unnamed) {
+			break
+		}
+		names := map[string]string{}
+		err := zk.ReadDataDir(dir, r.logDirOf(dir), func(path string, data []byte) {
+			var topic struct {
+				ID string `json:"topic_id"`
+			}
+			if m := topicZnode.FindStringSubmatch(path); m != nil && json.Unmarshal(data, &topic) == nil {
+				names[topic.ID] = m[1]
+			}
+		})
+		if err != nil {
+			failed = append(failed, err)
+		}
+		for i, p := range replicas {
+			replicas[i].Topic = cmp.Or(p.Topic, names[filepath.Base(filepath.Dir(p.Path))])
+		}
+	}
+	if slices.ContainsFunc(replicas, unnamed) {
+		for _, err := range failed {
+			fmt.Fprintln(stderr, "vivarium dirs:", err)
+		}
+		fmt.Fprintln(stderr, "vivarium dirs: some topics are deleted, or only ZooKeeper has their names: add the directory of a stopped server, or find their ids with vivarium topics --describe")
+	}
+}
+
+// serverDirs returns the servers' directories that were found, and those that a cluster or a node keeps beside the
+// brokers'.
+func (r *dataRepair) serverDirs() (dirs []string) {
+	for _, dir := range r.dirs {
+		if !isBrokerDir(dir) {
+			dirs = append(dirs, dir)
+			continue
+		}
+		for _, root := range []string{filepath.Join(dir, ".."), filepath.Join(dir, "..", "..", "zk")} {
+			entries, _ := os.ReadDir(root) // it need not exist
+			for _, e := range entries {
+				if beside := filepath.Join(root, e.Name()); strings.HasPrefix(e.Name(), "zk-") && isDamagedServerDir(beside) {
+					dirs = append(dirs, beside)
+				}
+			}
+		}
+	}
+	slices.Sort(dirs)
+	return slices.Compact(dirs)
+}
+
+func dirRows(replicas []mq.StoredReplica, each bool) []dirRow {
+	rows := []dirRow{}
+	for _, r := range replicas {
+		row := dirRow{Topic: r.Topic, Directory: filepath.Dir(r.Path)}
+		if each {
+			row.Partition, row.Directory = &r.Partition, r.Path
+		}
+		if len(rows) == 0 || rows[len(rows)-1].Directory != row.Directory {
+			rows = append(rows, row)
+		}
+		last := &rows[len(rows)-1]
+		last.Partitions, last.Bytes = last.Partitions+1, last.Bytes+r.Bytes
+		if r.Packed {
+			last.Packed++
+		}
+	}
+	return rows
+}

@@ -1,0 +1,236 @@
+package walcli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// dumpBytesMax is how much of a payload wal dump shows.
+const dumpBytesMax = 64
+
+// Run inspects data that no process has open. "check" verifies the logs and data directories below some paths, and
+// "dump" prints the records of one log.
+func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	const synopsis = "check DIR… | dump DIR\n  check\tread all data below each DIR, with its checksums\n  dump\tprint the records of the log in DIR"
+	args, err := cmdline.Arguments("wal", synopsis, args, stderr)
+	if err == nil && len(args) == 2 && (args[1] == "-h" || args[1] == "--help") {
+		_, err = cmdline.Arguments("wal", synopsis, args[1:], stderr)
+	}
+	if err != nil {
+		return err
+	}
+	if len(args) >= 2 && args[0] == "check" {
+		return checkData(ctx, args[1:], stdout)
+	}
+	if len(args) != 2 || args[0] != "dump" {
+		return fmt.Errorf("%w: wal check DIR… | wal dump DIR", cmdline.ErrUsage)
+	}
+	if _, err := os.Stat(args[1]); err == nil && !isLog(args[1]) {
+		return fmt.Errorf("%s is no log; wal check lists the logs below it", args[1])
+	}
+	l, err := wal.Open(args[1], wal.Config{ReadOnly: true})
+	if err != nil {
+		return err
+	}
+	for r, readErr := range l.All(0) {
+		if err = errors.Join(readErr, ctx.Err()); err != nil {
+			break
+		}
+		shown, more := r.Payload, ""
+		if len(shown) > dumpBytesMax {
+			shown, more = shown[:dumpBytesMax], "…"
+		}
+		fmt.Fprintf(stdout, "%#x %d %s%s\n", r.Key, len(r.Payload), strconv.Quote(string(shown)), more)
+	}
+	return errors.Join(err, l.Close())
+}
+
+// dataCheck is one run of wal check. It descends into directories, has the package that wrote each kind of data check
+// it, and lists the files that no check has read.
+type dataCheck struct {
+	ctx     context.Context
+	out     io.Writer
+	read    map[string]bool // paths that were checked, with all below them
+	entered map[string]bool // directories by their real paths, against cycles of symbolic links
+	// logDirs has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
+	logDirs map[string][]string
+
+	whole, unread int
+	damage        []error
+}
+
+func newDataCheck(ctx context.Context, paths []string, out io.Writer) *dataCheck {
+	c := &dataCheck{ctx: ctx, out: out, read: map[string]bool{}, entered: map[string]bool{}, logDirs: map[string][]string{}}
+	for _, path := range paths {
+		c.findLogDirs(filepath.Clean(path))
+	}
+	return c
+}
+
+// checkData checks the logs and data directories at and below some paths.
+func checkData(ctx context.Context, paths []string, out io.Writer) error {
+	c := newDataCheck(ctx, paths, out)
+	for _, path := range paths {
+		c.checkPath(filepath.Clean(path))
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if c.whole+len(c.damage)+c.unread > 1 {
+		fmt.Fprintf(out, "whole=%d failed=%d unread=%d\n", c.whole, len(c.damage), c.unread)
+	}
+	return errors.Join(c.damage...)
+}
+
+func (c *dataCheck) checked(path, summary string, err error) {
+	c.read[path] = true
+	fmt.Fprint(c.out, summary)
+	switch {
+	case err == nil:
+		c.whole++
+	case strings.Contains(err.Error(), path):
+		c.damage = append(c.damage, err)
+	default:
+		c.damage = append(c.damage, fmt.Errorf("%s: %w", path, err))
+	}
+}
+
+func (c *dataCheck) checkPath(path string) {
+	switch info, err := os.Stat(path); {
+	case err == nil && info.IsDir():
+		c.descend(path, false)
+	case err == nil && isLog(filepath.Dir(path)):
+		c.descend(filepath.Dir(path), false) // a segment cannot be checked without its manifest
+		return
+	default:
+		mq.CheckDataDir(c.ctx, path, c.checked) // a packed partition, or a file that was set aside
+		if err != nil && !c.hasRead(path) {
+			c.checked(path, "", err)
+		}
+	}
+	if !c.hasRead(path) {
+		c.checked(path, "", errNoLog)
+	}
+}
+
+var errNoLog = errors.New("it is no log, and holds none")
+
+// hasRead reports whether anything at or below path was checked.
+func (c *dataCheck) hasRead(path string) bool {
+	for name := range c.read {
+		if rel, err := filepath.Rel(path, name); err == nil && filepath.IsLocal(rel) {
+			return true
+		}
+	}
+	return false
+}
+
+// descend checks a directory and everything below it. owned is set below a broker's data directory that was checked.
+func (c *dataCheck) descend(dir string, owned bool) {
+	real, err := filepath.EvalSymlinks(dir)
+	if c.ctx.Err() != nil || err == nil && c.entered[real] {
+		return
+	}
+	c.entered[real] = true
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		c.checked(dir, "", err)
+		return
+	}
+	log := isLog(dir)
+	switch {
+	case c.read[dir]:
+	case log && filepath.Base(dir) != "packed":
+		c.checkLog(dir)
+	case !owned && mq.CheckDataDir(c.ctx, dir, c.checked):
+		owned = true
+	case log:
+		c.checkLog(dir)
+	case isServerDir(dir):
+		zk.CheckDataDir(dir, c.logDirOf(dir), c.checked)
+	}
+	if !c.read[dir] || log { // otherwise dir was unreadable, which has been reported
+		c.rest(dir, entries, owned, log)
+	}
+}
+
+// rest descends into the subdirectories of dir, and lists the files that were not read. A log's report lists its own.
+func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
+	var unread []string
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		switch info, err := os.Stat(path); {
+		case err != nil:
+			c.checked(path, "", err)
+		case info.IsDir() && e.Name() != "lost+found":
+			c.descend(path, owned)
+		case !log && !c.read[path] && info.Size() > 0 && e.Name() != "lock" && e.Name() != membersFile:
+			unread = append(unread, e.Name())
+		}
+	}
+	if c.unread += len(unread); len(unread) > 0 {
+		fmt.Fprintf(c.out, "%s: not read: %s\n", dir, strings.Join(unread, ", "))
+	}
+}
+
+func (c *dataCheck) checkLog(dir string) {
+	if report, err := wal.Check(nil, dir); err != nil {
+		c.checked(dir, "", err)
+	} else {
+		c.checked(dir, report.String(), report.Err())
+	}
+}
+
+func hasFile(dir string, named func(name string) bool) bool {
+	entries, _ := os.ReadDir(dir) // whoever reads the files reports an error
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
+}
+
+// isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only by itself.
+func isLog(dir string) bool {
+	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
+		hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
+			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" })
+}
+
+// isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers.
+func isServerDir(dir string) bool {
+	return hasFile(dir, func(name string) bool { return name == "myid" }) &&
+		hasFile(dir, func(name string) bool { return name == "epochs" || strings.HasPrefix(name, "base.") })
+}
+
+func serverID(dir string) string {
+	id, _ := os.ReadFile(filepath.Join(dir, "myid")) // zk.CheckDataDir reports an error
+	return strings.TrimSpace(string(id))
+}
+
+// findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
+func (c *dataCheck) findLogDirs(path string) {
+	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
+		if dir := filepath.Dir(name); err == nil && e.Name() == "myid" && !isServerDir(dir) && isLog(filepath.Join(dir, "log")) {
+			c.logDirs[serverID(dir)] = append(c.logDirs[serverID(dir)], dir)
+		}
+		return c.ctx.Err()
+	})
+}
+
+// logDirOf returns the dataLogDir of a server that has no log in its dataDir, if exactly one fits; else "".
+func (c *dataCheck) logDirOf(dir string) string {
+	if found := c.logDirs[serverID(dir)]; len(found) == 1 && !isLog(filepath.Join(dir, "log")) {
+		return found[0]
+	}
+	return ""
+}

@@ -1,0 +1,214 @@
+package zkcli
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The errors of a command that has already printed why it failed.
+const (
+	errCommand cmdline.ExitCode = 1
+	errUnknown cmdline.ExitCode = 127 // no such command; zkCli and Unix shells use this code
+)
+
+// Shell runs zkCli's commands, from its arguments, a terminal or standard input.
+func Shell(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	return runCLI(ctx, args, os.Stdin, stdout, stderr)
+}
+
+func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
+	set := cmdline.NewFlags("cli")
+	server := cmdline.ServerFlag(set, "localhost:2181", "host:port[,host:port…][/chroot]", "zookeeper")
+	timeout := millis(30 * time.Second)
+	set.Var(&timeout, "timeout", "session timeout, and how long a command may take, or one request of those that go through a tree, in milliseconds or as 30s")
+	readOnly := set.Bool("r", false, "take a server that has lost its quorum, too")
+	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
+	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
+	asJSON := set.Bool("json", false, "print nothing but the list of one ls or getEphemerals, as a JSON array")
+	i := firstCommand(args)
+	if err := cmdline.Parse(set, args[:i], stderr); err != nil {
+		return err
+	}
+	rest, err := takeJSON(args[i:], asJSON)
+	if err != nil {
+		return err
+	}
+	security, err := cmdline.ZookeeperClient(*properties, *jaas)
+	if err != nil {
+		return err
+	}
+	sh := &shell{
+		ctx: ctx, out: &lines{w: stdout}, err: &lines{w: stderr}, server: *server, timeout: time.Duration(timeout),
+		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS, json: *asJSON,
+	}
+	sh.silent.Store(sh.json)
+	defer func() {
+		sh.silent.Store(true) // only quit and close print the Closed event
+		sh.close()
+	}()
+	if file, ok := stdin.(*os.File); ok && len(rest) == 0 && term.IsTerminal(int(file.Fd())) {
+		return sh.interact(file, stdout)
+	}
+	if !sh.json {
+		sh.greet(len(rest) > 0)
+	}
+	if err := sh.connect(*server); err != nil {
+		return err
+	}
+	if sh.wait {
+		if err := sh.await(sh.timeout); err != nil {
+			return err
+		}
+	}
+	if len(rest) > 0 {
+		return sh.run(rest)
+	}
+	return sh.read(stdin)
+}
+
+// takeJSON removes the flag -json from a command that lists, and refuses the flag for other commands.
+func takeJSON(command []string, asJSON *bool) ([]string, error) {
+	lists := len(command) > 0 && (command[0] == "ls" || command[0] == "getEphemerals")
+	if i := slices.IndexFunc(command, func(word string) bool { return word == "-json" || word == "--json" }); lists && i >= 0 {
+		command, *asJSON = slices.Concat(command[:i], command[i+1:]), true
+	}
+	if *asJSON && (!lists || slices.Contains(command, "-s")) {
+		return nil, fmt.Errorf("%w: -json needs the command getEphemerals, or ls without -s", cmdline.ErrUsage)
+	}
+	return command, nil
+}
+
+// millis is a flag in milliseconds, as zkCli has it, or with a unit.
+type millis time.Duration
+
+func (m *millis) String() string { return time.Duration(*m).String() }
+
+func (m *millis) Set(text string) error {
+	if n, err := strconv.ParseInt(text, 10, 32); err == nil {
+		text = strconv.FormatInt(n, 10) + "ms"
+	}
+	d, err := time.ParseDuration(text)
+	if err == nil && d <= 0 {
+		err = errors.New("not positive")
+	}
+	*m = millis(d)
+	return err
+}
+
+// firstCommand returns where the flags of cli end and a command begins.
+func firstCommand(args []string) int {
+	i := 0
+	for i < len(args) && len(args[i]) > 1 && args[i][0] == '-' {
+		switch strings.TrimLeft(args[i], "-") {
+		case "server", "bootstrap-server", "zookeeper", "timeout", "jaas", "client-configuration":
+			i++
+		}
+		i++
+	}
+	return min(i, len(args))
+}
+
+// read runs the commands of in, one a line, until the input ends or has quit. It returns the error of the last command
+// before that.
+func (sh *shell) read(in io.Reader) error {
+	texts, ended := make(chan string), make(chan error, 1)
+	done := make(chan struct{})
+	defer close(done)
+	go func() { // may block on the input forever
+		scan := bufio.NewScanner(in)
+		scan.Buffer(nil, 2<<20)
+		for scan.Scan() {
+			select {
+			case texts <- scan.Text():
+			case <-done:
+				return
+			}
+		}
+		ended <- scan.Err()
+	}()
+	var last error
+	for {
+		select {
+		case text := <-texts:
+			if err := sh.line(text); sh.quit {
+				return last
+			} else {
+				last = err
+			}
+		case err := <-ended:
+			return cmp.Or(err, last)
+		case <-sh.ctx.Done():
+			return errCommand
+		}
+	}
+}
+
+// greet prints what zkCli prints before it connects. A single command gets no welcome line.
+func (sh *shell) greet(single bool) {
+	sh.out.println("Connecting to " + sh.server)
+	if !single {
+		sh.out.println("Welcome to ZooKeeper!")
+	}
+}
+
+// onState prints the states of the session as zkCli's watcher does.
+func (sh *shell) onState(s zk.State) {
+	if s == zk.StateClosed && sh.ctx.Err() != nil {
+		return // the shell itself was cancelled
+	}
+	text := map[zk.State]string{
+		zk.StateConnecting: "Disconnected", zk.StateConnected: "SyncConnected", zk.StateReadOnly: "ConnectedReadOnly",
+		zk.StateExpired: "Expired", zk.StateAuthFailed: "AuthFailed", zk.StateClosed: "Closed",
+	}[s]
+	sh.event(text, "None", "null", -1)
+	if sh.login != nil && (s == zk.StateConnected || s == zk.StateReadOnly) {
+		sh.event("SaslAuthenticated", "None", "null", -1)
+	}
+}
+
+func (sh *shell) event(state, typ, path string, zxid int64) {
+	if !sh.silent.Load() {
+		sh.out.println(fmt.Sprintf("\nWATCHER::\n\nWatchedEvent state:%s type:%s path:%s zxid: %d", state, typ, path, zxid))
+	}
+}
+
+// The event types that zkCli prints when a watch is removed.
+const (
+	dataWatchRemoved       = "DataWatchRemoved"
+	childWatchRemoved      = "ChildWatchRemoved"
+	persistentWatchRemoved = "PersistentWatchRemoved"
+)
+
+// watcher returns a callback that prints watch events. A change that triggers several watches is printed once, because
+// zkCli has one watcher for all. removed is the type to print when the watch is removed.
+func (sh *shell) watcher(removed string) func(zk.Event) {
+	return func(e zk.Event) {
+		typ := map[zk.EventType]string{
+			zk.EventCreated: "NodeCreated", zk.EventDeleted: "NodeDeleted", zk.EventDataChanged: "NodeDataChanged",
+			zk.EventChildrenChanged: "NodeChildrenChanged",
+		}[e.Type]
+		switch {
+		case e.Type == zk.EventWatchRemoved:
+			sh.event("SyncConnected", removed, e.Path, -1)
+		case typ == "", e == sh.lastEvent: // onState prints the session's events
+		default:
+			sh.lastEvent = e
+			sh.event("SyncConnected", typ, e.Path, e.Zxid)
+		}
+	}
+}

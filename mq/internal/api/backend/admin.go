@@ -1,0 +1,124 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// Admin changes the cluster. A call returns when its context ends.
+type Admin interface {
+	// Controls reports whether this broker is the controller. If it is not, Forward sends a request to the controller.
+	Controls() bool
+	Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
+	Topics
+	// ProducerID returns a producer id that has never been used.
+	ProducerID(ctx context.Context) (int64, error)
+	// ElectLeader elects the preferred leader, or with unclean any live replica of a partition that has no leader.
+	ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) Outcome
+	// ControlledShutdown moves leadership off a broker, and returns how many partitions that broker still leads.
+	ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (remaining int, code kerr.Code)
+}
+
+// Topics changes topics. Only the controller may call its methods, except for AlterConfig.
+type Topics interface {
+	CreateTopic(ctx context.Context, t NewTopic) Outcome
+	CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) Outcome
+	// DeleteTopic deletes the topic with this name and id. A zero id matches any topic of that name.
+	DeleteTopic(ctx context.Context, topic string, id zklayout.ID) Outcome
+	// AlterConfig replaces or changes the configuration of a resource. A nil value removes its key.
+	AlterConfig(ctx context.Context, of Resource, changes map[string]*string, replace, validateOnly bool) Outcome
+	// AutoCreate starts to create a topic that a client has requested, if the broker allows that. It does not wait.
+	AutoCreate(topic string) bool
+}
+
+// Placement assigns replicas to brokers.
+type Placement interface {
+	// Reassign moves a partition to these brokers; nil cancels a move. keepFactor forbids a new replication factor.
+	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
+}
+
+// Dirs describes and rearranges this broker's data directories.
+type Dirs interface {
+	// MoveReplica begins to move this broker's replica to another of its data directories.
+	MoveReplica(topic string, partition int32, dir string) kerr.Code
+	// LogDirs describes the broker's data directories, and lists the partitions that wanted selects.
+	LogDirs(wanted func(topic string, partition int32) bool) []kmsg.DescribeLogDirsResponseDir
+}
+
+// Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
+type Security interface {
+	// UpdateACLs changes a resource's entries. It returns those that any of its attempts has removed, since one whose
+	// response was lost may have succeeded.
+	UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) ([]acl.Entry, Outcome)
+	// UpdateClientConfig lets change modify an entity's configuration, and may call it again with a newer one. It
+	// writes nothing if change fails.
+	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
+}
+
+// Outcome is the result of an administrative change.
+type Outcome struct {
+	Code kerr.Code
+	Text string
+	// ID and Replicas describe a created topic.
+	ID       zklayout.ID
+	Replicas [][]int32
+}
+
+// NewTopic is a topic to create.
+type NewTopic struct {
+	Name         string
+	Partitions   int32 // -1: the broker's default
+	Replicas     int16 // -1: the broker's default
+	Assignment   [][]int32
+	Config       map[string]string
+	ValidateOnly bool
+}
+
+// ErrControls is returned by Admin.Forward when this broker has become the controller.
+var ErrControls = errors.New("this broker is the controller")
+
+// ErrResponseLost is returned by Admin.Forward when the controller may have executed the request.
+var ErrResponseLost = errors.New("the controller's answer was lost")
+
+// OnBehalf is a client's request that a broker forwards to the controller.
+type OnBehalf struct {
+	kmsg.Request
+	Client acl.Client
+}
+
+// Seal wraps a request for the controller in an Envelope. For an OnBehalf request it adds the client's principal and
+// host as text. For the broker's own requests it leaves them empty.
+func Seal(req kmsg.Request) (kmsg.Request, error) {
+	frame := kmsg.NewRequestFormatter().AppendRequest(nil, req, 0)
+	if frame == nil {
+		return nil, wire.EncodeError(req)
+	}
+	from, _ := req.(OnBehalf)
+	const sizeBytes = 4
+	return &kmsg.EnvelopeRequest{
+		RequestData:      frame[sizeBytes:],
+		RequestPrincipal: []byte(from.Client.Principal), ClientHostAddress: []byte(from.Client.Host),
+	}, nil
+}
+
+// Unseal returns the response to req, which the Envelope response holds without a header.
+func Unseal(req kmsg.Request, sealed kmsg.Response) (kmsg.Response, error) {
+	envelope, resp := sealed.(*kmsg.EnvelopeResponse), req.ResponseKind()
+	if envelope.ErrorCode != 0 {
+		return nil, fmt.Errorf("the controller does not take this broker's word: %v", kerr.Code(envelope.ErrorCode))
+	}
+	resp.SetVersion(req.GetVersion())
+	if err := wire.Decode(resp, envelope.ResponseData); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrResponseLost, err)
+	}
+	return resp, nil
+}

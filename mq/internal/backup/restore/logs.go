@@ -1,0 +1,194 @@
+package restore
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
+func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
+	loose, offsets := newLooseEnds(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
+	err := w.withLogs(s, func(logs *logSet) error {
+		if err := logs.startAt(s); err != nil {
+			return err
+		}
+		for b := range blocks {
+			if err := errors.Join(loose.see(b, s.Start), offsets.see(b, s.Start), logs.append(b)); err != nil {
+				return err
+			}
+			w.recycle(b)
+		}
+		return logs.appendRecords(loose.now, loose.ends)
+	})
+	if found := offsets.suspects(); len(found) > 0 {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.suspects[s] = found
+	}
+	return err
+}
+
+// logSet has the open replicas of a partition, by broker.
+type logSet struct {
+	logs  map[int32]*partition.Partition
+	epoch int32
+}
+
+// withLogs opens the replicas that a partition has in the plan's directories, calls write if there are any, and notes
+// their ends.
+func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
+	t := w.catalog.Topics[s.Topic]
+	set := &logSet{logs: map[int32]*partition.Partition{}, epoch: t.States[s.Partition].LeaderEpoch}
+	defer func() {
+		for _, log := range set.logs {
+			err = errors.Join(err, log.Close())
+		}
+		if err != nil {
+			err = fmt.Errorf("%s-%d: %w", s.Topic, s.Partition, err)
+		}
+	}()
+	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, 1)
+	settings.Harden() // so that the disk works while the stream is read
+	key := logdir.Key{Topic: t.ID, Index: s.Partition}
+	for _, id := range w.replicas[s.Topic][s.Partition] {
+		if w.dirs[id] == nil {
+			continue
+		}
+		cfg := w.dirs[id].LogConfig(key)
+		cfg.Settings = settings.Log
+		log, err := partition.Open(cfg)
+		if err != nil {
+			return err
+		}
+		set.logs[id] = log
+		if err := log.Follow(set.epoch); err != nil {
+			return err
+		}
+	}
+	if len(set.logs) == 0 {
+		return nil
+	}
+	if err := write(set); err != nil {
+		return err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for id, log := range set.logs {
+		w.ends[replicaID{id, key}] = log.LEO()
+	}
+	return nil
+}
+
+// startAt lets empty logs begin at the start of a section.
+func (set *logSet) startAt(s *Section) error {
+	if s.Start == 0 {
+		return nil
+	}
+	for _, log := range set.logs {
+		if err := log.Create(); err != nil { // an empty log has no files otherwise, and would forget its start
+			return err
+		}
+		if err := log.TruncateFullyAndStartAt(set.epoch, s.Start, 0, s.Producers); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (set *logSet) append(batches []byte) (err error) {
+	for _, log := range set.logs {
+		_, failed := log.AppendAsFollower(set.epoch, batches)
+		err = errors.Join(err, failed)
+	}
+	return err
+}
+
+// appendRecords appends values by their keys. A nil value is a tombstone.
+func (set *logSet) appendRecords(now int64, values map[string][]byte) error {
+	spec := batch.NewSpec()
+	spec.LeaderEpoch = set.epoch
+	for _, log := range set.logs {
+		spec.BaseOffset = log.LEO() // the same in all
+	}
+	var batches []byte
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		var b batch.Builder
+		if err := b.Append(now, []byte(key), values[key], nil); err != nil {
+			return err
+		}
+		batches = append(batches, b.Build(spec)...)
+		spec.BaseOffset++
+	}
+	return set.append(batches)
+}
+
+// looseEnds finds the records of an internal topic that stand for clients of the original: open transactions, and the
+// members of groups. It has a record that ends each. Otherwise those would block new clients until they time out.
+type looseEnds struct {
+	now int64
+	// end returns the value that ends what a record stands for; ok is false if nothing has to be ended. It is nil for
+	// other topics.
+	end  func(now int64, key, value []byte) (next []byte, ok bool)
+	ends map[string][]byte // by key
+}
+
+func newLooseEnds(topic string, now int64) *looseEnds {
+	l := &looseEnds{now: now, ends: map[string][]byte{}}
+	switch topic {
+	case backend.TxnTopic:
+		l.end = txn.Abort
+	case backend.OffsetsTopic:
+		l.end = dismissMembers
+	}
+	return l
+}
+
+func dismissMembers(now int64, key, value []byte) ([]byte, bool) {
+	if value == nil {
+		return nil, false
+	}
+	if consumergroup.IsMemberKey(key) {
+		return nil, true
+	}
+	k, err := classicgroup.ParseKey(key)
+	if err != nil || k.IsOffset {
+		return nil, false
+	}
+	s, err := classicgroup.ParseGroupValue(k.Group, value)
+	if err != nil || len(s.Members) == 0 {
+		return nil, false
+	}
+	return classicgroup.AppendGroupValue(nil, classicgroup.Snapshot{Group: k.Group, ProtocolType: s.ProtocolType, Generation: s.Generation + 1, StateTimestamp: now}), true
+}
+
+// see takes the next batches of a log. Like a coordinator, it passes over a batch whose records it cannot read.
+func (l *looseEnds) see(batches []byte, start int64) error {
+	if l.end == nil {
+		return nil
+	}
+	_, err := codec.EachBatch(batches, start, func(h *batch.Header, b []byte) error {
+		if !h.IsTransactional() {
+			_ = codec.Records(h, b, start, func(_ int64, key, value []byte) {
+				if next, ok := l.end(l.now, key, value); ok {
+					l.ends[string(key)] = next
+				} else {
+					delete(l.ends, string(key))
+				}
+			})
+		}
+		return nil
+	})
+	return err
+}

@@ -1,0 +1,252 @@
+// Package restore reads the backup of a cluster, and writes the data directories of a new one while nothing runs.
+//
+//	scan.go     the meaning of the frames, and the checks that need the topics
+//	znodes.go   the new cluster's identity and placement, as changes of the znodes
+//	logs.go     the partitions, with the records that abort open transactions and empty the groups
+//	offsets.go  the positions that deleted topics have left behind
+//
+// What it writes follows from the backup and the Plan alone, so that each machine can restore its own node.
+//
+// Verify is a restore without directories, so the two refuse the same streams.
+//
+// The caller's goroutine reads the stream. Each partition has a goroutine that writes its replicas, and several of
+// these run at once, since creating and closing a log is mostly waiting for syncs.
+//
+// Each broker's directory is marked before anything else is written. The marks go last, after the whole stream has
+// proved sound and the ensemble has its directories. A broker does not start on a marked directory.
+package restore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// partitionsAtOnce bounds the partitions that are being written, and with them the buffers.
+const partitionsAtOnce = 8
+
+// Plan describes the new cluster.
+type Plan struct {
+	// Brokers is how many it has. Their ids are 1, 2, …
+	Brokers int
+	// Name decides its identity, together with the backup's id and Brokers.
+	Name string
+	// Dirs are the directories to write, by broker. They may be those of some brokers only.
+	Dirs map[int32]Dir
+	// Ensemble is given the znodes as a backup, once the brokers' directories are complete. If it refuses them with
+	// backupfile.ErrDamaged, it has written nothing.
+	Ensemble func(znodes []byte) error
+}
+
+// Dir is where a broker's data directory goes.
+type Dir struct {
+	FS   vfs.FS
+	Path string
+}
+
+// restorer writes the contents of a backup to directories.
+type restorer struct {
+	plan     Plan
+	verifies bool // it writes no logs, and leaves out the data of the znodes
+	fail     context.CancelCauseFunc
+	defaults brokercfg.Config
+	dirs     map[int32]*logdir.Restoring
+	free     chan []byte // buffers
+
+	// These are of the last header.
+	*rewriter
+	znodes  bytes.Buffer
+	out     *backupfile.Writer // to znodes
+	writers errgroup.Group
+	blocks  chan []byte // to the writer of the last partition; nil if that has all
+
+	mu       sync.Mutex
+	ends     map[replicaID]int64
+	suspects map[*Section]suspects // of the partitions of the groups' offsets that have any
+}
+
+// replicaID names a partition's log at a broker.
+type replicaID struct {
+	broker int32
+	logdir.Key
+}
+
+// Run restores a backup. After an error the brokers' directories are gone, or still marked.
+func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	w := &restorer{plan: plan, fail: fail, defaults: brokercfg.Config{}.WithDefaults(), dirs: map[int32]*logdir.Restoring{}}
+	w.free = make(chan []byte, partitionsAtOnce)
+	w.writers.SetLimit(partitionsAtOnce)
+	info, err := w.write(ctx, r)
+	if err == nil && info.Cluster == "" {
+		err = errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it")
+	}
+	if err == nil {
+		if err = plan.Ensemble(w.znodes.Bytes()); err != nil && !errors.Is(err, backupfile.ErrDamaged) {
+			return Info{}, err // the marks stay, since some servers may have their directories
+		}
+	}
+	if err != nil {
+		for _, d := range w.dirs {
+			err = errors.Join(err, d.Discard())
+		}
+		return Info{}, err
+	}
+	for _, d := range w.dirs {
+		err = errors.Join(err, d.Commit())
+	}
+	return info, err
+}
+
+// Verify is backup.Verify. ensemble is that of a Plan, and gets the znodes without their data.
+func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error) (Info, error) {
+	w := &restorer{plan: Plan{Brokers: 1}, verifies: true}
+	info, err := w.write(ctx, r)
+	if err == nil {
+		err = ensemble(w.znodes.Bytes())
+	}
+	return info, err
+}
+
+// write completes the brokers' directories, except for their marks, and the znodes.
+func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
+	flusher := wal.NewFlusher(0)
+	defer flusher.Close()
+	for id, at := range w.plan.Dirs {
+		d, err := logdir.BeginRestore(at.FS, at.Path, flusher)
+		if err != nil {
+			return Info{}, err
+		}
+		w.dirs[id] = d
+	}
+	info, err := scan(ctx, r, w)
+	if w.out != nil {
+		defer w.out.Abort()
+	}
+	if err := cmp.Or(err, w.awaitWriters(), context.Cause(ctx)); err != nil {
+		return Info{}, err
+	}
+	for s, found := range w.suspects {
+		if err := w.forget(s, found); err != nil {
+			return Info{}, err
+		}
+	}
+	names := map[zklayout.ID]string{}
+	for name, t := range w.catalog.Topics {
+		names[t.ID] = name
+	}
+	ends := map[int32][]partition.Offset{}
+	for id, end := range w.ends {
+		ends[id.broker] = append(ends[id.broker], partition.Offset{TopicID: id.Topic, Partition: id.Index, Offset: end})
+	}
+	for id, d := range w.dirs {
+		if err := d.Finish(id, w.directories[id-1], w.cluster, ends[id], names); err != nil {
+			return Info{}, err
+		}
+	}
+	if err = w.finish(w.emit); err == nil {
+		_, err = w.out.Close()
+	}
+	return info, err
+}
+
+func (w *restorer) endPartition() {
+	if w.blocks != nil {
+		close(w.blocks)
+		w.blocks = nil
+	}
+}
+
+func (w *restorer) awaitWriters() error {
+	w.endPartition()
+	return w.writers.Wait()
+}
+
+// begin makes all that came before void.
+func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
+	if w.out != nil {
+		w.out.Abort()
+		err := w.awaitWriters()
+		for _, d := range w.dirs {
+			err = errors.Join(err, d.RemoveLogs())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	w.znodes.Reset()
+	w.suspects = map[*Section]suspects{}
+	w.rewriter, w.out, w.ends = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
+	return backupfile.JSON(w.out, backupfile.KindHeader, h)
+}
+
+// znode takes a znode that the catalog has.
+func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
+
+func (w *restorer) emit(z *backupfile.Znode) error {
+	if w.verifies {
+		z.Data = nil
+	}
+	return w.out.Znode(z)
+}
+
+func (w *restorer) partition(s *Section) {
+	if w.endPartition(); w.verifies {
+		return
+	}
+	blocks := make(chan []byte, 1)
+	w.blocks = blocks
+	w.writers.Go(func() error {
+		err := w.writePartition(s, blocks)
+		if err != nil {
+			w.fail(err)
+		}
+		for range blocks { // the reader must not wait for a writer that has failed
+		}
+		return err
+	})
+}
+
+// batches takes a buffer with batches of the last partition, and gives one back for the next frame. It waits for the
+// writer of a large buffer, so that there is only one.
+func (w *restorer) batches(buf []byte) (free []byte) {
+	if w.verifies {
+		return buf
+	}
+	if w.blocks <- buf; cap(buf) > backupfile.LargeBytes {
+		w.blocks <- nil
+		w.blocks <- nil // fits once the writer has finished with buf, and has taken the first
+		if len(buf) > backupfile.LargeBytes {
+			return buf
+		}
+	}
+	select {
+	case free = <-w.free:
+	default:
+	}
+	return free
+}
+
+func (w *restorer) recycle(buf []byte) {
+	if buf == nil || cap(buf) > backupfile.LargeBytes {
+		return
+	}
+	select {
+	case w.free <- buf:
+	default:
+	}
+}

@@ -1,0 +1,257 @@
+package restore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+)
+
+const (
+	// metadataBytesMax bounds a znode of the brokers before it is decoded, which takes many times its size.
+	metadataBytesMax = 8 << 20
+	// offsetMax leaves room for the records that follow.
+	offsetMax = 1 << 62
+)
+
+// Info is backup.Info, where every field is documented.
+type Info struct {
+	Cluster                    string
+	Time                       time.Time
+	Chroot                     string
+	Warning                    string
+	Znodes, Topics, Partitions int
+	Offsets                    int64
+	BatchBytes, StreamBytes    int64
+}
+
+// Section is the JSON in a frame of backupfile.KindPartition.
+type Section struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Start     int64  `json:"start"`
+	End       int64  `json:"end"`
+	Producers []byte `json:"producers,omitempty"` // see partition.ProducersBelow
+}
+
+// Catalog is what the znodes of a backup say about its cluster.
+type Catalog struct {
+	// Info has what the header and the znodes tell, and the counts of Add.
+	Info   Info
+	Topics map[string]*Topic
+
+	deleting   map[string]bool // topics whose deletion is certain
+	tombstoned map[string]bool // names of topics that have tombstones
+	ofCluster  bool            // false for the backup of an ensemble, whose znodes mean nothing here
+}
+
+// Topic is a topic of a Catalog.
+type Topic struct {
+	zklayout.Topic
+	Config  map[string]string
+	created int64           // in milliseconds, by the ensemble's clock
+	ends    map[int32]int64 // of the sections so far
+	// States has the partitions that have ever had a leader. Each of these has a Section.
+	States map[int32]zklayout.PartitionState
+}
+
+// NewCatalog returns a catalog without znodes.
+func NewCatalog(h *backupfile.Header) *Catalog {
+	return &Catalog{
+		Info: Info{Time: h.Time, Chroot: h.Chroot, Warning: h.Warning}, Topics: map[string]*Topic{},
+		deleting: map[string]bool{}, tombstoned: map[string]bool{}, ofCluster: h.Brokers > 0,
+	}
+}
+
+// relative returns a znode's path as the brokers see it, or "" if it is outside their chroot.
+func (c *Catalog) relative(path string) string {
+	if rest, ok := strings.CutPrefix(path, c.Info.Chroot); ok && c.ofCluster && strings.HasPrefix(rest, "/") {
+		return rest
+	}
+	return ""
+}
+
+// AddZnode takes the next znode. Like the brokers, it passes over a topic or a configuration that it cannot decode.
+func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
+	c.Info.Znodes++
+	ref := zklayout.ParsePath(c.relative(z.Path))
+	switch t := c.Topics[ref.Topic]; {
+	case ref.Kind != zklayout.KindOther && len(z.Data) > metadataBytesMax:
+		err = fmt.Errorf("it has %d bytes, and one of the brokers has %d at most", len(z.Data), metadataBytesMax)
+	case ref.Kind == zklayout.KindDeleteTopic:
+		c.deleting[ref.Topic] = true
+	case ref.Kind == zklayout.KindTombstone:
+		if stone, err := zklayout.DecodeTombstone(z.Data); err == nil {
+			c.tombstoned[stone.Topic] = true
+		}
+	case ref.Kind == zklayout.KindClusterID:
+		c.Info.Cluster, err = zklayout.DecodeClusterID(z.Data)
+	case ref.Kind == zklayout.KindTopic && t == nil:
+		if topic, err := zklayout.DecodeTopic(z.Data); err == nil {
+			c.Topics[ref.Topic] = &Topic{Topic: topic, States: map[int32]zklayout.PartitionState{}, created: z.Ctime, ends: map[int32]int64{}}
+			c.Info.Topics++
+		}
+	case ref.Kind == zklayout.KindTopicConfig && t != nil:
+		t.Config, _ = zklayout.DecodeConfig(z.Data)
+	case ref.Kind == zklayout.KindState && t != nil && int(ref.Partition) < len(t.Replicas):
+		t.States[ref.Partition], err = zklayout.DecodeState(z.Data)
+	}
+	if err != nil {
+		return backupfile.Damaged("znode %.300q: %v", z.Path, err)
+	}
+	return nil
+}
+
+// AddSection counts a partition of one of the Topics.
+func (c *Catalog) AddSection(s *Section) {
+	c.Topics[s.Topic].ends[s.Partition] = s.End
+	c.Info.Partitions++
+	c.Info.Offsets += s.End - s.Start
+}
+
+// Follow checks that whole batches continue a partition at the offset next, and returns the offset after them. It does
+// not verify their checksums.
+func (s *Section) Follow(next int64, batches []byte) (int64, error) {
+	for len(batches) > 0 {
+		h, _, rest, err := batch.Cut(batches)
+		switch {
+		case err != nil:
+			return 0, backupfile.Damaged("%s-%d at offset %d: %v", s.Topic, s.Partition, next, err)
+		case h.BaseOffset < 0, h.NextOffset() <= next, h.NextOffset() > s.End, h.BaseOffset < next && next != s.Start:
+			return 0, backupfile.Damaged("%s-%d at offset %d: a batch from %d to %d, and the end is %d",
+				s.Topic, s.Partition, next, h.BaseOffset, h.NextOffset(), s.End)
+		}
+		next, batches = h.NextOffset(), rest
+	}
+	return next, nil
+}
+
+// scanner checks that the frames of a backup fit together, and gives their contents to a restorer.
+type scanner struct {
+	to      *restorer
+	catalog *Catalog
+	seen    map[logID]string // with the name of the topic
+	section *Section         // nil before the first
+	next    int64            // its next offset
+	epoch   int32            // the leader epoch of its last batch
+}
+
+// logID decides a partition's directory, which no two may share.
+type logID struct {
+	topic zklayout.ID
+	index int32
+}
+
+// scan reads a backup to its end.
+func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
+	in, s := backupfile.NewReader(r), scanner{to: to}
+	var buf []byte
+	for ctx.Err() == nil {
+		kind, payload, err := in.Next(buf)
+		switch buf = payload; {
+		case errors.Is(err, io.EOF):
+			s.catalog.Info.StreamBytes = in.Offset()
+			return s.catalog.Info, s.checkComplete()
+		case err != nil:
+		case kind == backupfile.KindHeader:
+			s = scanner{to: to, catalog: NewCatalog(&in.Header), seen: map[logID]string{}}
+			err = to.begin(&in.Header, s.catalog)
+		case kind == backupfile.KindZnodes:
+			err = backupfile.EachZnode(payload, s.znode)
+		case kind == backupfile.KindPartition:
+			err = s.partition(payload)
+		case kind == backupfile.KindBatches:
+			if err = s.batches(payload); err == nil {
+				buf = to.batches(payload)
+			}
+		}
+		if err != nil {
+			return Info{}, err
+		}
+	}
+	return Info{}, context.Cause(ctx)
+}
+
+func (s *scanner) znode(z *backupfile.Znode) error {
+	if err := s.catalog.AddZnode(z); err != nil {
+		return err
+	}
+	return s.to.znode(z)
+}
+
+func (s *scanner) partition(payload []byte) error {
+	if err := s.checkSection(); err != nil {
+		return err
+	}
+	next := new(Section)
+	if err := json.Unmarshal(payload, next); err != nil {
+		return backupfile.Damaged("the description of a partition: %v", err)
+	}
+	id, known := logID{index: next.Partition}, false
+	if t := s.catalog.Topics[next.Topic]; t != nil {
+		id.topic = t.ID
+		_, known = t.States[next.Partition]
+	}
+	if !known || s.seen[id] != "" || next.Start < 0 || next.End < next.Start || next.End > offsetMax {
+		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
+	}
+	s.seen[id], s.section, s.next, s.epoch = next.Topic, next, next.Start, -1
+	s.catalog.AddSection(next)
+	s.to.partition(next)
+	return nil
+}
+
+// batches checks all that a log checks before it takes batches.
+func (s *scanner) batches(payload []byte) (err error) {
+	p := s.section
+	s.catalog.Info.BatchBytes += int64(len(payload))
+	if s.next, err = p.Follow(s.next, payload); err != nil {
+		return err
+	}
+	latest := s.catalog.Topics[p.Topic].States[p.Partition].LeaderEpoch
+	_, err = codec.EachBatch(payload, 0, func(h *batch.Header, b []byte) error {
+		if h.LeaderEpoch < s.epoch || h.LeaderEpoch > latest {
+			return fmt.Errorf("its leader epoch is %d, want %d to %d", h.LeaderEpoch, s.epoch, latest)
+		}
+		s.epoch = h.LeaderEpoch
+		err := h.VerifyCRC(b)
+		if err == nil && h.IsControl() {
+			_, err = batch.ParseMarker(*h, b)
+		}
+		return err
+	})
+	if err != nil {
+		return backupfile.Damaged("%s-%d: %v", p.Topic, p.Partition, err)
+	}
+	return nil
+}
+
+// checkSection checks that the last partition has all its batches.
+func (s *scanner) checkSection() error {
+	if p := s.section; p != nil && s.next != p.End {
+		return backupfile.Damaged("%s-%d ends at offset %d, not at %d", p.Topic, p.Partition, s.next, p.End)
+	}
+	return nil
+}
+
+func (s *scanner) checkComplete() error {
+	if s.catalog.ofCluster && s.catalog.Info.Cluster == "" {
+		return backupfile.Damaged("it lacks the cluster's id")
+	}
+	for name, t := range s.catalog.Topics {
+		for i := range t.States {
+			if s.seen[logID{t.ID, i}] != name {
+				return backupfile.Damaged("it lacks the records of %s-%d", name, i)
+			}
+		}
+	}
+	return s.checkSection()
+}

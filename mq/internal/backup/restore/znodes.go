@@ -1,0 +1,167 @@
+package restore
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The original has gone on after its backup, and clients may remember what it gave them then. The restored cluster
+// therefore skips so many leader epochs of each partition, and so many producer ids.
+const (
+	leaderEpochsSkipped = 10_000
+	producerIDsSkipped  = 1_000_000_000
+)
+
+// systemPath is ZooKeeper's own znode, and the parent of zklayout.ChrootPath.
+const systemPath = "/zookeeper"
+
+// rewriter turns the znodes of a backup into those of the new cluster.
+type rewriter struct {
+	header      backupfile.Header
+	catalog     *Catalog
+	cluster     string
+	directories []zklayout.ID        // by broker, from 1
+	replicas    map[string][][]int32 // by topic and partition
+	placed      int                  // partitions so far
+	hasIDs      bool                 // the block of producer ids has come
+	hasSystem   bool                 // so has systemPath
+	clusterID   backupfile.Znode     // without its data
+}
+
+func newRewriter(h backupfile.Header, c *Catalog, plan *Plan) *rewriter {
+	rng := rand.New(rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%q %d %q", h.ID, plan.Brokers, plan.Name))))
+	w := &rewriter{header: h, catalog: c, cluster: zklayout.NewID(rng).String(), replicas: map[string][][]int32{}}
+	for range plan.Brokers {
+		w.directories = append(w.directories, zklayout.NewID(rng))
+	}
+	return w
+}
+
+// ofOldBrokers reports whether a znode is about the original's brokers or nodes, and means nothing to the new ones.
+func ofOldBrokers(path string) bool {
+	below := func(parent string) bool { return strings.HasPrefix(path, parent+"/") }
+	return path == zklayout.NodesPath || path == "/admin/reassign_partitions" || slices.ContainsFunc([]string{
+		zklayout.NodesPath, zklayout.IncarnationsPath, zklayout.SuspicionsPath, zklayout.ReportsPath, zklayout.TombstonesPath,
+	}, below)
+}
+
+// rewrite calls emit with what becomes of a znode that the catalog has: none, one or several.
+func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) error) (err error) {
+	path := w.catalog.relative(z.Path)
+	ref := zklayout.ParsePath(path)
+	switch t := w.catalog.Topics[ref.Topic]; {
+	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.ofCluster:
+		return nil
+	case path == zklayout.IncarnationsPath:
+		return w.register(z, emit)
+	case z.Path == systemPath:
+		w.hasSystem = true
+	case ref.Kind == zklayout.KindClusterID:
+		w.clusterID = *z
+		w.clusterID.Data, w.clusterID.ACL = nil, slices.Clone(z.ACL)
+		z.Data = zklayout.EncodeClusterID(w.cluster)
+	case ref.Kind == zklayout.KindProducerID:
+		w.hasIDs = true
+		z.Data, err = skipProducerIDs(z.Data)
+	case ref.Kind == zklayout.KindGroupConfig:
+		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRoster(config, w.catalog.Info.Cluster, w.cluster) {
+			z.Data = zklayout.EncodeConfig(config)
+		}
+	case ref.Kind == zklayout.KindTopic && t != nil:
+		w.replicas[ref.Topic] = w.place(ref.Topic, t)
+		z.Data = zklayout.EncodeTopic(zklayout.Topic{ID: t.ID, Replicas: w.replicas[ref.Topic]})
+	case ref.Kind == zklayout.KindState && t != nil && int(ref.Partition) < len(t.Replicas):
+		z.Data, err = offline(t.States[ref.Partition], w.replicas[ref.Topic][ref.Partition])
+	}
+	if err != nil {
+		return backupfile.Damaged("znode %.300q: %v", z.Path, err)
+	}
+	return emit(z)
+}
+
+// register emits the parent of the incarnations, and one for each broker that names its directory. A broker trusts the
+// logs of no other.
+func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znode) error) error {
+	parent.Creates += int32(len(w.directories))
+	err := emit(parent)
+	for i := 0; i < len(w.directories) && err == nil; i++ {
+		z := *parent
+		z.Path, z.Version, z.Creates = w.header.Chroot+zklayout.IncarnationPath(int32(i+1)), 0, 0
+		z.Data = zklayout.EncodeIncarnation(zklayout.Incarnation{Directories: []zklayout.Directory{{ID: w.directories[i]}}})
+		err = emit(&z)
+	}
+	return err
+}
+
+// finish emits the note of the chroot, and a block of producer ids if the original had given out none at the time of
+// the backup.
+func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
+	if !w.catalog.ofCluster {
+		return nil
+	}
+	if w.header.Chroot != "" {
+		if !w.hasSystem { // the brokers could not read it, or the root
+			if err := emit(&backupfile.Znode{Path: systemPath}); err != nil {
+				return err
+			}
+		}
+		z := w.clusterID // which is as closed as the new znodes should be
+		z.Path, z.Data = zklayout.ChrootPath, []byte(w.header.Chroot)
+		if err := emit(&z); err != nil {
+			return err
+		}
+	}
+	if w.hasIDs {
+		return nil
+	}
+	z := w.clusterID
+	z.Path, z.Data = w.header.Chroot+zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(zklayout.ProducerIDBlock{End: producerIDsSkipped - 1})
+	return emit(&z)
+}
+
+func skipProducerIDs(data []byte) ([]byte, error) {
+	block, err := zklayout.DecodeProducerIDBlock(data)
+	if err == nil && block.End > share.FirstProducerID-2*producerIDsSkipped {
+		err = fmt.Errorf("no producer ids are left above %d", block.End)
+	}
+	block.Start, block.End = block.Start+producerIDsSkipped, block.End+producerIDsSkipped
+	return zklayout.EncodeProducerIDBlock(block), err
+}
+
+// place deals a topic's partitions out to the brokers. A partition keeps its number of replicas as far as there are
+// brokers. As when a cluster grows, one that was on every broker, or is internal, gets up to the usual number.
+func (w *rewriter) place(name string, t *Topic) [][]int32 {
+	brokers, all := len(w.directories), make([][]int32, len(t.Replicas))
+	for i, old := range t.Replicas {
+		factor := max(len(old)-len(t.Adding[int32(i)]), 1)
+		if factor >= w.header.Brokers || backend.InternalTopic(name) {
+			factor = max(factor, brokercfg.DefaultReplicas)
+		}
+		for n := range min(factor, brokers) {
+			all[i] = append(all[i], int32((w.placed+n)%brokers+1))
+		}
+		w.placed++
+	}
+	return all
+}
+
+// offline returns the state of a partition that waits for its first election, with all replicas in sync.
+func offline(old zklayout.PartitionState, replicas []int32) ([]byte, error) {
+	if old.LeaderEpoch < 0 || old.LeaderEpoch > math.MaxInt32-2*leaderEpochsSkipped {
+		return nil, fmt.Errorf("no leader epochs are left above %d", old.LeaderEpoch)
+	}
+	return zklayout.EncodeState(zklayout.PartitionState{
+		ControllerEpoch: old.ControllerEpoch, Leader: zklayout.NoLeader, LeaderEpoch: old.LeaderEpoch + leaderEpochsSkipped,
+		ISR: replicas, LeaderIncarnation: zklayout.NoIncarnation,
+	}), nil
+}

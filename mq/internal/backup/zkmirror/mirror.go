@@ -1,0 +1,253 @@
+// Package zkmirror gives a backup the znodes of an ensemble that runs in other processes.
+//
+// A client cannot ask for a snapshot, and a walk takes longer than appends may be held. So a Mirror walks the tree
+// before the cut, while a recursive watch notes what changes. During the cut it reads only those znodes again.
+//
+// # Why the copy is of one moment
+//
+// Freeze reads the changed znodes by one request, which sees one state of the tree. The events of all earlier writes
+// come before its response. If they name no other znode, the whole copy is of that state. Otherwise Freeze tries again
+// with those too. An application that keeps writing new znodes may never let that succeed. Freeze then makes do with
+// the brokers' znodes being of one moment, and says so. Each other znode is still of some moment of the cut, and so
+// consistent with the records.
+//
+// ZooKeeper has no event for a new ACL. One that is set during the backup may be missing.
+package zkmirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// changedMax bounds the paths that wait to be read again.
+	changedMax = 1 << 20
+	// catchUpRounds is how often Walk reads what has changed, so that little is left for Freeze.
+	catchUpRounds = 3
+	// Freeze tries for so many rounds, and so long, to get all znodes of one moment.
+	exactRounds, exactTime = 100, 200 * time.Millisecond
+	// namedBytesMax bounds the names in a warning.
+	namedBytesMax = 64 << 10
+)
+
+// ErrTooLarge is wrapped by the error about a tree beyond Config.BytesMax.
+var ErrTooLarge = errors.New("the znodes are too large")
+
+// Config says what a Mirror copies.
+type Config struct {
+	// Chroot is where the brokers' znodes are. A znode below it that cannot be read is an error, which wraps
+	// zk.ErrNoAuth. Any other is left out with its descendants, and named by Freeze.
+	Chroot string
+	// Public leaves out the znodes outside Chroot that are not readable by everybody, too.
+	Public bool
+	// BytesMax bounds the memory of the copy.
+	BytesMax int64
+}
+
+// Mirror is a copy of the znodes that are not ephemeral. Its methods are for one goroutine, in the order Walk, Freeze,
+// Each.
+type Mirror struct {
+	c      *zk.Client
+	cfg    Config
+	znodes map[string]*backupfile.Znode
+	bytes  int64
+	closed map[string]bool // the znodes that are left out
+
+	mu struct {
+		sync.Mutex
+		changed map[string]bool
+		lost    bool // events are missing
+	}
+}
+
+// New returns an empty copy. The client should have ClientConfig.ShowKinds, and ends with the copy.
+func New(c *zk.Client, cfg Config) *Mirror {
+	m := &Mirror{c: c, cfg: cfg, znodes: map[string]*backupfile.Znode{}, closed: map[string]bool{}}
+	m.mu.changed = map[string]bool{}
+	return m
+}
+
+// event runs on the client's goroutine. A parent is read again for the number of its next sequential child.
+func (m *Mirror) event(ev zk.Event) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.lost = m.mu.lost || ev.Type == zk.EventResync || len(m.mu.changed) > changedMax; m.mu.lost {
+		return
+	}
+	switch ev.Type {
+	case zk.EventCreated, zk.EventDeleted:
+		m.mu.changed[ev.Path], m.mu.changed[path.Dir(ev.Path)] = true, true
+	case zk.EventDataChanged:
+		m.mu.changed[ev.Path] = true
+	}
+}
+
+// take returns the paths that have changed since the last call.
+func (m *Mirror) take() (map[string]bool, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	changed := m.mu.changed
+	if m.mu.changed = map[string]bool{}; m.mu.lost {
+		return nil, errors.New("the watch has missed changes of the znodes")
+	}
+	return changed, nil
+}
+
+// await executes an operation, and waits for the events that came before its response.
+func (m *Mirror) await(ctx context.Context, op zk.Op) error {
+	done := make(chan error, 1)
+	m.c.Go(ctx, op, func(r zk.OpResult) { done <- r.Err })
+	return <-done
+}
+
+// Walk copies the tree.
+func (m *Mirror) Walk(ctx context.Context) error {
+	if err := m.c.AddWatch(ctx, "/", zk.WatchRecursive, m.event); err != nil {
+		return err
+	}
+	if err := m.c.Sync(ctx, "/"); err != nil { // for the ACLs, of which no event tells
+		return err
+	}
+	for todo := []string{"/"}; len(todo) > 0; {
+		rest := max(len(todo)-requestPaths, 0)
+		found, _, err := m.fetch(ctx, todo[rest:])
+		if err == nil {
+			_, err = m.store(ctx, found, true)
+		}
+		if err != nil {
+			return err
+		}
+		todo = todo[:rest]
+		for i := range found {
+			todo = append(todo, found[i].children...)
+		}
+	}
+	for range catchUpRounds {
+		changed, err := m.take()
+		if err != nil {
+			return err
+		}
+		for paths := range slices.Chunk(slices.Sorted(maps.Keys(changed)), requestPaths) {
+			found, _, err := m.fetch(ctx, paths)
+			if err == nil {
+				_, err = m.store(ctx, found, false)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Freeze brings the copy to a moment during the call. It returns the last zxid that the copy may have, and a text for
+// people if the copy lacks anything.
+func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ error) {
+	if err := m.await(ctx, zk.SyncOp("/")); err != nil {
+		return 0, "", err
+	}
+	hot := map[string]bool{}
+	for round, began := 0, time.Now(); ; round++ {
+		missed, err := m.refresh(ctx, hot)
+		switch {
+		case err != nil:
+			return 0, "", err
+		case len(missed) == 0:
+			return m.c.LastZxid(), m.warning(true), nil
+		case (round >= exactRounds || time.Since(began) > exactTime) && !slices.ContainsFunc(missed, m.ofBrokers):
+			return m.c.LastZxid(), m.warning(false), nil
+		}
+	}
+}
+
+// refresh reads the changed znodes and the hot ones, and returns those that keep the copy from being of one moment. It
+// leaves in hot what the next call should read.
+func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []string, _ error) {
+	changed, err := m.take()
+	if maps.Copy(hot, changed); err != nil || len(hot) == 0 {
+		return nil, err
+	}
+	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(hot)))
+	if err != nil {
+		return nil, err
+	}
+	if err := m.await(ctx, zk.ExistsOp(m.cfg.Chroot+zklayout.BrokersPath)); err != nil {
+		return nil, err
+	}
+	if changed, err = m.take(); err != nil {
+		return nil, err
+	}
+	if !atOnce {
+		clear(hot)
+	}
+	for p := range changed {
+		if !hot[p] {
+			hot[p], missed = true, append(missed, p)
+		}
+	}
+	vanished, err := m.store(ctx, found, false)
+	return append(missed, vanished...), err
+}
+
+// inChroot reports whether a znode is the brokers' chroot, or below it.
+func (m *Mirror) inChroot(p string) bool { return strings.HasPrefix(p+"/", m.cfg.Chroot+"/") }
+
+func (m *Mirror) ofBrokers(p string) bool {
+	return m.inChroot(p) && zklayout.ParsePath(p[len(m.cfg.Chroot):]).Kind != zklayout.KindOther
+}
+
+// towardsChroot returns the child of a znode that leads to the chroot, or "" if the znode is no ancestor of that.
+func (m *Mirror) towardsChroot(p string) string {
+	rest, ok := strings.CutPrefix(m.cfg.Chroot, strings.TrimSuffix(p, "/")+"/")
+	if !ok {
+		return ""
+	}
+	name, _, _ := strings.Cut(rest, "/")
+	return path.Join(p, name)
+}
+
+func (m *Mirror) warning(exact bool) string {
+	var parts []string
+	if closed := slices.Sorted(maps.Keys(m.closed)); len(closed) > 0 {
+		who := "the brokers' login to the ensemble"
+		if m.cfg.Public {
+			who += ", or a client that no authorizer names as a super user,"
+		}
+		text := fmt.Sprintf("the backup lacks these znodes and their descendants outside the chroot, because %s may not read them or their ACLs:", who)
+		for i, p := range closed {
+			if len(text) > namedBytesMax {
+				text += fmt.Sprintf(" and %d more", len(closed)-i)
+				break
+			}
+			text += fmt.Sprintf(" %.1000q", p)
+		}
+		parts = append(parts, text)
+	}
+	if !exact {
+		parts = append(parts, "the application's znodes changed too fast to be read at one moment, so a multi that was executed during the cut may be in the backup in part")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// Each calls fn with the znodes, parents first, until fn fails.
+func (m *Mirror) Each(fn func(*backupfile.Znode) error) error {
+	for _, p := range slices.Sorted(maps.Keys(m.znodes)) {
+		if m.znodes[path.Dir(p)] == nil {
+			delete(m.znodes, p) // and so are its descendants
+		} else if err := fn(m.znodes[p]); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,195 @@
+package zkmirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// requestPaths and requestBytes bound the paths of one request.
+	requestPaths, requestBytes = 1000, 512 << 10
+	// readsAtOnce bounds the requests for ACLs and children that are under way.
+	readsAtOnce = 64
+	// znodeOverhead is about what a znode takes in the copy, beside its path and its data.
+	znodeOverhead = 256
+	// configPath has the members of the ensemble, which no backup holds.
+	configPath = "/zookeeper/config"
+)
+
+// errVanished is the result of a znode that was deleted between two of its reads.
+var errVanished = errors.New("it has been deleted meanwhile")
+
+// result is what has been read of a znode.
+type result struct {
+	zk.OpResult
+	acl      []backupfile.ACL
+	children []string // paths
+}
+
+// fetch reads the data of znodes, and reports whether one request has sufficed.
+func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atOnce bool, err error) {
+	ops, size := make([]zk.Op, len(paths)), 0
+	for i, p := range paths {
+		ops[i], size = zk.GetOp(p), size+len(p)
+	}
+	var results []zk.OpResult
+	if err = zk.ErrTooLarge; len(paths) <= requestPaths && size <= requestBytes {
+		results, err = m.c.MultiRead(ctx, ops...)
+	}
+	if len(paths) > 1 && (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) {
+		if found, _, err = m.fetch(ctx, paths[:len(paths)/2]); err != nil {
+			return nil, false, err
+		}
+		rest, _, err := m.fetch(ctx, paths[len(paths)/2:])
+		return append(found, rest...), false, err
+	}
+	if errors.Is(err, zk.ErrBadArguments) { // the server bounds the response to a multi
+		var r zk.OpResult
+		r.Data, r.Stat, r.Err = m.c.Get(ctx, paths[0])
+		results, err = []zk.OpResult{r}, nil
+	}
+	for i, r := range results {
+		r.Path = paths[i]
+		found = append(found, result{OpResult: r})
+	}
+	return found, true, err
+}
+
+// store completes the results and puts them into the copy. It returns the znodes that were deleted before their ACLs
+// were read.
+func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (vanished []string, _ error) {
+	var reads errgroup.Group
+	reads.SetLimit(readsAtOnce)
+	for i := range found {
+		reads.Go(func() error {
+			found[i].Err = m.complete(ctx, &found[i], withChildren)
+			return nil
+		})
+	}
+	_ = reads.Wait() // the errors are in the results
+	for i := range found {
+		r := &found[i]
+		m.put(r.Path, nil)
+		delete(m.closed, r.Path)
+		switch {
+		case r.Err == nil:
+			m.put(r.Path, r.znode())
+		case errors.Is(r.Err, errVanished):
+			vanished = append(vanished, r.Path)
+		case errors.Is(r.Err, zk.ErrNoNode):
+		case !errors.Is(r.Err, zk.ErrNoAuth) || m.inChroot(r.Path):
+			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
+		default:
+			m.closed[r.Path], r.children = true, nil
+			if next := m.towardsChroot(r.Path); next != "" { // the brokers' znodes need their ancestors, but no rights there
+				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
+				r.children = []string{next}
+			}
+		}
+		if m.bytes > m.cfg.BytesMax {
+			return nil, fmt.Errorf("%w: their copy takes more than %d bytes", ErrTooLarge, m.cfg.BytesMax)
+		}
+	}
+	return vanished, nil
+}
+
+// put replaces a znode of the copy, or removes it if z is nil.
+func (m *Mirror) put(p string, z *backupfile.Znode) {
+	if old := m.znodes[p]; old != nil {
+		m.bytes -= int64(len(p) + len(old.Data) + znodeOverhead)
+		delete(m.znodes, p)
+	}
+	if z != nil {
+		m.bytes += int64(len(p) + len(z.Data) + znodeOverhead)
+		m.znodes[p] = z
+	}
+}
+
+// complete reads a znode's ACL, unless the copy has it, and perhaps its children. A znode that no backup holds gives
+// zk.ErrNoNode.
+func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) error {
+	if errors.Is(r.Err, zk.ErrNoAuth) {
+		if st, err := m.c.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || err == nil && ephemeral(&st) {
+			return zk.ErrNoNode
+		}
+	}
+	if r.Path == configPath || r.Err == nil && ephemeral(&r.Stat) {
+		return zk.ErrNoNode
+	}
+	if r.Err != nil {
+		return r.Err
+	}
+	if old := m.znodes[r.Path]; old != nil && !m.closed[r.Path] && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion {
+		r.acl = old.ACL
+	} else if err := m.readACL(ctx, r); err != nil {
+		return err
+	}
+	if !withChildren || r.Stat.NumChildren == 0 {
+		return nil
+	}
+	names, _, err := m.c.Children(ctx, r.Path)
+	for _, name := range names {
+		r.children = append(r.children, path.Join(r.Path, name))
+	}
+	return err
+}
+
+func (m *Mirror) readACL(ctx context.Context, r *result) error {
+	list, st, err := m.c.ACL(ctx, r.Path)
+	if errors.Is(err, zk.ErrNoNode) || err == nil && st.Czxid != r.Stat.Czxid {
+		return errVanished
+	}
+	for _, a := range list {
+		if a.ID.Scheme == "digest" && strings.HasSuffix(a.ID.ID, ":x") { // the server hides the hash from who may not change the ACL
+			return fmt.Errorf("its ACL: %w", zk.ErrNoAuth)
+		}
+		r.acl = append(r.acl, backupfile.ACL{Perms: int32(a.Perms), Scheme: a.ID.Scheme, ID: a.ID.ID})
+	}
+	if err == nil && m.cfg.Public && !m.inChroot(r.Path) && !ReadableByAll(r.acl) {
+		return zk.ErrNoAuth
+	}
+	return err
+}
+
+// ReadableByAll reports whether everybody may read a znode with this ACL. An empty one is open.
+func ReadableByAll(acl []backupfile.ACL) bool {
+	return len(acl) == 0 || slices.ContainsFunc(acl, func(a backupfile.ACL) bool { return a.Scheme == "world" && zk.Perm(a.Perms)&zk.PermRead != 0 })
+}
+
+// kindOf decodes the owner in a Stat, see zk.ClientConfig.ShowKinds.
+func kindOf(st *zk.Stat) (container bool, ttl int64) {
+	const ttlBits = 40
+	if uint64(st.EphemeralOwner)>>ttlBits == 0xff0000 {
+		ttl = st.EphemeralOwner & (1<<ttlBits - 1)
+	}
+	return st.EphemeralOwner == math.MinInt64, ttl
+}
+
+func ephemeral(st *zk.Stat) bool {
+	container, ttl := kindOf(st)
+	return st.EphemeralOwner != 0 && !container && ttl == 0
+}
+
+func (r *result) znode() *backupfile.Znode {
+	st := &r.Stat
+	z := &backupfile.Znode{
+		Path: r.Path, Data: r.Data, ACL: r.acl, Czxid: st.Czxid, Mzxid: st.Mzxid, Pzxid: st.Pzxid, Ctime: st.Ctime, Mtime: st.Mtime,
+		Version: st.Version, Aversion: st.Aversion,
+		Creates: int32((int64(st.Cversion) + int64(st.NumChildren)) / 2), // Cversion counts deletions too
+	}
+	if z.Creates < 0 { // Cversion has wrapped around
+		z.Creates -= math.MinInt32
+	}
+	z.Container, z.TTL = kindOf(st)
+	return z
+}

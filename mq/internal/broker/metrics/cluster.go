@@ -1,0 +1,166 @@
+package metrics
+
+import (
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+)
+
+type partition struct {
+	*metadata.Partition
+	leader         int32
+	oldest, newest int64
+}
+
+var partitionColumns = []column[partition]{
+	{"kafka_topic_partition_current_offset", "The high watermark.", func(p partition) int64 { return p.newest }},
+	{"kafka_topic_partition_oldest_offset", "The log start offset.", func(p partition) int64 { return p.oldest }},
+	{"kafka_topic_partition_leader", "The broker that leads, or -1.", func(p partition) int64 { return int64(p.leader) }},
+	{"kafka_topic_partition_replicas", "Assigned replicas.", func(p partition) int64 { return int64(len(p.Replicas)) }},
+	{"kafka_topic_partition_in_sync_replica", "Replicas in sync.", func(p partition) int64 { return int64(len(p.State.ISR)) }},
+	{"kafka_topic_partition_leader_is_preferred", "1 if the first replica leads.", func(p partition) int64 { return oneIf(slices.Index(p.Replicas, p.leader) == 0) }},
+	{"kafka_topic_partition_under_replicated_partition", "1 if a replica is not in sync.", func(p partition) int64 { return oneIf(len(p.State.ISR) < len(p.Replicas)) }},
+}
+
+// progress is a group's committed offset and lag in a partition or a topic.
+type progress struct{ offset, lag int64 }
+
+var progressColumns = []column[progress]{
+	{"kafka_consumergroup_current_offset", "The committed offset.", func(p progress) int64 { return p.offset }},
+	{"kafka_consumergroup_lag", "Offsets between the committed one and the high watermark.", func(p progress) int64 { return p.lag }},
+}
+
+var progressSumColumns = []column[progress]{
+	{"kafka_consumergroup_current_offset_sum", "Committed offsets, summed over a topic.", func(p progress) int64 { return p.offset }},
+	{"kafka_consumergroup_lag_sum", "Lag, summed over a topic.", func(p progress) int64 { return p.lag }},
+}
+
+type offsets map[classicgroup.TopicPartition]int64
+
+func (o offsets) of(topic string, index int32) int64 {
+	if offset, ok := o[classicgroup.TopicPartition{Topic: topic, Partition: index}]; ok {
+		return offset
+	}
+	return unknown
+}
+
+func (p *page) cluster(s broker.Scrape) {
+	oldest, newest := offsets{}, offsets{}
+	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
+	for _, b := range s.Brokers {
+		p.int(none.With("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
+		maps.Copy(oldest, b.Oldest)
+		maps.Copy(newest, b.Newest)
+	}
+	p.family("kafka_brokers", "Live brokers.")
+	p.int(none, int64(len(s.Brokers)))
+	p.family("kafka_broker_info", "The address of each live broker.")
+	for _, b := range s.Brokers {
+		if e, ok := s.Image.Brokers[b.ID].Endpoint(s.Listener); ok {
+			p.int(none.With("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).With("id", strconv.Itoa(int(b.ID))), 1)
+		}
+	}
+	var rows []row[partition]
+	p.family("kafka_topic_partitions", "Partitions of the topic.")
+	for _, name := range s.Image.TopicNames() {
+		all := s.Image.Topics.Get(name).Partitions
+		p.int(none.With("topic", name), int64(len(all)))
+		for i := range int32(len(all)) {
+			rows = append(rows, row[partition]{withPartition(none, name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
+		}
+	}
+	table(p, rows, partitionColumns)
+	p.groups(s, newest)
+	p.shareGroups(s)
+	p.queues(s.Queues)
+}
+
+// groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
+// group while its coordinator changes.
+func (p *page) groups(s broker.Scrape, newest offsets) {
+	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
+	for _, b := range s.Brokers {
+		maps.Copy(members, b.Members)
+		for _, g := range b.Offsets {
+			committed[g.Group] = g.Topics
+		}
+	}
+	var each, sums []row[progress]
+	for _, g := range appendRows(nil, none, "consumergroup", committed) {
+		for _, t := range g.of {
+			sum, whole := progress{}, true
+			for _, part := range t.Partitions {
+				if part.Offset < 0 {
+					continue
+				}
+				at := progress{part.Offset, unknown}
+				if end := newest.of(t.Topic, part.Partition); end != unknown {
+					at.lag = max(end-at.offset, 0) // the two offsets were read at different times
+				}
+				sum, whole = progress{sum.offset + at.offset, sum.lag + at.lag}, whole && at.lag != unknown
+				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
+			}
+			if !whole {
+				sum.lag = unknown
+			}
+			sums = append(sums, row[progress]{g.labels.With("topic", t.Topic), sum})
+		}
+	}
+	counts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, none, "consumergroup", members))
+	table(p, each, progressColumns)
+	table(p, sums, progressSumColumns)
+}
+
+func (p *page) shareGroups(s broker.Scrape) {
+	members, shared := map[string]int{}, map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
+	for _, b := range s.Brokers {
+		maps.Copy(members, b.ShareMembers)
+		for _, g := range b.Shares {
+			shared[g.GroupID] = g.Topics
+		}
+	}
+	counts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", appendRows(nil, none, "sharegroup", members))
+	p.family("vivarium_sharegroup_lag", "Messages that the share group has not finished.")
+	for _, g := range appendRows(nil, none, "sharegroup", shared) {
+		for _, t := range g.of {
+			for _, part := range t.Partitions {
+				if part.Lag >= 0 {
+					p.int(withPartition(g.labels, t.Topic, part.Partition), part.Lag)
+				}
+			}
+		}
+	}
+}
+
+var queueColumns = []column[*queueadmin.Info]{
+	{"vivarium_queue_messages_ready", "Messages that a receiver could get now.", func(q *queueadmin.Info) int64 { return q.Ready }},
+	{"vivarium_queue_messages_locked", "Messages that receivers hold.", func(q *queueadmin.Info) int64 { return q.Locked }},
+	{"vivarium_queue_messages_retrying", "Messages that wait for a retry.", func(q *queueadmin.Info) int64 { return q.Retrying }},
+	{"vivarium_queue_messages_blocked", "Messages that wait behind their key, or for a transaction.", func(q *queueadmin.Info) int64 { return q.Blocked }},
+	{"vivarium_queue_messages_delayed", "Messages that are not due yet.", func(q *queueadmin.Info) int64 { return q.Delayed }},
+	{"vivarium_queue_messages_dying", "Messages whose dead letter is not written yet.", func(q *queueadmin.Info) int64 { return q.Dying }},
+	{"vivarium_queue_messages_dead", "Dead letters that were neither redriven nor dropped.", func(q *queueadmin.Info) int64 { return q.Dead }},
+	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *queueadmin.Info) int64 { return q.OldestMillis / 1000 }},
+	{"vivarium_queue_counts_estimated", "1 while the brokers have not read the whole backlog.", func(q *queueadmin.Info) int64 { return oneIf(q.Estimated) }},
+	{"vivarium_queue_receivers", "Running receivers.", func(q *queueadmin.Info) int64 { return int64(q.Receivers) }},
+	{"vivarium_queue_paused", "1 if the queue is paused.", func(q *queueadmin.Info) int64 { return oneIf(q.Paused) }},
+}
+
+// queues writes the series of the queues whose counts are complete.
+func (p *page) queues(all []*queueadmin.Info) {
+	complete := map[string]*queueadmin.Info{}
+	for _, q := range all {
+		if q.Error == nil {
+			complete[q.Name] = q
+		}
+	}
+	table(p, appendRows(nil, none, "queue", complete), queueColumns)
+}

@@ -1,0 +1,371 @@
+package transport
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/timer"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+const (
+	// refreshPauseMax is the longest pause between refreshes while callers keep asking for them.
+	refreshPauseMax = 2 * time.Second
+	// refreshQuietTime without a refresh resets the back-off.
+	refreshQuietTime = time.Second
+	// confirmedTime is how long Confirm trusts the view's brokers and controller.
+	confirmedTime = time.Second
+)
+
+// Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
+// Config.MetadataMaxAge and when a caller asks, and backs off while callers keep asking. It is safe for concurrent use.
+type Cluster struct {
+	pool   *Pool
+	view   atomic.Pointer[View]
+	wake   chan struct{} // capacity 1: a refresh is wanted
+	urgent chan struct{} // capacity 1: the refresh should not wait for a long pause
+	first  chan struct{} // capacity 1: the refresh should not wait at all; see scope.first
+	lost   atomic.Bool   // a connection has broken since the last pause began
+	rotate atomic.Bool   // the next refresh goes to the broker whose turn it is
+	digest atomic.Uint64 // the wire.DigestTag that holds for all topics of the view; 0 if none does
+
+	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
+	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
+	lastResponder atomic.Pointer[string]
+
+	mu struct {
+		sync.Mutex
+		topics    map[string]*trackedTopic
+		wanted    scope                // of the next refresh
+		suspected map[string]time.Time // by address
+		listed    map[string]bool      // the addresses that any view has had
+		turns     map[string]uint64    // by address: the last turn that it had
+		turn      uint64               // the newest of those
+		updated   chan struct{}        // closed and replaced when finished or rejected changes
+		started   uint64               // the number of the newest attempt
+		finished  uint64               // the number of the last attempt that succeeded
+		rejected  uint64               // the number of the last attempt that failed permanently
+		confirmed time.Time            // when a response last had the view's brokers and controller
+		last      error                // why the last attempt failed; nil if it succeeded
+	}
+}
+
+func newCluster(p *Pool) *Cluster {
+	c := &Cluster{pool: p, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), first: make(chan struct{}, 1)}
+	c.view.Store(&View{Controller: -1})
+	c.mu.topics = make(map[string]*trackedTopic)
+	c.mu.suspected = make(map[string]time.Time)
+	c.mu.listed, c.mu.turns = make(map[string]bool), make(map[string]uint64)
+	c.mu.updated = make(chan struct{})
+	return c
+}
+
+// View returns the newest metadata.
+func (c *Cluster) View() *View { return c.view.Load() }
+
+// RefreshSoon asks for a refresh of some tracked topics, or of all if none is named. It does not wait for it.
+func (c *Cluster) RefreshSoon(topics ...string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.wantLocked(topics)
+}
+
+// refreshPeriodically asks for a refresh of all topics that concerns only the users of those that turn out changed.
+func (c *Cluster) refreshPeriodically() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.wanted.periodic = true
+	wake.Up(c.wake)
+}
+
+// connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
+// long another problem has lasted.
+func (c *Cluster) connectionLost() {
+	c.lost.Store(true)
+	wake.Up(c.urgent)
+}
+
+// Refresh is RefreshSoon that waits until a refresh which began after the call has succeeded. It returns early if an
+// attempt fails permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
+func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
+	c.mu.Lock()
+	after := c.mu.started
+	for c.mu.finished <= after {
+		if err := c.mu.last; c.mu.rejected > after && c.permanentLocked(err) {
+			c.mu.Unlock()
+			return err
+		}
+		updated := c.mu.updated
+		if c.mu.started == after { // or else an attempt has taken the wish, and a failure asks for all topics
+			c.wantLocked(topics)
+		}
+		c.mu.Unlock()
+		wake.Up(c.urgent)
+		select {
+		case <-updated:
+		case <-ctx.Done():
+			c.mu.Lock()
+			err := c.mu.last
+			c.mu.Unlock()
+			if err == nil {
+				return ctx.Err()
+			}
+			return fmt.Errorf("%w; last error: %w", ctx.Err(), err)
+		case <-c.pool.ctx.Done():
+			return kerr.ErrClosed
+		}
+		c.mu.Lock()
+	}
+	c.mu.Unlock()
+	return nil
+}
+
+// Confirm checks the view's brokers and controller with any broker, unless that was done a moment ago, and refreshes
+// the view if they have changed. Administrative requests need that: a broker that is cut off from its cluster still
+// accepts them, and no error tells an idle client of it. If the check fails, the caller's own request finds out why.
+func (c *Cluster) Confirm(ctx context.Context) {
+	c.mu.Lock()
+	v, age := c.View(), time.Since(c.mu.confirmed)
+	c.mu.Unlock()
+	if len(v.Brokers) <= 1 || age < confirmedTime {
+		return
+	}
+	resp, err := c.Metadata(ctx, nil, false)
+	if err != nil {
+		return
+	}
+	if now, _ := v.merge(resp); now.Controller != v.Controller || !maps.Equal(now.Brokers, v.Brokers) {
+		_ = c.Refresh(ctx)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.confirmed = time.Now()
+}
+
+// run refreshes until the pool's context ends.
+func (c *Cluster) run() {
+	ctx := c.pool.ctx
+	streak := 0 // refreshes in quick succession, failed ones included
+	for last, began, complete := time.Now(), time.Now(), time.Now(); ; {
+		c.awaitDue(ctx, complete)
+		if time.Since(last) > refreshQuietTime {
+			streak = 0
+		}
+		if c.lost.Swap(false) || streak == 0 {
+			began = time.Now()
+		}
+		if streak > 0 {
+			c.pause(ctx, streak, time.Since(began))
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		// If refreshes have not helped for a while, their responder may have old metadata.
+		w, err := c.attempt(ctx, c.rotate.Swap(false) || time.Since(began) > refreshQuietTime)
+		if err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
+			c.RefreshSoon()
+		}
+		if w.all || w.periodic {
+			complete = time.Now()
+		}
+		if last, streak = time.Now(), streak+1; err == nil && w.first && !w.all {
+			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
+		}
+	}
+}
+
+// awaitDue returns when a refresh is due or ctx has ended. complete is the time of the last one for all topics.
+//
+// While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
+// that broker died there would be no other to ask.
+func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
+	left := c.pool.cfg.MetadataMaxAge - time.Since(complete)
+	if left <= 0 { // however often refreshes of single topics are wanted
+		c.refreshPeriodically()
+		return
+	}
+	age := time.After(left)
+	const period = wire.LookoutMillis * time.Millisecond
+	lookout := time.NewTimer(period)
+	defer lookout.Stop()
+	if len(c.View().Brokers) != 1 {
+		lookout.Stop()
+	}
+	for {
+		select {
+		case <-lookout.C:
+			c.pollBrokers()
+			c.pool.cfg.Pace.Reset(lookout, period)
+			continue
+		case <-c.wake:
+		case <-age:
+			c.refreshPeriodically()
+		case <-ctx.Done():
+		}
+		return
+	}
+}
+
+// pollBrokers requests just the list of brokers over an open connection, and asks for a refresh if the list has more
+// than one. It does not poll Apache's brokers, which do not grow into a cluster by themselves.
+func (c *Cluster) pollBrokers() {
+	for _, conn := range c.pool.conns() {
+		if !conn.IsVivarium() || conn.key.class != QuickClass {
+			continue
+		}
+		c.pool.Go(func() {
+			resp, err := conn.RoundTrip(c.pool.ctx, metadataRequest(nil), 0)
+			if err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) > 1 {
+				c.RefreshSoon()
+			}
+		})
+		return
+	}
+}
+
+// pause waits between two refreshes of a streak. A problem that has lasted long, such as a missing topic, may last
+// forever, so the pause grows with the streak's age. A caller of Refresh cuts it down to Config.RefreshBackoff.
+func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
+	least := c.pool.cfg.RefreshBackoff(streak)
+	select {
+	case <-time.After(max(least, 1)):
+	case <-c.first:
+		return
+	case <-ctx.Done():
+	}
+	select {
+	case <-timer.After(min(age/20, refreshPauseMax) - least):
+	case <-c.urgent:
+	case <-c.first:
+	case <-ctx.Done():
+	}
+}
+
+// attempt makes one attempt to fetch the metadata of the wanted topics, and publishes the new view. With rotate it
+// asks the broker whose turn it is.
+func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
+	c.mu.Lock()
+	c.mu.started++
+	number := c.mu.started
+	w, topics, create := c.takeWantedLocked()
+	c.mu.Unlock()
+
+	if len(create) > 0 {
+		if _, err := c.RequestAny(ctx, func() kmsg.Request {
+			req := metadataRequest(create)
+			req.AllowAutoTopicCreation = true
+			return req
+		}); err != nil {
+			return w, c.failed(err)
+		}
+	}
+	candidates := c.candidates
+	if rotate {
+		candidates = c.rotated
+	}
+	resp, from, digest, err := c.requestMetadata(ctx, candidates(), topics)
+	if err != nil {
+		return w, c.failed(err)
+	}
+	was := c.View().ClusterID
+	c.mu.Lock()
+	users, stale := c.publishLocked(w, topics, resp)
+	if c.takeTurnLocked(from); stale {
+		c.mu.suspected[from] = time.Now()
+	}
+	if stale || !w.all && !w.periodic && digest != c.digest.Load() {
+		digest = 0
+	}
+	c.digest.Store(digest)
+	c.mu.Unlock()
+	if now := c.View().ClusterID; was != "" && now != was {
+		c.pool.cfg.Alerts.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
+			"was", was, "now", now)
+	}
+	for user := range users {
+		if user.changed != nil {
+			user.changed()
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.finished, c.mu.last, c.mu.confirmed = number, nil, time.Now()
+	close(c.mu.updated)
+	c.mu.updated = make(chan struct{})
+	return w, nil
+}
+
+// requestMetadata is requestFirst for Metadata. It also returns the response's wire.DigestTag, or 0.
+func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (resp *kmsg.MetadataResponse, from string, digest uint64, err error) {
+	r, from, err := c.requestFirst(ctx, addrs, func() kmsg.Request {
+		req := metadataRequest(topics)
+		req.UnknownTags.Set(wire.DigestTag, []byte{0})
+		return req
+	})
+	if err != nil {
+		return nil, "", 0, err
+	}
+	resp = r.(*kmsg.MetadataResponse)
+	if b := wire.Tagged(&resp.UnknownTags, wire.DigestTag); len(b) == 8 {
+		digest = binary.BigEndian.Uint64(b)
+	}
+	return resp, from, digest, nil
+}
+
+// failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.
+func (c *Cluster) failed(err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.last = err; c.permanentLocked(err) {
+		c.mu.rejected = c.mu.started
+		close(c.mu.updated)
+		c.mu.updated = make(chan struct{})
+	}
+	return err
+}
+
+// permanentLocked reports whether Refresh should return err instead of waiting for another attempt. A broker's
+// connection limit is permanent only for a client that has never connected.
+func (c *Cluster) permanentLocked(err error) bool {
+	return AuthenticationFailed(err) || c.mu.finished == 0 && errors.Is(err, errBrokerFull)
+}
+
+// Metadata asks any broker for the metadata of the given topics, or of all topics. It does not change the view.
+func (c *Cluster) Metadata(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
+	resp, err := c.RequestAny(ctx, func() kmsg.Request {
+		req := metadataRequest(topics)
+		if all {
+			req.Topics = nil
+		}
+		return req
+	})
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.MetadataResponse), nil
+}
+
+func metadataRequest(topics []string) *kmsg.MetadataRequest {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = make([]kmsg.MetadataRequestTopic, len(topics)) // not nil, which would mean all topics
+	for i, t := range topics {
+		req.Topics[i] = kmsg.MetadataRequestTopic{Topic: new(t)}
+	}
+	return req
+}

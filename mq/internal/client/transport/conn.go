@@ -1,0 +1,399 @@
+package transport
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+const (
+	coalesceBytes = 64 << 10 // frames are joined into writes of up to this size
+	responseChunk = 4 << 20  // what a new connection allocates for a response before its bytes have arrived
+)
+
+// Conn is one connection to a broker. Requests are pipelined, and the broker responds in order, except to the
+// share sessions of a shared connection. All methods but Decode are safe for concurrent use.
+//
+// At most one flush goroutine runs at a time, so requests that are queued during a write leave together in the next.
+type Conn struct {
+	pool   *Pool
+	key    connKey
+	conn   net.Conn
+	now    nowait.Conn // writes to conn without blocking; nil if conn cannot do that
+	memory wire.Steady // for Decode, which runs on the reading goroutine
+
+	heard   atomic.Bool  // bytes have arrived since Pool.watch looked
+	silence atomic.Int64 // see age
+	fed     atomic.Bool  // see Fed
+
+	// negotiate sets these before the connection is shared.
+	versions       map[int16]VersionRange
+	transactionsV2 bool
+	sharing        bool // the broker has repeated wire.SharedTag
+
+	pinged time.Time // belongs to Pool.watch; see keepAlive
+
+	mu struct {
+		sync.Mutex
+		err         error
+		correlation int32
+		out         []*Frame // not yet written, in order
+		flushing    bool
+		fetched     bool          // see starved
+		pending     []pendingCall // queued or written, in order
+		head        int           // pending[:head] have had their responses
+		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is
+		// zero.
+		unordered map[int32]pendingCall
+		muted     time.Time  // until then the broker throttles the connection and reads nothing
+		reauthAt  time.Time  // from then on requests wait for a new login; zero: never
+		held      []outgoing // the requests that wait for it
+	}
+}
+
+// outgoing is a request that has no correlation id yet.
+type outgoing struct {
+	f       *Frame
+	slow    time.Duration       // without a response by then, the broker becomes a suspect
+	timeout time.Duration       // without a response by then, the connection fails
+	done    func([]byte, error) // nil if the request has no response
+}
+
+// pendingCall is a request that awaits its response, with the times of outgoing made absolute.
+type pendingCall struct {
+	correlation    int32
+	slow, deadline time.Time
+	done           func(body []byte, err error)
+}
+
+// Send queues a frame. If the encoding or the connection has already failed, Send returns that error and does not call
+// done. Otherwise done is called once, with the body that follows the correlation id or with an error. If the response
+// takes longer than timeout, the connection fails.
+//
+// done owns body and must not block. It runs on the reading goroutine, or on the goroutine that fails the connection.
+func (c *Conn) Send(f *Frame, timeout time.Duration, done func(body []byte, err error)) error {
+	return c.submit(outgoing{f, slowAfter, timeout, done}, false)
+}
+
+// SendOneWay is Send for a request without a response. It calls written when the frame has been written or never will
+// be, and timeout limits the write.
+func (c *Conn) SendOneWay(f *Frame, timeout time.Duration, written func(error)) error {
+	f.written = written
+	return c.submit(outgoing{f: f, timeout: timeout}, false)
+}
+
+// SendNow is Send for a connection whose only user sends few requests and waits for them: the calling goroutine tries
+// to write req even while other requests are in flight. wait is as in RoundTrip.
+func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []byte, err error)) error {
+	return c.submit(outgoing{c.Encode(req), wait + slowAfter, wait + c.pool.cfg.RequestTimeout, done}, true)
+}
+
+// Throttle extends the timeouts of all requests by d, for which the broker reads nothing from this connection
+// (KIP-219). The methods that decode a response call it themselves.
+func (c *Conn) Throttle(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if until := time.Now().Add(d); until.After(c.mu.muted) {
+		c.mu.muted = until
+	}
+	for i := range c.mu.pending[c.mu.head:] {
+		call := &c.mu.pending[c.mu.head+i]
+		call.slow, call.deadline = call.slow.Add(d), call.deadline.Add(d)
+	}
+}
+
+// start begins to read responses.
+func (c *Conn) start() {
+	c.now, _ = nowait.New(c.conn)
+	if c.key.class < 0 {
+		c.mu.unordered = map[int32]pendingCall{}
+	}
+	c.pool.wg.Go(c.read)
+}
+
+// submit writes or queues a request, or holds it back during a login. The calling goroutine writes a small request
+// itself if prompt is set or no other request is in flight.
+func (c *Conn) submit(s outgoing, prompt bool) error {
+	f := s.f
+	if f.err != nil {
+		return f.err
+	}
+	binary.BigEndian.PutUint32(f.b, uint32(len(f.b)-frameHeaderBytes))
+	now := time.Now()
+	c.mu.Lock()
+	if c.mu.err != nil {
+		err := c.mu.err
+		c.mu.Unlock()
+		f.release()
+		return err
+	}
+	if c.mu.reauthAt.IsZero() || !c.holdLocked(s, now) {
+		if c.now != nil && s.done != nil && !c.mu.flushing && (prompt || len(c.mu.pending) == 0) && len(f.b) <= coalesceBytes {
+			c.writeNowLocked(s, now)
+		} else {
+			c.enqueueLocked(s, now)
+		}
+	}
+	c.mu.Unlock()
+	return nil
+}
+
+// writeNowLocked saves starting flush for a single frame. It writes as much as the connection accepts without blocking,
+// and leaves the rest, and any error, to flush. It releases the mutex during the write.
+func (c *Conn) writeNowLocked(s outgoing, now time.Time) {
+	c.mu.flushing = true
+	c.enqueueLocked(s, now)
+	c.mu.out = slices.Delete(c.mu.out, 0, 1)
+	c.mu.Unlock()
+	n, _ := c.now.WriteNow(s.f.b)
+	c.mu.Lock()
+	c.mu.flushing = false
+	if s.f.b = s.f.b[:copy(s.f.b, s.f.b[n:])]; len(s.f.b) > 0 && c.mu.err == nil {
+		c.mu.out = slices.Insert(c.mu.out, 0, s.f)
+	} else {
+		s.f.release()
+	}
+	c.startFlushLocked()
+}
+
+// enqueueLocked assigns the next correlation id to a request and queues it for flush.
+func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
+	f := s.f
+	if c.mu.muted.After(now) {
+		now = c.mu.muted
+	}
+	c.mu.correlation++
+	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
+		c.mu.fetched = true
+	}
+	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
+	c.mu.out = append(c.mu.out, f)
+	if f.timeout = s.timeout; s.done != nil {
+		f.timeout = 0 // the pool watches the deadline of the pending call instead
+		if call := (pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done}); c.overtakes(f.key()) {
+			c.mu.unordered[call.correlation] = call
+		} else {
+			c.mu.pending = append(c.mu.pending, call)
+		}
+	}
+	c.startFlushLocked()
+}
+
+func (c *Conn) startFlushLocked() {
+	if !c.mu.flushing && len(c.mu.out) > 0 {
+		c.mu.flushing = true
+		c.pool.wg.Add(1) // not wg.Go: its closure would cost an allocation per request
+		go c.flush()
+	}
+}
+
+// flush writes queued frames until none is left.
+func (c *Conn) flush() {
+	defer c.pool.wg.Done()
+	var frames, spare []*Frame
+	var joined []byte
+	for {
+		c.mu.Lock()
+		if len(c.mu.out) == 0 || c.mu.err != nil {
+			c.mu.flushing = false
+			c.mu.Unlock()
+			return
+		}
+		frames, c.mu.out = c.mu.out, spare[:0]
+		c.mu.Unlock()
+
+		oneWay := slices.IndexFunc(frames, func(f *Frame) bool { return f.timeout > 0 })
+		if oneWay >= 0 {
+			_ = c.conn.SetWriteDeadline(time.Now().Add(frames[oneWay].timeout))
+		}
+		var err error
+		joined, err = c.writeFrames(frames, joined)
+		if oneWay >= 0 {
+			_ = c.conn.SetWriteDeadline(time.Time{})
+		}
+		if err != nil {
+			c.Fail(fmt.Errorf("mq: write to %s: %w", c.key.addr, err))
+		}
+		for _, f := range frames {
+			f.finish(err)
+		}
+		clear(frames)
+		spare = frames
+	}
+}
+
+// writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse.
+func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
+	if len(frames) == 1 {
+		_, err := c.conn.Write(frames[0].b)
+		return buf, err
+	}
+	buf = buf[:0]
+	var err error
+	write := func(b []byte) {
+		if err == nil && len(b) > 0 {
+			_, err = c.conn.Write(b)
+		}
+	}
+	for _, f := range frames {
+		if len(buf)+len(f.b) > coalesceBytes {
+			write(buf)
+			buf = buf[:0]
+		}
+		if len(f.b) > coalesceBytes {
+			write(f.b)
+		} else {
+			buf = append(buf, f.b...)
+		}
+	}
+	write(buf)
+	return buf, err
+}
+
+// read passes each response to the callback of its request, until the connection fails.
+func (c *Conn) read() {
+	r := bufio.NewReaderSize(socketReader{c}, 64<<10)
+	var head [frameHeaderBytes]byte
+	trusted, limit := responseChunk, c.pool.cfg.ResponseBytesMax
+	for {
+		if _, err := io.ReadFull(r, head[:]); err != nil {
+			c.Fail(fmt.Errorf("mq: connection to %s: %w", c.key.addr, err))
+			return
+		}
+		size := int(int32(binary.BigEndian.Uint32(head[:])))
+		if size < 4 || size > limit {
+			err := fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.key.addr, size, limit)
+			if c.skip(r, size, err) {
+				continue
+			}
+			c.Fail(err)
+			return
+		}
+		body, err := readBody(r, size, trusted)
+		if err != nil {
+			c.Fail(fmt.Errorf("mq: connection to %s: %w", c.key.addr, err))
+			return
+		}
+		trusted = max(trusted, size+size/2)
+		call, ok := c.take(int32(binary.BigEndian.Uint32(body)))
+		if !ok {
+			c.Fail(fmt.Errorf("%w: %s answered out of order", ErrProtocol, c.key.addr))
+			return
+		}
+		if call.done != nil {
+			call.done(body[4:], nil)
+		}
+	}
+}
+
+// readBody reads size bytes. Beyond trusted bytes the buffer grows only as data arrives, so that a false length prefix
+// costs little memory.
+func readBody(r io.Reader, size, trusted int) ([]byte, error) {
+	body := make([]byte, min(size, trusted))
+	for filled := 0; ; {
+		if _, err := io.ReadFull(r, body[filled:]); err != nil {
+			return nil, err
+		}
+		if len(body) == size {
+			return body, nil
+		}
+		filled = len(body)
+		grown := make([]byte, min(size, 2*len(body)))
+		copy(grown, body)
+		body = grown
+	}
+}
+
+// take removes the call with the given correlation id, if its response may come now.
+func (c *Conn) take(correlation int32) (pendingCall, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if call, ok := c.mu.unordered[correlation]; ok {
+		delete(c.mu.unordered, correlation)
+		return call, true
+	}
+	if c.mu.head == len(c.mu.pending) || c.mu.pending[c.mu.head].correlation != correlation {
+		return pendingCall{}, false
+	}
+	call := c.mu.pending[c.mu.head]
+	c.mu.pending[c.mu.head] = pendingCall{}
+	c.mu.head++
+	if c.mu.head == len(c.mu.pending) {
+		c.mu.pending, c.mu.head = c.mu.pending[:0], 0
+	} else if c.mu.head >= 64 && c.mu.head*2 >= len(c.mu.pending) {
+		n := copy(c.mu.pending, c.mu.pending[c.mu.head:])
+		clear(c.mu.pending[n:])
+		c.mu.pending, c.mu.head = c.mu.pending[:n], 0
+	}
+	return call, true
+}
+
+// Fail closes the connection and fails its pending requests with err. Only the first call has an effect.
+func (c *Conn) Fail(err error) {
+	c.mu.Lock()
+	if c.mu.err != nil {
+		c.mu.Unlock()
+		return
+	}
+	c.mu.err = err
+	pending := c.mu.pending[c.mu.head:]
+	for _, call := range c.mu.unordered {
+		if call.done != nil {
+			pending = append(pending, call)
+		}
+	}
+	c.mu.pending, c.mu.head, c.mu.unordered = nil, 0, nil
+	out, held := c.mu.out, c.mu.held
+	c.mu.out, c.mu.held = nil, nil
+	c.mu.Unlock()
+
+	_ = c.conn.Close()
+	c.pool.onFail(c, err)
+	for _, f := range out {
+		f.finish(NotSent(err))
+	}
+	for _, call := range pending {
+		call.done(nil, err)
+	}
+	for _, s := range held {
+		if s.f.finish(NotSent(err)); s.done != nil {
+			s.done(nil, NotSent(err))
+		}
+	}
+}
+
+// Err returns the error that the connection failed with, or nil while it works.
+func (c *Conn) Err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.err
+}
+
+// inFlight reports whether any request awaits its response.
+func (c *Conn) inFlight() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.head < len(c.mu.pending) || len(c.mu.held) > 0
+}
+
+// overdue reports whether the oldest pending request is slow, and whether it has passed its deadline.
+func (c *Conn) overdue(now time.Time) (slow, dead bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.head == len(c.mu.pending) {
+		return false, false
+	}
+	oldest := &c.mu.pending[c.mu.head]
+	return now.After(oldest.slow), now.After(oldest.deadline)
+}

@@ -1,0 +1,83 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// Errors that package mq exports under the same names.
+var (
+	// ErrProtocol means that a broker sent bytes that the Kafka protocol does not allow.
+	ErrProtocol = errors.New("mq: protocol violation")
+	// ErrVersion means that client and broker have no version of a request in common.
+	ErrVersion = errors.New("mq: no common version of the request")
+)
+
+var (
+	errBrokerFull      = errors.New("the broker has all the connections that max.connections or max.connections.per.ip allows, or its limit of descriptors")
+	errRequestTooLarge = errors.New("vivarium's brokers take requests of 4 MiB at most, Apache's of socket.request.max.bytes")
+)
+
+// CodeError is an error code of the protocol as an error. Package mq declares the type, because users compare with it.
+type CodeError interface {
+	error
+	Code() int16
+}
+
+// notSentError marks the error of a request that was not sent, and so had no effect.
+type notSentError struct{ err error }
+
+func (e *notSentError) Error() string { return e.err.Error() }
+func (e *notSentError) Unwrap() error { return e.err }
+
+// NotSent wraps err so that WasSent reports false for it.
+func NotSent(err error) error { return &notSentError{err} }
+
+// WasSent reports whether the request that failed with err may have reached a broker.
+func WasSent(err error) bool {
+	_, notSent := errors.AsType[*notSentError](err)
+	return !notSent
+}
+
+// Temporary reports whether a retry may help: err is a retriable code, or a failure to reach a broker.
+func Temporary(err error) bool {
+	if coded, ok := errors.AsType[CodeError](err); ok {
+		code := kerr.Code(coded.Code())
+		return code.Retriable() || code == kerr.BrokerNotAvailable
+	}
+	return !errors.Is(err, kerr.ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errors.ErrUnsupported) &&
+		!errors.Is(err, errRequestTooLarge) && !errors.Is(err, wire.ErrTooLong) && !tlsconn.Refused(err)
+}
+
+// AuthenticationFailed reports whether the broker rejected the client's credentials, or the client the broker's.
+func AuthenticationFailed(err error) bool {
+	if coded, ok := errors.AsType[CodeError](err); ok {
+		switch kerr.Code(coded.Code()) {
+		case kerr.SASLAuthenticationFailed, kerr.UnsupportedSASLMechanism, kerr.IllegalSASLState:
+			return true
+		}
+	}
+	return tlsconn.Refused(err)
+}
+
+// otherRequestBytesMax is the limit of vivarium's brokers for every request but Produce. Apache's brokers accept more,
+// so the client sends larger requests anyway.
+const otherRequestBytesMax = 4 << 20
+
+// blameSize makes err permanent if the broker closed the connection on an oversized request. That is how brokers reject
+// one, so a retry would fail in the same way.
+func blameSize(err error, req kmsg.Request, size int) error {
+	if err == nil || size <= otherRequestBytesMax || req.Key() == int16(kmsg.Produce) ||
+		errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return fmt.Errorf("%s of %d bytes: %w: %w", kmsg.NameForKey(req.Key()), size, errRequestTooLarge, err)
+}

@@ -1,0 +1,170 @@
+package transport
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/redial"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// The versions of ApiVersions that a connection may begin with.
+const (
+	apiVersionsDefault  = 3
+	apiVersionsTargeted = 5 // names the cluster and the broker that the client expects (KIP-1242)
+)
+
+// brokerIdentity is the broker that a connection is meant to reach. The zero value accepts any broker.
+type brokerIdentity struct {
+	cluster string
+	id      int32
+}
+
+// dial connects, negotiates versions and logs in. version is the version of ApiVersions to try first.
+func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, error) {
+	nc, err := redial.Dial(ctx, p.cfg.Dial, key.addr)
+	if err == nil && p.cfg.TLS != nil {
+		nc, err = tlsconn.Client(ctx, nc, key.addr, p.cfg.TLS)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{pool: p, key: key, conn: nc}
+	c.start()
+	again, err := c.negotiate(ctx, version, p.cluster.expectedAt(key))
+	if err == nil && p.login != nil {
+		err = c.logIn(ctx)
+	}
+	if err == nil {
+		p.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: connected", slog.String("broker", key.addr))
+		return c, nil
+	}
+	c.Fail(err)
+	if again && version > 0 && ctx.Err() == nil && !AuthenticationFailed(err) {
+		return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
+	}
+	return nil, err
+}
+
+// ProcessToken stands for this process in wire.LifeTag.
+var ProcessToken = rand.Text()
+
+// negotiate learns the broker's versions. again reports that an older ApiVersions on a new connection may succeed.
+func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (again bool, err error) {
+	cfg, addr := &c.pool.cfg, c.key.addr
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
+	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
+	if req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk}); c.key.class < 0 {
+		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
+	}
+	if want.cluster != "" && version >= apiVersionsDefault {
+		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
+	}
+	for {
+		req.SetVersion(version)
+		body, err := newMailbox().exchange(ctx, c, req, cfg.RequestTimeout, cfg.RequestTimeout)
+		if err != nil {
+			return true, err
+		}
+		resp := kmsg.NewPtrApiVersionsResponse()
+		resp.SetVersion(version)
+		unsupported := len(body) >= 2 && kerr.Code(binary.BigEndian.Uint16(body)) == kerr.UnsupportedVersion
+		if unsupported && version > apiVersionsDefault {
+			version = apiVersionsDefault
+			continue
+		}
+		if unsupported {
+			resp.SetVersion(0) // KIP-511: this response has version 0, whatever the request had
+		}
+		if err := wire.Decode(resp, body); err != nil && (!unsupported || version == 0) {
+			return false, fmt.Errorf("%w: ApiVersions response of %s: %w", ErrProtocol, addr, err)
+		}
+		switch code := kerr.Code(resp.ErrorCode); {
+		case len(resp.ApiKeys) == 0 && unsupported && version > 0:
+			version = 0
+			continue
+		case code == kerr.RebootstrapRequired: // as if the broker were down: callers refresh the metadata and retry
+			return false, fmt.Errorf("mq: %s is not broker %d of cluster %s any more: %w",
+				addr, want.id, want.cluster, cfg.CodeError(kerr.BrokerNotAvailable))
+		case code == kerr.ThrottlingQuotaExceeded:
+			return false, fmt.Errorf("mq: %s: %w", addr, errBrokerFull)
+		case code != kerr.None && !unsupported:
+			return false, cfg.OpError("negotiate versions", addr, "", cfg.CodeError(code))
+		}
+		c.versions = make(map[int16]VersionRange, len(resp.ApiKeys))
+		for _, k := range resp.ApiKeys {
+			c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
+		}
+		c.sharing = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
+		c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+			return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
+		})
+		return false, nil
+	}
+}
+
+// logIn authenticates with SASL, for the first time or again, and then sends the requests that were held back.
+func (c *Conn) logIn(ctx context.Context) error {
+	reauthAt, err := c.pool.login.LogIn(ctx, func(req kmsg.Request) (kmsg.Response, error) {
+		return c.RoundTrip(ctx, req, 0)
+	})
+	if refused, ok := errors.AsType[*sasl.RefusedError](err); ok {
+		return c.pool.cfg.OpError("log in at", c.key.addr, refused.Text, c.pool.cfg.CodeError(refused.Code))
+	}
+	if err != nil {
+		return fmt.Errorf("mq: log in at %s: %w", c.key.addr, err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, s := range c.mu.held {
+		c.enqueueLocked(s, time.Now())
+	}
+	c.mu.held, c.mu.reauthAt = nil, reauthAt
+	return nil
+}
+
+// reauthenticate logs in again (KIP-368). Its requests queue behind those in flight, such as a join, which may take
+// until last.
+func (c *Conn) reauthenticate(last time.Time) {
+	ctx, cancel := context.WithDeadline(c.pool.ctx, last.Add(c.pool.cfg.RequestTimeout))
+	defer cancel()
+	if err := c.logIn(ctx); err != nil {
+		// Only the text is kept, so that requests in flight see an ordinary broken connection and are retried. The
+		// login on the next connection reports the error code.
+		c.Fail(errors.New(err.Error()))
+	}
+}
+
+// holdLocked holds a request back, and returns true, if the SASL session is about to expire. The first such request
+// starts the new login.
+func (c *Conn) holdLocked(s outgoing, now time.Time) bool {
+	if key := s.f.key(); now.Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
+		return false
+	}
+	if c.mu.held = append(c.mu.held, s); len(c.mu.held) == 1 {
+		last := now
+		for _, call := range c.mu.pending[c.mu.head:] {
+			if call.deadline.After(last) {
+				last = call.deadline
+			}
+		}
+		if c.mu.muted.After(last) {
+			last = c.mu.muted
+		}
+		c.pool.wg.Go(func() { c.reauthenticate(last) })
+	}
+	return true
+}

@@ -1,0 +1,313 @@
+package transport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+)
+
+// Config is what the transport needs from a client. Only TLS and SASL may be nil, and nothing has a default. Fields
+// without a comment are those of mq.ClientConfig.
+type Config struct {
+	Pace *beat.Pace // nil outside of tests
+
+	Seeds []string // as ParseSeeds returns them
+	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
+	TLS   *tls.Config
+	SASL  *sasl.Login
+
+	ClientID                                    string
+	LifeToken                                   string // see wire.LifeTag; empty: the process's
+	DialTimeout, RequestTimeout, MetadataMaxAge time.Duration
+	ResponseBytesMax                            int
+	Logger                                      *slog.Logger
+	// Alerts receives what a program must hear of even if it has set no Logger.
+	Alerts *slog.Logger
+
+	// Versions lists the versions that the client supports of each request, Metadata and the SASL requests included.
+	Versions map[kmsg.Key]VersionRange
+	// RefreshBackoff returns the shortest pause after n metadata refreshes in quick succession.
+	RefreshBackoff func(n int) time.Duration
+	// IntN returns a random number in [0, n). It is called concurrently.
+	IntN func(n int) int
+
+	// CodeError and OpError construct an mq.Error and an *mq.OpError, the types that users look for in an error.
+	CodeError func(kerr.Code) CodeError
+	OpError   func(op, subject, detail string, err error) error
+}
+
+// Class is a connection class. A broker responds to a connection's requests in order, so a request that it delays (a
+// fetch, a join, a produce request that waits for replicas) delays all that follow. Each class therefore has its own
+// connection to each broker.
+type Class int32
+
+// The common connection classes. Pool.NewClass returns private ones, and Link has its own.
+const (
+	ProduceClass Class = iota // for all producers, and for administrative changes
+	QuickClass                // for requests that brokers respond to at once
+)
+
+// slowAfter is how late a response may be before its broker becomes a suspect.
+const slowAfter = time.Second
+
+// connKey identifies a connection in the pool.
+type connKey struct {
+	addr  string
+	class Class
+}
+
+// Pool holds one connection for each broker address and class. It is safe for concurrent use.
+type Pool struct {
+	cfg     Config
+	login   *sasl.Client    // nil without SASL
+	cluster *Cluster        // is told of slow and lost connections, and knows which broker an address should reach
+	ctx     context.Context // ends at Close at the latest
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup // counts all goroutines of this package
+
+	mu struct {
+		sync.Mutex
+		closed    bool
+		slots     map[connKey]*connSlot
+		probing   map[string]bool // by address, see probe
+		lastClass Class
+	}
+}
+
+// connSlot holds a connection, an attempt to connect, or neither.
+type connSlot struct {
+	conn    *Conn
+	dialing chan struct{} // closed when the attempt ends
+	err     error         // of the last attempt
+	links   int           // of a shared connection, see Link
+}
+
+// Open returns a pool and the cluster that it connects to. Nothing is dialed before the first request or refresh. When
+// ctx ends, dials, logins and refreshes stop; the caller must still close the pool.
+func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
+	p := &Pool{cfg: cfg, login: sasl.NewClient(cfg.SASL)}
+	p.ctx, p.cancel = context.WithCancel(ctx)
+	p.mu.slots, p.mu.lastClass = make(map[connKey]*connSlot), QuickClass
+	p.mu.probing = make(map[string]bool)
+	p.cluster = newCluster(p)
+	p.wg.Go(p.watch)
+	p.wg.Go(p.cluster.run)
+	return p, p.cluster
+}
+
+// Request is Get followed by Conn.RoundTrip.
+func (p *Pool) Request(ctx context.Context, addr string, class Class, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
+	conn, err := p.Get(ctx, addr, class)
+	if err != nil {
+		return nil, NotSent(err)
+	}
+	return conn.RoundTrip(ctx, req, wait)
+}
+
+// Get returns the connection of a class to addr, and dials if there is none. Concurrent callers share one attempt.
+func (p *Pool) Get(ctx context.Context, addr string, class Class) (*Conn, error) {
+	key := connKey{addr, class}
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		return nil, kerr.ErrClosed
+	}
+	slot := p.mu.slots[key]
+	if slot == nil {
+		slot = &connSlot{}
+		p.mu.slots[key] = slot
+	}
+	if slot.conn != nil {
+		defer p.mu.Unlock()
+		return slot.conn, nil
+	}
+	dialing := slot.dialing
+	if dialing == nil {
+		dialing = make(chan struct{})
+		slot.dialing = dialing
+		p.wg.Go(func() { p.connect(key, slot, dialing) })
+	}
+	p.mu.Unlock()
+
+	select {
+	case <-dialing:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if slot.conn == nil && slot.err == nil {
+		return nil, fmt.Errorf("mq: connection to %s: lost at once: %w", addr, net.ErrClosed)
+	}
+	return slot.conn, slot.err
+}
+
+// connect makes one attempt to fill the slot.
+func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
+	ctx, cancel := context.WithTimeout(p.ctx, p.cfg.DialTimeout)
+	slow := time.AfterFunc(slowAfter, func() {
+		if key.class != QuickClass { // RequestAny moves on by itself
+			p.cluster.Suspect(key.addr)
+		}
+	})
+	conn, err := p.dial(ctx, key, apiVersionsDefault)
+	slow.Stop()
+	cancel()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	slot.dialing, slot.err = nil, err
+	if err == nil {
+		slot.conn = conn
+		if ferr := conn.Err(); ferr != nil {
+			slot.conn, slot.err = nil, ferr
+		} else if p.mu.closed || p.mu.slots[key] != slot { // the pool or the class was closed during the dial
+			slot.conn, slot.err = nil, kerr.ErrClosed
+			p.wg.Go(func() { conn.Fail(kerr.ErrClosed) })
+		}
+	}
+	close(dialing)
+}
+
+// onFail empties the slot of a failed connection.
+func (p *Pool) onFail(c *Conn, err error) {
+	p.mu.Lock()
+	if slot := p.mu.slots[c.key]; slot != nil && slot.conn == c {
+		slot.conn = nil
+		if !errors.Is(err, net.ErrClosed) {
+			p.cluster.connectionLost()
+		}
+	}
+	closed := p.mu.closed
+	p.mu.Unlock()
+	if !closed {
+		p.cfg.Logger.LogAttrs(p.ctx, slog.LevelDebug, "mq client: connection lost", slog.String("broker", c.key.addr), slog.Any("err", err))
+	}
+}
+
+// watch fails connections whose oldest request has timed out, reports slow and starved ones to the cluster, and has the
+// brokers of silent ones probed.
+func (p *Pool) watch() {
+	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
+	tick := p.cfg.Pace.New(period)
+	defer tick.Stop()
+	for checked := time.Now(); ; {
+		select {
+		case <-p.ctx.Done():
+			return
+		case now := <-tick.C:
+			tick.Again()
+			check, starved := now.Sub(checked) >= crossCheckPeriod, false
+			if check {
+				checked = now
+			}
+			for _, c := range p.conns() {
+				starved = check && c.starved() || starved
+				if c.age(period) >= silentAfter {
+					p.startProbe(c.key.addr)
+				}
+				c.keepAlive(now)
+				late, overdue := c.overdue(now)
+				if late {
+					p.cluster.Suspect(c.key.addr)
+				}
+				if overdue {
+					c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
+				}
+			}
+			if starved {
+				p.cluster.crossCheck()
+			}
+		}
+	}
+}
+
+// conns returns the open connections.
+func (p *Pool) conns() []*Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var conns []*Conn
+	for _, slot := range p.mu.slots {
+		if slot.conn != nil {
+			conns = append(conns, slot.conn)
+		}
+	}
+	return conns
+}
+
+// connected reports whether there is a connection of QuickClass to addr.
+func (p *Pool) connected(addr string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	slot := p.mu.slots[connKey{addr, QuickClass}]
+	return slot != nil && slot.conn != nil
+}
+
+// Go runs fn on a goroutine that Close waits for. If the pool is closed, it returns false instead.
+func (p *Pool) Go(fn func()) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed {
+		return false
+	}
+	p.wg.Go(fn)
+	return true
+}
+
+// NewClass returns a private connection class, for a caller whose requests brokers may delay.
+func (p *Pool) NewClass() Class {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.lastClass++
+	return p.mu.lastClass
+}
+
+// Interrupt closes the connections of a class that have a request in flight, so that the next one need not wait.
+func (p *Pool) Interrupt(class Class) {
+	for _, c := range p.conns() {
+		if c.key.class == class && c.inFlight() {
+			c.Fail(fmt.Errorf("%w: interrupted", net.ErrClosed))
+		}
+	}
+}
+
+// CloseClass closes the connections of a class, which must not be used afterwards.
+func (p *Pool) CloseClass(class Class) {
+	var conns []*Conn
+	p.mu.Lock() // once: a dial that ended in between would leave a connection that nobody closes
+	for key, slot := range p.mu.slots {
+		if key.class != class {
+			continue
+		}
+		if delete(p.mu.slots, key); slot.conn != nil {
+			conns = append(conns, slot.conn)
+		}
+	}
+	p.mu.Unlock()
+	for _, c := range conns {
+		c.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
+	}
+}
+
+// Close closes all connections and waits until no goroutine is left.
+func (p *Pool) Close() {
+	p.cancel()
+	p.mu.Lock()
+	p.mu.closed = true
+	p.mu.Unlock()
+	for _, c := range p.conns() {
+		c.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
+	}
+	p.wg.Wait()
+}

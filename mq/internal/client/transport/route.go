@@ -1,0 +1,230 @@
+package transport
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+const (
+	// hedgeAfter is how long RequestAny waits for a broker before it asks the next one as well.
+	hedgeAfter = 200 * time.Millisecond
+	// suspectTime is how long a suspected broker is the last one that RequestAny asks.
+	suspectTime = 30 * time.Second
+	// rotationMax is how many brokers the client takes turns with. More would cost connections in a large cluster.
+	rotationMax = 3
+)
+
+// Request is Pool.Request to the broker with the given id.
+func (c *Cluster) Request(ctx context.Context, id int32, class Class, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
+	addr, ok := c.View().Brokers[id]
+	if !ok {
+		return nil, NotSent(fmt.Errorf("mq: broker %d is not known: %w", id, c.pool.cfg.CodeError(kerr.BrokerNotAvailable)))
+	}
+	return c.pool.Request(ctx, addr, class, req, wait)
+}
+
+// RequestAny sends a request to any broker, and returns the first response. If a broker fails or is slow, it asks the
+// next one as well, but none twice. It calls build once for each broker, concurrently.
+func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
+	resp, _, err := c.requestFirst(ctx, c.candidates(), build)
+	return resp, err
+}
+
+// RequestOther is RequestAny for a question about the broker at addr, which it asks last. It begins with a random one
+// of the others, connected or not: one that is cut off from its cluster responds promptly, but with old knowledge.
+func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
+	addrs := c.candidates()
+	best := c.best(addrs)
+	if i := slices.Index(addrs, addr); i >= 0 {
+		addrs = append(slices.Delete(addrs, i, i+1), addr)
+		if i < best {
+			best--
+		}
+	}
+	if best > 1 {
+		first := c.pool.cfg.IntN(best)
+		addrs[0], addrs[first] = addrs[first], addrs[0]
+	}
+	resp, _, err := c.requestFirst(ctx, addrs, build)
+	return resp, err
+}
+
+// best returns how many of the candidates take turns.
+func (c *Cluster) best(addrs []string) int {
+	return min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)
+}
+
+// rotated returns the candidates for a refresh, beginning with the one of the best whose turn lies furthest back.
+func (c *Cluster) rotated() []string {
+	addrs := c.candidates()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	slices.SortStableFunc(addrs[:c.best(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
+	c.takeTurnLocked(addrs[0]) // also if it does not respond
+	return addrs
+}
+
+func (c *Cluster) takeTurnLocked(addr string) {
+	c.mu.turn++
+	c.mu.turns[addr] = c.mu.turn
+}
+
+// requestFirst is RequestAny with the given order of addresses. It also returns the one that has responded.
+func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.pool.cfg.RequestTimeout)
+	defer cancel()
+	type result struct {
+		addr string
+		resp kmsg.Response
+		err  error
+	}
+	results := make(chan result, len(addrs))
+	ask := func(addr string) bool {
+		return c.pool.Go(func() {
+			resp, err := c.pool.Request(ctx, addr, QuickClass, build(), 0)
+			results <- result{addr, resp, err}
+		})
+	}
+	hedge := time.NewTicker(hedgeAfter)
+	defer hedge.Stop()
+	var last error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
+	for asked, failed := 0, 0; failed < len(addrs); {
+		if asked < len(addrs) {
+			if !ask(addrs[asked]) {
+				return nil, "", kerr.ErrClosed
+			}
+			asked++
+		}
+		select {
+		case r := <-results:
+			if r.err == nil {
+				c.lastResponder.Store(&r.addr)
+				return r.resp, r.addr, nil
+			}
+			if !AuthenticationFailed(last) { // that error tells the user more than an unreachable broker does
+				last = r.err
+			}
+			failed++
+		case <-hedge.C:
+		case <-ctx.Done():
+			if failed == 0 {
+				last = ctx.Err()
+			}
+			return nil, "", last
+		}
+	}
+	return nil, "", last
+}
+
+// AnyConn returns a connection of QuickClass to the broker that RequestAny would ask first.
+func (c *Cluster) AnyConn(ctx context.Context) (*Conn, error) {
+	return c.pool.Get(ctx, c.candidates()[0], QuickClass)
+}
+
+// Suspect asks for a refresh soon, from another broker than the one at addr if there is one. That broker may be cut off
+// from the cluster, and so have stale metadata. topics are those of RefreshSoon.
+func (c *Cluster) Suspect(addr string, topics ...string) {
+	c.mu.Lock()
+	c.mu.suspected[addr] = time.Now()
+	c.mu.Unlock()
+	c.RefreshSoon(topics...)
+}
+
+// crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
+//
+// If the view has a digest, crossCheck first compares only that, which costs the same however many topics there are.
+func (c *Cluster) crossCheck() {
+	refresh := func() {
+		c.rotate.Store(true)
+		c.refreshPeriodically()
+	}
+	switch known := c.digest.Load(); {
+	case len(c.View().Brokers) <= 1:
+	case known == 0:
+		refresh()
+	default:
+		c.pool.Go(func() {
+			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotated(), nil); digest != known {
+				c.mu.Lock()
+				delete(c.mu.turns, from) // its turn is not over
+				c.mu.Unlock()
+				refresh()
+			}
+		})
+	}
+}
+
+// left reports whether an address that the metadata does not list is that of a former or a suspected broker. Any other
+// may be another name of a live one.
+func (c *Cluster) left(addr string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.listed[addr] || time.Since(c.mu.suspected[addr]) < suspectTime
+}
+
+// candidates returns the addresses to ask: connected ones first, then suspected ones, and last those of brokers that
+// have left, which may be running but cut off. Among brokers of equal rank the first is random.
+func (c *Cluster) candidates() []string {
+	brokers := c.View().Brokers
+	var addrs []string
+	rank := make(map[string]int)
+	c.mu.Lock()
+	for _, id := range slices.Sorted(maps.Keys(brokers)) {
+		addrs = append(addrs, brokers[id])
+		if time.Since(c.mu.suspected[brokers[id]]) < suspectTime {
+			rank[brokers[id]] = 2
+		}
+	}
+	c.mu.Unlock()
+	listed := len(addrs)
+	if listed > 1 {
+		first := c.pool.cfg.IntN(listed)
+		addrs = slices.Concat(addrs[first:], addrs[:first])
+	}
+	for _, seed := range c.pool.cfg.Seeds {
+		if !slices.Contains(addrs, seed) {
+			addrs = append(addrs, seed)
+		}
+	}
+	if last := c.lastResponder.Load(); last != nil && !slices.Contains(addrs, *last) {
+		addrs = append(addrs, *last)
+	}
+	for i, addr := range addrs {
+		if i >= listed && c.left(addr) {
+			rank[addr] = 4
+		}
+		if !c.pool.connected(addr) {
+			rank[addr] |= 1
+		}
+	}
+	slices.SortStableFunc(addrs, func(a, b string) int { return rank[a] - rank[b] })
+	return addrs
+}
+
+// expectedAt returns the broker that the metadata lists at a connection's address. For QuickClass, which carries the
+// refreshes, a seed may be any broker: that is how the client recovers when all its addresses are out of date.
+func (c *Cluster) expectedAt(key connKey) brokerIdentity {
+	if key.class == QuickClass && slices.Contains(c.pool.cfg.Seeds, key.addr) {
+		return brokerIdentity{}
+	}
+	v := c.View()
+	var found brokerIdentity
+	for id, addr := range v.Brokers {
+		if addr != key.addr {
+			continue
+		}
+		if found.cluster != "" { // several brokers behind one proxy
+			return brokerIdentity{}
+		}
+		found = brokerIdentity{v.ClusterID, id}
+	}
+	return found
+}

@@ -1,0 +1,152 @@
+package transport
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// sharedClasses is how many shared connections a client has to one broker. Each has one reader on either side, so with
+// several, busy queues use several processors.
+const sharedClasses = 4
+
+// shared returns the class of shared connections that stands in for a private one. Those classes are negative.
+func (c Class) shared() Class { return -1 - c%sharedClasses }
+
+// Link is the way of one share session to its broker: its part of a shared connection (see wire.SharedTag), or else a
+// connection of its own.
+type Link struct {
+	*Conn
+	slot *connSlot // nil unless the connection is shared
+}
+
+// Link returns a link to addr for the owner of a private class. The caller must close it.
+func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error) {
+	conn, err := p.Get(ctx, addr, QuickClass)
+	if err != nil {
+		return nil, err
+	}
+	if conn.sharing {
+		l := &Link{slot: p.join(connKey{addr, class.shared()})}
+		if l.Conn, err = p.Get(ctx, addr, class.shared()); err == nil && l.sharing {
+			return l, nil
+		}
+		if p.leave(connKey{addr, class.shared()}, l.slot); err != nil { // or else an earlier release has taken the address
+			return nil, err
+		}
+	}
+	if conn, err = p.Get(ctx, addr, class); err != nil {
+		return nil, err
+	}
+	return &Link{Conn: conn}, nil
+}
+
+// join counts a link of a shared connection.
+func (p *Pool) join(key connKey) *connSlot {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.slots[key] == nil {
+		p.mu.slots[key] = &connSlot{}
+	}
+	p.mu.slots[key].links++
+	return p.mu.slots[key]
+}
+
+// leave undoes join, and closes the connection after its last link.
+func (p *Pool) leave(key connKey, slot *connSlot) {
+	var unused *Conn
+	p.mu.Lock()
+	if slot.links--; slot.links == 0 {
+		delete(p.mu.slots, key)
+		unused = slot.conn
+	}
+	p.mu.Unlock()
+	if unused != nil {
+		unused.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
+	}
+}
+
+// Shared reports whether the link is part of a shared connection. Then a long poll costs nothing while it waits, ends
+// at the session's next request, and may last long.
+func (l *Link) Shared() bool { return l.slot != nil }
+
+// Close ends the link. The broker then ends the member's session, if that is still open, as after a lost connection.
+func (l *Link) Close(group, member string, open bool) {
+	if !l.Shared() {
+		l.Fail(kerr.ErrClosed)
+		return
+	}
+	l.pool.leave(l.key, l.slot)
+	req := &kmsg.ShareAcknowledgeRequest{GroupID: &group, MemberID: &member}
+	req.UnknownTags.Set(wire.DropTag, []byte{0})
+	if open && l.SetVersion(req) == nil {
+		_ = l.SendNow(req, 0, func([]byte, error) {}) // if it fails, so has the connection
+	}
+}
+
+// overtakes reports whether the response to a request may come before those to earlier ones.
+func (c *Conn) overtakes(key kmsg.Key) bool {
+	return c.key.class < 0 && (key == kmsg.ShareFetch || key == kmsg.ShareAcknowledge)
+}
+
+// keepAlive runs at each tick of Pool.watch. While requests of sessions wait on a shared connection, it shows the
+// broker that the client lives, and learns the same of the broker: a ping is watched like any other request. A
+// session's request that is overdue fails alone.
+func (c *Conn) keepAlive(now time.Time) {
+	second := now.Truncate(wire.PingMillis * time.Millisecond) // all connections ping at the same tick
+	if c.key.class >= 0 || second.Equal(c.pinged) {
+		return
+	}
+	c.pinged = second
+	var overdue []pendingCall
+	slow := false
+	c.mu.Lock()
+	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending)
+	for id, call := range c.mu.unordered {
+		slow = slow || call.done != nil && now.After(call.slow) && now.After(c.mu.muted.Add(slowAfter))
+		if call.done != nil && now.After(call.deadline) && now.After(c.mu.muted.Add(c.pool.cfg.RequestTimeout)) {
+			overdue, c.mu.unordered[id] = append(overdue, call), pendingCall{}
+		}
+	}
+	c.mu.Unlock()
+	if slow {
+		c.pool.cluster.Suspect(c.key.addr)
+	}
+	for _, call := range overdue {
+		call.done(nil, fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
+	}
+	if ping {
+		_ = c.SendNow(kmsg.NewPtrApiVersionsRequest(), 0, func([]byte, error) {}) // if it fails, so has the connection
+	}
+}
+
+// skip passes over a response that is too long, and fails its request alone with err. It returns false if the
+// connection has to fail instead.
+func (c *Conn) skip(r *bufio.Reader, size int, err error) bool {
+	var id [4]byte
+	if c.key.class >= 0 || size < len(id) {
+		return false
+	}
+	if _, err := io.ReadFull(r, id[:]); err != nil {
+		return false
+	}
+	call, ok := c.take(int32(binary.BigEndian.Uint32(id[:])))
+	if !ok {
+		return false
+	}
+	if call.done != nil {
+		call.done(nil, err)
+	}
+	_, err = r.Discard(size - len(id))
+	return err == nil
+}

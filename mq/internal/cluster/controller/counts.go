@@ -1,0 +1,72 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// topicCounts is what a new topic is checked against. It is maintained incrementally, as recounting would be quadratic.
+type topicCounts struct {
+	partitions int                 // of all topics
+	alike      map[string][]string // the topics' names, by flatName
+}
+
+// flatName is a topic's name in metrics.
+func flatName(name string) string { return strings.ReplaceAll(name, ".", "_") }
+
+// count adds a topic, if it exists.
+func (c *topicCounts) count(t *topic) {
+	if flat := flatName(t.name); t.exists {
+		c.partitions += len(t.value.Replicas)
+		c.alike[flat] = append(c.alike[flat], t.name)
+	}
+}
+
+// uncount undoes count.
+func (c *topicCounts) uncount(t *topic) {
+	if flat := flatName(t.name); t.exists {
+		c.partitions -= len(t.value.Replicas)
+		if c.alike[flat] = slices.DeleteFunc(c.alike[flat], func(name string) bool { return name == t.name }); len(c.alike[flat]) == 0 {
+			delete(c.alike, flat)
+		}
+	}
+}
+
+// collides returns a topic, existing or being created, whose name differs in '.' and '_' only.
+func (c *Controller) collides(name string) string {
+	flat := flatName(name)
+	others := slices.Clone(c.alike[flat])
+	for other, r := range c.creations {
+		if r.flat == flat {
+			others = append(others, other)
+		}
+	}
+	if others = slices.DeleteFunc(others, func(other string) bool { return other == name }); len(others) == 0 {
+		return ""
+	}
+	return slices.Min(others)
+}
+
+// checkPartitionLimit checks that more partitions fit beside the existing ones and those being created.
+func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, string) {
+	total := c.partitions
+	promise := func(name string, partitions int) {
+		if t := c.topics[name]; t != nil && t.exists {
+			partitions -= len(t.value.Replicas)
+		}
+		total += max(partitions, 0)
+	}
+	for name, r := range c.creations {
+		promise(name, len(r.topic.Replicas))
+	}
+	for name, g := range c.growths {
+		promise(name, g.total)
+	}
+	if limit := c.cfg.ClusterPartitionsMax; limit > 0 && total+more > limit {
+		return kerr.PolicyViolation, fmt.Sprintf("no room for %d partitions of topic %q: the cluster has %d, and max.partitions (ClusterPartitionsMax) is %d", more, name, total, limit)
+	}
+	return kerr.None, ""
+}

@@ -1,0 +1,203 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A reassignment (KIP-455) is two writes. The first adds the new replicas to the assignment; the second, once all that
+// stay are in sync, removes the old ones. The topic's znode says in between which are which, so that any controller
+// finishes what another has begun.
+//
+// Each write also begins a leader epoch, with an ISR of replicas that are assigned both before and after it. So a
+// broker that was removed, and may have deleted its data, gets into the ISR only by a fetch that it makes after it was
+// added again.
+
+// Move is a client's wish for one partition.
+type Move struct {
+	TopicPartition
+	// Replicas are where the partition is to be; nil: where it was before the reassignment under way.
+	Replicas []int32
+	// KeepFactor refuses another number of replicas than the partition has.
+	KeepFactor bool
+}
+
+// wish is a Move that has not been answered.
+type wish struct {
+	Move
+	token uint64
+}
+
+// assignment is what a topic's znode says of one partition.
+type assignment struct{ replicas, adding, removing []int32 }
+
+func (t *topic) assignment(n int32) assignment {
+	return assignment{t.value.Replicas[n], t.value.Adding[n], t.value.Removing[n]}
+}
+
+func (a assignment) moving() bool    { return len(a.adding)+len(a.removing) > 0 }
+func (a assignment) origin() []int32 { return without(a.replicas, a.adding) }
+func (a assignment) target() []int32 { return without(a.replicas, a.removing) }
+
+// towards is the assignment on the way from a's origin to target.
+func (a assignment) towards(target []int32) assignment {
+	removing := without(a.origin(), target)
+	return assignment{slices.Concat(target, removing), without(target, a.origin()), removing}
+}
+
+func without(all, some []int32) []int32 {
+	return slices.DeleteFunc(slices.Clone(all), func(b int32) bool { return slices.Contains(some, b) })
+}
+
+func among(all, some []int32) []int32 { return without(all, without(all, some)) }
+
+// Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode says so, not when the
+// replicas have moved.
+func (c *Controller) Reassign(token uint64, m Move) {
+	t := c.topics[m.Topic]
+	switch {
+	case !c.role.Active:
+		c.notController(token)
+	case t == nil || !t.exists || t.deleting:
+		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", m.Topic)
+	case c.wishes[m.Topic][m.Partition] != nil:
+		c.refuse(token, kerr.ReassignmentInProgress, "another request is changing the replicas of %s-%d", m.Topic, m.Partition)
+	default:
+		if c.wishes[m.Topic] == nil {
+			c.wishes[m.Topic] = map[int32]*wish{}
+		}
+		c.wishes[m.Topic][m.Partition] = &wish{m, token}
+		c.enqueue(m.Topic, whole)
+	}
+}
+
+func (c *Controller) endWish(w *wish, code kerr.Code, text string) {
+	if delete(c.wishes[w.Topic], w.Partition); len(c.wishes[w.Topic]) == 0 {
+		delete(c.wishes, w.Topic)
+	}
+	c.reply(Reply{Token: w.token, Code: code, Text: text})
+}
+
+// endHopelessWishes answers the wishes for a topic that will not be written.
+func (c *Controller) endHopelessWishes(t *topic) {
+	wishes := c.wishes[t.name]
+	if wishes == nil || t.exists && !t.deleting && t.refusals < refusalsMax {
+		return
+	}
+	for _, n := range slices.Sorted(maps.Keys(wishes)) {
+		if t.refusals >= refusalsMax {
+			c.endWish(wishes[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
+		} else {
+			c.endWish(wishes[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
+		}
+	}
+}
+
+// planMoves writes the next step of a topic's reassignments.
+func (c *Controller) planMoves(t *topic) {
+	numbers := slices.Concat(slices.Collect(maps.Keys(c.wishes[t.name])), slices.Collect(maps.Keys(t.value.Adding)), slices.Collect(maps.Keys(t.value.Removing)))
+	slices.Sort(numbers)
+	var states []zklayout.Op
+	next := map[int32]assignment{}
+	for _, n := range slices.Compact(numbers) {
+		if len(states) == c.cfg.ChunkMax {
+			break
+		}
+		if a, s, ok := c.step(t, n); ok {
+			next[n] = a
+			states = append(states, zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(s), t.parts[n].version))
+		}
+	}
+	if len(states) == 0 {
+		return
+	}
+	t.busy = true
+	c.emit(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pending{topic: t.name}, append(states,
+		zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion),
+		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
+}
+
+// with returns the topic's value with other assignments of some partitions.
+func (t *topic) with(next map[int32]assignment) zklayout.Topic {
+	v := zklayout.Topic{ID: t.value.ID, Adding: map[int32][]int32{}, Removing: map[int32][]int32{}}
+	for n := range int32(len(t.value.Replicas)) {
+		a, ok := next[n]
+		if !ok {
+			a = t.assignment(n)
+		}
+		v.Replicas = append(v.Replicas, a.replicas)
+		if len(a.adding) > 0 {
+			v.Adding[n] = a.adding
+		}
+		if len(a.removing) > 0 {
+			v.Removing[n] = a.removing
+		}
+	}
+	return v
+}
+
+// step returns what is to be written for a partition, if anything. It answers a wish that has come true, or cannot.
+func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
+	p, w := t.parts[n], c.wishes[t.name][n]
+	if p == nil || !p.exists || int(n) >= len(t.value.Replicas) {
+		if w != nil {
+			c.endWish(w, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
+		}
+		return next, s, false
+	}
+	if p.busy {
+		return next, s, false // planPartition comes back to it
+	}
+	now := t.assignment(n)
+	if w != nil {
+		if w.Replicas == nil && now.moving() {
+			w.Replicas, w.KeepFactor = now.origin(), false
+		}
+		code, text := c.checkMove(w.Move, now)
+		if code == kerr.None && !slices.Equal(now.target(), w.Replicas) {
+			next = now.towards(w.Replicas)
+			if s, ok = c.restate(p.state, among(next.replicas, now.replicas)); ok {
+				return next, s, true
+			}
+			code, text = kerr.InvalidReplicaAssignment, fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
+		}
+		c.endWish(w, code, text)
+	}
+	next = assignment{replicas: now.target()}
+	if !now.moving() || slices.ContainsFunc(next.replicas, func(b int32) bool { _, ready := c.eligible(p.state, []int32{b}); return !ready }) {
+		return next, s, false
+	}
+	s, ok = c.restate(p.state, next.replicas)
+	return next, s, ok
+}
+
+func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
+	if m.Replicas == nil {
+		return kerr.NoReassignmentInProgress, fmt.Sprintf("partition %s-%d is not being reassigned", m.Topic, m.Partition)
+	}
+	allowed := func(b int32) bool { return c.takesReplicas(b) || c.isKnown(b) && slices.Contains(now.replicas, b) }
+	if text := checkBrokers(int(m.Partition), m.Replicas, allowed); text != "" {
+		return kerr.InvalidReplicaAssignment, text
+	}
+	if have := len(now.target()); m.KeepFactor && len(m.Replicas) != have {
+		return kerr.InvalidReplicationFactor, fmt.Sprintf("partition %s-%d has %d replicas, and the request allows no other number", m.Topic, m.Partition, have)
+	}
+	return kerr.None, ""
+}
+
+// restate begins a leader epoch with only these replicas in the ISR; false if none of them can stand in for those that
+// go.
+func (c *Controller) restate(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
+	next := s.Clone()
+	next.ISR, next.Suspect, next.ControllerEpoch = among(s.ISR, keep), among(s.Suspect, keep), c.role.Epoch
+	if len(next.ISR) == len(s.ISR) || c.leads(next) {
+		next.LeaderEpoch++
+		return next, true
+	}
+	leader, ok := c.eligible(next, keep)
+	return c.elect(next, leader), ok
+}

@@ -1,0 +1,166 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// respond replies to the requests that are done, as the znodes show.
+func (c *Controller) respond() {
+	if !c.role.Active || c.none() {
+		return
+	}
+	touched := slices.Sorted(maps.Keys(c.touched))
+	if c.blocked == 0 { // else what is to be written for them has not been looked at
+		clear(c.touched)
+	}
+	for _, name := range touched {
+		if r := c.creations[name]; r != nil {
+			c.respondToCreation(name, r)
+		}
+	}
+	for _, name := range touched {
+		g := c.growths[name]
+		if g == nil {
+			continue
+		}
+		if t := c.topics[name]; t == nil || !t.exists || t.deleting {
+			delete(c.growths, name)
+			c.refuse(g.token, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
+		} else if t.quiet() && len(t.value.Replicas) >= g.total && c.complete(t) {
+			delete(c.growths, name)
+			c.reply(Reply{Token: g.token})
+		} else if t.refusals >= refusalsMax { // not for want of trying: what else the topic needs is not given up with it
+			delete(c.growths, name)
+			t.refusals = 0
+			c.enqueueTopic(t)
+			c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
+		}
+	}
+	for _, name := range touched {
+		r := c.deletions[name]
+		t := c.topics[name]
+		if r == nil || t != nil && (t.busy || t.reads > 0) {
+			continue
+		}
+		if t == nil || t.deleting || !t.exists || t.value.ID != r.id {
+			delete(c.deletions, name)
+			c.reply(Reply{Token: r.token})
+		} else if r.tries > refusalsMax {
+			delete(c.deletions, name)
+			c.refuse(r.token, kerr.RequestTimedOut, "the deletion of topic %q could not be written", name)
+		}
+	}
+	c.respondToElections()
+	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.respondToShutdown)
+}
+
+// quiet reports whether nothing about the topic as a whole is under way.
+func (t *topic) quiet() bool { return !t.busy && t.reads == 0 }
+
+// complete reports whether every partition that can have a state has one.
+func (c *Controller) complete(t *topic) bool {
+	for n := t.unstated(); n < len(t.value.Replicas); n++ {
+		if t.part(int32(n)).there {
+			continue
+		}
+		if _, ok := c.firstState(t.value.Replicas[n]); ok {
+			return false
+		}
+	}
+	return true
+}
+
+func (c *Controller) respondToCreation(name string, r *creation) {
+	t := c.topics[name]
+	if t != nil && t.exists && t.deleting && t.value.ID == r.topic.ID {
+		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name) // or it would be created again when it is gone
+		return
+	}
+	if t == nil || !t.quiet() || t.deleting || !c.has(zklayout.TopicPath(name)) {
+		return
+	}
+	switch {
+	case t.value.ID != r.topic.ID:
+		c.endCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
+	case c.complete(t):
+		c.endCreation(name, kerr.None, "")
+	}
+}
+
+func (c *Controller) respondToElections() {
+	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
+		e := c.elections[tp]
+		t := c.topics[tp.Topic]
+		if t != nil && (!t.quiet() || c.queued[tp] || t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy) {
+			continue
+		}
+		delete(c.elections, tp)
+		if !e.reply {
+			continue
+		}
+		code, text := c.judge(t, tp, e)
+		c.reply(Reply{Token: e.token, Code: code, Text: text})
+	}
+}
+
+// judge says how an election ended.
+func (c *Controller) judge(t *topic, tp TopicPartition, e *election) (kerr.Code, string) {
+	if t == nil || !t.exists || int(tp.Partition) >= len(t.value.Replicas) || t.parts[tp.Partition] == nil || !t.parts[tp.Partition].exists {
+		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
+	}
+	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
+	good := c.leads(s) && s.Pending != zklayout.PendingRecords
+	if e.how == Preferred {
+		good = good && slices.Index(replicas, s.Leader) == 0
+	}
+	switch {
+	case good && s.LeaderEpoch > e.epoch:
+		return kerr.None, ""
+	case good:
+		return kerr.ElectionNotNeeded, ""
+	case e.how == Preferred && len(replicas) > 0 && !c.able(replicas[0], t, tp.Partition):
+		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)
+	case e.how == Preferred:
+		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is not there or not in the ISR", tp.Topic, tp.Partition)
+	}
+	return kerr.EligibleLeadersNotAvailable, fmt.Sprintf("no replica of %s-%d is there", tp.Topic, tp.Partition)
+}
+
+func compareTP(a, b TopicPartition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+}
+
+// respondToShutdown answers a shutdown once nothing is under way that could still take leadership from the broker.
+func (c *Controller) respondToShutdown(r shutdown) bool {
+	if _, ok := c.leaving[r.broker]; !ok {
+		c.refuse(r.token, kerr.StaleBrokerEpoch, "broker %d has gone or come back meanwhile", r.broker)
+		return true
+	}
+	if len(c.queue) > 0 {
+		return false // partitions of the broker may be among them, and looking for them takes as long as there are partitions
+	}
+	var remaining []TopicPartition
+	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
+		t := c.topics[name]
+		for n := range t.value.Replicas {
+			p := t.parts[int32(n)]
+			if p == nil || !p.exists || p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker) {
+				continue
+			}
+			if p.busy || !t.quiet() || c.queued[TopicPartition{name, int32(n)}] {
+				return false
+			}
+			if p.state.Leader == r.broker {
+				remaining = append(remaining, TopicPartition{name, int32(n)})
+			}
+		}
+	}
+	c.reply(Reply{Token: r.token, Remaining: remaining})
+	return true
+}

@@ -1,0 +1,457 @@
+package controller
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// whole stands for the whole topic where a partition index is expected.
+const whole int32 = -1
+
+// refusalsMax is how many consecutive writes of an unchanged topic may be refused.
+const refusalsMax = 8
+
+// znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
+// (Brokers serve requests from metadata.Image, an immutable model of the same znodes.)
+type znodes struct {
+	seen  map[string]seen // every znode of a kind that matters
+	reads map[string]int  // paths being read again
+
+	entry      zklayout.ControllerEntry
+	hasEntry   bool
+	entryOwner int64
+
+	epoch        int32
+	epochVersion int32
+	hasEpoch     bool
+
+	brokers        map[int32]int64             // live brokers: incarnation
+	features       map[int32]zklayout.Features // as of each broker's last registration
+	rackOf         map[int32]string            // of brokers that name one
+	unclean        map[string]bool             // dynamic unclean.leader.election.enable, by entity below /config/brokers
+	topics         map[string]*topic
+	tombstones     map[zklayout.ID]*tombstone
+	tombstoneQueue map[zklayout.ID]bool
+	tombstonesOf   map[string]map[zklayout.ID]*tombstone // those that exist, by the topic's name
+	topicCounts
+}
+
+// seen is the known version of a znode.
+type seen struct {
+	version int32
+	mzxid   int64
+	local   bool // from our own write, and not read since
+}
+
+// topic is a topic, or what is left of one.
+type topic struct {
+	name       string
+	value      zklayout.Topic
+	marked     zklayout.ID // of its newest mark, which may be gone
+	exists     bool        // /brokers/topics/T is there and could be read
+	version    int32       // of /brokers/topics/T
+	deleting   bool        // under /admin/delete_topics
+	unclean    bool        // unclean.leader.election.enable
+	uncleanSet bool        // the topic's configuration sets it
+	parts      map[int32]*part
+	stated     int // partitions below this are known to have a state znode; see topic.unstated
+
+	busy     bool // a write of the topic as a whole is under way
+	writes   int  // writes of partitions under way
+	reads    int  // reads under way
+	refusals int  // in a row
+	// postponed are the partitions whose turn came while the topic was busy.
+	postponed []int32
+}
+
+// part is the state of a partition.
+type part struct {
+	state   zklayout.PartitionState
+	version int32
+	exists  bool // the state znode is there and could be read
+	there   bool // the state znode is there
+	dir     bool // its parent is there
+	busy    bool // a write is under way
+}
+
+// tombstone is what is left of a deleted topic.
+type tombstone struct {
+	value     zklayout.Tombstone
+	exists    bool
+	confirmed map[int32]bool
+	busy      bool
+	reads     int
+}
+
+func newZnodes() znodes {
+	return znodes{
+		seen: make(map[string]seen), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
+		features: make(map[int32]zklayout.Features),
+		topics:   make(map[string]*topic), tombstones: make(map[zklayout.ID]*tombstone), tombstoneQueue: make(map[zklayout.ID]bool),
+		tombstonesOf: make(map[string]map[zklayout.ID]*tombstone), topicCounts: topicCounts{alike: make(map[string][]string)},
+	}
+}
+
+func (p *znodes) topic(name string) *topic {
+	t := p.topics[name]
+	if t == nil {
+		t = &topic{name: name, parts: make(map[int32]*part)}
+		p.topics[name] = t
+	}
+	return t
+}
+
+func (p *znodes) tombstone(id zklayout.ID) *tombstone {
+	s := p.tombstones[id]
+	if s == nil {
+		s = &tombstone{confirmed: make(map[int32]bool)}
+		p.tombstones[id] = s
+	}
+	return s
+}
+
+// setTombstone records whether a tombstone exists.
+func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
+	name := s.value.Topic
+	if s.exists = exists; exists {
+		if c.tombstonesOf[name] == nil {
+			c.tombstonesOf[name] = make(map[zklayout.ID]*tombstone)
+		}
+		c.tombstonesOf[name][id] = s
+	} else if delete(c.tombstonesOf[name], id); len(c.tombstonesOf[name]) == 0 {
+		delete(c.tombstonesOf, name)
+	}
+	c.touch(name)
+}
+
+// unstated returns the first partition without a state znode, or len(t.value.Replicas). It resumes from t.stated,
+// because searching from the start each time would be quadratic.
+func (t *topic) unstated() int {
+	for t.stated < len(t.value.Replicas) {
+		if p := t.parts[int32(t.stated)]; p == nil || !p.there {
+			break
+		}
+		t.stated++
+	}
+	return t.stated
+}
+
+func (p *znodes) forgetTombstone(id zklayout.ID) {
+	if s := p.tombstones[id]; s != nil && !s.exists && len(s.confirmed) == 0 && s.reads == 0 && !s.busy {
+		delete(p.tombstones, id)
+		delete(p.tombstoneQueue, id)
+	}
+}
+
+func (p *znodes) has(path string) bool { _, ok := p.seen[path]; return ok }
+
+func compareID(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
+
+// show applies a znode; local means that it is our own write.
+func (c *Controller) show(n Node, local bool) {
+	ref := zklayout.ParsePath(n.Path)
+	if ref.Kind == zklayout.KindOther {
+		return
+	}
+	m, ok := c.seen[n.Path]
+	if ok && !local && (n.Mzxid < m.mzxid || n.Mzxid == m.mzxid && n.Version < m.version) {
+		return
+	}
+	same := ok && m == seen{version: n.Version, mzxid: n.Mzxid}
+	c.seen[n.Path] = seen{version: n.Version, mzxid: n.Mzxid, local: local}
+	if same {
+		return
+	}
+	if ref.Topic != "" {
+		c.touch(ref.Topic)
+		if t := c.topics[ref.Topic]; t != nil && !m.local && !local {
+			t.refusals = 0
+		}
+	}
+	if err := c.decode(ref, n); err != nil {
+		c.out.Notes = append(c.out.Notes, fmt.Sprintf("%s: %v", n.Path, err))
+	}
+}
+
+func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
+	switch ref.Kind {
+	case zklayout.KindController:
+		c.entry, err = zklayout.DecodeController(n.Data)
+		c.hasEntry, c.entryOwner = true, n.Owner
+		c.noteElected(c.entry.Broker)
+		c.consider()
+	case zklayout.KindControllerEpoch:
+		c.epoch, err = zklayout.DecodeControllerEpoch(n.Data)
+		c.epochVersion, c.hasEpoch = n.Version, true
+	case zklayout.KindBroker:
+		var b zklayout.Broker
+		if b, err = zklayout.DecodeBroker(n.Data); err == nil {
+			c.rackOf[ref.Broker] = b.Rack
+			c.brokerLives(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
+		}
+	case zklayout.KindIncarnation:
+		var v zklayout.Incarnation
+		v, err = zklayout.DecodeIncarnation(n.Data)
+		c.features[ref.Broker], c.stirred = v.Features, true
+	case zklayout.KindSuspicion:
+		err = c.showSuspicion(ref.Broker, n.Data)
+	case zklayout.KindReport:
+		err = c.showReport(ref.Broker, n.Data)
+	case zklayout.KindBrokerConfig:
+		var config map[string]string
+		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
+			c.setUnclean(ref.Entity, config)
+		}
+	case zklayout.KindTombstone:
+		s := c.tombstone(ref.ID)
+		var v zklayout.Tombstone
+		if v, err = zklayout.DecodeTombstone(n.Data); err == nil {
+			s.value = v
+		}
+		c.setTombstone(ref.ID, s, err == nil)
+		c.tombstoneQueue[ref.ID] = true
+	case zklayout.KindTombstoneConfirm:
+		s := c.tombstone(ref.ID)
+		s.confirmed[ref.Broker] = true
+		c.tombstoneQueue[ref.ID] = true
+		c.touch(s.value.Topic)
+	default:
+		if ref.Topic != "" {
+			return c.decodeTopic(ref, n)
+		}
+	}
+	return err
+}
+
+func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
+	t := c.topic(ref.Topic)
+	switch ref.Kind {
+	case zklayout.KindTopic:
+		c.uncount(t)
+		t.value, err = zklayout.DecodeTopic(n.Data)
+		t.exists, t.version = err == nil, n.Version
+		c.count(t)
+		c.enqueueTopic(t)
+		return err
+	case zklayout.KindState:
+		p := t.part(ref.Partition)
+		var s zklayout.PartitionState
+		s, err = zklayout.DecodeState(n.Data)
+		p.exists, p.there = err == nil, true
+		if err == nil {
+			if n.Version > p.version {
+				c.noteReturns(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
+			}
+			p.state, p.version = s, n.Version
+		}
+		c.enqueue(t.name, ref.Partition)
+		return err
+	case zklayout.KindPartition:
+		t.part(ref.Partition).dir = true
+		return nil
+	case zklayout.KindTopicMark:
+		if n.Mzxid >= c.seen[zklayout.TopicMarkPath(t.name, t.marked)].mzxid {
+			t.marked = ref.ID
+		}
+	case zklayout.KindDeleteTopic:
+		t.deleting = true
+	case zklayout.KindTopicConfig:
+		var config map[string]string
+		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
+			t.unclean, t.uncleanSet = uncleanIn(config)
+			c.enqueueTopic(t)
+		}
+	}
+	c.enqueue(t.name, whole)
+	return err
+}
+
+// uncleanIn reads unclean.leader.election.enable; ok is false if the configuration does not set it.
+func uncleanIn(config map[string]string) (value, ok bool) {
+	switch strings.ToLower(strings.TrimSpace(config["unclean.leader.election.enable"])) {
+	case "true":
+		return true, true
+	case "false":
+		return false, true
+	}
+	return false, false
+}
+
+// setUnclean applies the configuration of a broker, or of all brokers.
+func (c *Controller) setUnclean(entity string, config map[string]string) {
+	before := c.mayElectUncleanly()
+	delete(c.unclean, entity)
+	if v, ok := uncleanIn(config); ok {
+		c.unclean[entity] = v
+	}
+	if !before && c.mayElectUncleanly() {
+		c.enqueueAll() // leaderless partitions may be electable now
+	}
+}
+
+// mayElectUncleanly uses the controller's own broker configuration for a topic without a setting, as Apache Kafka does.
+func (c *Controller) mayElectUncleanly() bool {
+	for _, entity := range [...]string{strconv.Itoa(int(c.cfg.Broker)), zklayout.DefaultEntity} {
+		if v, ok := c.unclean[entity]; ok {
+			return v
+		}
+	}
+	return c.cfg.UncleanElection
+}
+
+func (t *topic) part(n int32) *part {
+	p := t.parts[n]
+	if p == nil {
+		p = &part{}
+		t.parts[n] = p
+	}
+	return p
+}
+
+// drop notes that a znode is gone.
+func (c *Controller) drop(path string) {
+	if _, ok := c.seen[path]; !ok {
+		return
+	}
+	delete(c.seen, path)
+	ref := zklayout.ParsePath(path)
+	switch ref.Kind {
+	case zklayout.KindController:
+		c.hasEntry = false
+		c.consider()
+	case zklayout.KindControllerEpoch:
+		c.hasEpoch, c.epoch, c.epochVersion = false, 0, 0
+	case zklayout.KindBroker:
+		if _, ok := c.brokers[ref.Broker]; ok {
+			delete(c.brokers, ref.Broker)
+			delete(c.rackOf, ref.Broker)
+			delete(c.leaving, ref.Broker)
+			delete(c.contacts, ref.Broker)
+			c.brokerChanged(ref.Broker)
+		}
+	case zklayout.KindSuspicion:
+		delete(c.suspicions, ref.Broker)
+		c.brokerChanged(ref.Broker)
+	case zklayout.KindReport:
+		delete(c.reports, ref.Broker)
+		c.diagnose()
+	case zklayout.KindBrokerConfig:
+		c.setUnclean(ref.Entity, nil)
+	case zklayout.KindTombstone:
+		c.setTombstone(ref.ID, c.tombstone(ref.ID), false)
+		c.forgetTombstone(ref.ID)
+	case zklayout.KindTombstoneConfirm:
+		delete(c.tombstone(ref.ID).confirmed, ref.Broker)
+		c.forgetTombstone(ref.ID)
+	default:
+		if ref.Topic != "" {
+			c.dropTopic(ref)
+		}
+	}
+}
+
+func (c *Controller) dropTopic(ref zklayout.Ref) {
+	t := c.topic(ref.Topic)
+	t.refusals = 0
+	c.touch(ref.Topic)
+	switch ref.Kind {
+	case zklayout.KindTopic:
+		c.uncount(t)
+		t.exists = false
+		if c.tombstones[t.value.ID] != nil {
+			c.tombstoneQueue[t.value.ID] = true
+		}
+	case zklayout.KindState:
+		if p := t.parts[ref.Partition]; p != nil {
+			p.exists, p.there = false, false
+		}
+		t.stated = min(t.stated, int(ref.Partition))
+	case zklayout.KindPartition:
+		if p := t.parts[ref.Partition]; p != nil {
+			p.dir = false
+		}
+	case zklayout.KindDeleteTopic:
+		t.deleting = false
+		if t.exists { // the topic stays, and its partitions were skipped while it was marked
+			for p := range t.value.Replicas {
+				c.enqueue(t.name, int32(p))
+			}
+		}
+	case zklayout.KindTopicConfig:
+		t.unclean, t.uncleanSet = false, false
+	}
+	c.enqueue(t.name, whole)
+}
+
+// brokerLives records a registration. A broker that registers again has died and returned.
+func (c *Controller) brokerLives(broker int32, incarnation int64, k *contact) {
+	if was, ok := c.brokers[broker]; ok && was == incarnation {
+		return
+	}
+	c.brokers[broker], c.contacts[broker] = incarnation, k
+	if c.leaving[broker] != incarnation {
+		delete(c.leaving, broker)
+	}
+	c.brokerChanged(broker)
+}
+
+func (c *Controller) enqueue(topic string, partition int32) {
+	tp := TopicPartition{topic, partition}
+	if c.role.Active && !c.queued[tp] {
+		c.queued[tp] = true
+		c.queue = append(c.queue, tp)
+	}
+}
+
+func (c *Controller) enqueueTopic(t *topic) {
+	c.enqueue(t.name, whole)
+	for p := range t.value.Replicas {
+		c.enqueue(t.name, int32(p))
+	}
+}
+
+func (c *Controller) enqueueAll() {
+	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
+		c.enqueueTopic(c.topics[name])
+	}
+	for id := range c.tombstones {
+		c.tombstoneQueue[id] = true
+	}
+}
+
+// enqueueBroker queues everything affected by a broker's death or return, starting with the partitions that it leads.
+func (c *Controller) enqueueBroker(broker int32) {
+	c.touchAll()
+	if !c.role.Active {
+		return
+	}
+	names := slices.Sorted(maps.Keys(c.topics))
+	for _, t := range c.topics {
+		t.refusals = 0 // something has changed
+	}
+	for _, led := range [...]bool{true, false} {
+		for _, name := range names {
+			t := c.topics[name]
+			for n, replicas := range t.value.Replicas {
+				p := t.parts[int32(n)]
+				switch {
+				case led:
+					if p != nil && p.state.Leader == broker {
+						c.enqueue(name, int32(n))
+					}
+				case slices.Contains(replicas, broker) || p != nil && slices.Contains(p.state.ISR, broker):
+					c.enqueue(name, int32(n))
+				}
+			}
+		}
+	}
+	for _, name := range names {
+		c.enqueue(name, whole)
+	}
+}

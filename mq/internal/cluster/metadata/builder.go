@@ -1,0 +1,454 @@
+package metadata
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// Node is a znode as it was read.
+type Node struct {
+	Path  string
+	Data  []byte // the Builder may keep it
+	Czxid int64
+	Mzxid int64
+	// Ctime is when it was created, in milliseconds.
+	Ctime int64
+	// Version is the data version, Owner the session of an ephemeral.
+	Version int32
+	Owner   int64
+}
+
+// Builder turns znodes into Images. The zero value is not usable; see NewBuilder.
+type Builder struct {
+	// seen holds the mzxid of every znode of interest.
+	seen   map[string]int64
+	digest uint64 // of seen; see Image.Digest
+	topics map[string]*topicNodes
+	image  *Image
+	dirty  map[string]*changes // of topics to rebuild
+	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
+	reports      map[int32]zklayout.Report
+	reportsDirty bool
+	// other parts that the next image must not share with the last
+	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
+
+	suspicionsDirty bool
+	security        securityChanges
+}
+
+// topicNodes is what the znodes of one topic said.
+type topicNodes struct {
+	topic          *zklayout.Topic // nil: the znode is missing or cannot be read
+	created, czxid int64
+	marked         zklayout.ID // of the newest mark
+	markCzxid      int64
+	version        int32 // of the topic's znode
+	config         map[string]string
+	states         map[int32]stateNode
+}
+
+// changes records what has changed in a topic since the last image: partition states, or more.
+type changes struct {
+	states []int32
+	whole  bool
+}
+
+type stateNode struct {
+	state   zklayout.PartitionState
+	version int32
+}
+
+// NewBuilder returns a builder whose image is empty.
+func NewBuilder() *Builder {
+	return &Builder{
+		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]zklayout.Report{},
+		security: securityChanges{torn: map[acl.Resource]bool{}},
+		image: &Image{
+			Controller: zklayout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
+			Tombstones: map[zklayout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]zklayout.Features{},
+			Security:   Security{ACLs: &acl.Set{}},
+			suspicions: map[int32]int64{},
+			mark:       new(byte), brokersMark: new(byte),
+		},
+	}
+}
+
+// Set applies a znode, unless it is irrelevant or already seen. An unreadable value is an error and counts as missing,
+// or, for ACLs, as a denial.
+func (b *Builder) Set(n Node) error {
+	ref := zklayout.ParsePath(n.Path)
+	if ref.Kind == zklayout.KindOther {
+		return nil
+	}
+	if old, ok := b.seen[n.Path]; ok && old >= n.Mzxid {
+		return nil
+	}
+	b.see(n.Path, n.Mzxid)
+	if ref.Kind == zklayout.KindACL || ref.Kind == zklayout.KindClientConfig {
+		return b.putSecurity(ref, n)
+	}
+	err := b.put(ref, &n)
+	if err != nil {
+		b.drop(ref)
+	}
+	return err
+}
+
+// see records the version of a znode. 0 stands for none that is known.
+func (b *Builder) see(path string, mzxid int64) {
+	b.digest ^= digestOf(path, b.seen[path]) ^ digestOf(path, mzxid)
+	b.seen[path] = mzxid
+}
+
+// digestOf returns a znode's part of Image.Digest. It must be the same in every process.
+func digestOf(path string, mzxid int64) uint64 {
+	if mzxid == 0 {
+		return 0
+	}
+	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(make([]byte, 0, 128), uint64(mzxid)), path...))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// Remove records that a znode does not exist.
+func (b *Builder) Remove(path string) {
+	if _, ok := b.seen[path]; !ok {
+		return
+	}
+	b.see(path, 0)
+	delete(b.seen, path)
+	b.drop(zklayout.ParsePath(path))
+}
+
+// Missing returns the known znodes that a full scan did not find, sorted. The caller passes each to Remove.
+func (b *Builder) Missing(found map[string]bool) []string {
+	var gone []string
+	for path := range b.seen {
+		if !found[path] {
+			gone = append(gone, path)
+		}
+	}
+	slices.Sort(gone)
+	return gone
+}
+
+// topic returns what is known of a topic, and marks it for rebuilding.
+func (b *Builder) topic(name string) *topicNodes {
+	b.changed(name).whole = true
+	return b.known(name)
+}
+
+// states returns what is known of the states of a topic's partitions, and marks that one has changed.
+func (b *Builder) states(ref zklayout.Ref) map[int32]stateNode {
+	c := b.changed(ref.Topic)
+	c.states = append(c.states, ref.Partition)
+	return b.known(ref.Topic).states
+}
+
+func (b *Builder) changed(name string) *changes {
+	c := b.dirty[name]
+	if c == nil {
+		c = &changes{}
+		b.dirty[name] = c
+	}
+	return c
+}
+
+func (b *Builder) known(name string) *topicNodes {
+	t := b.topics[name]
+	if t == nil {
+		t = &topicNodes{states: map[int32]stateNode{}}
+		b.topics[name] = t
+	}
+	return t
+}
+
+// put reads a znode's value into the image.
+func (b *Builder) put(ref zklayout.Ref, n *Node) error {
+	switch ref.Kind {
+	case zklayout.KindState:
+		s, err := zklayout.DecodeState(n.Data)
+		if err != nil {
+			return err
+		}
+		b.states(ref)[ref.Partition] = stateNode{s, n.Version}
+	case zklayout.KindTopic:
+		t, err := zklayout.DecodeTopic(n.Data)
+		if err != nil {
+			return err
+		}
+		nodes := b.topic(ref.Topic)
+		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
+	case zklayout.KindTopicMark:
+		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.markCzxid {
+			nodes.marked, nodes.markCzxid = ref.ID, n.Czxid
+		}
+	case zklayout.KindTopicConfig:
+		c, err := zklayout.DecodeConfig(n.Data)
+		if err != nil {
+			return err
+		}
+		b.topic(ref.Topic).config = c
+	case zklayout.KindBroker:
+		r, err := zklayout.DecodeBroker(n.Data)
+		if err != nil {
+			return err
+		}
+		b.brokers()[ref.Broker] = &Broker{ID: ref.Broker, Broker: r, Owner: n.Owner, Czxid: n.Czxid}
+	default:
+		return b.putOther(ref, n)
+	}
+	return nil
+}
+
+// putOther is put for what changes rarely.
+func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
+	switch ref.Kind {
+	case zklayout.KindController:
+		c, err := zklayout.DecodeController(n.Data)
+		if err != nil {
+			return err
+		}
+		b.other().Controller = c.Broker
+	case zklayout.KindClusterID:
+		id, err := zklayout.DecodeClusterID(n.Data)
+		if err != nil {
+			return err
+		}
+		b.other().ClusterID = id
+	case zklayout.KindIncarnation:
+		inc, err := zklayout.DecodeIncarnation(n.Data)
+		if err != nil {
+			return err
+		}
+		if b.image.Features[ref.Broker] != inc.Features {
+			b.features()[ref.Broker] = inc.Features
+		}
+	case zklayout.KindSuspicion:
+		s, err := zklayout.DecodeSuspicion(n.Data)
+		if err != nil {
+			return err
+		}
+		b.suspicions()[ref.Broker] = s.Incarnation
+	case zklayout.KindReport:
+		return b.putReport(ref.Broker, n.Data)
+	case zklayout.KindDeleteTopic:
+		b.deleting()[ref.Topic] = true
+	case zklayout.KindTombstone:
+		t, err := zklayout.DecodeTombstone(n.Data)
+		if err != nil {
+			return err
+		}
+		b.tombstone(ref.ID).Tombstone = t
+	case zklayout.KindTombstoneConfirm:
+		b.tombstone(ref.ID).Confirmed[ref.Broker] = true
+	case zklayout.KindBrokerConfig:
+		c, err := zklayout.DecodeConfig(n.Data)
+		if err != nil {
+			return err
+		}
+		b.brokerConfigs()[ref.Entity] = c
+	case zklayout.KindGroupConfig:
+		c, err := zklayout.DecodeConfig(n.Data)
+		if err != nil {
+			return err
+		}
+		b.setGroupConfig(ref.Entity, &groupConfig{c, n.Mzxid})
+	}
+	return nil
+}
+
+// drop takes a znode out of the image.
+func (b *Builder) drop(ref zklayout.Ref) {
+	switch ref.Kind {
+	case zklayout.KindState:
+		delete(b.states(ref), ref.Partition)
+	case zklayout.KindTopic:
+		b.topic(ref.Topic).topic = nil
+	case zklayout.KindTopicMark:
+		if nodes := b.topic(ref.Topic); nodes.marked == ref.ID {
+			nodes.marked, nodes.markCzxid = zklayout.ID{}, 0
+		}
+	case zklayout.KindTopicConfig:
+		b.topic(ref.Topic).config = nil
+	case zklayout.KindBroker:
+		delete(b.brokers(), ref.Broker)
+	case zklayout.KindController:
+		b.other().Controller = zklayout.NoLeader
+	case zklayout.KindClusterID:
+		b.other().ClusterID = ""
+	case zklayout.KindIncarnation:
+		if b.image.Features[ref.Broker] != (zklayout.Features{}) {
+			delete(b.features(), ref.Broker)
+		}
+	case zklayout.KindSuspicion:
+		delete(b.suspicions(), ref.Broker)
+	case zklayout.KindReport:
+		delete(b.reports, ref.Broker)
+		b.reportsDirty = true
+	case zklayout.KindDeleteTopic:
+		delete(b.deleting(), ref.Topic)
+	case zklayout.KindTombstone:
+		delete(b.tombstones(), ref.ID)
+	case zklayout.KindTombstoneConfirm:
+		if b.image.Tombstones[ref.ID] != nil {
+			delete(b.tombstone(ref.ID).Confirmed, ref.Broker)
+		}
+	case zklayout.KindBrokerConfig:
+		delete(b.brokerConfigs(), ref.Entity)
+	case zklayout.KindGroupConfig:
+		b.setGroupConfig(ref.Entity, nil)
+	case zklayout.KindACL, zklayout.KindClientConfig:
+		_ = b.putSecurity(ref, Node{})
+	}
+}
+
+// other returns the next image, so that the caller can change a plain field.
+func (b *Builder) other() *Image {
+	if !b.otherDirty {
+		next := *b.image
+		next.mark = new(byte)
+		b.image, b.otherDirty = &next, true
+	}
+	return b.image
+}
+
+// own copies one of the next image's maps the first time it changes.
+func own[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K]V) map[K]V {
+	m := field(b.other())
+	if !*dirty {
+		*m, *dirty = maps.Clone(*m), true
+	}
+	return *m
+}
+
+func (b *Builder) brokers() map[int32]*Broker {
+	return own(b, &b.brokersDirty, func(i *Image) *map[int32]*Broker { return &i.Brokers })
+}
+
+func (b *Builder) features() map[int32]zklayout.Features {
+	return own(b, &b.featuresDirty, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
+}
+
+func (b *Builder) deleting() map[string]bool {
+	return own(b, &b.deletingDirty, func(i *Image) *map[string]bool { return &i.Deleting })
+}
+
+func (b *Builder) tombstones() map[zklayout.ID]*Tombstone {
+	return own(b, &b.tombstonesDirty, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
+}
+
+func (b *Builder) brokerConfigs() map[string]map[string]string {
+	return own(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
+}
+
+// setGroupConfig sets a group's configuration, or removes it if c is nil.
+func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
+	next := b.other()
+	before := next.groupConfigs.Len()
+	if c == nil {
+		next.groupConfigs = next.groupConfigs.Without(entity)
+	} else {
+		next.groupConfigs = next.groupConfigs.With(entity, c)
+	}
+	next.groupNameBytes += (next.groupConfigs.Len() - before) * len(entity)
+}
+
+// tombstone returns a copy of a tombstone that the next image owns.
+func (b *Builder) tombstone(id zklayout.ID) *Tombstone {
+	m := b.tombstones()
+	t := &Tombstone{Confirmed: map[int32]bool{}}
+	if old := m[id]; old != nil {
+		t.Tombstone, t.Confirmed = old.Tombstone, maps.Clone(old.Confirmed)
+	}
+	m[id] = t
+	return t
+}
+
+// Image returns the current image and the sorted topics changed since the last call; the same Image if nothing changed.
+func (b *Builder) Image() (img *Image, changed []string) {
+	if len(b.dirty) > 0 {
+		next := b.other()
+		for name, c := range b.dirty {
+			changed = append(changed, name)
+			if old := next.Topics.Get(name); old != nil && !c.whole {
+				b.patch(next, old, c.states)
+			} else {
+				b.rebuild(next, name)
+			}
+		}
+		slices.Sort(changed)
+		clear(b.dirty)
+	}
+	if b.brokersDirty || b.featuresDirty || b.configsDirty {
+		b.image.brokersMark = new(byte)
+	}
+	if b.digest != b.image.Digest {
+		b.other().Digest = b.digest
+	}
+	b.diagnose()
+	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
+	b.suspicionsDirty = false
+	b.finishSecurity()
+	return b.image, changed
+}
+
+// rebuild makes a topic of next from its znodes.
+func (b *Builder) rebuild(next *Image, name string) {
+	if old := next.Topics.Get(name); old != nil {
+		next.Topics = next.Topics.Without(name)
+		if next.TopicByID(old.ID) == old {
+			next.byID = next.byID.Without(old.ID)
+		}
+	}
+	n := b.topics[name]
+	if n.topic == nil {
+		if n.config == nil && len(n.states) == 0 && n.marked.IsZero() {
+			delete(b.topics, name)
+		}
+		return
+	}
+	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
+	if t.ID.IsZero() && n.markCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
+		t.ID = n.marked
+	}
+	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
+	if t.Config == nil {
+		t.Config = map[string]string{}
+	}
+	for i, replicas := range n.topic.Replicas {
+		t.Partitions[i] = n.partition(int32(i), replicas)
+	}
+	next.put(t)
+}
+
+// patch builds a topic of next from its previous version and the changed states.
+func (b *Builder) patch(next *Image, old *Topic, states []int32) {
+	t := *old
+	t.Partitions = slices.Clone(old.Partitions)
+	for _, i := range states {
+		if int(i) < len(t.Partitions) {
+			t.Partitions[i] = b.topics[t.Name].partition(i, t.Partitions[i].Replicas)
+		}
+	}
+	next.put(&t)
+}
+
+// partition makes a partition from its state.
+func (n *topicNodes) partition(i int32, replicas []int32) Partition {
+	if s, ok := n.states[i]; ok {
+		return Partition{Replicas: replicas, State: s.state, Version: s.version}
+	}
+	return Partition{Replicas: replicas, State: zklayout.PartitionState{Leader: zklayout.NoLeader}, Version: -1}
+}
+
+func (img *Image) put(t *Topic) {
+	img.Topics = img.Topics.With(t.Name, t)
+	if !t.ID.IsZero() {
+		img.byID = img.byID.With(t.ID, t)
+	}
+}

@@ -1,0 +1,64 @@
+package metadata
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+func (b *Builder) putReport(broker int32, data []byte) error {
+	r, err := zklayout.DecodeReport(data)
+	if err == nil {
+		b.reports[broker], b.reportsDirty = r, true
+	}
+	return err
+}
+
+// diagnose gives the next image its diagnosis, if a report or a registration has changed.
+func (b *Builder) diagnose() {
+	if !b.reportsDirty && !b.brokersDirty {
+		return
+	}
+	live := make(map[int32]int64, len(b.image.Brokers))
+	for id, broker := range b.image.Brokers {
+		live[id] = broker.Incarnation
+	}
+	b.other().Diagnosis, b.reportsDirty = zklayout.Diagnose(b.reports, live), false
+}
+
+// Resignations reports whether every live broker writes health reports, and acts on them.
+func (img *Image) Resignations() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Resignations })
+}
+
+// WithoutBroker returns an image in which a broker is not registered, and so leads nothing.
+func (img *Image) WithoutBroker(id int32) *Image {
+	next := *img
+	next.Brokers, next.mark, next.brokersMark = maps.Clone(img.Brokers), new(byte), new(byte)
+	if delete(next.Brokers, id); next.Controller == id {
+		next.Controller = zklayout.NoLeader
+	}
+	return &next
+}
+
+// WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
+func (img *Image) WithoutLeaders(partitions map[zklayout.ID][]int32) *Image {
+	next := *img
+	next.mark = new(byte)
+	for id, indexes := range partitions {
+		old := img.TopicByID(id)
+		if old == nil {
+			continue
+		}
+		t := *old
+		t.Partitions = slices.Clone(old.Partitions)
+		for _, i := range indexes {
+			if int(i) < len(t.Partitions) {
+				t.Partitions[i].State.Leader = zklayout.NoLeader
+			}
+		}
+		next.put(&t)
+	}
+	return &next
+}

@@ -1,0 +1,332 @@
+package metadata
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// Image is the cluster at one moment, as ZooKeeper shows it. It is immutable.
+type Image struct {
+	// ClusterID is /cluster/id; empty before it is there.
+	ClusterID string
+	// Controller is the broker that holds /controller, zklayout.NoLeader if none does.
+	Controller int32
+	// Brokers are the live brokers.
+	Brokers map[int32]*Broker
+	// Topics by name; those without a readable assignment are left out.
+	Topics hashtrie.Map[string, *Topic]
+	// Deleting are the topics whose deletion was asked for.
+	Deleting map[string]bool
+	// Tombstones of deleted topics.
+	Tombstones map[zklayout.ID]*Tombstone
+	// Features holds each broker's supported features, whether it is alive or not.
+	Features map[int32]zklayout.Features
+	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
+	BrokerConfigs map[string]map[string]string
+	// Diagnosis says which brokers are sick.
+	Diagnosis zklayout.Diagnosis
+	// Digest is the same on all brokers whose images are made of the same versions of the same znodes. 0: not known.
+	Digest uint64
+	Security
+
+	byID hashtrie.Map[zklayout.ID, *Topic]
+	// suspicions are the incarnations that /brokers/suspicions names, by broker.
+	suspicions map[int32]int64
+	// groupConfigs are the configurations under /config/groups by entity.
+	groupConfigs      hashtrie.Map[string, *groupConfig]
+	groupNameBytes    int // the length of its keys
+	mark, brokersMark Mark
+}
+
+// groupConfig is a group's own configuration, as the transaction mzxid has left it.
+type groupConfig struct {
+	values map[string]string
+	mzxid  int64
+}
+
+// Broker is a live broker.
+type Broker struct {
+	ID int32
+	zklayout.Broker
+	// Owner is the session that registered it; Czxid is its broker epoch.
+	Owner, Czxid int64
+}
+
+// Endpoint returns the broker's endpoint on a listener.
+func (b *Broker) Endpoint(listener string) (zklayout.Endpoint, bool) {
+	i := slices.IndexFunc(b.Endpoints, func(e zklayout.Endpoint) bool { return e.Listener == listener })
+	if i < 0 {
+		return zklayout.Endpoint{}, false
+	}
+	return b.Endpoints[i], true
+}
+
+// Topic is a topic with its partitions, 0 to len(Partitions)-1.
+type Topic struct {
+	Name string
+	ID   zklayout.ID
+	// Created is when it was created, in milliseconds by the ensemble's clock.
+	Created int64
+	// Czxid is greater than that of every earlier topic of this name.
+	Czxid int64
+	// Version is the data version of the znode that holds the assignment.
+	Version    int32
+	Partitions []Partition
+	// Adding and Removing are the replicas that reassignments add and remove, by partition.
+	Adding, Removing map[int32][]int32
+	// Config is the topic's own configuration; never nil.
+	Config map[string]string
+}
+
+// Factor is how many replicas a partition has, without those that are being added.
+func (t *Topic) Factor(partition int32) int {
+	return len(t.Partitions[partition].Replicas) - len(t.Adding[partition])
+}
+
+// Partition is a partition's assignment and state.
+type Partition struct {
+	Replicas []int32
+	// State is meaningful if Version is not negative.
+	State zklayout.PartitionState
+	// Version is the data version of the state znode, -1 if it is not there yet.
+	Version int32
+}
+
+// Leader is the partition's leader if it is alive and nothing is pending, else zklayout.NoLeader.
+func (img *Image) Leader(p *Partition) int32 {
+	if p.Version < 0 || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
+		return zklayout.NoLeader
+	}
+	return p.State.Leader
+}
+
+// Tombstone is a deleted topic, with the brokers that have deleted its data.
+type Tombstone struct {
+	zklayout.Tombstone
+	Confirmed map[int32]bool
+}
+
+// GroupConfig returns a group's own configuration, or nil.
+func (img *Image) GroupConfig(group string) map[string]string {
+	if c := img.groupConfigs.Get(zklayout.GroupEntity(group)); c != nil {
+		return c.values
+	}
+	return nil
+}
+
+// GroupVersion returns a number that changes whenever a group's own configuration does. It is 0 without one.
+func (img *Image) GroupVersion(group string) int64 {
+	if c := img.groupConfigs.Get(zklayout.GroupEntity(group)); c != nil {
+		return c.mzxid
+	}
+	return 0
+}
+
+// Mark stands for a part of an image. Images with the same mark have the same part.
+type Mark *byte
+
+// BrokersMark returns the mark of Brokers, Features and BrokerConfigs.
+func (img *Image) BrokersMark() Mark { return img.brokersMark }
+
+// Mark returns the mark of the whole image. Unlike a pointer to the image, it keeps no memory alive.
+func (img *Image) Mark() Mark { return img.mark }
+
+// ChangedGroups returns the sorted groups whose configurations may differ from those in another image.
+func (img *Image) ChangedGroups(other *Image) (groups []string) {
+	for entity := range img.groupConfigs.Changed(other.groupConfigs) {
+		if group, err := url.PathUnescape(entity); err == nil {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// ChangedTopics returns the sorted names of the topics with ids that may differ from those in another image.
+func (img *Image) ChangedTopics(other *Image) (names []string) {
+	for id := range img.byID.Changed(other.byID) {
+		names = append(names, cmp.Or(img.TopicByID(id), other.TopicByID(id)).Name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// TopicByID returns the topic with this id, or nil.
+func (img *Image) TopicByID(id zklayout.ID) *Topic { return img.byID.Get(id) }
+
+// Topic returns a topic's id and how many partitions it has; false if there is none of this name.
+func (img *Image) Topic(name string) (id zklayout.ID, partitions int, ok bool) {
+	t := img.Topics.Get(name)
+	if t == nil {
+		return id, 0, false
+	}
+	return t.ID, len(t.Partitions), true
+}
+
+// Partition returns a partition, or nil.
+func (img *Image) Partition(topic string, partition int32) *Partition {
+	t := img.Topics.Get(topic)
+	if t == nil || partition < 0 || int(partition) >= len(t.Partitions) {
+		return nil
+	}
+	return &t.Partitions[partition]
+}
+
+// BrokerIDs returns the live brokers, ascending.
+func (img *Image) BrokerIDs() []int32 {
+	ids := make([]int32, 0, len(img.Brokers))
+	for id := range img.Brokers {
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// TopicNames returns the topics' names, ascending.
+func (img *Image) TopicNames() []string {
+	names := make([]string, 0, img.Topics.Len())
+	for name := range img.Topics.Keys() {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// Reassignments reports whether every live broker, and so the controller, supports reassignments.
+func (img *Image) Reassignments() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Reassignments })
+}
+
+// Transactional reports whether every live broker supports transactions. An older one would expose uncommitted records.
+func (img *Image) Transactional() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Transactions })
+}
+
+// ConsumerGroups reports whether every live broker supports KIP-848 groups. An older coordinator skips their records.
+func (img *Image) ConsumerGroups() bool {
+	return img.all(func(a zklayout.Features) bool { return a.ConsumerGroups })
+}
+
+// Queues reports whether every live broker supports share groups and delays. An older leader would not serve them.
+func (img *Image) Queues() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Queues })
+}
+
+// Wishes reports whether every live broker combines what the receivers of a queue ask for.
+func (img *Image) Wishes() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Wishes })
+}
+
+// Management reports whether every live broker can count, purge and delete queues.
+func (img *Image) Management() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Management })
+}
+
+// StagedDelays reports whether every live broker delivers the delayed messages of transactions.
+func (img *Image) StagedDelays() bool {
+	return img.all(func(a zklayout.Features) bool { return a.StagedDelays })
+}
+
+// KeyBacklogs reports whether every live broker knows share.Run.More. An older leader would skip those records.
+func (img *Image) KeyBacklogs() bool {
+	return img.all(func(a zklayout.Features) bool { return a.KeyBacklogs })
+}
+
+// Backups reports whether every live broker takes part in backups.
+func (img *Image) Backups() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Backups })
+}
+
+// Packs reports whether every live broker supports packed partitions.
+func (img *Image) Packs() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Packs })
+}
+
+// Pass returns the correlation id with which brokers begin a connection to a broker, and so get one of the places that
+// it keeps from clients. It comes from that broker's session id, which no response to a client contains.
+func (img *Image) Pass(broker int32) int32 {
+	if b := img.Brokers[broker]; b != nil {
+		return int32(b.Owner&(1<<29-1) | 1<<29) // far from an overflow, and from the ids with which clients begin
+	}
+	return 1
+}
+
+// Passes reports whether every live broker begins its connections with Pass.
+func (img *Image) Passes() bool {
+	return img.all(func(a zklayout.Features) bool { return a.Passes })
+}
+
+// ACLJournals reports whether every live broker reads the journals of ACLs.
+func (img *Image) ACLJournals() bool {
+	return img.all(func(a zklayout.Features) bool { return a.ACLJournals })
+}
+
+// all reports whether every live broker has a feature.
+func (img *Image) all(has func(a zklayout.Features) bool) bool {
+	for id := range img.Brokers {
+		if !has(img.Features[id]) {
+			return false
+		}
+	}
+	return true
+}
+
+// ConfiguredGroups returns the groups that have a configuration of their own, in order.
+func (img *Image) ConfiguredGroups() (groups []string) {
+	for entity := range img.groupConfigs.All() {
+		if group, err := url.PathUnescape(entity); err == nil && len(img.GroupConfig(group)) > 0 {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// CountGroupConfigs returns how many groups have a configuration, and the bytes of their znodes' names.
+func (img *Image) CountGroupConfigs() (groups, nameBytes int) {
+	return img.groupConfigs.Len(), img.groupNameBytes
+}
+
+// Suspected reports whether a registered broker is presumed dead because it refuses connections.
+func (img *Image) Suspected(id int32) bool {
+	incarnation, ok := img.suspicions[id]
+	return ok && img.Brokers[id] != nil && img.Brokers[id].Incarnation == incarnation
+}
+
+// Offline reports whether clients are told that a broker's replica of a partition is offline.
+func (img *Image) Offline(p *Partition, id int32) bool {
+	return img.Brokers[id] == nil || img.Suspected(id) && !slices.Contains(p.State.ISR, id)
+}
+
+// Advertised returns the sorted ids of the brokers that metadata responses list. A suspected broker is listed while it
+// is the controller or in an ISR: the suspicion may be wrong, and clients need the address of every broker that a
+// response names.
+func (img *Image) Advertised() []int32 {
+	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
+		return img.Suspected(id) && id != img.Controller && !img.anyState(func(s *zklayout.PartitionState) bool { return slices.Contains(s.ISR, id) })
+	})
+}
+
+// Replaceable reports whether a broker is the controller, or leads a partition that has another in-sync replica.
+func (img *Image) Replaceable(id int32) bool {
+	return img.Controller == id || img.anyState(func(s *zklayout.PartitionState) bool { return s.Leader == id && len(s.ISR) > 1 })
+}
+
+func (img *Image) anyState(fits func(*zklayout.PartitionState) bool) bool {
+	for _, t := range img.Topics.All() {
+		for i := range t.Partitions {
+			if fits(&t.Partitions[i].State) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (b *Builder) suspicions() map[int32]int64 {
+	return own(b, &b.suspicionsDirty, func(i *Image) *map[int32]int64 { return &i.suspicions })
+}

@@ -1,0 +1,129 @@
+package metadata
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// Security is the part of an image that holds ACLs, users and quotas.
+type Security struct {
+	// ACLs is a new pointer whenever an ACL has changed. It is never nil in an image from a Builder.
+	ACLs *acl.Set
+	// ACLsHidden is true if ZooKeeper does not let this broker read some znodes that hold ACLs. Any of those might deny
+	// access.
+	ACLsHidden bool
+	// ClientConfigs are the configurations of users, client ids and addresses.
+	ClientConfigs hashtrie.Map[quota.Entity, map[string]string]
+	// Quotas holds the quotas among ClientConfigs; nil if there are none.
+	Quotas *quota.Table
+	// ACLZnodes has the znodes from which ACLs was made.
+	ACLZnodes hashtrie.Map[acl.Resource, ACLZnodes]
+	// Journaled has the resources with a journal that waits to be folded.
+	Journaled hashtrie.Map[acl.Resource, bool]
+}
+
+// ACLZnodes is the znodes of one resource.
+type ACLZnodes struct {
+	acl.Stored
+	// Mzxid is that of Kafka's znode; 0 if there is none.
+	Mzxid int64
+}
+
+// securityChanges is the Builder's state for Security.
+type securityChanges struct {
+	acls   bool                  // the next image has its own copy
+	hidden map[string]bool       // by path
+	torn   map[acl.Resource]bool // among the resources that have changed since the last image
+}
+
+// Torn returns the resources whose two znodes may have been read on either side of a write to both. The caller reads
+// each pair again, with one request, before it asks for the next Image. Otherwise the resource may be closed in that.
+func (b *Builder) Torn() []acl.Resource {
+	return slices.SortedFunc(maps.Keys(b.security.torn), func(x, y acl.Resource) int { return strings.Compare(x.Path(), y.Path()) })
+}
+
+// Hide records that ZooKeeper does not let the broker read a znode. A later Set or Remove of the path clears that.
+func (b *Builder) Hide(path string) {
+	if zklayout.ParsePath(path).Kind != zklayout.KindACL {
+		return
+	}
+	if b.security.hidden == nil {
+		b.security.hidden = map[string]bool{}
+	}
+	b.security.hidden[path] = true
+	b.see(path, 0)
+	b.acls()
+}
+
+func (b *Builder) acls() *acl.Set {
+	if !b.security.acls {
+		next := b.other()
+		next.ACLs, b.security.acls = next.ACLs.Clone(), true
+	}
+	return b.image.ACLs
+}
+
+// putSecurity decodes a znode that holds ACLs or a client's configuration. n is zero if the znode was deleted.
+func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
+	if ref.Kind == zklayout.KindACL {
+		return b.putACLs(ref.Entity, n)
+	}
+	e, ok := quota.ParsePath(ref.Entity)
+	if !ok {
+		return nil
+	}
+	next := b.other()
+	config, err := zklayout.DecodeSecretConfig(n.Data)
+	if len(config) > 0 {
+		next.ClientConfigs = next.ClientConfigs.With(e, config)
+	} else {
+		next.ClientConfigs = next.ClientConfigs.Without(e)
+	}
+	next.Quotas = next.Quotas.With(e, config)
+	return err
+}
+
+func (b *Builder) putACLs(path string, n Node) (err error) {
+	delete(b.security.hidden, path)
+	set, next := b.acls(), b.other()
+	var z ACLZnodes
+	r, ok := acl.ParsePath(path)
+	if ok {
+		z = next.ACLZnodes.Get(r)
+		z.Stored, err = z.WithValue(n.Data)
+		z.Mzxid = n.Mzxid
+	} else if r, ok = acl.ParseJournalPath(path); ok {
+		z = next.ACLZnodes.Get(r)
+		z.Stored, err = z.WithJournal(n.Data)
+	} else {
+		return nil
+	}
+	set.Put(r, z.List())
+	if z.Value() == nil && z.Journal() == nil {
+		next.ACLZnodes = next.ACLZnodes.Without(r)
+	} else {
+		next.ACLZnodes = next.ACLZnodes.With(r, z)
+	}
+	if next.Journaled = next.Journaled.Without(r); z.Journaled() {
+		next.Journaled = next.Journaled.With(r, true)
+	}
+	if delete(b.security.torn, r); z.Torn() {
+		b.security.torn[r] = true
+	}
+	return err
+}
+
+// finishSecurity computes ACLsHidden for the next image.
+func (b *Builder) finishSecurity() {
+	if b.security.acls {
+		b.image.ACLsHidden = len(b.security.hidden) > 0
+	}
+	b.security.acls = false
+	clear(b.security.torn)
+}

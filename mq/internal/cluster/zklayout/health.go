@@ -1,0 +1,190 @@
+package zklayout
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// ReportsPath is the parent of all health reports.
+const ReportsPath = "/brokers/reports"
+
+// ReportPath is what a broker reports about its disks and links. The znode exists only while there is something to say.
+func ReportPath(broker int32) string { return ReportsPath + "/" + itoa(broker) }
+
+// DiskFault is why a data directory takes no records. The empty string is none.
+type DiskFault string
+
+// The faults of a data directory.
+const (
+	DiskFull    DiskFault = "full"
+	DiskStalled DiskFault = "stalled" // calls neither return nor fail
+	DiskFailing DiskFault = "failing" // writes fail, and not for lack of space
+)
+
+// Registration names one incarnation of a broker.
+type Registration struct {
+	Broker      int32 `json:"broker"`
+	Incarnation int64 `json:"incarnation"`
+}
+
+// Report is the value of /brokers/reports/N. Only broker N writes it.
+type Report struct {
+	// Incarnation is the registration that reports. The report says nothing about any other.
+	Incarnation int64     `json:"incarnation"`
+	Disk        DiskFault `json:"disk,omitempty"`
+	// Partitions are those that Disk concerns, ascending for each topic. Nil means all, and those of future topics.
+	Partitions map[ID][]int32 `json:"partitions,omitzero"`
+	// Unreached are the brokers whose inter-broker listeners do not respond to this one, ascending.
+	Unreached []Registration `json:"unreached,omitempty"`
+	// Acknowledged are the brokers that list this one as Unreached, ascending. By naming them it shows that it is
+	// alive, and that the link is at fault.
+	Acknowledged []int32 `json:"acknowledged,omitempty"`
+}
+
+// Empty reports whether there is nothing to say.
+func (r Report) Empty() bool { return r.Disk == "" && len(r.Unreached)+len(r.Acknowledged) == 0 }
+
+// Equal reports whether two reports are the same.
+func (r Report) Equal(o Report) bool {
+	return r.Incarnation == o.Incarnation && r.Disk == o.Disk && (r.Partitions == nil) == (o.Partitions == nil) &&
+		maps.EqualFunc(r.Partitions, o.Partitions, slices.Equal) && slices.Equal(r.Unreached, o.Unreached) && slices.Equal(r.Acknowledged, o.Acknowledged)
+}
+
+// concerns reports whether the disk fault concerns a partition.
+func (r Report) concerns(topic ID, partition int32) bool {
+	_, listed := slices.BinarySearch(r.Partitions[topic], partition)
+	return r.Disk != "" && (r.Partitions == nil || listed)
+}
+
+type reportJSON struct {
+	Version int `json:"version"`
+	Report
+}
+
+// EncodeReport returns the value of /brokers/reports/N.
+func EncodeReport(r Report) []byte { return marshal(reportJSON{1, r}) }
+
+// DecodeReport reads the value of /brokers/reports/N.
+func DecodeReport(data []byte) (Report, error) {
+	var v reportJSON
+	if err := unmarshal("report", data, &v); err != nil {
+		return Report{}, err
+	}
+	if v.Version < 1 {
+		return Report{}, decodeError("report", data, errUnversioned)
+	}
+	return v.Report, nil
+}
+
+// Diagnosis is what the reports of a cluster amount to (R18). Every broker derives the same one from the same znodes.
+// The zero value says that all brokers are healthy. It is immutable.
+type Diagnosis struct {
+	live    map[int32]int64  // incarnations
+	reports map[int32]Report // of those incarnations
+	cut     []link
+	blamed  []int32
+}
+
+// link is the way from one broker to the listener of another.
+type link struct{ from, to int32 }
+
+func (l link) touches(broker int32) bool { return l.from == broker || l.to == broker }
+
+// Diagnose evaluates the reports. live has the incarnation of each registered broker; Diagnose keeps neither map.
+//
+// A link is cut if one broker reports it and the other acknowledges that. Which of the two is at fault cannot be told,
+// and does not matter: Diagnose blames as few brokers as it can, so that all the others reach each other.
+func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
+	d := Diagnosis{live: maps.Clone(live), reports: maps.Clone(reports)}
+	maps.DeleteFunc(d.reports, func(b int32, r Report) bool { return !d.registered(Registration{b, r.Incarnation}) })
+	if len(d.reports) == 0 {
+		return Diagnosis{}
+	}
+	var reported []link
+	for _, from := range slices.Sorted(maps.Keys(d.reports)) {
+		for _, to := range d.reports[from].Unreached {
+			if l := (link{from, to.Broker}); d.registered(to) && l.from != l.to {
+				if reported = append(reported, l); slices.Contains(d.reports[l.to].Acknowledged, from) {
+					d.cut = append(d.cut, l)
+				}
+			}
+		}
+	}
+	open := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
+	for len(open) > 0 {
+		b := culprit(open, reported)
+		d.blamed = append(d.blamed, b)
+		open = slices.DeleteFunc(open, func(l link) bool { return l.touches(b) })
+	}
+	return d
+}
+
+// culprit returns the end of an open link that has the most reported links; of those, the one that most brokers do not
+// reach; of those, the highest id. Links that await their acknowledgement count, so that its order does not matter.
+func culprit(open, reported []link) int32 {
+	all, incoming := map[int32]int{}, map[int32]int{}
+	for _, l := range reported {
+		all[l.from]++
+		all[l.to]++
+		incoming[l.to]++
+	}
+	var ends []int32
+	for _, l := range open {
+		ends = append(ends, l.from, l.to)
+	}
+	return slices.MaxFunc(ends, func(a, b int32) int {
+		return cmp.Or(cmp.Compare(all[a], all[b]), cmp.Compare(incoming[a], incoming[b]), cmp.Compare(a, b))
+	})
+}
+
+func (d *Diagnosis) registered(r Registration) bool {
+	incarnation, ok := d.live[r.Broker]
+	return ok && incarnation == r.Incarnation
+}
+
+// Empty reports whether no live broker has anything to say.
+func (d *Diagnosis) Empty() bool { return len(d.reports) == 0 }
+
+// Equal reports whether two diagnoses follow from the same znodes.
+func (d *Diagnosis) Equal(o *Diagnosis) bool {
+	return maps.Equal(d.live, o.live) && maps.EqualFunc(d.reports, o.reports, Report.Equal)
+}
+
+// Blamed reports whether a broker has to give way because links between brokers are cut.
+func (d *Diagnosis) Blamed(broker int32) bool { return slices.Contains(d.blamed, broker) }
+
+// Cut reports whether a broker does not reach another, which has acknowledged that.
+func (d *Diagnosis) Cut(from, to int32) bool { return slices.Contains(d.cut, link{from, to}) }
+
+// Sick reports whether a broker is blamed, or has a fault in any data directory. It should not be the controller.
+func (d *Diagnosis) Sick(broker int32) bool { return d.Blamed(broker) || d.Disk(broker) != "" }
+
+// Disk returns the fault that a broker reports of a data directory.
+func (d *Diagnosis) Disk(broker int32) DiskFault { return d.reports[broker].Disk }
+
+// Unfit reports whether a broker should lead no partition at all.
+func (d *Diagnosis) Unfit(broker int32) bool {
+	return d.Blamed(broker) || d.Disk(broker) != "" && d.reports[broker].Partitions == nil
+}
+
+// Leads reports whether a broker is able to lead a partition.
+func (d *Diagnosis) Leads(broker int32, topic ID, partition int32) bool {
+	return d.Empty() || !d.Blamed(broker) && !d.reports[broker].concerns(topic, partition)
+}
+
+// Follows reports whether a broker is able to copy a partition from a leader.
+func (d *Diagnosis) Follows(broker, leader int32, topic ID, partition int32) bool {
+	return d.Empty() || !d.Cut(broker, leader) && !d.reports[broker].concerns(topic, partition)
+}
+
+// Accusers returns the brokers that list a live broker as unreached, ascending.
+func (d *Diagnosis) Accusers(broker int32) (accusers []int32) {
+	for from, r := range d.reports {
+		if slices.ContainsFunc(r.Unreached, func(to Registration) bool { return to.Broker == broker && d.registered(to) }) {
+			accusers = append(accusers, from)
+		}
+	}
+	slices.Sort(accusers)
+	return accusers
+}

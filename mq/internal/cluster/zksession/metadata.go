@@ -1,0 +1,322 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// ReadChunk is how many znodes are read by one request.
+	ReadChunk = 100
+	// Building an image copies each changed topic. If that took longer than imageCheap, the reader lets changes gather
+	// for imageRest times as long. Otherwise an election in a large topic would cost a copy for every few partitions.
+	// The quicker of the last two images counts: a single slow one has usually only waited for a processor.
+	imageCheap = 300 * time.Microsecond
+	imageRest  = 10
+	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
+	ownWriteBytesMin = 4 << 10
+	// RetryPause is the pause before a failed ZooKeeper operation is retried.
+	RetryPause = 20 * time.Millisecond
+)
+
+// scanRoots are the subtrees that a broker reads.
+var scanRoots = []string{
+	zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.BrokersPath, zklayout.TopicConfigsPath, zklayout.BrokerConfigsPath,
+	zklayout.DeleteTopicsPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.GroupConfigsPath,
+	zklayout.LiteralACLsPath, zklayout.PrefixedACLsPath, zklayout.ACLJournalsPath,
+	zklayout.UserConfigsPath, zklayout.ClientConfigsPath, zklayout.IPConfigsPath,
+}
+
+// znodeSink receives every znode that the metadata reader reads.
+type znodeSink interface {
+	put(controller.Node)
+	remove(path string)
+}
+
+// metadataReader keeps a broker's image of the cluster. One recursive watch marks the paths that changed, and one
+// goroutine reads them and publishes the next image (R8). Events are only hints: a marked path is read whatever the
+// event said. So nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
+type metadataReader struct {
+	zk      *zk.Client
+	log     *slog.Logger
+	sink    znodeSink
+	publish func(img *metadata.Image, changed []string)
+
+	mu struct {
+		sync.Mutex
+		marked map[string]struct{}
+		rescan bool
+	}
+	wake chan struct{}
+	// own is this broker's latest write of a large value, until the reader has used it.
+	own atomic.Pointer[ownWrite]
+	// scanned is closed when the first image is published.
+	scanned chan struct{}
+	once    sync.Once
+}
+
+// ownWrite is a value that this broker writes to a znode.
+type ownWrite struct {
+	path  string
+	data  []byte
+	done  chan struct{} // closed when the write has returned
+	mzxid int64         // set before that; 0 unless the write is known to have succeeded
+}
+
+// metadataLoop is the state that only the metadataReader's own goroutine uses.
+type metadataLoop struct {
+	*metadataReader
+	builder *metadata.Builder
+}
+
+func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
+	r := &metadataReader{
+		zk: c, log: log, sink: sink, publish: publish,
+		wake: make(chan struct{}, 1), scanned: make(chan struct{}),
+	}
+	r.mu.marked = map[string]struct{}{}
+	r.mu.rescan = true
+	return r
+}
+
+// watch sets the watch. It must be called before run, so that no change is missed.
+func (r *metadataReader) watch(ctx context.Context) error {
+	err := r.zk.AddWatch(ctx, "/", zk.WatchRecursive, r.event)
+	if errors.Is(err, zk.ErrUnimplemented) {
+		return errors.New("the ensemble is older than ZooKeeper 3.6: it has no persistent watches")
+	}
+	return err
+}
+
+// event marks a changed path. It runs on the ZooKeeper client's goroutine.
+func (r *metadataReader) event(ev zk.Event) {
+	switch ev.Type {
+	case zk.EventResync:
+		r.mu.Lock()
+		r.mu.rescan = true
+		r.mu.Unlock()
+		r.wakeUp()
+	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
+		if zklayout.ParsePath(ev.Path).Kind != zklayout.KindOther {
+			r.mark(ev.Path)
+		}
+	}
+}
+
+// mark queues znodes to be read again.
+func (r *metadataReader) mark(paths ...string) {
+	r.mu.Lock()
+	for _, p := range paths {
+		r.mu.marked[p] = struct{}{}
+	}
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+func (r *metadataReader) wakeUp() {
+	wake.Up(r.wake)
+}
+
+// run reads what is marked until ctx ends.
+func (r *metadataReader) run(ctx context.Context) {
+	(&metadataLoop{metadataReader: r, builder: metadata.NewBuilder()}).run(ctx)
+}
+
+func (r *metadataLoop) run(ctx context.Context) {
+	for tookBefore := time.Duration(0); ; {
+		r.mu.Lock()
+		marked, rescan := r.mu.marked, r.mu.rescan
+		r.mu.marked, r.mu.rescan = map[string]struct{}{}, false
+		r.mu.Unlock()
+		var err error
+		switch {
+		case rescan:
+			err = r.scan(ctx)
+		case len(marked) > 0:
+			paths := make([]string, 0, len(marked))
+			for p := range marked {
+				paths = append(paths, p)
+			}
+			err = r.read(ctx, paths)
+		default:
+			select {
+			case <-r.wake:
+				continue
+			case <-ctx.Done():
+				return
+			}
+		}
+		if err == nil {
+			err = r.readTorn(ctx)
+		}
+		if err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			r.log.Warn("reading metadata failed", "err", err)
+			r.mu.Lock()
+			r.mu.rescan = true
+			r.mu.Unlock()
+			_ = retry.Sleep(ctx, RetryPause)
+			continue
+		}
+		began := time.Now()
+		img, changed := r.builder.Image()
+		took := time.Since(began)
+		r.publish(img, changed)
+		r.once.Do(func() { close(r.scanned) })
+		if took, tookBefore = min(took, tookBefore), took; !rescan && took > imageCheap {
+			_ = retry.Sleep(ctx, min(imageRest*took, RetryPause))
+		}
+	}
+}
+
+// read reads znodes and passes them to the builder and the sink.
+func (r *metadataLoop) read(ctx context.Context, paths []string) error {
+	if w := r.own.Load(); w != nil {
+		if i := slices.Index(paths, w.path); i >= 0 && r.showOwn(ctx, w) {
+			paths = slices.Delete(paths, i, i+1)
+		}
+	}
+	for len(paths) > 0 {
+		n := min(len(paths), ReadChunk)
+		ops := make([]zk.Op, n)
+		for i, p := range paths[:n] {
+			ops[i] = zk.GetOp(p)
+		}
+		results, err := r.multiRead(ctx, ops)
+		if err != nil {
+			return err
+		}
+		for i := range results {
+			r.show(paths[i], &results[i])
+		}
+		paths = paths[n:]
+	}
+	return nil
+}
+
+// readTorn reads both znodes of a resource's ACLs from one state of the tree, where they do not fit together.
+func (r *metadataLoop) readTorn(ctx context.Context) error {
+	for _, resource := range r.builder.Torn() {
+		list, journal := resource.Path(), resource.JournalPath()
+		results, err := r.zk.MultiRead(ctx, zk.GetOp(list), zk.GetOp(journal))
+		if err != nil {
+			return err
+		}
+		r.show(list, &results[0])
+		r.show(journal, &results[1])
+	}
+	return nil
+}
+
+// showOwn shows the value of a write without transferring it. It returns false unless the znode has that value now.
+func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
+	r.own.CompareAndSwap(w, nil)
+	select {
+	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
+	case <-ctx.Done():
+		return false
+	}
+	stat, err := r.zk.Exists(ctx, w.path)
+	if err != nil || stat.Mzxid != w.mzxid {
+		return false
+	}
+	r.show(w.path, &zk.OpResult{Data: w.data, Stat: stat})
+	return true
+}
+
+// multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.
+func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResult, error) {
+	results, err := r.zk.MultiRead(ctx, ops...)
+	if len(ops) < 2 || !errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge) {
+		return results, err
+	}
+	if results, err = r.multiRead(ctx, ops[:len(ops)/2]); err != nil {
+		return nil, err
+	}
+	rest, err := r.multiRead(ctx, ops[len(ops)/2:])
+	return append(results, rest...), err
+}
+
+// show passes the result of reading one znode to the builder and the sink.
+func (r *metadataLoop) show(path string, res *zk.OpResult) {
+	if res.Err != nil {
+		if !errors.Is(res.Err, zk.ErrNoNode) {
+			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err)
+			r.builder.Hide(path)
+			return
+		}
+		r.builder.Remove(path)
+		r.sink.remove(path)
+		return
+	}
+	st := &res.Stat
+	n := metadata.Node{Path: path, Data: res.Data, Czxid: st.Czxid, Mzxid: st.Mzxid, Ctime: st.Ctime, Version: st.Version, Owner: st.EphemeralOwner}
+	if err := r.builder.Set(n); err != nil {
+		r.log.Warn("a znode has a value that cannot be read", "path", path, "err", err)
+	}
+	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
+}
+
+// scan reads everything, and takes what is missing as deleted while there was no watch. The old image holds until the
+// caller publishes the new one.
+func (r *metadataLoop) scan(ctx context.Context) error {
+	found := map[string]bool{}
+	level := scanRoots
+	for len(level) > 0 {
+		var next []string
+		for len(level) > 0 {
+			n := min(len(level), ReadChunk)
+			children, err := r.scanChunk(ctx, level[:n], found)
+			if err != nil {
+				return err
+			}
+			next, level = append(next, children...), level[n:]
+		}
+		level = next
+	}
+	for _, path := range r.builder.Missing(found) {
+		r.builder.Remove(path)
+		r.sink.remove(path)
+	}
+	return nil
+}
+
+// scanChunk reads some znodes and returns the paths of their children.
+func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[string]bool) ([]string, error) {
+	ops := make([]zk.Op, 0, 2*len(paths))
+	for _, p := range paths {
+		ops = append(ops, zk.GetOp(p), zk.ChildrenOp(p))
+	}
+	results, err := r.multiRead(ctx, ops)
+	if err != nil {
+		return nil, err
+	}
+	var children []string
+	for i, p := range paths {
+		get, list := &results[2*i], &results[2*i+1]
+		if kind := zklayout.ParsePath(p).Kind; kind != zklayout.KindOther && get.Err == nil || kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode) {
+			found[p] = true
+			r.show(p, get)
+		}
+		if list.Err == nil {
+			for _, name := range list.Children {
+				children = append(children, zk.JoinPath(p, name))
+			}
+		}
+	}
+	return children, nil
+}

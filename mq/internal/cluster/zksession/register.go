@@ -1,0 +1,217 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
+// former incarnation and the znode's new version.
+func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
+	path := zklayout.IncarnationPath(s.cfg.BrokerID)
+	for {
+		version = -1
+		data, st, err := s.ZK.Get(ctx, path)
+		switch {
+		case err == nil:
+			version = st.Version
+			if former, err = zklayout.DecodeIncarnation(data); err != nil {
+				return former, 0, err
+			}
+		case !errors.Is(err, zk.ErrNoNode):
+			return former, 0, err
+		}
+		_, err = s.ZK.Multi(ctx, Ops(s.cfg, replicastate.FenceOps(s.cfg.BrokerID, former, version))...)
+		if err == nil {
+			return former, version + 1, nil
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return former, 0, err
+		}
+		_ = retry.Sleep(ctx, RetryPause) // another writer won, or our response was lost: read again
+	}
+}
+
+// Registration is what Register needs to know.
+type Registration struct {
+	Endpoints   []zklayout.Endpoint
+	Incarnation zklayout.Incarnation // the directories and supported features to register
+	Version     int32                // from Fence
+	// FormerDead says that the process of the former registration is known to be dead: that process ran since this
+	// machine started, and this one holds the lock of its data directory.
+	FormerDead bool
+	// Lock is zklayout.Broker.Lock.
+	Lock string
+}
+
+// replaces reports whether this process has taken the place of a registered one. The same locks prove that one dead.
+// With other locks it may be the original of a copy, even if both advertise the same addresses. Only where the locks
+// are unknown do the addresses decide, and only if byAddress is set.
+func (r *Registration) replaces(former *zklayout.Broker, byAddress bool) bool {
+	if r.Lock != "" && former.Lock != "" {
+		return r.Lock == former.Lock
+	}
+	return byAddress && slices.Equal(r.Endpoints, former.Endpoints)
+}
+
+// Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
+func (s *Session) Register(ctx context.Context, r Registration) error {
+	version := r.Version
+	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
+	ops := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
+	path := zklayout.BrokerPath(s.cfg.BrokerID)
+	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
+	told := false
+	for {
+		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.formerZnodeOps(ctx, &r), ops...))...)
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return err
+		}
+		overdue := expiry.Overdue(ctx)
+		data, st, gerr := s.ZK.Get(ctx, path)
+		switch {
+		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID():
+		case gerr == nil && overdue:
+			other, _ := zklayout.DecodeBroker(data)
+			return registeredError(s.cfg.BrokerID, other.Endpoints)
+		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
+			if gerr == nil && !told {
+				told = true
+				other, _ := zklayout.DecodeBroker(data)
+				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
+			}
+			if errors.Is(err, zk.ErrBadVersion) && s.overtaken(ctx, version) {
+				return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
+			}
+			_ = retry.Sleep(ctx, RetryPause)
+			continue
+		default:
+			return gerr
+		}
+		break
+	}
+	s.inc.Store(reg.Incarnation)
+	return nil
+}
+
+// catchUpWait bounds AwaitRegistrations: a registration may end before the image has it.
+const catchUpWait = time.Second
+
+// AwaitRegistrations waits until the image has the brokers that are registered now. The image follows the ensemble with
+// a delay, and a new controller that missed a registration would take that broker out of its ISRs.
+func (s *Session) AwaitRegistrations(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
+	defer cancel()
+	if s.ZK.Sync(ctx, zklayout.BrokerIDsPath) != nil {
+		return
+	}
+	ids, _, _ := s.ZK.Children(ctx, zklayout.BrokerIDsPath) // after an error there is nothing to wait for
+	_ = s.view.Await(ctx, func(img *metadata.Image) bool {
+		return !slices.ContainsFunc(ids, func(name string) bool {
+			id, err := strconv.ParseInt(name, 10, 32)
+			return err == nil && img.Brokers[int32(id)] == nil
+		})
+	})
+}
+
+// overtaken reports whether another process has raised the broker's incarnation. That is not the only cause of a bad
+// version in Register: other brokers may just have replaced the former process as the controller.
+func (s *Session) overtaken(ctx context.Context, version int32) bool {
+	_, st, err := s.ZK.Get(ctx, zklayout.IncarnationPath(s.cfg.BrokerID))
+	return err == nil && st.Version != version
+}
+
+// CheckCluster refuses a start that would harm others, before the broker has changed any ISR: a start in a cluster of
+// Apache Kafka, or under the id of a live broker. Both happen when a server.properties is copied unchanged. owns
+// reports whether one of the given directories is this broker's.
+func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([]zklayout.Directory) bool) error {
+	img := s.view.Image()
+	used := len(img.Brokers) > 0
+	for _, t := range img.Topics.All() {
+		used = used || len(t.Partitions) > 0 && t.Partitions[0].Version >= 0
+	}
+	ours, _, err := s.ZK.Children(ctx, zklayout.IncarnationsPath)
+	if err != nil {
+		return err
+	}
+	if used && len(ours) == 0 {
+		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
+			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
+	}
+	return s.awaitDuplicateID(ctx, r, owns)
+}
+
+// awaitDuplicateID waits while the broker's id is registered with another data directory, or with what may be the
+// original of this one. That registration ends if the disk was replaced, or the broker has moved.
+func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns func([]zklayout.Directory) bool) error {
+	id := s.cfg.BrokerID
+	data, _, err := s.ZK.Get(ctx, zklayout.IncarnationPath(id))
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	former, err := zklayout.DecodeIncarnation(data)
+	if err != nil {
+		return err
+	}
+	own := owns(former.Directories)
+	for expiry, told := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; told = true {
+		overdue := expiry.Overdue(ctx)
+		other := s.view.Image().Brokers[id]
+		switch {
+		case other == nil, own && r.replaces(&other.Broker, true):
+			return nil
+		case overdue:
+			return registeredError(id, other.Endpoints)
+		case !told && own:
+			s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
+		case !told:
+			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
+		}
+		if _ = retry.Sleep(ctx, RetryPause); s.ZK.Err() != nil {
+			return s.ZK.Err()
+		}
+	}
+	return ctx.Err()
+}
+
+func registeredError(id int32, at []zklayout.Endpoint) error {
+	return fmt.Errorf("broker %d is registered already, at %v", id, at)
+}
+
+// formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
+// cluster need not wait for that session to expire. There are none unless this process replaces that one. They go
+// into the multi that registers, where the incarnation's version proves that no third process has registered since.
+func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayout.Op {
+	if !r.FormerDead && r.Lock == "" {
+		return nil
+	}
+	path := zklayout.BrokerPath(s.cfg.BrokerID)
+	found, err := s.ZK.MultiRead(ctx, zk.GetOp(path), zk.GetOp(zklayout.ControllerPath))
+	if err != nil || found[0].Err != nil {
+		return nil
+	}
+	if reg, err := zklayout.DecodeBroker(found[0].Data); err != nil || !r.replaces(&reg, r.FormerDead) {
+		return nil
+	}
+	ops := []zklayout.Op{zklayout.Delete(path, zklayout.AnyVersion)}
+	if c, err := zklayout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+		ops = append(ops, zklayout.Check(zklayout.ControllerEpochPath, c.EpochVersion), zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion))
+	}
+	return ops
+}

@@ -1,0 +1,186 @@
+package znodeacl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// pollPeriod is how often a broker of an open cluster checks the other brokers' logins.
+	pollPeriod = 500 * time.Millisecond
+	// recheckDelay is the time until a session's second walk. By then the other brokers create closed znodes too.
+	recheckDelay = 4 * pollPeriod
+	// auditPeriod is the time between later walks, which find what tools and older releases have created.
+	auditPeriod = 10 * time.Minute
+	// walkers bounds the requests of a walk that are in flight.
+	walkers = 16
+)
+
+// Keep closes the brokers' znodes and keeps them closed until ctx is done. c is the session in which broker self is
+// registered. brokers returns the brokers that must have the login first: the live ones and those that hold replicas.
+func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers func() []int32, log *slog.Logger) {
+	for p.waiting.Load() {
+		missing, err := p.withoutLogin(ctx, c, self, brokers())
+		if err == nil && len(missing) > 0 {
+			p.open.Store(new(fmt.Sprintf("brokers %v do not run with ZookeeperSetACL (zookeeper.set.acl) and this broker's login", missing)))
+		}
+		if err == nil && len(missing) == 0 {
+			p.waiting.Store(false)
+		} else if retry.Sleep(ctx, pollPeriod) != nil {
+			return
+		}
+	}
+	for first := true; ; {
+		w := walk{policy: p, client: c}
+		delay := recheckDelay
+		if err := w.run(ctx); err == nil {
+			if !first || w.changed == 0 && p.open.Load() == nil {
+				delay = auditPeriod
+			}
+			first = false
+			w.report(log)
+		} else if ctx.Err() == nil {
+			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err)
+		}
+		if retry.Sleep(ctx, delay) != nil {
+			return
+		}
+	}
+}
+
+// withoutLogin returns the brokers whose registrations do not show this broker's login. It returns none if another
+// broker has begun to close the cluster. On nodes, every member of the ensemble counts as a broker.
+func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, brokers []int32) (missing []int32, err error) {
+	if list, _, err := c.ACL(ctx, zklayout.BrokerIDsPath); err != nil || !worldWrites(list) {
+		return nil, err
+	}
+	if p.private() {
+		members, _, err := c.Config(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range members.Servers {
+			brokers = append(brokers, int32(s.ID))
+		}
+	}
+	own, _, err := c.ACL(ctx, zklayout.BrokerPath(self))
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(brokers)
+	for _, id := range slices.Compact(brokers) {
+		list, _, err := c.ACL(ctx, zklayout.BrokerPath(id))
+		if err != nil && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNoAuth) {
+			return nil, err
+		}
+		if worldWrites(list) || !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID != world && slices.Contains(own, a) }) {
+			missing = append(missing, id)
+		}
+	}
+	return missing, nil
+}
+
+// walk is one pass over the brokers' znodes.
+type walk struct {
+	policy *Policy
+	client *zk.Client
+
+	mu      sync.Mutex // guards the rest while a level is visited
+	next    []string   // the children of the level
+	changed int
+	foreign []string // znodes whose ACLs keep the brokers out
+}
+
+// run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk
+// misses.
+func (w *walk) run(ctx context.Context) error {
+	single := append([]string{zklayout.BrokerIDsPath}, sharedParents...)
+	if *w.policy.chroot.Load() != "" {
+		single = append(single, "/")
+	}
+	for _, path := range single {
+		if _, err := w.close(ctx, path); err != nil {
+			return err
+		}
+	}
+	for level := roots; len(level) > 0; level, w.next = w.next, nil {
+		g, ctx := errgroup.WithContext(ctx)
+		g.SetLimit(walkers)
+		for _, path := range level {
+			if ctx.Err() == nil {
+				g.Go(func() error { return w.visit(ctx, path) })
+			}
+		}
+		if err := g.Wait(); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// visit sets a znode's ACL, and adds its children to the next level.
+func (w *walk) visit(ctx context.Context, path string) error {
+	st, err := w.close(ctx, path)
+	if err != nil || st.NumChildren == 0 || path == consumersPath && !w.policy.private() {
+		return err
+	}
+	names, _, err := w.client.Children(ctx, path)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, name := range names {
+		w.next = append(w.next, zk.JoinPath(path, name))
+	}
+	return w.tolerateLocked(path, err)
+}
+
+// close gives a znode the brokers' ACL, unless it is already closed.
+func (w *walk) close(ctx context.Context, path string) (zk.Stat, error) {
+	list, st, err := w.client.ACL(ctx, path)
+	if err == nil && w.policy.isClosed(path, list) {
+		return st, nil
+	}
+	if err == nil {
+		w.policy.open.Store(new("they are being closed"))
+		st, err = w.client.SetACL(ctx, path, zk.AnyVersion, w.policy.closedACL(path)...)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err == nil {
+		w.changed++
+	}
+	return st, w.tolerateLocked(path, err)
+}
+
+// tolerateLocked returns nil for the errors that affect only one znode, and records a znode that the brokers may not
+// access.
+func (w *walk) tolerateLocked(path string, err error) error {
+	switch {
+	case errors.Is(err, zk.ErrNoAuth):
+		w.foreign = append(w.foreign, path)
+	case !errors.Is(err, zk.ErrNoNode):
+		return err
+	}
+	return nil
+}
+
+// report publishes the result of a complete walk.
+func (w *walk) report(log *slog.Logger) {
+	if len(w.foreign) > 0 {
+		why := fmt.Sprintf("the brokers may not change the ACL of %s (one of %d): delete it with their login", slices.Min(w.foreign), len(w.foreign))
+		w.policy.open.Store(&why)
+		log.Warn("another client owns znodes among the brokers'", "why", why)
+	} else if w.policy.open.Swap(nil) != nil {
+		log.Info("the brokers' znodes are closed", "changed", w.changed)
+	}
+}

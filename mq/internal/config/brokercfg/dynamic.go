@@ -1,0 +1,186 @@
+package brokercfg
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+)
+
+// The dynamic configs that limit connections.
+const (
+	maxConnections      = "max.connections"
+	maxConnectionsPerIP = "max.connections.per.ip"
+	maxConnectionRate   = "max.connection.creation.rate"
+)
+
+// CheckBroker returns an error if a key is not a dynamic broker config or has an invalid value.
+func CheckBroker(config map[string]string) error {
+	for _, name := range slices.Sorted(maps.Keys(config)) {
+		k := configkeys.FindDynamic(name)
+		if k == nil {
+			return fmt.Errorf("no configuration %.60q of brokers can be changed while they run", name)
+		}
+		if _, err := k.ParseDynamic(config[name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Dynamic is a broker's static configuration overlaid with its dynamic configs from ZooKeeper. The broker's own values
+// take precedence over the cluster-wide ones. Invalid values and keys that are not dynamic are ignored.
+type Dynamic struct {
+	*Config
+	own, all map[string]string
+}
+
+// Dynamic returns the configuration with the dynamic configs in img.
+func (c *Config) Dynamic(img *metadata.Image) Dynamic {
+	return Dynamic{c, img.BrokerConfigs[strconv.Itoa(int(c.BrokerID))], img.BrokerConfigs[zklayout.DefaultEntity]}
+}
+
+// Equal reports whether c and other have the same dynamic configs.
+func (c *Dynamic) Equal(other *Dynamic) bool {
+	return maps.Equal(c.own, other.own) && maps.Equal(c.all, other.all)
+}
+
+// value returns the dynamic value of a key, if it has a valid one.
+func (c *Dynamic) value(key string) (value string, ok bool) {
+	for _, from := range [...]map[string]string{c.own, c.all} {
+		if v, given := from[key]; given {
+			if v, err := configkeys.FindDynamic(key).ParseDynamic(v); err == nil {
+				return v, true
+			}
+		}
+	}
+	return "", false
+}
+
+// current returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor.
+func (c *Dynamic) current(k *configkeys.Key, replicas int) string {
+	if k.Dynamic {
+		if v, ok := c.value(k.Name); ok {
+			return v
+		}
+	}
+	return c.static(k, replicas)
+}
+
+// limit returns the dynamic value of an integer key, or else static.
+func (c *Dynamic) limit(key string, static int) int {
+	if v, ok := c.value(key); ok {
+		static, _ = strconv.Atoi(v)
+	}
+	return static
+}
+
+// ConnectionLimits returns how many connections may be open, in all and from one host.
+func (c *Dynamic) ConnectionLimits() (total, perHost int) {
+	return c.limit(maxConnections, c.MaxConnections), c.limit(maxConnectionsPerIP, c.MaxConnectionsPerIP)
+}
+
+// ConnectionRate returns how many connections may be accepted per second; 0 means no limit.
+func (c *Dynamic) ConnectionRate() int {
+	return c.limit(maxConnectionRate, c.MaxConnectionCreationRate)
+}
+
+// Throttle identifies a limit on the rate at which replicas are copied.
+type Throttle string
+
+// The throttles are named by their keys.
+const (
+	LeaderThrottle   Throttle = "leader.replication.throttled.rate"
+	FollowerThrottle Throttle = "follower.replication.throttled.rate"
+	MoveThrottle     Throttle = "replica.alter.log.dirs.io.max.bytes.per.second"
+)
+
+// Rate returns a throttle's limit in bytes per second, which is at least 1. It returns 0 if no limit is set.
+func (c *Dynamic) Rate(t Throttle) float64 {
+	value, ok := c.value(string(t))
+	if !ok {
+		return 0
+	}
+	rate, _ := strconv.ParseFloat(value, 64)
+	return max(rate, 1)
+}
+
+// sources returns the value to show for a broker config, and the places that give it a value, highest precedence first,
+// as Kafka lists a config's synonyms. static is the value that the broker was started with and def is the default.
+func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, out []backend.GivenConfig) {
+	addDynamic := func(values map[string]string, source kmsg.ConfigSource) {
+		if v, set := values[k.Name]; set && k.Dynamic {
+			if _, err := k.ParseDynamic(v); err == nil {
+				out = append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
+			}
+		}
+	}
+	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
+	addDynamic(c.all, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	value, atStart := c.startSources(k, static, def)
+	if len(out) > 0 {
+		value, _ = c.value(k.Name)
+	}
+	if out = append(out, atStart...); len(out) == 1 && out[0].Name != k.Name {
+		return value, nil // Kafka names the default in another unit only behind a value that was set
+	}
+	return value, out
+}
+
+// describe describes a dynamic or topic config under the given name.
+func (c *Dynamic) describe(k *configkeys.Key, name string, replicas int) backend.ConfigValue {
+	v := backend.ConfigValue{
+		Name: name, Value: c.static(k, replicas), Default: defaults.Get().static(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
+	}
+	if k.Dynamic {
+		v.Value, v.Given = c.sources(k, v.Value, v.Default)
+	}
+	return v
+}
+
+// TopicDefaults describes every topic config with the value that applies to a topic that does not set it.
+func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
+	out := make([]backend.ConfigValue, len(configkeys.TopicKeys))
+	for i, k := range configkeys.TopicKeys {
+		out[i] = c.describe(k, k.Topic, replicas)
+	}
+	return out
+}
+
+// BrokerConfigs describes the broker's static and dynamic configs, sorted by name.
+func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
+	out := c.staticConfigs()
+	for i, v := range out {
+		out[i].Value, out[i].Given = c.sources(configkeys.Find(v.Name), v.Value, v.Default)
+	}
+	for _, k := range configkeys.DynamicKeys {
+		v := c.describe(k, k.Name, DefaultReplicas)
+		if k.Topic != "" {
+			v.Doc = k.Topic + " where a topic does not say: " + k.Doc
+		}
+		out = append(out, v)
+	}
+	out = append(out, c.File.unlisted(out)...)
+	slices.SortFunc(out, func(a, b backend.ConfigValue) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
+
+// ClusterDefaults describes the dynamic configs that are set for all brokers.
+func (c *Dynamic) ClusterDefaults() (out []backend.ConfigValue) {
+	all := Dynamic{Config: c.Config, all: c.all}
+	for _, v := range all.BrokerConfigs() {
+		if len(v.Given) > 0 && v.Given[0].Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig {
+			v.Given = v.Given[:1]
+			out = append(out, v)
+		}
+	}
+	return out
+}

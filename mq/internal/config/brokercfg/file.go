@@ -1,0 +1,116 @@
+package brokercfg
+
+import (
+	"cmp"
+	"maps"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+)
+
+// File remembers the server.properties that a Config was read from, so that DescribeConfigs can show its keys under
+// their own names and tell them from defaults. The zero value means that there was no file.
+type File struct {
+	written map[string]string // the result of configkeys.File.Written
+	// loaded has each key's value right after the file was read. A program may change the Config before it starts the
+	// broker, and the file does not speak for a key whose value has changed since.
+	loaded        map[string]string
+	kafkaDefaults bool // omitted keys have Kafka's defaults, not those of Config
+}
+
+// NewFile returns the File of a configuration that has just been built from the written keys.
+func NewFile(written map[string]string, c Config, kafkaDefaults bool) File {
+	c = c.WithDefaults()
+	f := File{written: written, loaded: make(map[string]string, len(configkeys.Keys)), kafkaDefaults: kafkaDefaults}
+	for _, k := range configkeys.Keys {
+		if k.Name != "broker.id" && k.Name != "node.id" && !k.Secret() { // the id may come from the data directory
+			f.loaded[k.Name] = c.startValue(k)
+		}
+	}
+	return f
+}
+
+// NoteDerived records that a node has derived the values of these keys from given, its user's configuration. Such a key
+// keeps the source that it had in given.
+func (c *Config) NoteDerived(given Config, names ...string) {
+	given, now := given.WithDefaults(), c.WithDefaults()
+	loaded := make(map[string]string, len(c.File.loaded))
+	maps.Copy(loaded, c.File.loaded)
+	for _, name := range names {
+		k := configkeys.Find(name)
+		if given.startValue(k) == cmp.Or(loaded[name], defaults.Get().startValue(k)) {
+			loaded[name] = now.startValue(k)
+		}
+	}
+	c.File.loaded = loaded
+}
+
+// startValue returns the value of a key of server.properties that the broker starts with.
+func (c *Config) startValue(k *configkeys.Key) string {
+	if k.Dynamic {
+		return c.static(k, DefaultReplicas)
+	}
+	value, _ := c.described(k)
+	return value
+}
+
+// startSources returns the value to show for a key that has no dynamic value, and its sources other than dynamic ones.
+// value is what the broker works with, and def is the default of Config.
+func (c *Config) startSources(k *configkeys.Key, value, def string) (shown string, out []backend.GivenConfig) {
+	add := func(name, value string, source kmsg.ConfigSource) {
+		out = append(out, backend.GivenConfig{Name: name, Value: value, Source: source})
+	}
+	written, inFile := c.File.written[k.Name]
+	loaded, known := c.File.loaded[k.Name]
+	_, inProperties := c.Properties[k.Name]
+	switch unchanged := known && loaded == c.startValue(k); {
+	case unchanged && inFile:
+		value = written
+		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
+	case unchanged:
+		def = value
+	case known, inFile && k.Use != configkeys.DynamicOnly, inProperties, value != def:
+		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
+	}
+	if kafkas, ok := k.FileDefault(); ok && c.File.kafkaDefaults && len(out) > 0 {
+		def = kafkas
+	}
+	if k.Topic == "" || len(k.Synonyms) == 0 {
+		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
+		return value, out
+	}
+	for _, name := range k.Synonyms {
+		if written, ok := c.File.written[name]; ok {
+			add(name, written, kmsg.ConfigSourceStaticBrokerConfig)
+		}
+	}
+	last := configkeys.Find(k.Synonyms[len(k.Synonyms)-1]) // Kafka has the default under this name, in another unit
+	add(last.Name, last.Default, kmsg.ConfigSourceDefaultConfig)
+	return value, out
+}
+
+// unlisted describes the keys of the file that are not among the listed ones, such as log.retention.hours and the keys
+// of single listeners. As in Kafka, secrets and unknown keys are sensitive and have no value.
+func (f *File) unlisted(listed []backend.ConfigValue) (out []backend.ConfigValue) {
+	seen := make(map[string]bool, len(listed))
+	for i := range listed {
+		seen[listed[i].Name] = true
+	}
+	for name, value := range f.written {
+		if seen[name] {
+			continue
+		}
+		v := backend.ConfigValue{Name: name, Value: value, ReadOnly: true, Sensitive: true, Doc: "not known; no effect"}
+		v.Given = []backend.GivenConfig{{Name: name, Value: value, Source: kmsg.ConfigSourceStaticBrokerConfig}}
+		if k := configkeys.FindInFile(name); k != nil {
+			v.Type, v.Doc, v.Default, v.Sensitive = k.Type, k.Doc, k.Default, k.Secret()
+			if k.Default != "" {
+				v.Given = append(v.Given, backend.GivenConfig{Name: k.Name, Value: k.Default, Source: kmsg.ConfigSourceDefaultConfig})
+			}
+		}
+		out = append(out, v)
+	}
+	return out
+}

@@ -1,0 +1,147 @@
+package configkeys
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
+)
+
+// jaasKey is the key that names the JAAS file. In Apache Kafka it is a Java system property.
+const jaasKey = "java.security.auth.login.config"
+
+// loginModules lists the supported JAAS module classes.
+var loginModules = []string{"PlainLoginModule", "ScramLoginModule", "OAuthBearerLoginModule", "DigestLoginModule"}
+
+// apacheClass strips the package from the name of an Apache class. It returns other names unchanged.
+func apacheClass(class string) string {
+	if strings.HasPrefix(class, "org.apache.") || strings.HasPrefix(class, "kafka.") {
+		return class[strings.LastIndexByte(class, '.')+1:]
+	}
+	return class
+}
+
+// login is a list of JAAS modules, with their position in a file for error messages.
+type login struct {
+	modules []jaas.Module
+	place   Error
+}
+
+// option returns an option from the first module of the class that has it, or else from the first module of any class.
+func (l *login) option(class, name string) (value string) {
+	for _, m := range l.modules {
+		if v, ok := m.Options[name]; ok && apacheClass(m.Class) == class {
+			return v
+		}
+		value = cmp.Or(value, m.Options[name])
+	}
+	return value
+}
+
+// prefixed returns the options that begin with prefix in the modules of a class, with the prefix removed.
+func (l *login) prefixed(class, prefix string) map[string]string {
+	all := map[string]string{}
+	for _, m := range slices.Backward(l.modules) {
+		for name, value := range m.Options {
+			if rest, ok := strings.CutPrefix(name, prefix); ok && apacheClass(m.Class) == class {
+				all[rest] = value
+			}
+		}
+	}
+	return all
+}
+
+// login returns the JAAS modules in the value of key, or else those of the first of the sections that the JAAS file
+// has. It returns nil if there are none.
+func (f *File) login(key string, sections ...string) *login {
+	var l *login
+	if f.has(key) {
+		l = f.inline(key)
+	} else {
+		l = f.section(sections)
+	}
+	if l == nil {
+		return nil
+	}
+	for _, m := range l.modules {
+		if !slices.Contains(loginModules, apacheClass(m.Class)) {
+			f.failAt(l.place, fmt.Errorf("%.100s is not supported, only Apache's %s", m.Class, strings.Join(loginModules, ", ")))
+		}
+	}
+	return l
+}
+
+func (f *File) inline(key string) *login {
+	modules, err := jaas.ParseModules(f.values[key])
+	if err != nil { // not reported, because its text may quote a misplaced password
+		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
+	}
+	return &login{modules, f.placeOf(key)}
+}
+
+func (f *File) section(names []string) *login {
+	path := cmp.Or(f.JAASFile, f.Value(jaasKey))
+	if path == "" {
+		return nil
+	}
+	parsed, err := readJAAS(path)
+	if at, ok := errors.AsType[*jaas.Error](err); ok {
+		f.failAt(Error{File: path, Line: at.Line}, at.Err)
+	} else if err != nil {
+		f.failAt(Error{File: path}, err)
+	}
+	for _, name := range names {
+		if len(parsed[name]) == 0 {
+			continue
+		}
+		l := &login{parsed[name], Error{File: path, Line: parsed[name][0].Line, Key: name}}
+		for _, m := range l.modules {
+			for option, value := range m.Options {
+				if strings.Contains(value, "${") {
+					f.failAt(l.place, fmt.Errorf("%.60s: properties of Java (${…}) are not expanded", option))
+				}
+			}
+		}
+		return l
+	}
+	return nil
+}
+
+func readJAAS(path string) (jaas.File, error) {
+	data, err := tlskeys.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := properties.Decode(data)
+	if err != nil {
+		return nil, err
+	}
+	return jaas.Parse(content)
+}
+
+// ZookeeperLogin returns the broker's credentials for ZooKeeper from the JAAS section Client, or empty strings.
+func (f *File) ZookeeperLogin() (user, secret string) {
+	l := f.login("", "Client")
+	if l == nil {
+		return "", ""
+	}
+	if user = l.option("", "username"); user == "" {
+		f.failAt(l.place, errors.New("username is not set"))
+	}
+	return user, l.option("", "password")
+}
+
+// ZookeeperUsers returns the users and passwords of the JAAS section Server. They may log in to a node's ZooKeeper
+// server.
+func (f *File) ZookeeperUsers() map[string]string {
+	l := f.login("", "Server")
+	if l == nil {
+		return nil
+	}
+	return l.prefixed("DigestLoginModule", "user_")
+}

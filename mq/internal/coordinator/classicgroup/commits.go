@@ -1,0 +1,241 @@
+package classicgroup
+
+import (
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// OffsetCommit is one offset to commit.
+type OffsetCommit struct {
+	TopicPartition
+	Offset
+}
+
+// Commit is a request to commit offsets.
+type Commit struct {
+	Group, Member, Instance string
+	// Generation is the member's epoch in a group of the consumer protocol.
+	Generation int32
+	// Epochs means that the client knows the consumer protocol and its errors (request version 9 and later).
+	Epochs bool
+	// Retention is how long to keep the offsets, in milliseconds; if not positive, the broker's setting applies.
+	Retention int64
+	Offsets   []OffsetCommit
+}
+
+// OffsetFetched is a committed offset, or that there is none (Known false).
+type OffsetFetched struct {
+	TopicPartition
+	Offset
+	Known bool
+	// Unstable means that another offset is being committed.
+	Unstable bool
+}
+
+// Commit commits offsets if the group allows it; they are visible once replicated. A non-member may create the group.
+func (g *Groups) Commit(now int64, token fsm.Token, c Commit) { g.commit(now, token, c, nil) }
+
+func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
+	code := g.validate(now, &c, txn != nil)
+	if code == kerr.None && len(g.writes) >= writesMax {
+		code = kerr.CoordinatorNotAvailable
+	}
+	if code != kerr.None || len(c.Offsets) == 0 {
+		g.reply(token, code)
+		return
+	}
+	w := &write{token: token, txn: txn}
+	records := make([]fsm.Record, len(c.Offsets))
+	for i := range c.Offsets {
+		o := &c.Offsets[i]
+		o.CommitTime = g.Date(now)
+		if c.Retention > 0 {
+			o.ExpireTime = o.CommitTime + min(c.Retention, math.MaxInt64-o.CommitTime)
+		}
+		records[i] = fsm.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
+		w.commits = append(w.commits, groupPartition{c.Group, o.TopicPartition})
+	}
+	if txn != nil {
+		g.txn(txn.Producer).writes++
+	}
+	w.then = func(offset int64, code kerr.Code) { g.stored(c, txn, offset, code) }
+	g.write(w, records...)
+}
+
+// validate checks whether the offsets may be committed.
+func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
+	if k := g.keeper(c.Group); k != nil {
+		g.now = now
+		return k.ValidateCommit(c, inTxn)
+	}
+	if c.Generation < 0 && g.refusesNew(c.Group) {
+		return kerr.PolicyViolation
+	}
+	e := g.find(now, c.Group, c.Generation < 0)
+	switch {
+	case e == nil && c.Epochs:
+		return kerr.GroupIDNotFound
+	case e == nil:
+		return kerr.IllegalGeneration
+	case inTxn:
+		return e.group.ValidateTxnCommit(c.Member, c.Instance, c.Generation)
+	}
+	defer g.drain(e)
+	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
+}
+
+// stored applies the outcome of a commit's write at offset.
+func (g *Groups) stored(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
+	if code == kerr.None {
+		e := g.entry(c.Group) // an earlier record may have deleted the group
+		for i := range c.Offsets {
+			o, at := &c.Offsets[i], offset+int64(i)
+			if in == nil {
+				e.offsets.Set(o.TopicPartition, o.Offset, at)
+			} else {
+				g.pend(in.Producer, groupPartition{c.Group, o.TopicPartition}, committed{o.Offset, at})
+			}
+		}
+	}
+	if in != nil {
+		t := g.txns[in.Producer]
+		t.writes--
+		g.forgetTxn(in.Producer, t)
+	}
+}
+
+// Committed returns each partition's committed offset, in order; nil means all partitions. A caller that wants stable
+// offsets also learns which have a commit in flight or in an open transaction: a partition's new owner would otherwise
+// resume before that commit.
+func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool) []OffsetFetched {
+	e := g.byName[name]
+	if e == nil {
+		e = &entry{}
+	}
+	unstable := map[TopicPartition]bool{}
+	if stable {
+		for c := range g.committing() {
+			if c.group == name {
+				unstable[c.TopicPartition] = true
+			}
+		}
+		for tp := range e.pending {
+			unstable[tp] = true
+		}
+	}
+	if partitions == nil {
+		partitions = e.offsets.Partitions()
+		partitions = slices.AppendSeq(partitions, maps.Keys(unstable))
+		slices.SortFunc(partitions, TopicPartition.compare)
+		partitions = slices.Compact(partitions)
+	}
+	out := make([]OffsetFetched, len(partitions))
+	for i, tp := range partitions {
+		out[i].TopicPartition = tp
+		out[i].Offset, out[i].Known = e.offsets.Lookup(tp)
+		out[i].Unstable = unstable[tp]
+	}
+	return out
+}
+
+// committing returns the offsets being committed, which a tombstone queued now would follow in the log.
+func (g *Groups) committing() map[groupPartition]bool {
+	out := map[groupPartition]bool{}
+	for _, w := range g.writes {
+		for _, c := range w.commits {
+			out[c] = true
+		}
+	}
+	return out
+}
+
+// Delete deletes an empty group and its offsets.
+func (g *Groups) Delete(now int64, token fsm.Token, name string) {
+	e := g.find(now, name, false)
+	if code := g.deletable(e); code != kerr.None {
+		g.reply(token, code)
+		return
+	}
+	old := slices.AppendSeq(e.offsets.Partitions(), maps.Keys(e.pending))
+	for _, w := range g.writes {
+		for _, c := range w.commits {
+			if c.group == name {
+				old = append(old, c.TopicPartition) // or the next coordinator would load it again
+			}
+		}
+	}
+	slices.SortFunc(old, TopicPartition.compare)
+	g.erase(token, name, slices.Compact(old), true)
+}
+
+// DeleteOffsets deletes offsets, except in subscribed topics. It returns a code for each; the reply is the group's
+// code.
+func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
+	codes := make([]kerr.Code, len(partitions))
+	e := g.find(now, name, false)
+	code := g.deletable(e)
+	var old []TopicPartition
+	if code == kerr.None {
+		old = partitions
+	} else if code == kerr.NonEmptyGroup {
+		if topics, ok := g.subscribed(e); ok {
+			code = kerr.None
+			for i, tp := range partitions {
+				if topics[tp.Topic] {
+					codes[i] = kerr.GroupSubscribedToTopic
+				} else {
+					old = append(old, tp)
+				}
+			}
+		}
+	}
+	if len(old) == 0 {
+		g.reply(token, code)
+	} else {
+		g.erase(token, name, old, false)
+	}
+	return codes
+}
+
+// deletable checks whether a group's offsets may be deleted.
+func (g *Groups) deletable(e *entry) kerr.Code {
+	if e == nil {
+		return kerr.GroupIDNotFound
+	}
+	empty := e.group.State() == Empty
+	if k := g.keeper(e.name); k != nil {
+		topics, _ := k.Subscribed()
+		empty = topics == nil
+	}
+	if !empty {
+		return kerr.NonEmptyGroup
+	}
+	return kerr.None
+}
+
+// erase writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins survive.
+func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
+	records := make([]fsm.Record, len(partitions))
+	for i, tp := range partitions {
+		records[i].Key = AppendOffsetKey(nil, name, tp)
+	}
+	if whole {
+		records = append(records, fsm.Record{Key: AppendGroupKey(nil, name)})
+	}
+	g.write(&write{token: token, then: func(offset int64, code kerr.Code) {
+		e := g.byName[name]
+		if code != kerr.None || e == nil {
+			return
+		}
+		for i, tp := range partitions {
+			e.erase(tp, offset+int64(i))
+		}
+		if whole && e.blank() && e.unused() {
+			g.forget(e)
+		}
+	}}, records...)
+}

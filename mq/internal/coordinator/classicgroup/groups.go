@@ -1,0 +1,463 @@
+package classicgroup
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+const (
+	// writeTimeout is how long a commit or deletion waits for replication, in milliseconds, before the client may
+	// retry.
+	writeTimeout = 5000
+	// writesMax bounds the writes in flight; commits beyond it are refused.
+	writesMax = 100_000
+	// forgetPeriod is how often removing the offsets of deleted topics is retried, in milliseconds.
+	forgetPeriod = 1000
+)
+
+// Groups is the fsm.Machine for the groups and committed offsets of one partition of __consumer_offsets.
+//
+// Request methods take the time in milliseconds. Those with a token reply through Ready: Join with a JoinReply, Sync
+// with a SyncReply, the others with a kerr.Code.
+type Groups struct {
+	fsm.Calendar
+	cfg    Config
+	now    int64
+	byName map[string]*entry
+	// ordered holds the same entries sorted by name, so that no map order reaches the log.
+	ordered []*entry
+	// restored holds the latest snapshots during loading, and is nil afterwards.
+	restored map[string]Snapshot
+	// writes are in flight, oldest first; lastWrite is the newest one's id.
+	writes    []*write
+	lastWrite uint64
+	// txns holds the producers with offsets that are pending or in flight.
+	txns     map[int64]*txn
+	expireAt int64
+	// caughtUp is set by the first check for expiry.
+	caughtUp bool
+	// keepers finds groups of other protocols; it may be nil.
+	keepers func(group string) Keeper
+	// deleted holds the deletion time of topics that still have offsets here, because those were being replaced.
+	deleted  map[string]int64
+	forgetAt int64
+	metadata int64
+	ready    fsm.Ready
+}
+
+// entry is a group with its offsets.
+type entry struct {
+	name    string
+	group   *Group
+	offsets Offsets
+	// pending holds the offsets of open transactions, at most one per producer.
+	pending map[TopicPartition][]pendingOffset
+	// recorded is the function that Adopt was given, until it has been called.
+	recorded func()
+}
+
+// unused reports whether the group has no members, not even pending ones.
+func (e *entry) unused() bool { return e.group.State() == Empty && e.group.Idle() }
+
+// blank reports whether the group has no offsets, not even pending ones.
+func (e *entry) blank() bool { return e.offsets.Len() == 0 && len(e.pending) == 0 }
+
+// write is a write in flight, with its completion.
+type write struct {
+	id uint64
+	// then is called when the records are replicated at offset, or have failed.
+	then func(offset int64, code kerr.Code)
+	// token gets a reply with the outcome, or at the deadline; 0: no client waits.
+	token    fsm.Token
+	deadline int64
+	// commits are the offsets that it commits, txn the transaction that they are part of.
+	commits []groupPartition
+	txn     *fsm.Txn
+}
+
+// groupPartition names what an offset is committed for.
+type groupPartition struct {
+	group string
+	TopicPartition
+}
+
+// NewGroups returns the groups of an empty partition.
+func NewGroups(cfg Config) *Groups {
+	cfg.OffsetsRetention = cmp.Or(cfg.OffsetsRetention, math.MaxInt64)
+	g := &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
+	g.cfg.calendar = &g.Calendar
+	return g
+}
+
+// Load implements fsm.Machine. Unknown record types are errors.
+func (g *Groups) Load(offset int64, key, value []byte) error {
+	k, err := ParseKey(key)
+	if err != nil {
+		return err
+	}
+	switch {
+	case k.IsOffset && value == nil:
+		if e := g.byName[k.Group]; e != nil {
+			e.erase(k.TopicPartition, offset)
+		}
+	case k.IsOffset:
+		o, err := ParseOffsetValue(value)
+		if err != nil {
+			return err
+		}
+		g.entry(k.Group).offsets.Set(k.TopicPartition, o, offset)
+	case value == nil:
+		delete(g.restored, k.Group)
+	default:
+		s, err := ParseGroupValue(k.Group, value)
+		if err != nil {
+			return err
+		}
+		g.restored[k.Group] = s
+		g.entry(k.Group)
+	}
+	return nil
+}
+
+// loaded builds the groups after loading.
+func (g *Groups) loaded() {
+	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
+	g.ordered = slices.DeleteFunc(g.ordered, func(e *entry) bool {
+		s, ok := g.restored[e.name]
+		switch {
+		case ok:
+			e.group = Restore(g.cfg, s, g.now)
+		case !e.blank():
+			e.group = New(g.cfg, e.name, g.now)
+		default:
+			delete(g.byName, e.name)
+			return true
+		}
+		return false
+	})
+	g.restored = nil
+	g.expireAt = g.now + ExpiryGrace
+}
+
+// Tick implements fsm.Machine.
+func (g *Groups) Tick(now int64) {
+	g.now = now
+	if g.restored != nil {
+		g.loaded()
+	}
+	g.metadata = 0
+	for _, e := range g.ordered {
+		if !e.group.Idle() {
+			e.group.Tick(now)
+			g.drain(e)
+			g.metadata += e.group.MetadataBytes()
+		}
+	}
+	if now >= g.expireAt {
+		if g.caughtUp {
+			g.Expire(now)
+		} else {
+			g.catchUp()
+		}
+		g.expireAt = now + g.cfg.ExpiryPeriod()
+	}
+	if len(g.deleted) > 0 && now >= g.forgetAt {
+		g.forgetTopics()
+	}
+	for _, w := range g.writes {
+		if now <= w.deadline {
+			break
+		}
+		g.respond(w, kerr.CoordinatorNotAvailable)
+	}
+}
+
+// Ready implements fsm.Machine.
+func (g *Groups) Ready() (fsm.Ready, bool) {
+	rd := g.ready
+	g.ready = fsm.Ready{}
+	return rd, len(rd.Writes) > 0 || len(rd.Replies) > 0
+}
+
+// Written implements fsm.Machine.
+func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
+	i := slices.IndexFunc(g.writes, func(w *write) bool { return w.id == id })
+	if i < 0 {
+		return
+	}
+	w := g.writes[i]
+	copy(g.writes[1:i+1], g.writes[:i]) // usually copies nothing: the oldest completes first
+	g.writes[0] = nil
+	g.writes = g.writes[1:]
+	w.then(offset, code)
+	g.respond(w, code)
+}
+
+// Fail implements fsm.Machine.
+func (g *Groups) Fail(code kerr.Code) {
+	for _, e := range g.ordered {
+		if e.group != nil {
+			e.group.Fail(code)
+			g.drain(e)
+		}
+	}
+	for _, w := range g.writes {
+		g.respond(w, code)
+	}
+	g.writes = nil
+}
+
+// write queues records to be appended atomically.
+func (g *Groups) write(w *write, records ...fsm.Record) {
+	g.lastWrite++
+	w.id, w.deadline = g.lastWrite, g.now+writeTimeout
+	g.writes = append(g.writes, w)
+	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records, Txn: w.txn})
+}
+
+// respond replies to the client that waits for a write, unless it already has a reply.
+func (g *Groups) respond(w *write, code kerr.Code) {
+	if w.token != 0 {
+		g.reply(w.token, code)
+		w.token = 0
+	}
+}
+
+func (g *Groups) reply(token fsm.Token, value any) {
+	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
+}
+
+// entry returns a group's entry, which it creates if necessary.
+func (g *Groups) entry(name string) *entry {
+	if e := g.byName[name]; e != nil {
+		return e
+	}
+	e := &entry{name: name}
+	g.byName[name] = e
+	if g.restored != nil {
+		g.ordered = append(g.ordered, e) // loaded does the rest
+		return e
+	}
+	e.group = New(g.cfg, name, g.now)
+	i, _ := g.search(name)
+	g.ordered = slices.Insert(g.ordered, i, e)
+	return e
+}
+
+// search finds a name's position in ordered.
+func (g *Groups) search(name string) (int, bool) {
+	return slices.BinarySearchFunc(g.ordered, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
+}
+
+func (g *Groups) forget(e *entry) {
+	delete(g.byName, e.name)
+	if i, ok := g.search(e.name); ok {
+		g.ordered = slices.Delete(g.ordered, i, i+1)
+	}
+}
+
+// refusesNew reports whether this group is missing and the limit on groups is reached.
+func (g *Groups) refusesNew(name string) bool {
+	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
+}
+
+// find returns a group for a request at now, nil if there is none.
+func (g *Groups) find(now int64, name string, create bool) *entry {
+	g.now = now
+	e := g.byName[name]
+	if e == nil && create {
+		e = g.entry(name)
+	}
+	if e != nil && e.group.Idle() {
+		e.group.Tick(now) // idle groups are not ticked, so a new session would otherwise start in the past
+	}
+	return e
+}
+
+// drain forwards a group's replies and metadata writes.
+func (g *Groups) drain(e *entry) {
+	for rd, ok := e.group.Ready(); ok; rd, ok = e.group.Ready() {
+		for _, r := range rd.Joins {
+			g.reply(r.Token, r)
+		}
+		for _, r := range rd.Syncs {
+			g.reply(r.Token, r)
+		}
+		if p := rd.Persist; p != nil {
+			id, writer := p.ID, e.group
+			then := func(_ int64, code kerr.Code) {
+				if e.group != writer { // a Keeper has taken over
+					return
+				}
+				if code == kerr.None && e.recorded != nil {
+					e.recorded()
+					e.recorded = nil
+				}
+				e.group.Persisted(id, code)
+				g.drain(e)
+			}
+			g.write(&write{then: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
+		}
+	}
+}
+
+// MetadataBytes returns the size of the metadata of all members, as of the last tick.
+func (g *Groups) MetadataBytes() int64 { return g.metadata }
+
+// Join passes a join to its group, which a new member creates if necessary.
+func (g *Groups) Join(now int64, name string, j Join) {
+	made := g.byName[name] == nil
+	if j.MemberID == "" && g.refusesNew(name) {
+		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
+		return
+	}
+	e := g.find(now, name, j.MemberID == "")
+	if e == nil {
+		g.reply(j.Token, JoinReply{Code: kerr.UnknownMemberID, Generation: -1, MemberID: j.MemberID})
+		return
+	}
+	e.group.Join(j)
+	g.drain(e)
+	if made && e.unused() { // it was refused
+		g.forget(e)
+	}
+}
+
+// Sync passes a sync to its group.
+func (g *Groups) Sync(now int64, name string, s Sync) {
+	e := g.find(now, name, false)
+	if e == nil {
+		g.reply(s.Token, SyncReply{Code: kerr.UnknownMemberID})
+		return
+	}
+	e.group.Sync(s)
+	g.drain(e)
+}
+
+// Heartbeat keeps a member alive.
+func (g *Groups) Heartbeat(now int64, name, member, instance string, generation int32) kerr.Code {
+	e := g.find(now, name, false)
+	if e == nil {
+		return kerr.UnknownMemberID
+	}
+	defer g.drain(e)
+	return e.group.Heartbeat(member, instance, generation)
+}
+
+// Leave removes members, and returns a code for each.
+func (g *Groups) Leave(now int64, name string, leavers []Leaver) []kerr.Code {
+	e := g.find(now, name, false)
+	if e == nil {
+		return slices.Repeat([]kerr.Code{kerr.UnknownMemberID}, len(leavers))
+	}
+	defer g.drain(e)
+	return e.group.Leave(leavers)
+}
+
+// Describe describes a group. One that does not exist is Dead.
+func (g *Groups) Describe(name string) Snapshot {
+	if e := g.byName[name]; e != nil {
+		return e.group.Snapshot()
+	}
+	return Snapshot{Group: name, State: Dead}
+}
+
+// List describes every group, by name.
+func (g *Groups) List() []Snapshot {
+	out := make([]Snapshot, len(g.ordered))
+	for i, e := range g.ordered {
+		out[i] = e.group.Snapshot()
+	}
+	return out
+}
+
+// Due implements fsm.Timed.
+func (g *Groups) Due() int64 {
+	due := int64(math.MaxInt64)
+	for _, e := range g.ordered {
+		if !e.group.Idle() {
+			due = min(due, e.group.due())
+		}
+	}
+	return due
+}
+
+// due is when Tick next removes a member or ends a phase.
+func (g *Group) due() int64 {
+	due := int64(math.MaxInt64)
+	switch g.state {
+	case PreparingRebalance:
+		due = g.joinDeadline
+	case CompletingRebalance, Stable:
+		due = g.syncDeadline
+	}
+	for _, p := range g.pending {
+		due = min(due, p.deadline)
+	}
+	for _, m := range g.members {
+		if !m.joining && !m.syncing {
+			due = min(due, m.heartbeatDeadline)
+		}
+	}
+	return due
+}
+
+// Keeper is a group of another protocol. Its offsets are with those of classic groups, and there is no classic group of
+// its name that has members.
+type Keeper interface {
+	// ValidateCommit says why offsets may not be committed, None if they may.
+	ValidateCommit(c *Commit, inTxn bool) kerr.Code
+	// Subscribed returns the topics that members subscribe to, or nil if there are no members, and since when.
+	Subscribed() (topics map[string]bool, since int64)
+}
+
+// SetKeepers has find asked for the Keeper of a name, which is nil if there is none. It is called before anything else.
+func (g *Groups) SetKeepers(find func(group string) Keeper) { g.keepers = find }
+
+func (g *Groups) keeper(name string) Keeper {
+	if g.keepers == nil {
+		return nil
+	}
+	return g.keepers(name)
+}
+
+// Has says whether a group of this name has offsets, or is a classic one.
+func (g *Groups) Has(name string) bool { return g.byName[name] != nil }
+
+// subscribed returns the topics that members of a group subscribe to; false if one of them does not say.
+func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
+	if k := g.keeper(e.name); k != nil {
+		topics, _ := k.Subscribed()
+		return topics, true
+	}
+	return e.group.subscribed()
+}
+
+// expired returns the partitions whose offsets are to be forgotten. A Keeper's expire by the same rules as others; see
+// Group.ExpiredOffsets.
+func (g *Groups) expired(e *entry) []TopicPartition {
+	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
+		return nil
+	}
+	k := g.keeper(e.name)
+	if k == nil {
+		return e.group.ExpiredOffsets(&e.offsets, g.SafeDate(g.now), g.cfg.OffsetsRetention)
+	}
+	topics, since := k.Subscribed()
+	if topics != nil {
+		since = 0
+	}
+	old := e.offsets.expired(g.SafeDate(g.now), since, g.cfg.OffsetsRetention)
+	left := old[:0]
+	for _, tp := range old {
+		if !topics[tp.Topic] {
+			left = append(left, tp)
+		}
+	}
+	return left
+}

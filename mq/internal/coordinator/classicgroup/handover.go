@@ -1,0 +1,68 @@
+package classicgroup
+
+import "github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+
+// Handover is a group on its way to a Keeper, or back.
+type Handover struct {
+	ProtocolType string
+	// Generation is at least that of every member.
+	Generation int32
+	Members    []HandedMember
+}
+
+// HandedMember is a member of a Handover.
+type HandedMember struct {
+	MemberSnapshot
+	// Generation is the one that the member names in its requests.
+	Generation int32
+	Protocols  []Protocol
+}
+
+// Handover returns what a Keeper needs to take a group's members over. It changes nothing.
+func (g *Groups) Handover(name string) Handover {
+	e := g.byName[name]
+	if e == nil {
+		return Handover{}
+	}
+	h := Handover{ProtocolType: e.group.protocolType, Generation: e.group.generation}
+	for i, s := range e.group.Snapshot().Members {
+		m := e.group.members[i]
+		h.Members = append(h.Members, HandedMember{s, e.group.generationOf(m), m.protocols})
+	}
+	return h
+}
+
+// Yield makes a name free for a Keeper, which has the members from now on, and deletes the group's record. Members that
+// wait for a response are told to join again. The offsets stay.
+func (g *Groups) Yield(now int64, name string) {
+	e := g.find(now, name, false)
+	if e == nil {
+		return
+	}
+	e.group.Fail(kerr.RebalanceInProgress)
+	g.drain(e)
+	e.group = New(g.cfg, name, now)
+	if e.blank() {
+		g.forget(e)
+	}
+}
+
+// Adopt takes members back from a Keeper and begins a rebalance, in which they elect a leader. Until it is complete
+// each may commit in the generation that it knows. Nothing is written before that either: recorded is called when the
+// group first has a replicated record.
+func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
+	s := Snapshot{Group: name, ProtocolType: h.ProtocolType, Generation: h.Generation, Leader: h.Members[0].MemberID}
+	for i := range h.Members {
+		s.Members = append(s.Members, h.Members[i].MemberSnapshot)
+	}
+	e := g.find(now, name, true)
+	e.group, e.recorded = Restore(g.cfg, s, now), recorded
+	for i, m := range e.group.members {
+		m.protocols, m.behind = h.Members[i].Protocols, h.Generation-h.Members[i].Generation
+	}
+	e.group.protocol = e.group.chooseProtocol()
+	e.group.prepareRebalance()
+}
+
+// generationOf is the generation that a member has to name.
+func (g *Group) generationOf(m *member) int32 { return g.generation - m.behind }

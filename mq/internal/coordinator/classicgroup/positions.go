@@ -1,0 +1,31 @@
+package classicgroup
+
+// EachPosition calls keep with the position of each group in each partition of some topics, whose numbers of partitions
+// are given. Members that subscribe to a topic are at offset 0 where they have committed nothing.
+func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
+	for _, e := range g.ordered {
+		for tp, c := range e.offsets.m {
+			if topics[tp.Topic] > 0 {
+				keep(tp, c.Offset.Offset)
+			}
+		}
+		subscribed, _ := e.group.subscribed()
+		g.EachUncommitted(e.name, subscribed, topics, keep)
+	}
+}
+
+// EachUncommitted calls keep with offset 0 for each partition of the subscribed topics in which a group has no offset.
+func (g *Groups) EachUncommitted(name string, subscribed map[string]bool, topics map[string]int32, keep func(TopicPartition, int64)) {
+	e := g.byName[name]
+	if e == nil {
+		e = &entry{}
+	}
+	for topic := range subscribed {
+		for index := range topics[topic] {
+			tp := TopicPartition{Topic: topic, Partition: index}
+			if _, known := e.offsets.Lookup(tp); !known {
+				keep(tp, 0)
+			}
+		}
+	}
+}

@@ -1,0 +1,201 @@
+package consumergroup
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// uniform is the assignor that is used where members do not ask for one.
+const uniform = "uniform"
+
+// rangeAssignor is the other one, and the name of its like among classic members.
+const rangeAssignor = "range"
+
+// assignorNamed returns an assignor, or nil. That returns what each member is to have, in the order of the members.
+func assignorNamed(name string) func(p *problem) [][]Partition {
+	switch name {
+	case uniform:
+		return assignUniform
+	case rangeAssignor:
+		return assignRange
+	}
+	return nil
+}
+
+// assignor is the name of the one that most members ask for.
+func (g *Group) assignor() string {
+	votes := map[string]int{}
+	for _, m := range g.ordered {
+		if m.assignor == wire.ClassicRange {
+			votes[rangeAssignor]++
+		} else if m.assignor != "" {
+			votes[m.assignor]++
+		}
+	}
+	best := uniform
+	for _, name := range slices.Sorted(maps.Keys(votes)) {
+		if votes[name] > votes[best] && assignorNamed(name) != nil {
+			best = name
+		}
+	}
+	return best
+}
+
+// assign computes the targets of the group's epoch. For N members that takes about N microseconds, and is done every N
+// milliseconds at most: of a thousand members that join at once, most find the target computed for all of them.
+func (g *Group) assign() {
+	if g.target >= g.epoch || g.topics == nil {
+		return
+	}
+	if g.now < g.assignAt {
+		g.due(g.assignAt)
+		return
+	}
+	for i, next := range assignorNamed(g.assignor())(g.problem()) {
+		m := g.ordered[i]
+		slices.SortFunc(next, Partition.compare)
+		if !slices.Equal(next, m.target) {
+			m.target = next
+			g.changed(keyTarget, m.id)
+		}
+	}
+	g.target = g.epoch
+	g.assignAt = g.now + int64(len(g.ordered))
+	g.changed(keyTargetEpoch, "")
+}
+
+// tornTarget says that the targets in the log are not those of the group's epoch, though it says so: a write failed, a
+// later one did not, and the coordinator ended before it could repeat the first. Assignors change nothing of a target
+// that they have computed.
+func (g *Group) tornTarget() bool {
+	if g.target < g.epoch {
+		return false
+	}
+	for i, next := range assignorNamed(g.assignor())(g.problem()) {
+		m := g.ordered[i]
+		slices.SortFunc(next, Partition.compare)
+		if !slices.Equal(next, m.target) || m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned)) {
+			return true
+		}
+	}
+	return false
+}
+
+// problem is what is to be assigned, and to whom.
+type problem struct {
+	members []*member
+	pools   []*pool
+	// topics are those that somebody subscribes to.
+	topics map[zklayout.ID]*subscribedTopic
+}
+
+// pool has topics that the same members subscribe to. As a rule there is one.
+type pool struct {
+	// members are places in problem.members, ascending.
+	members []int
+	topics  []*subscribedTopic
+}
+
+// subscribedTopic is a topic to be assigned.
+type subscribedTopic struct {
+	id         zklayout.ID
+	partitions int
+	pool       *pool
+	// subscribers are places of classes; see Group.problem.
+	subscribers []int
+	// taken are the partitions that somebody has been given.
+	taken []bool
+}
+
+// problem collects the topics in pools. Members with the same subscription are a class: what they subscribe to is
+// looked at once.
+func (g *Group) problem() *problem {
+	p := &problem{members: g.ordered, topics: map[zklayout.ID]*subscribedTopic{}}
+	classes, classOf := map[string]int{}, [][]int(nil)
+	for i, m := range g.ordered {
+		key := m.key()
+		class, seen := classes[key]
+		if !seen {
+			class = len(classOf)
+			classes[key], classOf = class, append(classOf, nil)
+			g.subscribed(&m.profile, func(name string) { p.subscribe(g.topics, name, class) })
+		}
+		classOf[class] = append(classOf[class], i)
+	}
+	topics := slices.SortedFunc(maps.Values(p.topics), func(a, b *subscribedTopic) int {
+		return Partition{Topic: a.id}.compare(Partition{Topic: b.id})
+	})
+	pools := map[string]*pool{}
+	var key strings.Builder
+	for _, t := range topics {
+		key.Reset()
+		for _, class := range t.subscribers {
+			key.Write([]byte{byte(class >> 24), byte(class >> 16), byte(class >> 8), byte(class)})
+		}
+		t.pool = pools[key.String()]
+		if t.pool == nil {
+			t.pool = &pool{}
+			for _, class := range t.subscribers {
+				t.pool.members = append(t.pool.members, classOf[class]...)
+			}
+			slices.Sort(t.pool.members)
+			pools[key.String()] = t.pool
+			p.pools = append(p.pools, t.pool)
+		}
+		t.pool.topics = append(t.pool.topics, t)
+	}
+	slices.SortStableFunc(p.pools, func(a, b *pool) int { return cmp.Compare(len(a.members), len(b.members)) })
+	return p
+}
+
+// subscribe takes note that a class subscribes to a topic.
+func (p *problem) subscribe(topics Topics, name string, class int) {
+	id, n, ok := topics.Topic(name)
+	if !ok {
+		return
+	}
+	t := p.topics[id]
+	if t == nil {
+		t = &subscribedTopic{id: id, partitions: n, taken: make([]bool, n)}
+		p.topics[id] = t
+	}
+	if k := len(t.subscribers); k == 0 || t.subscribers[k-1] != class {
+		t.subscribers = append(t.subscribers, class)
+	}
+}
+
+// assignRange gives each member a range of every topic that it subscribes to: topics with as many partitions, and the
+// same subscribers, are divided alike.
+func assignRange(p *problem) [][]Partition {
+	out := make([][]Partition, len(p.members))
+	for _, pool := range p.pools {
+		order := slices.Clone(pool.members)
+		slices.SortFunc(order, func(a, b int) int {
+			x, y := p.members[a], p.members[b]
+			if (x.instance == "") != (y.instance == "") {
+				return cmp.Compare(y.instance, x.instance) // static members come first
+			}
+			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
+		})
+		for _, t := range pool.topics {
+			each, more := t.partitions/len(order), t.partitions%len(order)
+			next := int32(0)
+			for i, at := range order {
+				n := each
+				if i < more {
+					n++
+				}
+				for range n {
+					out[at] = append(out[at], Partition{t.id, next})
+					next++
+				}
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,213 @@
+package consumergroup
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// Classic members of a group of this protocol. None of them leads. A JoinGroup is a heartbeat that says what the member
+// has, its generation is the member's epoch, SyncGroup fetches the assignment, and Heartbeat asks the member to join
+// again whenever it has a step to take.
+
+// Join passes a JoinGroup to the group of that name. A group of this protocol without members makes way for a classic
+// one.
+func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
+	if g.shares.byName[name] != nil {
+		g.reply(j.Token, classicgroup.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
+		return
+	}
+	e := g.consumerAt(now, name)
+	if e != nil && len(e.ordered) > 0 {
+		g.refresh(e)
+		g.respond(e, j.Token, e.classicJoin(&j))
+		return
+	}
+	if e != nil && j.MemberID == "" {
+		g.delete(e)
+	}
+	g.Groups.Join(now, name, j)
+}
+
+// Sync passes a SyncGroup to the group of that name.
+func (g *Groups) Sync(now int64, name string, s classicgroup.Sync) {
+	if e := g.consumerAt(now, name); e != nil {
+		g.refresh(e)
+		g.respond(e, s.Token, e.classicSync(&s))
+		return
+	}
+	g.Groups.Sync(now, name, s)
+}
+
+// Heartbeat passes a classic member's heartbeat to the group of that name.
+func (g *Groups) Heartbeat(now int64, name, member, instance string, generation int32) kerr.Code {
+	if e := g.consumerAt(now, name); e != nil {
+		return e.classicHeartbeat(member, instance, generation)
+	}
+	return g.Groups.Heartbeat(now, name, member, instance, generation)
+}
+
+// Leave removes members, and answers for each in order. Administrators remove members of either protocol by it.
+func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []kerr.Code {
+	e := g.consumerAt(now, name)
+	if e == nil {
+		return g.Groups.Leave(now, name, leavers)
+	}
+	codes := make([]kerr.Code, len(leavers))
+	for i, l := range leavers {
+		if static := e.static[l.InstanceID]; static != nil && l.MemberID == "" {
+			l.MemberID = static.id
+		}
+		var m *member
+		if m, codes[i] = e.named(l.MemberID, l.InstanceID); codes[i] == kerr.None {
+			e.remove(m)
+		}
+	}
+	if slices.Contains(codes, kerr.None) {
+		e.bump()
+		g.save(e)
+	}
+	return codes
+}
+
+// named returns the member that a request of the classic protocol names.
+func (g *Group) named(id, instance string) (*member, kerr.Code) {
+	m := g.members[id]
+	if instance != "" {
+		m = g.static[instance]
+	}
+	switch {
+	case m == nil:
+		return nil, kerr.UnknownMemberID
+	case m.id != id:
+		return nil, kerr.FencedInstanceID
+	}
+	return m, kerr.None
+}
+
+// classicJoin takes a JoinGroup.
+func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
+	r := classicgroup.JoinReply{Generation: -1, MemberID: j.MemberID}
+	if r.Code = g.checkJoin(j); r.Code != kerr.None {
+		return r
+	}
+	next, owned, ok := classicProfile(g.topics, &classicgroup.HandedMember{Protocols: j.Protocols, MemberSnapshot: classicgroup.MemberSnapshot{
+		InstanceID: j.InstanceID, ClientID: j.ClientID, ClientHost: j.ClientHost,
+		SessionTimeout: j.SessionTimeout, RebalanceTimeout: cmp.Or(max(j.RebalanceTimeout, 0), j.SessionTimeout),
+	}})
+	if !ok {
+		r.Code = kerr.InconsistentGroupProtocol
+		return r
+	}
+	var m *member
+	if m, r.Code = g.identifyClassic(j); r.Code != kerr.None {
+		if r.Code == kerr.MemberIDRequired {
+			r.MemberID = j.NewMemberID
+		}
+		return r
+	}
+	next.instance = cmp.Or(next.instance, m.instance)
+	g.update(m, next)
+	g.assign()
+	g.reconcile(m, owned)
+	m.stepDeadline = g.now + m.rebalanceTimeout
+	g.touch(m)
+	return classicgroup.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
+}
+
+// checkJoin says why a JoinGroup cannot be considered. Classic members need an assignor in common for the day that they
+// are by themselves again.
+func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
+	common := func(p classicgroup.Protocol) bool {
+		return !slices.ContainsFunc(g.ordered, func(m *member) bool { return !m.accepts(p.Name) })
+	}
+	switch {
+	case g.topics == nil:
+		return kerr.CoordinatorLoadInProgress
+	case !g.cfg.classic.AllowsSession(j.SessionTimeout):
+		return kerr.InvalidSessionTimeout
+	case j.ProtocolType != protocolType || !slices.ContainsFunc(j.Protocols, common):
+		return kerr.InconsistentGroupProtocol
+	}
+	return kerr.None
+}
+
+// accepts says whether the member could be in a classic group with this assignor, or will never be in one.
+func (p *profile) accepts(assignor string) bool {
+	if p.assignor == wire.ClassicRange {
+		return assignor == rangeAssignor || assignor == roundRobin
+	}
+	return !p.classic() || slices.ContainsFunc(p.protocols, func(q classicgroup.Protocol) bool { return q.Name == assignor })
+}
+
+// identifyClassic returns the member that sends a JoinGroup, a new one if need be. A member whose session has ended
+// must learn that, or it would go on where it was in partitions that others have had since.
+func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
+	if static := g.static[j.InstanceID]; static != nil && j.MemberID == "" {
+		return g.replace(static, j.NewMemberID), kerr.None
+	}
+	m, code := g.named(j.MemberID, j.InstanceID)
+	_, invited := g.invited[j.MemberID]
+	maps.DeleteFunc(g.invited, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
+	switch {
+	case m != nil && !m.classic():
+		return nil, kerr.UnknownMemberID
+	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !invited):
+		return m, code
+	case g.cfg.full(len(g.ordered) + len(g.invited)):
+		return nil, kerr.GroupMaxSizeReached
+	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:
+		g.invited[j.NewMemberID] = g.now + j.SessionTimeout
+		return nil, kerr.MemberIDRequired
+	}
+	return g.admit(cmp.Or(j.MemberID, j.NewMemberID)), kerr.None
+}
+
+// hear renews the session of a classic member that names its epoch.
+func (g *Group) hear(id, instance string, generation int32) (*member, kerr.Code) {
+	m, code := g.named(id, instance)
+	switch {
+	case code != kerr.None:
+		return nil, code
+	case !m.classic():
+		return nil, kerr.UnknownMemberID
+	case m.epoch != generation:
+		return nil, kerr.IllegalGeneration
+	}
+	g.touch(m)
+	return m, kerr.None
+}
+
+// classicSync takes a SyncGroup.
+func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
+	m, code := g.hear(s.MemberID, s.InstanceID, s.Generation)
+	switch {
+	case code != kerr.None:
+		return classicgroup.SyncReply{Code: code}
+	case s.ProtocolType != "" && s.ProtocolType != protocolType, s.Protocol != "" && !m.accepts(s.Protocol):
+		return classicgroup.SyncReply{Code: kerr.InconsistentGroupProtocol}
+	case g.topics == nil, m.epoch < g.target && m.state != revoking:
+		return classicgroup.SyncReply{Code: kerr.RebalanceInProgress}
+	}
+	m.stepDeadline = 0
+	return classicgroup.SyncReply{ProtocolType: protocolType, Protocol: cmp.Or(s.Protocol, m.protocols[0].Name), Assignment: g.encodeAssignment(m, m.assigned)}
+}
+
+// classicHeartbeat takes a Heartbeat. A member that waits for partitions joins again when all are free, since a join
+// may stop those that it has.
+func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Code {
+	m, code := g.hear(id, instance, generation)
+	if code != kerr.None {
+		return code
+	}
+	if m.epoch == g.target && (m.state == settled || m.state == awaiting && g.awaited(m) != nil) {
+		return kerr.None
+	}
+	m.stepDeadline = cmp.Or(m.stepDeadline, g.now+m.rebalanceTimeout)
+	g.due(m.stepDeadline)
+	return kerr.RebalanceInProgress
+}

@@ -1,0 +1,206 @@
+package consumergroup
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// The values of these records are flexible (KIP-482): lengths are varints, one more than the length where null is
+// possible, and structures end with tagged fields. Their keys are not.
+
+func appendLen(b []byte, n int) []byte { return binary.AppendUvarint(b, uint64(n)+1) }
+
+func appendText(b []byte, s string) []byte { return append(appendLen(b, len(s)), s...) }
+
+// appendOptional writes null for an empty string.
+func appendOptional(b []byte, s string) []byte {
+	if s == "" {
+		return append(b, 0)
+	}
+	return appendText(b, s)
+}
+
+func appendTexts(b []byte, list []string) []byte {
+	b = appendLen(b, len(list))
+	for _, s := range list {
+		b = appendText(b, s)
+	}
+	return b
+}
+
+func appendInt32(b []byte, n int32) []byte { return binary.BigEndian.AppendUint32(b, uint32(n)) }
+func appendInt64(b []byte, n int64) []byte { return binary.BigEndian.AppendUint64(b, uint64(n)) }
+
+// appendTag writes one tagged field, behind how many there are.
+func appendTag(b []byte, tag uint64, value []byte) []byte {
+	b = binary.AppendUvarint(b, tag)
+	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
+}
+
+// appendHeld writes partitions by topic. With epochs each topic has a tagged field that says since when a partition is
+// assigned.
+func appendHeld(b []byte, list []held, epochs bool) []byte {
+	topics := 0
+	for i := range list {
+		if i == 0 || list[i].Topic != list[i-1].Topic {
+			topics++
+		}
+	}
+	b = appendLen(b, topics)
+	for len(list) > 0 {
+		n := slices.IndexFunc(list, func(h held) bool { return h.Topic != list[0].Topic })
+		if n < 0 {
+			n = len(list)
+		}
+		b = appendLen(append(b, list[0].Topic[:]...), n)
+		for _, h := range list[:n] {
+			b = appendInt32(b, h.Index)
+		}
+		if epochs {
+			since := appendLen(nil, n)
+			for _, h := range list[:n] {
+				since = appendInt32(since, h.since)
+			}
+			b = appendTag(append(b, 1), 0, since)
+		} else {
+			b = append(b, 0)
+		}
+		list = list[n:]
+	}
+	return b
+}
+
+// errCut says that a record ends too early, or has a length that cannot be.
+var errCut = errors.New("consumergroup: a record is cut, or damaged")
+
+// reader reads a record. Once something is missing it returns zeros, and err is set.
+type reader struct {
+	b   []byte
+	err error
+}
+
+func (r *reader) take(n int) []byte {
+	if n < 0 || n > len(r.b) {
+		r.b, r.err = nil, errCut
+		return nil
+	}
+	out := r.b[:n]
+	r.b = r.b[n:]
+	return out
+}
+
+func (r *reader) uvarint() uint64 {
+	v, n := binary.Uvarint(r.b)
+	if n <= 0 {
+		r.b, r.err = nil, errCut
+		return 0
+	}
+	r.b = r.b[n:]
+	return v
+}
+
+func (r *reader) int8() int8 {
+	if b := r.take(1); b != nil {
+		return int8(b[0])
+	}
+	return 0
+}
+
+func (r *reader) int16() int16 {
+	if b := r.take(2); b != nil {
+		return int16(binary.BigEndian.Uint16(b))
+	}
+	return 0
+}
+
+func (r *reader) int32() int32 {
+	if b := r.take(4); b != nil {
+		return int32(binary.BigEndian.Uint32(b))
+	}
+	return 0
+}
+
+func (r *reader) int64() int64 {
+	if b := r.take(8); b != nil {
+		return int64(binary.BigEndian.Uint64(b))
+	}
+	return 0
+}
+
+// length reads how many elements of a size follow; 0 for null.
+func (r *reader) length(size int) int {
+	v := r.uvarint()
+	if v == 0 {
+		return 0
+	}
+	if v-1 > uint64(len(r.b)/size) {
+		r.b, r.err = nil, errCut
+		return 0
+	}
+	return int(v - 1)
+}
+
+func (r *reader) text() string { return string(r.take(r.length(1))) }
+
+func (r *reader) texts() []string {
+	var out []string
+	for range r.length(1) {
+		out = append(out, r.text())
+	}
+	return out
+}
+
+func (r *reader) int32s() []int32 {
+	var out []int32
+	for range r.length(4) {
+		out = append(out, r.int32())
+	}
+	return out
+}
+
+// tags reads tagged fields, and calls fn with each.
+func (r *reader) tags(fn func(tag uint64, value *reader)) {
+	for n := r.uvarint(); n > 0 && r.err == nil; n-- {
+		tag, size := r.uvarint(), r.uvarint()
+		if size > uint64(len(r.b)) {
+			r.b, r.err = nil, errCut
+			return
+		}
+		value := &reader{b: r.take(int(size))}
+		if fn(tag, value); value.err != nil {
+			r.b, r.err = nil, value.err
+		}
+	}
+}
+
+func ignore(uint64, *reader) {}
+
+// held reads what appendHeld has written, in any order.
+func (r *reader) held() []held {
+	var out []held
+	for range r.length(18) {
+		var id zklayout.ID
+		copy(id[:], r.take(len(id)))
+		var since []int32
+		indexes := r.int32s()
+		r.tags(func(tag uint64, value *reader) {
+			if tag == 0 {
+				since = value.int32s()
+			}
+		})
+		for i, index := range indexes {
+			h := held{Partition: Partition{id, index}}
+			if i < len(since) {
+				h.since = since[i]
+			}
+			if index >= 0 {
+				out = append(out, h)
+			}
+		}
+	}
+	slices.SortFunc(out, func(a, b held) int { return a.compare(b.Partition) })
+	return slices.CompactFunc(out, func(a, b held) bool { return a.Partition == b.Partition })
+}

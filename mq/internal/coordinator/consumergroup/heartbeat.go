@@ -1,0 +1,205 @@
+package consumergroup
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// profileBytesMax bounds what a member tells of itself: its record must fit into a batch.
+const profileBytesMax = 512 << 10
+
+// check says what is wrong with a heartbeat, whatever the group is like.
+func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
+	switch {
+	case hb.Epoch < PauseEpoch:
+		return kerr.InvalidRequest, "MemberEpoch is invalid."
+	case hb.Epoch == PauseEpoch && hb.InstanceID == "":
+		return kerr.InvalidRequest, "InstanceId can't be null."
+	case hb.MemberID == "" && (hb.NewMemberID == "" || hb.Epoch != JoinEpoch):
+		return kerr.InvalidRequest, "MemberId can't be empty."
+	case hb.Epoch == JoinEpoch && hb.RebalanceTimeout < 0:
+		return kerr.InvalidRequest, "RebalanceTimeoutMs must be provided in first request."
+	case hb.Epoch == JoinEpoch && (hb.Owned == nil || len(hb.Owned) > 0):
+		return kerr.InvalidRequest, "TopicPartitions must be empty when (re-)joining."
+	case hb.Epoch == JoinEpoch && hb.Topics == nil && hb.Regex == nil:
+		return kerr.InvalidRequest, "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
+	case hb.Bytes() > profileBytesMax:
+		return kerr.InvalidRequest, fmt.Sprintf("The subscription has %d bytes, want %d at most.", hb.Bytes(), profileBytesMax)
+	case hb.SessionTimeout != 0 && !cfg.allowsSession(hb.SessionTimeout):
+		return kerr.InvalidSessionTimeout, fmt.Sprintf("The session timeout is %d ms, want %d to %d.", hb.SessionTimeout, cfg.classic.SessionTimeoutMin, cfg.classic.SessionTimeoutMax)
+	case hb.Assignor != nil && *hb.Assignor != "" && !hb.classicRange() && assignorNamed(*hb.Assignor) == nil:
+		return kerr.UnsupportedAssignor, fmt.Sprintf("ServerAssignor %.100q is not supported. Supported assignors: uniform, range.", *hb.Assignor)
+	}
+	if hb.Regex != nil && *hb.Regex != "" {
+		if _, err := compile(*hb.Regex); err != nil {
+			return kerr.InvalidRegularExpression, fmt.Sprintf("SubscribedTopicRegex is not valid: %.200s", err)
+		}
+	}
+	return kerr.None, ""
+}
+
+// heartbeat takes a heartbeat that check has passed.
+func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
+	if hb.Epoch < JoinEpoch {
+		return g.leave(hb)
+	}
+	if hb.Epoch == JoinEpoch && hb.classicRange() {
+		if g.dissenting > 0 {
+			return dissent
+		}
+		g.delayFirstTarget()
+	}
+	m, code, message := g.identify(hb)
+	if code != kerr.None {
+		return refused(code, message)
+	}
+	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.dissenting > 0 {
+		g.touch(m) // it commits before it leaves
+		return dissent
+	}
+	if hb.Epoch == JoinEpoch {
+		g.unchosen = hb.classicRange() || g.unchosen && len(g.ordered) > 1
+	}
+	m.stepDeadline = 0
+	g.update(m, m.profile.updated(hb))
+	g.assign()
+	before := m.assigned
+	g.reconcile(m, hb.Owned)
+	g.touch(m)
+	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
+	if m.expected = g.now; m.state != revoking { // else it comes as soon as it has given back
+		m.expected += r.Interval
+	}
+	if hb.whole() || !samePartitions(before, m.assigned) {
+		r.Assignment = partitions(m.assigned)
+	}
+	return r
+}
+
+// classicRange says that the member asks for wire.ClassicRange.
+func (hb *Heartbeat) classicRange() bool {
+	return hb.Assignor != nil && *hb.Assignor == wire.ClassicRange
+}
+
+// delayFirstTarget has the first member of a group wait for others for as long as it would in a classic one.
+func (g *Group) delayFirstTarget() {
+	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.ordered) == 0 {
+		g.bump() // an epoch to wait in
+		g.target, g.assignAt = g.epoch, g.now+delay
+		g.changed(keyTargetEpoch, "")
+	}
+}
+
+// identify returns the member that sends a heartbeat, a new one if it joins.
+func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
+	id := hb.MemberID
+	id = cmp.Or(id, hb.NewMemberID)
+	m, static := g.members[id], g.static[hb.InstanceID]
+	switch {
+	case hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch, m != nil && m.classic() && hb.Epoch != JoinEpoch:
+		return nil, kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", id, g.name)
+	case hb.InstanceID == "" && m != nil, hb.Epoch != JoinEpoch && static != nil && static.id == id:
+		return m, m.fences(hb), "The member must abandon all its partitions and rejoin."
+	case hb.Epoch != JoinEpoch && static == nil:
+		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)
+	case hb.Epoch != JoinEpoch:
+		return nil, kerr.FencedInstanceID, fmt.Sprintf("Static member %.100s with instance id %.100s was fenced by member %.100s.", id, hb.InstanceID, static.id)
+	case static != nil && static.id != id && !g.replaceable(static):
+		return nil, kerr.UnreleasedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, static.id)
+	case static != nil && m != nil && m != static:
+		return nil, kerr.InvalidRequest, fmt.Sprintf("Member id %.100s and instance id %.100s belong to two members.", id, hb.InstanceID)
+	case static != nil:
+		return g.replace(static, id), kerr.None, ""
+	case m != nil: // it was a dynamic member, and becomes a static one
+		return m, kerr.None, ""
+	case g.cfg.full(len(g.ordered)):
+		return nil, kerr.GroupMaxSizeReached, g.cfg.fullMessage()
+	}
+	return g.admit(id), kerr.None, ""
+}
+
+// replaceable reports whether another member may take a static member's instance id. One that has ended with its
+// coordinator's former process had no chance to release it.
+func (g *Group) replaceable(m *member) bool {
+	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.Outlived("", m.clientHost)
+}
+
+// fences says whether the member is taken for another one because of the epoch that it names. One whose last response
+// was lost names the epoch before.
+func (m *member) fences(hb *Heartbeat) kerr.Code {
+	switch {
+	case hb.Epoch == JoinEpoch || hb.Epoch == m.epoch:
+		return kerr.None
+	case hb.Epoch < m.epoch && hb.Epoch == m.previous && hb.Owned != nil && !slices.ContainsFunc(hb.Owned, func(p Partition) bool {
+		_, ok := find(m.assigned, p)
+		return !ok
+	}):
+		return kerr.None
+	}
+	return kerr.FencedMemberEpoch
+}
+
+// replace has a static member go on under another id, with what it had.
+func (g *Group) replace(old *member, id string) *member {
+	if old.id == id {
+		return old
+	}
+	m := *old
+	m.id, m.epoch, m.previous = id, 0, 0
+	g.remove(old)
+	g.add(&m)
+	g.memberChanged(id)
+	return &m
+}
+
+// update takes what a member tells of itself, and begins an epoch if that matters to others.
+func (g *Group) update(m *member, next profile) {
+	if next.equal(&m.profile) {
+		return
+	}
+	old := m.profile
+	if old.instance != next.instance {
+		delete(g.static, old.instance)
+		g.static[next.instance] = m
+	}
+	m.profile = next
+	g.subscribe(&m.profile, 1)
+	g.subscribe(&old, -1)
+	g.changed(keyMember, m.id)
+	joined := old.rebalanceTimeout < 0
+	if old.subscribes(&next) && old.assignor == next.assignor && !joined {
+		return
+	}
+	g.trim(m)
+	g.bump()
+}
+
+// leave removes a member, unless it is a static one that will be back.
+func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
+	m := g.members[hb.MemberID]
+	if hb.InstanceID != "" {
+		m = g.static[hb.InstanceID]
+	}
+	switch {
+	case m == nil, m.id == hb.MemberID && m.classic():
+		return refused(kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", hb.MemberID, g.name))
+	case m.id != hb.MemberID:
+		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))
+	case hb.Epoch == PauseEpoch:
+		g.release(m)
+		m.epoch, m.giving = PauseEpoch, nil
+		for i := range m.assigned {
+			m.assigned[i].since = 0
+			g.owners[m.assigned[i].Partition] = m
+		}
+		g.changed(keyCurrent, m.id)
+	default:
+		g.remove(m)
+		g.bump()
+	}
+	return HeartbeatReply{MemberID: m.id, Epoch: hb.Epoch}
+}

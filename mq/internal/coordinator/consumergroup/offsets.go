@@ -1,0 +1,67 @@
+package consumergroup
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// ValidateCommit implements classicgroup.Keeper. A member may commit in its epoch. In an older one, which it may not
+// know to be over, it may commit for partitions that it has had since then (KIP-1251).
+func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
+	stale := kerr.StaleMemberEpoch
+	switch m := g.members[c.Member]; {
+	case c.Generation < 0 && len(g.ordered) == 0, inTxn && c.Generation == -1 && c.Member == "" && c.Instance == "":
+		return kerr.None
+	case inTxn && !c.Epochs, m != nil && m.classic():
+		stale = kerr.IllegalGeneration // what producers before Kafka 4.4 and classic members know
+	case !c.Epochs && m != nil:
+		return kerr.UnsupportedVersion
+	}
+	m, code := g.checkEpoch(c.Member, c.Generation)
+	if code != kerr.StaleMemberEpoch {
+		return code
+	}
+	if c.Generation > m.epoch || g.topics == nil {
+		return stale
+	}
+	for i := range c.Offsets {
+		id, _, _ := g.topics.Topic(c.Offsets[i].Topic)
+		list, p := m.assigned, Partition{id, c.Offsets[i].Partition}
+		at, ok := find(list, p)
+		if !ok {
+			list = m.giving
+			at, ok = find(list, p)
+		}
+		if !ok || c.Generation < list[at].since {
+			return stale
+		}
+	}
+	return kerr.None
+}
+
+// Subscribed implements classicgroup.Keeper.
+func (g *Group) Subscribed() (topics map[string]bool, since int64) {
+	if len(g.ordered) == 0 {
+		return nil, g.emptySince
+	}
+	topics = map[string]bool{}
+	for name := range g.names {
+		topics[name] = true
+	}
+	for _, p := range g.patterns {
+		for _, name := range p.topics {
+			topics[name] = true
+		}
+	}
+	return topics, 0
+}
+
+// EachPosition is classicgroup.Groups.EachPosition for the groups of both protocols.
+func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.TopicPartition, int64)) {
+	g.Groups.EachPosition(topics, keep)
+	for _, e := range g.ordered {
+		if subscribed, _ := e.Subscribed(); !e.gone {
+			g.EachUncommitted(e.name, subscribed, topics, keep)
+		}
+	}
+}

@@ -1,0 +1,209 @@
+package consumergroup
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// entry is a group and the state of its writes.
+type entry struct {
+	*Group
+	// gone means that the group was deleted. It is kept until its tombstones are replicated.
+	gone bool
+	// recorded means that the log has the group's keyGroup. It is used during loading.
+	recorded bool
+	// former means that the record of the classic group with this name is still to be deleted.
+	former bool
+	// The later of a keyGroup and a classic group's record wins, so one record switches the protocol however many
+	// writes the members need. arriving: the keyGroup waits for the migrated members' records. departing: the
+	// tombstones wait for the classic group's record.
+	arriving, departing bool
+	// waiting holds the replies that depend on unreplicated records, oldest first.
+	waiting []heldReply
+	// newest is the group's latest write, and saving the number in flight.
+	newest uint64
+	saving int
+	// retryAt is when failed writes are retried.
+	retryAt int64
+}
+
+// saved reports whether the log matches the group.
+func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
+
+// end removes the members and marks the group's records for deletion.
+func (e *entry) end() {
+	e.remove(slices.Clone(e.ordered)...)
+	e.gone, e.arriving, e.departing, e.unchosen = true, false, false, false
+	e.changed(keyTargetEpoch, "")
+	e.changed(keyGroup, "")
+}
+
+// heldReply is a reply that waits for a write.
+type heldReply struct {
+	fsm.Reply
+	until    uint64
+	deadline int64
+}
+
+// write is a write in flight, with its contents.
+type write struct {
+	id     uint64
+	entry  *entry
+	keys   []recordKey
+	former bool
+}
+
+const (
+	// ownWrites distinguishes this package's write ids from those of the classic groups.
+	ownWrites = 1 << 63
+	// writeBytes roughly bounds a write, which must fit into one batch.
+	writeBytes = 128 << 10
+)
+
+// save writes everything that has changed in a group.
+func (g *Groups) save(e *entry) {
+	if e.departing || len(e.unsaved) == 0 {
+		return
+	}
+	keys := e.takeUnsaved()
+	if e.arriving = e.arriving && (len(keys) > 1 || e.saving > 0); e.arriving {
+		keys = keys[1:]
+		e.changed(keyGroup, "")
+	}
+	var records []fsm.Record
+	w, size := &write{entry: e}, 0
+	if e.former && !e.arriving {
+		w.former, e.former = true, false
+		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
+		for i := range e.waiting {
+			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
+		}
+	}
+	queue := func() {
+		if len(records) == 0 {
+			return
+		}
+		g.lastWrite++
+		w.id = g.lastWrite | ownWrites
+		e.newest = w.id
+		e.saving++
+		g.writes = append(g.writes, w)
+		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
+		w, records, size = &write{entry: e}, nil, 0
+	}
+	for _, k := range keys {
+		r := e.record(k, e.gone)
+		n := len(r.Key) + len(r.Value)
+		if size+n > writeBytes {
+			queue()
+		}
+		size += n
+		w.keys, records = append(w.keys, k), append(records, r)
+	}
+	queue()
+}
+
+// respond replies once the group's current state is replicated.
+func (g *Groups) respond(e *entry, token fsm.Token, value any) {
+	g.save(e)
+	if e.saving == 0 {
+		g.reply(token, value)
+		return
+	}
+	e.waiting = append(e.waiting, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyMax})
+}
+
+func (g *Groups) reply(token fsm.Token, value any) {
+	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
+}
+
+// fail tells all requests that wait for a group's records that the write may have failed.
+func (g *Groups) fail(e *entry, code kerr.Code) {
+	for _, r := range e.waiting {
+		switch v := r.Value.(type) {
+		case HeartbeatReply:
+			g.reply(r.Token, refused(code, ""))
+		case classicgroup.JoinReply:
+			g.reply(r.Token, classicgroup.JoinReply{Code: code, Generation: -1, MemberID: v.MemberID})
+		case classicgroup.SyncReply:
+			g.reply(r.Token, classicgroup.SyncReply{Code: code})
+		default:
+			g.reply(r.Token, code)
+		}
+	}
+	e.waiting = nil
+}
+
+// Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
+func (g *Groups) Ready() (fsm.Ready, bool) {
+	rd := g.ready
+	g.ready = fsm.Ready{}
+	g.shares.drain(&rd)
+	classic, _ := g.Groups.Ready()
+	rd.Writes = append(rd.Writes, classic.Writes...)
+	rd.Replies = append(rd.Replies, classic.Replies...)
+	rd.Effects = append(rd.Effects, classic.Effects...)
+	return rd, len(rd.Writes)+len(rd.Replies)+len(rd.Effects) > 0
+}
+
+// Written implements fsm.Machine.
+func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
+	if id&shareWrites != 0 {
+		g.shares.Written(id&^shareWrites, offset, code)
+		return
+	}
+	if id&ownWrites == 0 {
+		g.Groups.Written(id, offset, code)
+		return
+	}
+	i := slices.IndexFunc(g.writes, func(w *write) bool { return w.id == id })
+	if i < 0 {
+		return
+	}
+	w := g.writes[i]
+	g.writes = slices.Delete(g.writes, i, i+1)
+	e := w.entry
+	e.saving--
+	if code != kerr.None {
+		for _, k := range w.keys {
+			e.unsaved[k] = true
+		}
+		e.former = e.former || w.former && !e.gone // otherwise the record may be a new classic group's
+		e.retryAt = g.now + retryPause
+		g.fail(e, code)
+		return
+	}
+	if e.arriving {
+		g.save(e)
+		return
+	}
+	for len(e.waiting) > 0 && e.waiting[0].until <= id {
+		g.reply(e.waiting[0].Token, e.waiting[0].Value)
+		e.waiting = e.waiting[1:]
+	}
+	g.downgrade(e)
+	if e.gone && e.saved() {
+		delete(g.byName, e.name)
+		if i, ok := g.search(e.name); ok {
+			g.ordered = slices.Delete(g.ordered, i, i+1)
+		}
+	}
+}
+
+// Fail implements fsm.Machine.
+func (g *Groups) Fail(code kerr.Code) {
+	for _, e := range g.ordered {
+		g.fail(e, code)
+	}
+	g.shares.Fail(code)
+	g.Groups.Fail(code)
+}
+
+// delete deletes an empty group. Its offsets stay.
+func (g *Groups) delete(e *entry) {
+	e.end()
+	g.save(e)
+}

@@ -1,0 +1,161 @@
+package consumergroup
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+const (
+	// keyShareMember and keyShareGroup are Kafka's record types for a member's subscription and a share group's epoch.
+	// Assignments follow from the subscriptions, and have no records.
+	keyShareMember = 10
+	keyShareGroup  = 11
+	// shareWrites distinguishes the ids of these writes from the others.
+	shareWrites = 1 << 62
+	// sharePeriod is how often sessions are checked for expiry, in milliseconds.
+	sharePeriod = 250
+)
+
+// shareGroups are the share groups of a partition of __consumer_offsets, and their writes.
+type shareGroups struct {
+	fsm.Outbox
+	byName map[string]*shareGroup
+	lookAt int64 // 0 while the log is being loaded
+	told   int64 // bytes of member metadata, as of the last check
+	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
+	firstDeadline int64
+	written       bool // a group has changed since the last check
+}
+
+func (g *shareGroups) noteDeadline(at int64) {
+	if g.firstDeadline == 0 || at < g.firstDeadline {
+		g.firstDeadline = max(at, 1)
+	}
+}
+
+func (g *shareGroups) add(name string) *shareGroup {
+	if g.byName == nil {
+		g.byName = map[string]*shareGroup{}
+	}
+	if g.byName[name] == nil {
+		g.byName[name] = &shareGroup{members: map[string]*shareMember{}}
+	}
+	return g.byName[name]
+}
+
+// vacant reports whether a group exists and is empty, and otherwise replies to the request.
+func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
+	switch {
+	case s == nil:
+		g.Respond(token, kerr.GroupIDNotFound)
+	case len(s.members) > 0:
+		g.Respond(token, kerr.NonEmptyGroup)
+	default:
+		return true
+	}
+	return false
+}
+
+func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fsm.Record) {
+	g.written = true
+	g.byName[name].writes++
+	f.Deadline = now + replyMax
+	g.Send(f, records...)
+}
+
+// drain adds the share groups' output.
+func (g *shareGroups) drain(rd *fsm.Ready) {
+	own, _ := g.Ready()
+	for _, w := range own.Writes {
+		w.ID |= shareWrites
+		rd.Writes = append(rd.Writes, w)
+	}
+	rd.Replies = append(rd.Replies, own.Replies...)
+}
+
+// tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
+func (g *shareGroups) tick(now int64, cfg *Config) {
+	if g.Expire(now); now < g.lookAt {
+		return
+	}
+	if g.lookAt == 0 {
+		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
+	} else if !g.written && (g.firstDeadline == 0 || g.firstDeadline >= now) {
+		g.lookAt = now + sharePeriod
+		return
+	}
+	g.lookAt, g.told, g.firstDeadline, g.written = now+sharePeriod, 0, 0, false
+	var silent [][2]string
+	for name, s := range g.byName {
+		for id, m := range s.members {
+			if m.deadline == 0 && !cfg.classic.Outlived("", m.clientHost) {
+				m.deadline = now + cfg.Share(name).SessionTimeout
+			} else if m.deadline < now {
+				silent = append(silent, [2]string{name, id})
+			}
+			g.noteDeadline(m.deadline)
+			g.told += (&Heartbeat{Topics: m.topics}).Bytes()
+		}
+	}
+	slices.SortFunc(silent, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
+	for _, m := range silent {
+		name, id, s := m[0], m[1], g.byName[m[0]]
+		delete(s.members, id)
+		s.epoch++
+		g.write(now, name, &fsm.Flight{}, s.record(name), s.memberRecord(name, id))
+	}
+}
+
+// list lists the groups, in any order.
+func (g *shareGroups) list() (out []Listed) {
+	for name, s := range g.byName {
+		out = append(out, Listed{name, "share", "share", s.state()})
+	}
+	return out
+}
+
+func (s *shareGroup) record(name string) fsm.Record {
+	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
+}
+
+// memberRecord returns a member's record, or a tombstone if the member has left.
+func (s *shareGroup) memberRecord(name, id string) fsm.Record {
+	r := fsm.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
+	if m := s.members[id]; m != nil {
+		r.Value = append(appendTexts(appendText(appendText(appendOptional([]byte{0, 0}, m.rack), m.clientID), m.clientHost), m.topics), 0)
+	}
+	return r
+}
+
+func isShareKey(key []byte) bool {
+	return len(key) >= 2 && key[0] == 0 && (key[1] == keyShareGroup || key[1] == keyShareMember)
+}
+
+// load takes a record for which isShareKey holds.
+func (g *shareGroups) load(key, value []byte) error {
+	k, v := reader{b: key}, reader{b: value}
+	kind, name, id := k.int16(), string(k.take(int(k.int16()))), ""
+	if kind == keyShareMember {
+		id = string(k.take(int(k.int16())))
+	}
+	if k.err != nil {
+		return k.err
+	}
+	v.int16() // the version
+	switch s := g.add(name); {
+	case value == nil && kind == keyShareGroup:
+		delete(g.byName, name)
+		return nil
+	case value == nil:
+		delete(s.members, id)
+		return nil
+	case kind == keyShareGroup:
+		s.epoch, s.recorded = v.int32(), true
+	default:
+		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
+	}
+	return v.err
+}

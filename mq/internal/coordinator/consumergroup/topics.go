@@ -1,0 +1,174 @@
+package consumergroup
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+)
+
+// pattern is a regular expression that members subscribe to.
+type pattern struct {
+	re      *regexp.Regexp
+	members int
+	// topics are those that it matches, ascending, as of a time.
+	topics []string
+	at     int64
+}
+
+// compile compiles a regular expression that has to match whole names, in RE2's syntax as in Kafka.
+func compile(expr string) (*regexp.Regexp, error) {
+	parsed, err := syntax.Parse(expr, syntax.Perl) // its error quotes what the client has sent
+	if err != nil {
+		return nil, err
+	}
+	if n := expandedSize(parsed); n > patternSizeMax {
+		return nil, fmt.Errorf("it has %d elements with its repetitions written out, want %d at most", n, patternSizeMax)
+	}
+	return regexp.Compile(`\A(?:` + expr + `)\z`)
+}
+
+// patternSizeMax bounds expandedSize, and so the memory and time that a regular expression takes: a few kilobytes could
+// compile to a hundred megabytes.
+const patternSizeMax = 50_000
+
+// expandedSize is about how many instructions a regular expression compiles to.
+func expandedSize(re *syntax.Regexp) int {
+	n := 1
+	if re.Op == syntax.OpLiteral {
+		n = len(re.Rune)
+	}
+	for _, sub := range re.Sub {
+		n += expandedSize(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		n *= max(re.Min, re.Max, 1)
+	}
+	return n
+}
+
+// subscribe counts a member's subscriptions, with n 1 or -1.
+func (g *Group) subscribe(p *profile, n int) {
+	if p.classic() {
+		g.classic += n
+	}
+	if p.dissents() {
+		g.dissenting += n
+	}
+	g.told += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
+	for _, t := range p.topics {
+		g.told += int64(n * len(t))
+		if g.names[t] += n; g.names[t] == 0 {
+			delete(g.names, t)
+		}
+	}
+	if p.regex == "" {
+		return
+	}
+	e := g.patterns[p.regex]
+	if e == nil {
+		re, err := compile(p.regex)
+		if err != nil { // from a log that another version wrote: it matches nothing
+			re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
+		}
+		e = &pattern{re: re}
+		g.patterns[p.regex] = e
+		if g.topics != nil {
+			g.resolve(p.regex, e, g.topics.TopicNames())
+		}
+	}
+	if e.members += n; e.members == 0 {
+		delete(g.patterns, p.regex)
+		g.changed(keyRegex, p.regex)
+	}
+}
+
+// resolve finds the topics that a regular expression matches.
+func (g *Group) resolve(expr string, e *pattern, names []string) {
+	var topics []string
+	for _, name := range names {
+		if e.re.MatchString(name) {
+			topics = append(topics, name)
+		}
+	}
+	if e.at == 0 || !slices.Equal(topics, e.topics) {
+		e.topics, e.at = topics, max(g.now, 1)
+		g.changed(keyRegex, expr)
+	}
+}
+
+// hashTopics returns a number that is another one, in all likelihood, if one of the topics has changed that members
+// subscribe to.
+func (g *Group) hashTopics() int64 {
+	if g.topics == nil {
+		return g.hash
+	}
+	sum := uint64(0)
+	add := func(name string) {
+		id, n, ok := g.topics.Topic(name)
+		if !ok {
+			return
+		}
+		// With a weaker hash, such as FNV, the changes of two topics that grow at once often cancel out in the sum.
+		h := sha256.Sum256(append(binary.BigEndian.AppendUint32(id[:], uint32(n)), name...))
+		sum += binary.BigEndian.Uint64(h[:])
+	}
+	for name := range g.names {
+		add(name)
+	}
+	for _, p := range g.patterns {
+		for _, name := range p.topics {
+			add(name)
+		}
+	}
+	return int64(sum)
+}
+
+// setTopics takes note of the cluster's topics; names returns all their names.
+func (g *Group) setTopics(topics Topics, names func() []string) {
+	loaded := g.topics == nil
+	g.topics = topics
+	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
+		g.resolve(expr, g.patterns[expr], names())
+	}
+	if len(g.ordered) > 0 && (g.hashTopics() != g.hash || loaded && g.tornTarget()) {
+		g.bump()
+	}
+	g.due(g.assignAt)
+}
+
+// subscribed calls fn with the names of the topics that a profile subscribes to; one may come twice.
+func (g *Group) subscribed(p *profile, fn func(name string)) {
+	for _, name := range p.topics {
+		fn(name)
+	}
+	if e := g.patterns[p.regex]; e != nil {
+		for _, name := range e.topics {
+			fn(name)
+		}
+	}
+}
+
+// trim takes from a member's target what it does not subscribe to any more: the next target may have to wait.
+func (g *Group) trim(m *member) {
+	if len(m.target) == 0 || g.topics == nil {
+		return
+	}
+	ids := map[zklayout.ID]bool{}
+	g.subscribed(&m.profile, func(name string) {
+		if id, _, ok := g.topics.Topic(name); ok {
+			ids[id] = true
+		}
+	})
+	left := slices.DeleteFunc(slices.Clone(m.target), func(p Partition) bool { return !ids[p.Topic] })
+	if len(left) < len(m.target) {
+		m.target, m.trimmed = left, true
+		g.changed(keyTarget, m.id)
+	}
+}

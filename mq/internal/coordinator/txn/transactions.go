@@ -1,0 +1,277 @@
+package txn
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Config holds the limits. Times are in milliseconds.
+type Config struct {
+	// TimeoutMax bounds the timeout that a producer may ask for (transaction.max.timeout.ms).
+	TimeoutMax int64
+	// Expiration is how long an idle transactional id is kept (transactional.id.expiration.ms); 0: forever.
+	Expiration int64
+	// IDsMax bounds the transactional ids that producers may add; 0: no bound.
+	IDsMax int
+}
+
+const (
+	// idBytesMax bounds a new transactional id. Longer ones that older releases stored keep working.
+	idBytesMax = 1024
+	// writeTimeout is how long a request waits for its record to be replicated before the client may retry.
+	writeTimeout = 5000
+	// lookPeriod is how often transactions are checked for timeouts.
+	lookPeriod = 1000
+)
+
+// Markers is the effect that writes a marker to every partition of a transaction. Marked reports its completion.
+type Markers struct {
+	ID         string
+	Producer   int64
+	Epoch      int16
+	Commit     bool
+	Bumps      bool
+	Partitions []Partition
+}
+
+// Transactions is the fsm.Machine for one partition of __transaction_state. Request methods take the time in
+// milliseconds, and reply through Ready.
+type Transactions struct {
+	fsm.Outbox
+	fsm.Calendar
+	cfg    Config
+	now    int64
+	byID   map[string]*entry
+	all    []*entry  // the same entries, in a deterministic order
+	parked []*parked // of all transactions, oldest first
+	loaded bool
+	lookAt int64
+	quiet  bool // the last look found no open transaction
+}
+
+// entry is a transaction as of its latest replicated record.
+type entry struct {
+	Transaction
+	// next is the state in the record in flight, or nil if there is none.
+	next   *Transaction
+	began  int64 // when the open transaction began, in the machine's time
+	place  int   // index in all
+	parked []*parked
+}
+
+// New returns the transactions of an empty partition.
+func New(cfg Config) *Transactions {
+	cfg.Expiration = cmp.Or(cfg.Expiration, math.MaxInt64)
+	cfg.IDsMax = cmp.Or(cfg.IDsMax, math.MaxInt)
+	return &Transactions{cfg: cfg, byID: map[string]*entry{}}
+}
+
+// Load implements fsm.Machine.
+func (m *Transactions) Load(_ int64, key, value []byte) error {
+	id, err := parseKey(key)
+	if err != nil {
+		return err
+	}
+	e := m.byID[id]
+	if value == nil {
+		if e != nil {
+			m.forget(e)
+		}
+		return nil
+	}
+	t, err := parseValue(id, value)
+	switch {
+	case err != nil:
+		return err
+	case e == nil:
+		m.add(t)
+	default:
+		e.Transaction = t
+	}
+	return nil
+}
+
+// Tick implements fsm.Machine.
+func (m *Transactions) Tick(now int64) {
+	m.now = now
+	m.Expire(now)
+	m.expireParked()
+	if !m.loaded {
+		m.loaded = true
+		for _, e := range m.all {
+			e.began = now - max(m.Date(now)-e.Start, 0) // the clock may have been ahead
+			m.settle(e)
+		}
+	}
+	if now < m.lookAt {
+		return
+	}
+	m.lookAt, m.quiet = now+lookPeriod, true
+	for _, e := range m.all {
+		m.quiet = m.quiet && e.next == nil && e.State != Ongoing
+		switch {
+		case e.next != nil:
+		case e.State == Ongoing && now-e.began > e.Timeout:
+			m.timeOut(e)
+		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
+			e.next = &e.Transaction
+			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
+				if e.next = nil; code == kerr.None {
+					m.forget(e)
+				}
+				m.unpark(e, code)
+			}}, fsm.Record{Key: appendKey(nil, e.ID)})
+		}
+	}
+}
+
+// Marked records that each partition of a transaction has its marker or no longer exists.
+func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16) {
+	m.now = now
+	if e := m.byID[id]; e != nil && e.State.ending() && e.Producer == producer && e.Epoch == epoch {
+		m.complete(e)
+		m.unpark(e, kerr.None)
+	}
+}
+
+func (m *Transactions) add(t Transaction) *entry {
+	e := &entry{Transaction: t, place: len(m.all)}
+	m.byID[t.ID] = e
+	m.all = append(m.all, e)
+	return e
+}
+
+func (m *Transactions) forget(e *entry) {
+	last := m.all[len(m.all)-1]
+	m.all[e.place], last.place = last, e.place
+	m.all = m.all[:len(m.all)-1]
+	delete(m.byID, e.ID)
+}
+
+// move switches a transaction to next once that is replicated. The request, if any, gets reply's value for the outcome.
+func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
+	e.next = &next
+	m.Send(&fsm.Flight{
+		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
+		Then: func(_ int64, code kerr.Code) {
+			if e.next = nil; code == kerr.None {
+				e.Transaction = next
+				m.settle(e)
+			}
+			if code != kerr.None || !e.State.ending() {
+				m.unpark(e, code)
+			}
+		},
+	}, next.record())
+}
+
+// record encodes the transaction for the log.
+func (t *Transaction) record() fsm.Record {
+	return fsm.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
+}
+
+// settle starts whatever follows from the state that a transaction has reached.
+func (m *Transactions) settle(e *entry) {
+	switch {
+	case !e.State.ending():
+	case len(e.Partitions) == 0:
+		m.complete(e)
+	default:
+		m.Want(Markers{
+			ID: e.ID, Producer: e.Producer, Epoch: e.Epoch, Commit: e.State == PrepareCommit, Bumps: e.Bumps,
+			Partitions: slices.Clone(e.Partitions),
+		})
+	}
+}
+
+// fence aborts a transaction and fences its producer with a higher epoch.
+func (m *Transactions) fence(e *entry) { m.move(e, e.fenced(m.Date(m.now)), 0, nil) }
+
+// fenced returns the state in which an open transaction is being aborted, and its producer is fenced.
+func (t *Transaction) fenced(now int64) Transaction {
+	next := *t
+	next.State, next.Updated, next.Before = PrepareAbort, now, None
+	next.Epoch++ // one epoch above LastEpoch is reserved for this
+	if t.Bumps && t.Epoch < LastEpoch {
+		next.Epoch++ // a single bump is what the producer itself would end the transaction with
+	}
+	return next
+}
+
+// Abort returns the value of a record after which the next coordinator aborts the transaction of the given record, and
+// fences its producer. ok is false unless that transaction is open.
+func Abort(now int64, key, value []byte) (next []byte, ok bool) {
+	id, errKey := parseKey(key)
+	t, errValue := parseValue(id, value)
+	if errKey != nil || errValue != nil || t.State != Ongoing {
+		return nil, false
+	}
+	t = t.fenced(now)
+	return t.appendValue(nil), true
+}
+
+// timeOut aborts an expired transaction. A producer that bumps its epoch per transaction is treated as if it had asked
+// for the abort: when it does, it learns its next epoch and continues. Other producers are fenced.
+func (m *Transactions) timeOut(e *entry) {
+	if !e.Bumps {
+		m.fence(e)
+		return
+	}
+	m.abortFor(e)
+}
+
+// abortFor aborts on behalf of the producer, which may continue in the next epoch or, after the last, with a new id.
+func (m *Transactions) abortFor(e *entry) {
+	next := e.Transaction
+	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
+	m.move(e, next, 0, nil)
+}
+
+// complete ends a transaction whose markers are written. Nothing waits for its record, which may share a batch with the
+// next transaction's first: if both are lost, the next coordinator harmlessly writes the markers again.
+func (m *Transactions) complete(e *entry) {
+	next := e.Transaction
+	next.Updated, next.Partitions = m.Date(m.now), nil
+	if next.State = CompleteAbort; e.State == PrepareCommit {
+		next.State = CompleteCommit
+	}
+	if e.Next != None {
+		next.Previous, next.Producer, next.Epoch, next.Next = e.Producer, e.Next, 0, None
+	}
+	e.Transaction = next
+	m.Send(&fsm.Flight{Deadline: m.now + writeTimeout}, e.record())
+}
+
+// Describe returns a transaction by its id; false if there is none.
+func (m *Transactions) Describe(id string) (Transaction, bool) {
+	e := m.byID[id]
+	if e == nil {
+		return Transaction{}, false
+	}
+	t := e.Transaction
+	t.Partitions = slices.Clone(t.Partitions)
+	return t, true
+}
+
+// List returns all transactions without their partitions, by id.
+func (m *Transactions) List() []Transaction {
+	out := make([]Transaction, len(m.all))
+	for i, e := range m.all {
+		out[i] = e.Transaction
+		out[i].Partitions = nil
+	}
+	slices.SortFunc(out, func(a, b Transaction) int { return cmp.Compare(a.ID, b.ID) })
+	return out
+}
+
+// Due implements fsm.Timed.
+func (m *Transactions) Due() int64 {
+	if len(m.all) == 0 || m.quiet {
+		return math.MaxInt64
+	}
+	return m.lookAt
+}

@@ -1,0 +1,196 @@
+package exchange
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config describes a Broker. Its fields have the names that they have in the Config of a gateway.
+type Config struct {
+	// Protocol is "AMQP" or "STOMP". Errors begin with it in lower case.
+	Protocol string
+	// Gateway is what the znodes of connections call this gateway.
+	Gateway string
+	Cluster gateway.Cluster
+	// Users is how clients reach a listener of the brokers that takes passwords; User and Password of its SASL come
+	// from each client. Without Seeds the gateway uses its own listener if it logs in there, and otherwise the first
+	// one with SASL that the brokers describe. If there is none, any user and password pass.
+	Users mq.ClientConfig
+	// ACL is that of the znodes. Empty: see gateway.Cluster.ACL.
+	ACL []zk.ACL
+	// Name is the prefix of topics and the root of znodes. Empty: "amqp".
+	Name string
+	// VirtualHosts are those besides "/".
+	VirtualHosts []string
+	// Logger must not be nil.
+	Logger *slog.Logger
+
+	// ConnectionsMax bounds this gateway's connections. 0: 10,000, or half of the file descriptors if that is less.
+	ConnectionsMax int
+	// MessageBytesMax bounds a message's body. 0: 6 MiB, which is also the most.
+	MessageBytesMax int
+	// QueuesMax bounds the queues of all gateways, and likewise the exchanges. 0: 20,000.
+	QueuesMax int
+	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
+	BindingsMax int
+	// MemoryBytesMax bounds the messages in this gateway's exclusive queues and open transactions. One connection may
+	// take a quarter. It also bounds the incomplete messages, the unconfirmed publications, and the unacknowledged
+	// deliveries, of which one connection may have half. 0: 256 MiB.
+	MemoryBytesMax int
+}
+
+// Code is a reply code of AMQP 0-9-1.
+type Code uint16
+
+// The codes that the model reports.
+const (
+	NoRoute            Code = 312
+	ConnectionForced   Code = 320
+	AccessRefused      Code = 403
+	NotFound           Code = 404
+	ResourceLocked     Code = 405
+	PreconditionFailed Code = 406
+	FrameError         Code = 501
+	CommandInvalid     Code = 503
+	ChannelError       Code = 504
+	UnexpectedFrame    Code = 505
+	ResourceError      Code = 506
+	NotAllowed         Code = 530
+	NotImplemented     Code = 540
+	InternalError      Code = 541
+)
+
+var codeNames = map[Code]string{
+	NoRoute: "NO_ROUTE", ConnectionForced: "CONNECTION_FORCED", AccessRefused: "ACCESS_REFUSED", NotFound: "NOT_FOUND",
+	ResourceLocked: "RESOURCE_LOCKED", PreconditionFailed: "PRECONDITION_FAILED", CommandInvalid: "COMMAND_INVALID",
+	ChannelError: "CHANNEL_ERROR", ResourceError: "RESOURCE_ERROR", NotAllowed: "NOT_ALLOWED",
+	NotImplemented: "NOT_IMPLEMENTED", InternalError: "INTERNAL_ERROR", FrameError: "FRAME_ERROR",
+	UnexpectedFrame: "UNEXPECTED_FRAME",
+}
+
+// String returns the code's name, such as "NOT_FOUND".
+func (c Code) String() string { return codeNames[c] }
+
+// Error is the type of every error of Login, a Connection and a Channel. After one the caller closes the channel, or
+// the connection if the error is Fatal.
+type Error struct {
+	Code Code
+	// Text is the reply text, such as "NOT_FOUND - no queue 'a' in vhost '/'". It may exceed 255 bytes.
+	Text string
+}
+
+// Error returns the Text.
+func (e *Error) Error() string { return e.Text }
+
+// Fatal reports whether the error ends the connection.
+func (e *Error) Fatal() bool { return e.Code == ConnectionForced || e.Code >= 500 }
+
+// Refuse returns an error whose text begins with the name of its code.
+func Refuse(code Code, format string, args ...any) *Error {
+	return &Error{code, code.String() + " - " + fmt.Sprintf(format, args...)}
+}
+
+// AsError returns what a client is told of an error that is not nil.
+func AsError(err error) *Error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e
+	}
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		return Refuse(NotImplemented, "a broker is of an earlier release than the gateway needs, or is Apache Kafka: %v", err)
+	case gateway.Ignore(err, mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrClusterAuthorizationFailed) == nil:
+		return Refuse(AccessRefused, "%v", err)
+	case gateway.Ignore(err, mq.ErrPolicyViolation, mq.ErrMessageTooLarge, mq.ErrInvalidConfig, mq.ErrInvalidTopicException) == nil:
+		return Refuse(PreconditionFailed, "%v", err)
+	}
+	return Refuse(InternalError, "%v", err)
+}
+
+// Credentials are what a client logs in with.
+type Credentials struct {
+	User, Password string
+	// Remote refuses the client if the brokers have no logins. It is for one from another machine.
+	Remote bool
+}
+
+// ClientInfo describes a connection.
+type ClientInfo = topology.Client
+
+// Message is a publication. Nobody changes it, or what it refers to, once it is published.
+type Message struct {
+	Exchange, RoutingKey string
+	Properties           amqpfield.Properties
+	Body                 []byte
+
+	bcc     []string // the routing keys of the header BCC, which is removed
+	removed int      // see setHeaders
+	dead    bool     // a gateway has written the header x-death
+}
+
+// Delivery is a message on its way to a client.
+type Delivery struct {
+	*Message
+	// Consumer is the consumer's tag. It is empty for Get.
+	Consumer string
+	// Tag counts the channel's deliveries from 1.
+	Tag         uint64
+	Redelivered bool
+}
+
+// Handler receives what happens on a channel. Its methods are called in order, under the model's mutex and on any
+// goroutine, also within the channel's own methods. They must neither block nor call the model, and the caller of the
+// model must hold no lock that they take. None is called after Channel.Close has returned.
+type Handler interface {
+	// Deliver takes a message for a consumer. If it returns false, the connection gets no further one until Resume.
+	Deliver(Delivery) (more bool)
+	// Return takes a mandatory message that reached no queue, before its confirm. The reply code is NoRoute.
+	Return(*Message)
+	// Confirm tells the outcome of all publications up to number that have none yet. It needs SelectConfirms, from
+	// which on they are numbered from 1. multiple says that it is more than one.
+	Confirm(number uint64, multiple, ok bool)
+	// Cancel tells that a consumer has ended, because its queue was deleted.
+	Cancel(consumer string)
+	// Fail tells that the channel cannot go on. The handler has it closed, or its connection if the error is Fatal.
+	Fail(*Error)
+}
+
+// ExchangeSpec is what DeclareExchange asks for. Passive uses only Name.
+type ExchangeSpec struct {
+	Name, Type                             string
+	Passive, Durable, AutoDelete, Internal bool
+	Arguments                              amqpfield.Table
+}
+
+// QueueSpec is what DeclareQueue asks for. An empty Name asks for a generated one. Passive uses only Name.
+type QueueSpec struct {
+	Name                                    string
+	Passive, Durable, Exclusive, AutoDelete bool
+	Arguments                               amqpfield.Table
+}
+
+// QueueStatus is the result of DeclareQueue. Messages counts the ready ones.
+type QueueStatus struct {
+	Name                string
+	Messages, Consumers int
+}
+
+// BindingSpec is what Bind and Unbind ask for. Destination is a queue, unless ToExchange is set.
+type BindingSpec struct {
+	Source, Destination, Key string
+	ToExchange               bool
+	Arguments                amqpfield.Table
+}
+
+// ConsumerSpec is what Consume asks for. An empty Tag asks for a generated one.
+type ConsumerSpec struct {
+	Queue, Tag       string
+	NoAck, Exclusive bool
+	Arguments        amqpfield.Table
+}

@@ -1,0 +1,443 @@
+package exchange
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// lease is how long after the start of a sync a gateway may route by its catalog. So a change has reached every
+// gateway that long after it was made, even one that does not respond.
+const lease = time.Second
+
+// catalogDirs are the directories that the catalog follows. A znode refers only to those of later directories, so a
+// listing in this order has all that a listed znode refers to.
+var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology.QueuesDir, topology.ExchangesDir, topology.GatewaysDir}
+
+// entry is a znode of the catalog. It is empty if this release cannot read the znode.
+type entry struct {
+	topology.Znode
+	stat zk.Stat
+	seen time.Time // when this gateway read it
+}
+
+// trustedAfter is how long clients have to come back before the time in a znode counts against it.
+const trustedAfter = 10 * time.Minute
+
+// olderThan reports whether the znode has not changed for d. An outage does not count, nor a clock that is off, and yet
+// gateways that restart daily let days pass.
+func (e *entry) olderThan(d time.Duration) bool {
+	age := time.Since(e.seen)
+	return age > d || age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d
+}
+
+// catalog is a gateway's copy of the znodes.
+type catalog struct {
+	znodes    map[string]map[string]*entry // by directory and name
+	table     *topology.Table
+	queues    map[string]*queue                        // by id: those that are Ready, and this gateway's direct replies
+	byTopic   map[string]*topology.Queue               // in any state
+	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
+	// watched has the znodes of the queues for which something may become due.
+	watched map[string]struct{}
+	// doubted has the znodes of the bindings that may have lost an end, and of the exchanges that may have lost all.
+	doubted map[znodeName]struct{}
+}
+
+func newCatalog(vhosts []string) catalog {
+	c := catalog{
+		znodes: map[string]map[string]*entry{}, table: topology.NewTable(vhosts), queues: map[string]*queue{},
+		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{},
+		watched: map[string]struct{}{}, doubted: map[znodeName]struct{}{},
+	}
+	for _, dir := range catalogDirs {
+		c.znodes[dir] = map[string]*entry{}
+	}
+	return c
+}
+
+type znodeName struct{ dir, name string }
+
+// events is the work that ZooKeeper's callbacks leave for follow.
+type events struct {
+	wake       chan struct{}
+	freshUntil atomic.Pointer[time.Time]
+
+	mu struct {
+		sync.Mutex
+		changed map[znodeName]struct{}
+		reload  bool
+		synced  []chan<- error // each waits for the changes that came before it
+	}
+}
+
+func (b *backend) openCatalog(ctx context.Context) error {
+	if err := b.joinRelay(ctx); err != nil {
+		return err
+	}
+	// The gateway is listed before it reads, so a change is either read here or announced to it.
+	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{}, zk.Ephemeral); err != nil {
+		return err
+	}
+	if err := b.znodes.Client.AddWatch(ctx, b.znodes.Root, zk.WatchRecursive, b.notice); err != nil {
+		return err
+	}
+	b.notice(zk.Event{Type: zk.EventResync})
+	b.wg.Go(b.follow)
+	return b.sync(ctx)
+}
+
+func (b *backend) notice(e zk.Event) {
+	dir, name, _ := strings.Cut(strings.TrimPrefix(e.Path, b.znodes.Root+"/"), "/")
+	v := &b.events
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	switch {
+	case e.Type == zk.EventResync:
+		v.mu.reload = true
+	case name == "" || !slices.Contains(catalogDirs, dir):
+		return
+	case v.mu.changed == nil:
+		v.mu.changed = map[znodeName]struct{}{{dir, name}: {}}
+	default:
+		v.mu.changed[znodeName{dir, name}] = struct{}{}
+	}
+	wake.Up(v.wake)
+}
+
+// sync returns when the catalog has every change that was made before the call.
+func (b *backend) sync(ctx context.Context) error {
+	v := &b.events
+	return gateway.Again(ctx, func() error {
+		until, done := time.Now().Add(lease), make(chan error, 1)
+		b.znodes.Client.Go(ctx, zk.SyncOp(b.znodes.Root), func(r zk.OpResult) {
+			if r.Err != nil {
+				done <- r.Err
+				return
+			}
+			v.mu.Lock()
+			defer v.mu.Unlock()
+			v.mu.synced = append(v.mu.synced, done)
+			wake.Up(v.wake)
+		})
+		select {
+		case err := <-done:
+			if err == nil {
+				v.freshUntil.Store(&until)
+			}
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-b.ctx.Done():
+			return context.Cause(b.ctx)
+		}
+	})
+}
+
+// fresh returns when the catalog has every change of which a client may know.
+func (b *backend) fresh(ctx context.Context) error {
+	if until := b.events.freshUntil.Load(); until != nil && time.Until(*until) > 0 {
+		return nil
+	}
+	return b.sync(ctx)
+}
+
+// follow keeps the catalog up to date.
+func (b *backend) follow() {
+	for v := &b.events; ; {
+		select {
+		case <-v.wake:
+		case <-b.ctx.Done():
+			return
+		}
+		v.mu.Lock()
+		changed, reload, synced := v.mu.changed, v.mu.reload, v.mu.synced
+		v.mu.changed, v.mu.reload, v.mu.synced = nil, false, nil
+		v.mu.Unlock()
+		var err error
+		if reload {
+			changed, err = b.listAll()
+		}
+		if err == nil {
+			err = b.load(changed)
+		}
+		for _, done := range synced {
+			done <- err
+		}
+		if err != nil {
+			b.cancel(err)
+		}
+	}
+}
+
+// listAll returns the znodes that exist, and those that the catalog has.
+func (b *backend) listAll() (map[znodeName]struct{}, error) {
+	all := map[znodeName]struct{}{}
+	for _, dir := range catalogDirs {
+		names, err := b.znodes.Children(b.ctx, dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			all[znodeName{dir, name}] = struct{}{}
+		}
+		for name := range b.mu.znodes[dir] { // only this goroutine writes it
+			all[znodeName{dir, name}] = struct{}{}
+		}
+	}
+	return all, nil
+}
+
+// readsAtOnce bounds the znodes of one request.
+const readsAtOnce = 256
+
+// load reads znodes, and applies them in one step.
+func (b *backend) load(changed map[znodeName]struct{}) error {
+	var names []znodeName
+	var ops []zk.Op
+	for n := range changed {
+		names, ops = append(names, n), append(ops, zk.GetOp(b.znodes.Path(n.dir, n.name)))
+	}
+	var entries []*entry
+	for chunk := range slices.Chunk(ops, readsAtOnce) {
+		var results []zk.OpResult
+		err := gateway.Again(b.ctx, func() (err error) {
+			results, err = b.znodes.Client.MultiRead(b.ctx, chunk...)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		for _, r := range results {
+			if errors.Is(r.Err, zk.ErrNoNode) {
+				entries = append(entries, nil)
+				continue
+			} else if r.Err != nil {
+				return r.Err
+			}
+			z, err := topology.Decode(r.Data)
+			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path)
+			entries = append(entries, &entry{z, r.Stat, time.Now()})
+		}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for i, n := range names {
+		b.applyLocked(n, entries[i])
+	}
+	return nil
+}
+
+// applyLocked puts a znode into the catalog, or removes it if e is nil.
+func (b *backend) applyLocked(n znodeName, e *entry) {
+	var before, after topology.Znode
+	old := b.mu.znodes[n.dir][n.name]
+	if old != nil {
+		before = old.Znode
+	}
+	switch {
+	case e == nil:
+		delete(b.mu.znodes[n.dir], n.name)
+	case old != nil && old.stat.Mzxid == e.stat.Mzxid:
+		return
+	default:
+		b.mu.znodes[n.dir][n.name], after = e, e.Znode
+	}
+	b.doubtLocked(n, before)
+	switch table := b.mu.table; n.dir {
+	case topology.ExchangesDir:
+		if x := before.Exchange; x != nil {
+			delete(table.Exchanges, topology.Name{VirtualHost: x.VirtualHost, Name: x.Name})
+		}
+		if x := after.Exchange; x != nil {
+			table.Exchanges[topology.Name{VirtualHost: x.VirtualHost, Name: x.Name}] = x
+		}
+	case topology.BindingsDir:
+		if before.Binding != nil {
+			table.SetBinding(before.Binding, false)
+		}
+		if after.Binding != nil {
+			table.SetBinding(after.Binding, true)
+		}
+	case topology.QueuesDir:
+		b.mu.watched[n.name] = struct{}{}
+		b.applyQueueLocked(before.Queue, after.Queue)
+	case topology.ConsumersDir:
+		b.applyConsumerLocked(n.name, before.Consumer, after.Consumer)
+	case topology.GatewaysDir:
+		b.peerChangedLocked(n.name, e)
+	}
+}
+
+func (b *backend) applyQueueLocked(before, after *topology.Queue) {
+	if before != nil {
+		delete(b.mu.table.Queues, topology.Name{VirtualHost: before.VirtualHost, Name: before.Name})
+		delete(b.mu.byTopic, before.Topic)
+		if q := b.mu.queues[before.ID]; q != nil && (after == nil || after.ID != before.ID || after.State != topology.Ready) {
+			q.endLocked()
+		}
+	}
+	if after == nil {
+		return
+	}
+	if after.Topic != "" {
+		b.mu.byTopic[after.Topic] = after
+		b.mu.table.AddVirtualHost(after.VirtualHost) // this gateway routes dead letters even if it does not serve it
+	}
+	q := b.mu.queues[after.ID]
+	if q == nil {
+		q = b.newQueue(after)
+	}
+	if after.State == topology.Ready {
+		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}], b.mu.queues[after.ID] = after, q
+		q.closing = after.Closing
+		q.reportWithheldLocked()
+	}
+	if !q.exclusive() && q.options.DeadLetterExchange != nil && !b.mu.readsLetters {
+		b.mu.readsLetters = true
+		b.goLocked(b.readLetters)
+	}
+}
+
+func (b *backend) applyConsumerLocked(name string, before, after *topology.Consumer) {
+	var id string
+	if before != nil {
+		id = before.QueueID
+		if delete(b.mu.consumers[id], name); len(b.mu.consumers[id]) == 0 {
+			delete(b.mu.consumers, id)
+		}
+	}
+	if after != nil {
+		if id = after.QueueID; b.mu.consumers[id] == nil {
+			b.mu.consumers[id] = map[string]*topology.Consumer{}
+		}
+		b.mu.consumers[id][name] = after
+	}
+	if q := b.mu.queues[id]; q != nil && q.options.SingleActive {
+		for _, s := range q.sources {
+			s.dispatchLocked()
+		}
+	}
+}
+
+// entry returns a znode of the catalog, or nil.
+func (b *backend) entry(dir, name string) *entry {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.znodes[dir][name]
+}
+
+// exchange returns an exchange, or nil.
+func (b *backend) exchange(vhost, name string) *topology.Exchange {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]
+}
+
+// queue returns a queue that is Ready, or nil.
+func (b *backend) queue(vhost, name string) *queue {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if def := b.mu.table.Queues[topology.Name{VirtualHost: vhost, Name: name}]; def != nil {
+		return b.mu.queues[def.ID]
+	}
+	return nil
+}
+
+// checkSpace returns an error if a directory has as many znodes as a limit allows.
+func (b *backend) checkSpace(dir string, most int, limit string) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n := len(b.mu.znodes[dir]); n >= most {
+		return Refuse(PreconditionFailed, "there are %d %s, which is the gateway's %s", n, dir, limit)
+	}
+	return nil
+}
+
+// Writes last until they have an outcome or the session ends, whatever becomes of the client that asked for them.
+
+// create creates a znode unless it exists.
+func (b *backend) create(dir, name string, z topology.Znode, mode zk.CreateMode) error {
+	_, err := b.znodes.Do(b.ctx, zk.CreateOp(b.znodes.Path(dir, name), z.Encode(), mode, b.znodes.ACL()...))
+	return gateway.Ignore(err, zk.ErrNodeExists)
+}
+
+// update replaces the data of a znode. The caller holds the lock of a queue or an exchange.
+func (b *backend) update(dir, name string, z topology.Znode) error {
+	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(dir, name), z.Encode(), zk.AnyVersion))
+	return err
+}
+
+// remove deletes a znode if it exists.
+func (b *backend) remove(dir, name string) error {
+	_, err := b.znodes.Do(b.ctx, zk.DeleteOp(b.znodes.Path(dir, name), zk.AnyVersion))
+	return gateway.Ignore(err, zk.ErrNoNode)
+}
+
+var lockBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisecond}
+
+// locked calls fn while no other caller in any gateway holds the lock of that name.
+func (b *backend) locked(ctx context.Context, name string, fn func() error) error {
+	client, path, token := b.znodes.Client, b.znodes.Path(topology.LocksDir, name), rand.Text()
+	// holds also tells the outcome of a write whose response was lost.
+	holds := func() (bool, error) {
+		r, err := b.znodes.Do(b.ctx, zk.GetOp(path))
+		return string(r.Data) == token, gateway.Ignore(err, zk.ErrNoNode)
+	}
+	for attempts, held := 1, false; !held; attempts++ {
+		_, err := b.znodes.Do(b.ctx, zk.CreateOp(path, []byte(token), zk.Ephemeral, b.znodes.ACL()...))
+		if held = err == nil; errors.Is(err, zk.ErrNodeExists) {
+			held, err = holds()
+		}
+		if err == nil && !held {
+			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	defer func() {
+		again := false
+		err := gateway.Again(b.ctx, func() error {
+			if again {
+				if _, err := b.znodes.Do(b.ctx, zk.SyncOp(path)); err != nil {
+					return err
+				}
+				if held, err := holds(); !held {
+					return err
+				}
+			}
+			again = true
+			return client.Delete(b.ctx, path, zk.AnyVersion)
+		})
+		if gateway.Ignore(err, zk.ErrNoNode) != nil {
+			b.cancel(err) // only the end of the session frees the lock now
+		}
+	}()
+	return fn()
+}
+
+// change calls fn with a znode as it is, or nil, and keeps all gateways from changing or deleting it meanwhile.
+func (b *backend) change(ctx context.Context, dir, name string, fn func(*entry) error) error {
+	return b.locked(ctx, dir+":"+name, func() error {
+		if err := b.sync(ctx); err != nil {
+			return err
+		}
+		e := b.entry(dir, name)
+		if e != nil && e.Format == 0 {
+			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", b.znodes.Path(dir, name))
+		}
+		return fn(e)
+	})
+}

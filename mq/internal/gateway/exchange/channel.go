@@ -1,0 +1,404 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// Channel is a channel of a Connection. After an error the caller closes it.
+type Channel struct {
+	c *Connection
+	h Handler
+
+	// These belong to the caller's goroutine.
+	lastQueue     string
+	prefetch      int
+	transactional bool
+
+	// stopped says that the channel has no consumers and deliveries any more, and closed that h is not to be called.
+	stopped, closed, failed bool
+	consumers               map[string]*consumer
+	replies                 *queue // of the consumer of direct replies
+	lastTag                 uint64
+	unacked                 []*delivery // by tag
+	// globalPrefetch bounds consumed, which counts the unacknowledged deliveries to consumers.
+	globalPrefetch, consumed int
+	// favoured has lost a message for want of global credit. One place is kept for it until favourEnds, which is zero
+	// until there is a place.
+	favoured   *consumer
+	favourEnds time.Time
+
+	confirms  bool
+	published uint64
+	pending   []*publication // those without an outcome, and those behind them
+	copies    map[target]int // of pending
+	tx        transaction
+}
+
+// delivery is a message that a client has not settled.
+type delivery struct {
+	*item
+	tag     uint64
+	k       *consumer   // nil for Get
+	timeout *time.Timer // of x-consumer-timeout
+}
+
+// verdict is what a client says of deliveries.
+type verdict uint8
+
+const (
+	accept verdict = iota
+	requeue
+	reject
+)
+
+type judgement struct {
+	deliveries []*delivery
+	verdict    verdict
+}
+
+// transaction is what a channel has done since its last commit or rollback.
+type transaction struct {
+	publications []*publication
+	judgements   []judgement
+	bytes        int
+	failed       bool // a publication of the commit under way
+}
+
+// Channel opens a channel.
+func (c *Connection) Channel(h Handler) *Channel {
+	ch := &Channel{c: c, h: h, consumers: map[string]*consumer{}, copies: map[target]int{}}
+	c.b.mu.Lock()
+	defer c.b.mu.Unlock()
+	c.channels[ch] = struct{}{}
+	return ch
+}
+
+func (ch *Channel) failLocked(err error) {
+	if !ch.closed && !ch.failed {
+		ch.failed = true
+		ch.h.Fail(AsError(ch.c.reply(err)))
+	}
+}
+
+// Close cancels the consumers, requeues what is not acknowledged, and waits for that and for the outcomes of the
+// publications. If ctx ends first, that goes on in the background. It is idempotent.
+func (ch *Channel) Close(ctx context.Context) { ch.c.closeChannels(ctx, []*Channel{ch}) }
+
+func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
+	b := c.b
+	var ended []*consumer
+	b.mu.Lock()
+	for _, ch := range channels { // first, or one channel's deliveries would go to the next
+		for _, k := range ch.consumers {
+			ended = append(ended, k)
+			k.endLocked()
+		}
+	}
+	for _, ch := range channels {
+		ch.stopLocked()
+	}
+	b.mu.Unlock()
+	c.finish(ctx, func(ctx context.Context) error {
+		errs := []error{c.await(ctx, func() bool {
+			return c.settling == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
+		})}
+		for _, k := range ended {
+			errs = append(errs, b.unregister(ctx, k))
+		}
+		return errors.Join(errs...)
+	})
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, ch := range channels {
+		ch.closed = true
+		delete(c.channels, ch)
+	}
+}
+
+// stopLocked ends the consumers, and requeues the deliveries.
+func (ch *Channel) stopLocked() {
+	ch.stopped = true
+	for _, k := range ch.consumers {
+		k.endLocked()
+	}
+	ch.rollbackLocked()
+	ch.recoverLocked()
+}
+
+func (ch *Channel) recoverLocked() {
+	all := ch.unacked
+	ch.unacked = nil
+	ch.judgeLocked(judgement{all, requeue})
+}
+
+// dispatchLocked lets the consumers take what they can. If they share a prefetch count, they take turns.
+func (ch *Channel) dispatchLocked() {
+	consumers := maps.Values(ch.consumers)
+	if ch.globalPrefetch > 0 && len(ch.consumers) > 1 {
+		consumers = slices.Values(slices.SortedFunc(consumers, func(a, b *consumer) int { return cmp.Compare(a.lastTag, b.lastTag) }))
+	}
+	for k := range consumers {
+		k.s.dispatchLocked()
+	}
+}
+
+// headStart is how long a channel keeps a place for its favoured consumer, whose queue may be empty by then.
+const headStart = 100 * time.Millisecond
+
+// globalCreditLocked returns what a consumer may use of the channel's prefetch count.
+func (ch *Channel) globalCreditLocked(k *consumer) int {
+	free := ch.globalPrefetch - ch.consumed
+	if ch.favoured == nil || ch.favoured == k || free <= 0 {
+		return free
+	}
+	if ch.favourEnds.IsZero() {
+		ch.favourEnds = time.Now().Add(headStart)
+	}
+	if time.Until(ch.favourEnds) <= 0 {
+		ch.favoured = nil
+		return free
+	}
+	ch.c.throttled = true
+	return free - 1
+}
+
+// favourLocked notes that a message for a consumer goes back to the brokers. All queues of a channel are asked when it
+// has a free place, so without a favour the one on the nearest broker would always win.
+func (ch *Channel) favourLocked(k *consumer) {
+	if ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && (ch.favoured == nil || k.lastTag < ch.favoured.lastTag) {
+		ch.favoured, ch.favourEnds = k, time.Time{}
+	}
+}
+
+// Qos sets the prefetch count of the consumers that start later, or with global that of the channel. 0: no limit.
+func (ch *Channel) Qos(prefetch int, global bool) {
+	if !global {
+		ch.prefetch = prefetch
+		return
+	}
+	ch.c.b.mu.Lock()
+	defer ch.c.b.mu.Unlock()
+	ch.globalPrefetch = prefetch
+	ch.dispatchLocked()
+}
+
+// handLocked makes a delivery of an item. k is nil for Get.
+func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
+	c, d := ch.c, it.deliveryLocked()
+	ch.lastTag++
+	c.b.br.delivered.Add(1)
+	if d.Tag = ch.lastTag; it.stored == nil {
+		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-it.overhead())
+	}
+	if noAck {
+		waits := c
+		if k != nil { // a consumer's stream of them must not hold up the connection's requests
+			waits = nil
+		}
+		it.s.acceptLocked([]*item{it}, waits)
+		return d
+	}
+	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options.ConsumerTimeoutMillis
+	if k != nil {
+		timeout = k.timeoutMillis
+	}
+	if timeout != topology.None {
+		held.timeout = time.AfterFunc(max(millis(timeout), time.Second), func() {
+			c.b.mu.Lock()
+			defer c.b.mu.Unlock()
+			if held.timeout != nil {
+				ch.failLocked(Refuse(PreconditionFailed, "delivery acknowledgement timed out. Timeout value used: %d ms", timeout))
+			}
+		})
+	}
+	ch.unacked = append(ch.unacked, held)
+	ch.countLocked(held, 1)
+	return d
+}
+
+func (ch *Channel) countLocked(d *delivery, n int) {
+	if d.k != nil {
+		d.k.unacked, ch.consumed = d.k.unacked+n, ch.consumed+n
+	}
+	if d.stored != nil {
+		ch.c.unackedBytes += n * d.size
+		ch.c.b.mu.unackedBytes += n * d.size
+	}
+}
+
+// Ack finishes a delivery, or with multiple all up to it; 0 then stands for the last. It does not wait for the brokers.
+func (ch *Channel) Ack(_ context.Context, tag uint64, multiple bool) error {
+	return ch.judge(tag, multiple, accept)
+}
+
+// Nack is like Ack, but requeues the messages or makes dead letters of them.
+func (ch *Channel) Nack(_ context.Context, tag uint64, multiple, again bool) error {
+	if again {
+		return ch.judge(tag, multiple, requeue)
+	}
+	return ch.judge(tag, multiple, reject)
+}
+
+func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
+	ch.c.b.mu.Lock()
+	defer ch.c.b.mu.Unlock()
+	i, found := slices.BinarySearchFunc(ch.unacked, tag, func(d *delivery, tag uint64) int { return cmp.Compare(d.tag, tag) })
+	from, to := i, i+1
+	switch {
+	case multiple && tag == 0:
+		to = len(ch.unacked)
+	case !found:
+		return ch.c.reply(Refuse(PreconditionFailed, "unknown delivery tag %d", tag))
+	case multiple:
+		from = 0
+	}
+	j := judgement{slices.Clone(ch.unacked[from:to]), v}
+	if from == 0 {
+		clear(ch.unacked[:to])
+		ch.unacked = ch.unacked[to:]
+	} else {
+		ch.unacked = slices.Delete(ch.unacked, from, to)
+	}
+	if !ch.transactional {
+		ch.judgeLocked(j)
+	} else if len(j.deliveries) > 0 {
+		ch.tx.judgements = append(ch.tx.judgements, j)
+	}
+	return nil
+}
+
+// judgeLocked applies a verdict to deliveries that are no longer in unacked.
+func (ch *Channel) judgeLocked(j judgement) {
+	c, full := ch.c, ch.c.fullLocked()
+	bySource := make(map[*source][]*item, 1)
+	for _, d := range j.deliveries {
+		if ch.countLocked(d, -1); d.timeout != nil {
+			d.timeout.Stop()
+			d.timeout = nil
+		}
+		bySource[d.s] = append(bySource[d.s], d.item)
+	}
+	takesTurns := ch.globalPrefetch > 0 && j.verdict != requeue // a requeued message comes before newer ones
+	if takesTurns {
+		ch.dispatchLocked()
+	}
+	for s, all := range bySource {
+		switch j.verdict {
+		case accept:
+			c.b.br.acknowledged.Add(int64(len(all)))
+			s.acceptLocked(all, c)
+		case requeue:
+			s.requeueLocked(all, c)
+		case reject:
+			for _, it := range all {
+				s.buryLocked(it, topology.Rejected, c)
+			}
+		}
+		s.dispatchLocked()
+	}
+	if full {
+		c.dispatchLocked()
+	} else if ch.globalPrefetch > 0 && !takesTurns {
+		ch.dispatchLocked()
+	}
+}
+
+// Settle waits until the brokers have saved the connection's verdicts, or have lost the locks that those concern.
+func (ch *Channel) Settle(ctx context.Context) error {
+	return ch.c.reply(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }))
+}
+
+// Recover requeues all deliveries. As in RabbitMQ, they cannot be sent to the same consumers instead.
+func (ch *Channel) Recover(ctx context.Context, again bool) error {
+	if !again {
+		return Refuse(NotImplemented, "requeue=false")
+	}
+	ch.c.b.mu.Lock()
+	ch.recoverLocked()
+	ch.c.b.mu.Unlock()
+	return ch.Settle(ctx)
+}
+
+// SelectConfirms makes the channel call Handler.Confirm for later publications.
+func (ch *Channel) SelectConfirms() error {
+	if ch.transactional {
+		return Refuse(PreconditionFailed, "cannot switch from tx to confirm mode")
+	}
+	ch.c.b.mu.Lock()
+	defer ch.c.b.mu.Unlock()
+	ch.confirms = true
+	return nil
+}
+
+// SelectTransactions makes publications and verdicts wait for Commit.
+func (ch *Channel) SelectTransactions() error {
+	if ch.confirms {
+		return Refuse(PreconditionFailed, "cannot switch from confirm to tx mode")
+	}
+	ch.transactional = true
+	return nil
+}
+
+var errNotTransactional = Refuse(PreconditionFailed, "channel is not transactional")
+
+// Commit sends the transaction's publications and then, if all have reached their queues, its verdicts. It returns when
+// the brokers have saved both. A failure may leave some of the publications, but never a verdict without them.
+func (ch *Channel) Commit(ctx context.Context) error {
+	if !ch.transactional {
+		return errNotTransactional
+	}
+	c, b := ch.c, ch.c.b
+	b.mu.Lock()
+	publications := ch.tx.publications
+	ch.tx.publications = nil
+	b.mu.Unlock()
+	for _, p := range publications {
+		if err := ch.send(ctx, p); err != nil {
+			return c.reply(err)
+		}
+	}
+	if err := ch.Flush(ctx); err != nil {
+		return err
+	}
+	b.mu.Lock()
+	tx := ch.tx
+	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
+		ch.tx = transaction{}
+		c.reserveLocked(-tx.bytes)
+		for _, j := range tx.judgements {
+			ch.judgeLocked(j)
+		}
+	}
+	b.mu.Unlock()
+	if tx.failed {
+		return c.reply(Refuse(PreconditionFailed, "partial tx completion"))
+	}
+	return ch.Settle(ctx)
+}
+
+// Rollback drops the transaction's publications and verdicts. Its deliveries are unacknowledged again.
+func (ch *Channel) Rollback() error {
+	if !ch.transactional {
+		return errNotTransactional
+	}
+	ch.c.b.mu.Lock()
+	defer ch.c.b.mu.Unlock()
+	ch.rollbackLocked()
+	return nil
+}
+
+func (ch *Channel) rollbackLocked() {
+	for _, j := range ch.tx.judgements {
+		ch.unacked = append(ch.unacked, j.deliveries...)
+	}
+	slices.SortFunc(ch.unacked, func(a, b *delivery) int { return cmp.Compare(a.tag, b.tag) })
+	ch.c.reserveLocked(-ch.tx.bytes)
+	ch.tx = transaction{}
+}

@@ -1,0 +1,254 @@
+package exchange
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// A connection's next publication waits while so many, or so many bytes, have no outcome.
+	pendingMax, pendingBytesMax = 8192, 8 << 20
+)
+
+// Connection is a client that has logged in. One goroutine at a time calls its methods and those of its channels.
+// Resume, Context and Close may be called from any.
+type Connection struct {
+	b         *backend
+	user      *user
+	principal string
+	ctx       context.Context
+	cancel    context.CancelFunc
+	closing   wake.Once
+	busy      wake.Mutex // held by do, so that Close cleans up after it
+	info      ClientInfo
+
+	channels map[*Channel]struct{}
+	queues   map[*queue]struct{} // the exclusive ones
+	// paused is set by the handler, throttled by a quota, by fullLocked or for a favoured consumer.
+	paused, throttled     bool
+	pending, pendingBytes int           // publications without an outcome
+	settling              int           // verdicts that the brokers have not saved
+	unackedBytes          int           // of messages in topics
+	memory                int           // see Config.MemoryBytesMax
+	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
+}
+
+// Login checks a client's password with the brokers. The caller must Open the connection, and Close it in any case.
+func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, err error) {
+	defer func() {
+		if err != nil {
+			br.refusedLogins.Add(1)
+			err = AsError(err)
+		}
+	}()
+	b, err := br.backends.Await(ctx)
+	if err != nil {
+		return nil, Refuse(ConnectionForced, "the gateway cannot reach its cluster: %v", err)
+	}
+	u, principal, err := b.login(ctx, who)
+	if err != nil {
+		return nil, err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.mu.closed {
+		return nil, errLeft
+	} else if len(b.mu.conns) >= b.cfg.ConnectionsMax {
+		b.releaseLocked(u)
+		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
+	}
+	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
+	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.Protocol, Gateway: b.cfg.Gateway, User: who.User, Since: time.Now()}
+	c.ctx, c.cancel = context.WithCancel(b.ctx)
+	b.mu.conns[c] = struct{}{}
+	br.connections.Add(1)
+	return c, nil
+}
+
+var errLeft = Refuse(ConnectionForced, "the gateway has left its cluster")
+
+// reply turns the result of an operation into that of an exported method.
+func (c *Connection) reply(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case c.b.ctx.Err() != nil:
+		return errLeft
+	}
+	return AsError(err)
+}
+
+// do runs an operation that a client waits for, once its earlier publications and verdicts have taken effect.
+func (c *Connection) do(ctx context.Context, op func(context.Context) error) error {
+	err := c.await(ctx, func() bool { return c.pending+c.settling == 0 })
+	c.busy.Lock()
+	defer c.busy.Unlock()
+	if c.ctx.Err() != nil {
+		err = errStopped
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	defer context.AfterFunc(c.ctx, cancel)()
+	if err == nil {
+		err = c.b.fresh(ctx)
+	}
+	if err == nil {
+		err = op(ctx)
+	}
+	return c.reply(err)
+}
+
+// Open enters a virtual host. name is what the client calls the connection.
+func (c *Connection) Open(ctx context.Context, vhost, address, name string) error {
+	if !slices.Contains(c.b.cfg.VirtualHosts, vhost) {
+		return Refuse(NotAllowed, "vhost %.255s not found", vhost)
+	}
+	c.b.mu.Lock()
+	c.info.VirtualHost, c.info.Address, c.info.Name = vhost, address, strings.ToValidUTF8(name[:min(len(name), 255)], "")
+	info := c.info
+	c.b.mu.Unlock()
+	info.User = info.User[:min(len(info.User), 255)]
+	return c.do(ctx, func(context.Context) error {
+		return c.b.create(topology.ConnectionsDir, info.ID, topology.Znode{Client: &info}, zk.Ephemeral)
+	})
+}
+
+// Context ends with the connection, and when the gateway loses its cluster.
+func (c *Connection) Context() context.Context { return c.ctx }
+
+// Resume lets deliveries go on after Handler.Deliver has returned false.
+func (c *Connection) Resume() {
+	c.b.mu.Lock()
+	defer c.b.mu.Unlock()
+	c.paused = false
+	c.dispatchLocked()
+}
+
+func (c *Connection) dispatchLocked() {
+	for ch := range c.channels {
+		ch.dispatchLocked()
+	}
+}
+
+// Close closes the channels as Channel.Close does, and deletes the exclusive queues. If ctx ends first, that goes on in
+// the background. It is idempotent.
+func (c *Connection) Close(ctx context.Context) {
+	c.closing.Do(func() {
+		b := c.b
+		b.mu.Lock()
+		channels := slices.Collect(maps.Keys(c.channels))
+		b.mu.Unlock()
+		c.closeChannels(ctx, channels)
+		c.cancel()
+		c.finish(ctx, func(ctx context.Context) error {
+			c.busy.Lock()
+			defer c.busy.Unlock()
+			b.mu.Lock()
+			queues := slices.Collect(maps.Keys(c.queues))
+			b.mu.Unlock()
+			errs := []error{b.remove(topology.ConnectionsDir, c.info.ID)}
+			for _, q := range queues {
+				errs = append(errs, b.removeExclusive(q))
+			}
+			if len(queues) > 0 {
+				errs = append(errs, b.announce(ctx))
+			}
+			for _, q := range queues {
+				errs = append(errs, b.unbindAll(ctx, q.def.ID))
+			}
+			errs = append(errs, c.await(b.ctx, func() bool { return c.pending == 0 })) // they need the user's producer
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			delete(b.mu.conns, c)
+			b.releaseLocked(c.user)
+			return errors.Join(errs...)
+		})
+	})
+}
+
+// finish runs cleanup in the background, and waits for it within ctx.
+func (c *Connection) finish(ctx context.Context, cleanup func(context.Context) error) {
+	b, done := c.b, make(chan struct{})
+	b.mu.Lock()
+	b.goLocked(func() {
+		defer close(done)
+		ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+		defer cancel()
+		b.warn("cannot clean up after a client, and leaves that to its sweeper", cleanup(ctx))
+	})
+	b.mu.Unlock()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	case <-b.ctx.Done():
+	}
+}
+
+// await waits for a condition on pending and settling, which it checks under the mutex.
+func (c *Connection) await(ctx context.Context, holds func() bool) error {
+	for b := c.b; ; {
+		b.mu.Lock()
+		if holds() {
+			b.mu.Unlock()
+			return nil
+		}
+		if c.changed == nil {
+			c.changed = make(chan struct{})
+		}
+		changed := c.changed
+		b.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-b.ctx.Done():
+			return errLeft
+		}
+	}
+}
+
+func (c *Connection) changedLocked() {
+	if c.changed != nil {
+		close(c.changed)
+		c.changed = nil
+	}
+}
+
+// beginSettlingLocked and endSettlingLocked accept a nil connection.
+func (c *Connection) beginSettlingLocked() {
+	if c != nil {
+		c.settling++
+	}
+}
+
+func (c *Connection) endSettlingLocked() {
+	if c != nil {
+		c.settling--
+		c.changedLocked()
+	}
+}
+
+// fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
+func (c *Connection) fullLocked() bool {
+	most := c.b.cfg.MemoryBytesMax
+	return c.unackedBytes >= most/2 || c.unackedBytes > 0 && c.b.mu.unackedBytes >= most
+}
+
+// reserveLocked takes memory for messages, or frees it if bytes is negative. It reports whether there is enough.
+func (c *Connection) reserveLocked(bytes int) bool {
+	b := c.b
+	if most := b.cfg.MemoryBytesMax; bytes > 0 && (bytes > most/4-c.memory || bytes > most-b.mu.memory) {
+		return false
+	}
+	c.memory, b.mu.memory = c.memory+bytes, b.mu.memory+bytes
+	return true
+}

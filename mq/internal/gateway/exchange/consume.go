@@ -1,0 +1,360 @@
+package exchange
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// consumer is a subscription of a channel to a queue.
+type consumer struct {
+	ch               *Channel
+	q                *queue
+	s                *source
+	tag              string
+	znode            string // empty for an exclusive queue
+	turn, priority   int64
+	noAck, exclusive bool
+	prefetch         int
+	timeoutMillis    int64
+
+	unacked int
+	lastTag uint64    // of its latest delivery
+	checked time.Time // when the gateway last checked the user's right to the queue
+}
+
+// creditLocked returns how many messages the consumer takes now.
+func (k *consumer) creditLocked() int {
+	ch, c := k.ch, k.ch.c
+	if k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 {
+		c.throttled = true
+		return 0
+	}
+	switch {
+	case c.paused || k.q.options.SingleActive && !k.activeLocked():
+		return 0
+	case ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
+		return 0
+	case k.noAck:
+		return window
+	case k.s.receiver != nil && c.fullLocked():
+		c.throttled = true
+		return 0
+	}
+	credit := window
+	if k.prefetch > 0 {
+		credit = min(credit, k.prefetch-k.unacked)
+	}
+	if ch.globalPrefetch > 0 {
+		credit = min(credit, ch.globalCreditLocked(k))
+	}
+	return max(credit, 0)
+}
+
+// activeLocked reports whether the consumer is its queue's oldest.
+func (k *consumer) activeLocked() bool {
+	if k.q.exclusive() {
+		return k.s.consumers[0] == k
+	}
+	for _, other := range k.q.b.mu.consumers[k.q.def.ID] {
+		if other.Turn < k.turn {
+			return false
+		}
+	}
+	return true
+}
+
+func (k *consumer) deliverLocked(it *item) {
+	d := k.ch.handLocked(it, k, k.noAck)
+	if k.lastTag = d.Tag; k.ch.favoured == k {
+		k.ch.favoured = nil
+	}
+	if d.Consumer = k.tag; !k.ch.h.Deliver(d) {
+		k.ch.c.paused = true
+	}
+	if it.stored == nil || k.ch.c.borrowsLogin() {
+		k.recheckLocked()
+	}
+}
+
+// endLocked stops the deliveries to the consumer. The caller then unregisters it.
+func (k *consumer) endLocked() {
+	s := k.s
+	delete(k.ch.consumers, k.tag)
+	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
+	if k.q.used = time.Now(); k.ch.replies == k.q {
+		k.ch.replies = nil
+		k.q.endLocked()
+	}
+	if s.dispatchLocked(); s.receiver != nil && len(s.consumers) == 0 && !s.ended {
+		s.giveBackLocked(s.drainLocked(), k.ch.c)
+	}
+}
+
+// Consume starts a consumer. It calls ok as it would a method of the Handler, before the first delivery.
+func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag string)) error {
+	c, b := ch.c, ch.c.b
+	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, exclusive: spec.Exclusive, prefetch: ch.prefetch, checked: time.Now()}
+	if k.tag == "" {
+		k.tag = "amq.ctag-" + rand.Text()
+	}
+	return c.do(ctx, func(ctx context.Context) (err error) {
+		b.mu.Lock()
+		taken, consumers := ch.consumers[k.tag] != nil, 0
+		for other := range c.channels {
+			consumers += len(other.consumers)
+		}
+		b.mu.Unlock()
+		switch {
+		case taken:
+			return Refuse(NotAllowed, "attempt to reuse consumer tag '%s'", k.tag)
+		case consumers >= consumersMax:
+			return Refuse(PreconditionFailed, "the connection has %d consumers, which is the limit", consumers)
+		case spec.Queue == replyTo:
+			k.q, err = ch.openReplies(ctx, spec.NoAck)
+		default:
+			k.q, err = ch.use(ctx, spec.Queue, mq.ACLRead)
+		}
+		if err != nil {
+			return err
+		}
+		var invalid *topology.ArgumentError
+		if k.priority, k.timeoutMillis, invalid = k.q.options.ConsumerOptions(spec.Arguments); invalid != nil {
+			return invalidArgument(invalid, k.q.String())
+		}
+		if !k.q.exclusive() {
+			if err = b.register(ctx, k); err == nil {
+				err = k.q.awaitOthers(ctx, sourceKey{c.user, false})
+			}
+		}
+		if err == nil {
+			err = k.start(ok)
+		}
+		if err != nil {
+			return errors.Join(err, b.unregister(ctx, k))
+		}
+		return nil
+	})
+}
+
+// consumersMax bounds the consumers of a connection.
+const consumersMax = 10_000
+
+func (k *consumer) start(ok func(tag string)) (err error) {
+	ch, q := k.ch, k.q
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	if ch.stopped {
+		return errStopped
+	}
+	if k.s, err = q.sourceLocked(ch.c.user, false); err != nil {
+		return err
+	}
+	if others := k.s.consumers; q.exclusive() && len(others) > 0 && (k.exclusive || others[0].exclusive) {
+		return inExclusiveUse(q)
+	}
+	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
+	q.counted = 0
+	ok(k.tag)
+	k.s.dispatchLocked()
+	return nil
+}
+
+var errStopped = Refuse(ChannelError, "the channel is closed")
+
+func inExclusiveUse(q *queue) error { return Refuse(AccessRefused, "%s in exclusive use", q) }
+
+// changeQueue is backend.change for a shared queue that must be Ready.
+func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*entry) error) error {
+	return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
+		if e == nil || e.Queue == nil || e.Queue.ID != q.def.ID || e.Queue.State != topology.Ready {
+			return q.missing()
+		}
+		return fn(e)
+	})
+}
+
+// register makes the consumer of a shared queue known to all gateways.
+func (b *backend) register(ctx context.Context, k *consumer) error {
+	q := k.q
+	if err := b.checkSpace(topology.ConsumersDir, b.cfg.BindingsMax, "BindingsMax"); err != nil {
+		return err
+	}
+	return b.changeQueue(ctx, q, func(e *entry) error {
+		conflict := k.exclusive && q.options.SingleActive
+		b.mu.Lock()
+		for _, other := range b.mu.consumers[q.def.ID] {
+			k.turn, conflict = max(k.turn, other.Turn+1), conflict || k.exclusive || other.Exclusive
+		}
+		b.mu.Unlock()
+		if conflict {
+			return inExclusiveUse(q)
+		}
+		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options.ExpiresMillis != topology.None) {
+			def.Consumed = true
+			if err := b.setState(def, topology.Ready); err != nil {
+				return err
+			}
+		}
+		k.znode = rand.Text()
+		z := topology.Znode{Consumer: &topology.Consumer{QueueID: q.def.ID, Connection: k.ch.c.info.ID, Tag: k.tag, Exclusive: k.exclusive, Turn: k.turn}}
+		if err := b.create(topology.ConsumersDir, k.znode, z, zk.Ephemeral); err != nil {
+			return err
+		}
+		return b.sync(ctx)
+	})
+}
+
+// unregister follows the end of a consumer. It deletes an auto-delete queue that has no other.
+func (b *backend) unregister(ctx context.Context, k *consumer) error {
+	q := k.q
+	if q.exclusive() {
+		if q.def.AutoDelete && q.consumers() == 0 && b.queue(q.def.VirtualHost, q.def.Name) == q {
+			return b.retire(ctx, q)
+		}
+		return nil
+	}
+	if k.znode == "" {
+		return nil
+	}
+	if !q.def.AutoDelete {
+		q.awaitSurplus(ctx)
+	}
+	err := b.remove(topology.ConsumersDir, k.znode)
+	if err == nil && (q.def.AutoDelete || q.options.ExpiresMillis != topology.None) && b.queue(q.def.VirtualHost, q.def.Name) == q {
+		return b.tendQueue(ctx, q.znode())
+	}
+	return err
+}
+
+// awaitSurplus waits until the receivers have given back what they have fetched for the queue's only or active
+// consumer, which has ended. Otherwise the next one would get the messages out of order.
+func (q *queue) awaitSurplus(ctx context.Context) {
+	q.b.mu.Lock()
+	until, last := q.unsettledUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options.SingleActive) && !q.gone
+	q.b.mu.Unlock()
+	if last && time.Until(until) > 0 {
+		ctx, cancel := context.WithDeadline(ctx, until)
+		defer cancel()
+		_, _ = q.count(ctx, true) // it waits for just that
+	}
+}
+
+// Cancel ends a consumer, if there is one with the tag. Its deliveries stay unacknowledged.
+func (ch *Channel) Cancel(ctx context.Context, tag string) error {
+	b := ch.c.b
+	b.mu.Lock()
+	k := ch.consumers[tag]
+	if k != nil {
+		k.endLocked()
+	}
+	b.mu.Unlock()
+	if k != nil {
+		ch.c.finish(ctx, func(ctx context.Context) error {
+			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }), b.unregister(ctx, k))
+		})
+	}
+	return nil
+}
+
+// Get takes one message, if one is ready. It calls ok as it would a method of the Handler, with the number of the
+// messages that are left.
+func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d Delivery, left int)) (found bool, _ error) {
+	c, b := ch.c, ch.c.b
+	err := c.do(ctx, func(ctx context.Context) error {
+		q, err := ch.use(ctx, name, mq.ACLRead)
+		if err != nil {
+			return err
+		}
+		taken, err := ch.takeOne(ctx, q, noAck)
+		if len(taken) == 0 {
+			return err
+		}
+		left, err := q.left(ctx, taken[0])
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if err == nil && ch.stopped {
+			err = errStopped
+		}
+		if found = err == nil; found {
+			ok(ch.handLocked(taken[0], nil, noAck), left)
+		} else {
+			taken[0].s.giveBackLocked(taken, c)
+		}
+		return err
+	})
+	return found, err
+}
+
+func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
+	c, b := ch.c, ch.c.b
+	b.mu.Lock()
+	full, debt := c.fullLocked(), time.Until(c.user.consumedUntil)
+	b.mu.Unlock()
+	if full && !noAck && !q.exclusive() {
+		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
+	}
+	err := b.touch(ctx, q)
+	if err == nil && !q.exclusive() {
+		err = q.awaitOthers(ctx, sourceKey{c.user, true})
+	} else if err == nil && debt > 0 {
+		err = retry.Sleep(ctx, debt)
+	}
+	if err != nil {
+		return nil, err
+	}
+	taken, err := q.take(ctx, c.user, 1)
+	if len(taken) > 0 || err != nil || q.exclusive() {
+		return taken, err
+	}
+	// A receiver of this gateway may be about to give messages back.
+	if !b.countsSlowly() {
+		if n, err := q.count(ctx, true); n == 0 {
+			return nil, err
+		}
+	}
+	return q.take(ctx, c.user, 1)
+}
+
+// replyTo is the name of the pseudo-queue of direct replies. A channel that consumes it gets an exclusive queue without
+// a znode, whose name tells its gateway and its id.
+const replyTo = "amq.rabbitmq.reply-to"
+
+func (ch *Channel) openReplies(ctx context.Context, noAck bool) (*queue, error) {
+	c, b := ch.c, ch.c.b
+	if !noAck {
+		return nil, Refuse(PreconditionFailed, "reply consumer cannot acknowledge")
+	}
+	if err := c.needName(ctx, mq.ACLRead, replyTo); err != nil {
+		return nil, err
+	}
+	q := b.replyQueue(c.info.VirtualHost, replyTo+"."+b.id+"."+rand.Text())
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if ch.replies != nil {
+		return nil, Refuse(PreconditionFailed, "reply consumer already set")
+	}
+	ch.replies, b.mu.queues[q.def.ID] = q, q
+	q.ownLocked(c)
+	return q, nil
+}
+
+// replyQueue returns a queue that stands for the address of direct replies, or nil if name is no such address.
+func (b *backend) replyQueue(vhost, name string) *queue {
+	address, isReply := strings.CutPrefix(name, replyTo+".")
+	gateway, _, ok := strings.Cut(address, ".")
+	if !isReply || !ok {
+		return nil
+	}
+	q := b.newQueue(&topology.Queue{ID: topology.Key(vhost, name), VirtualHost: vhost, Name: name, Gateway: gateway})
+	q.resource = topology.QueueTopic(b.cfg.Name, vhost, replyTo, false)
+	return q
+}

@@ -1,0 +1,570 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// argumentsBytesMax bounds the arguments of a declaration or a binding, which every gateway keeps.
+const argumentsBytesMax = 4 << 10
+
+// checkStorable returns an error if a znode cannot hold a name and arguments.
+func checkStorable(name string, arguments amqpfield.Table) error {
+	if len(name) > amqpfield.ShortMax || !utf8.ValidString(name) {
+		return Refuse(PreconditionFailed, "%.60q is not %d bytes of UTF-8 at most", name, amqpfield.ShortMax)
+	}
+	if size := arguments.Size(); size > argumentsBytesMax {
+		return Refuse(PreconditionFailed, "the arguments have %d bytes, want %d at most", size, argumentsBytesMax)
+	}
+	return nil
+}
+
+// oneLine drops line ends from a name, as RabbitMQ does.
+var oneLine = strings.NewReplacer("\n", "", "\r", "").Replace
+
+func invalidArgument(e *topology.ArgumentError, of string) error {
+	return Refuse(PreconditionFailed, "invalid arg '%s' for %s: %s", e.Name, of, e.Reason)
+}
+
+func inequivalent(d *topology.Difference, of string) error {
+	if d == nil {
+		return nil
+	}
+	return Refuse(PreconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s", d.Name, of, d.Received, d.Current)
+}
+
+func checkPrefix(kind, name string) error {
+	if strings.HasPrefix(name, "amq.") {
+		return Refuse(AccessRefused, "%s name '%s' contains reserved prefix 'amq.*'", kind, name)
+	}
+	return nil
+}
+
+var errDefaultExchange = Refuse(AccessRefused, "operation not permitted on the default exchange")
+
+// DeclareExchange creates an exchange, or checks the one that has the name.
+func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error {
+	c, b, vhost := ch.c, ch.c.b, ch.c.info.VirtualHost
+	x := &topology.Exchange{
+		ID: rand.Text(), VirtualHost: vhost, Name: oneLine(spec.Name), Type: spec.Type, Durable: spec.Durable,
+		AutoDelete: spec.AutoDelete, Internal: spec.Internal, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
+	}
+	switch {
+	case !spec.Passive && x.Type != topology.Direct && x.Type != topology.Fanout && x.Type != topology.Topic && x.Type != topology.Headers:
+		return Refuse(PreconditionFailed, "unknown exchange type '%s'", x.Type)
+	case x.Name == "":
+		return errDefaultExchange
+	}
+	return c.do(ctx, func(ctx context.Context) error {
+		for {
+			current := b.exchange(vhost, x.Name)
+			if current == nil && !spec.Passive {
+				if err := c.createExchange(ctx, x); err != nil {
+					return err
+				}
+				continue
+			}
+			switch err := c.needExchange(ctx, mq.ACLDescribe, x.Name); {
+			case err != nil:
+				return err
+			case current == nil:
+				return missing("exchange", x.Name, vhost)
+			case spec.Passive:
+				return nil
+			}
+			return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost))
+		}
+	})
+}
+
+func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) error {
+	b, key := c.b, topology.Key(x.VirtualHost, x.Name)
+	if invalid := x.Check(); invalid != nil {
+		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
+	}
+	err := cmp.Or(checkPrefix("exchange", x.Name), checkStorable(x.Name, x.Arguments.Table),
+		c.needExchange(ctx, mq.ACLCreate, x.Name), b.checkSpace(topology.ExchangesDir, b.cfg.QueuesMax, "QueuesMax"))
+	if alternate, ok := x.Alternate(); ok && err == nil {
+		err = cmp.Or(c.needExchange(ctx, mq.ACLRead, x.Name), c.needExchange(ctx, mq.ACLWrite, alternate))
+	}
+	if err != nil {
+		return err
+	}
+	return b.change(ctx, topology.ExchangesDir, key, func(*entry) error {
+		if err := b.create(topology.ExchangesDir, key, topology.Znode{Exchange: x}, zk.Persistent); err != nil {
+			return err
+		}
+		return b.announce(ctx)
+	})
+}
+
+// DeleteExchange deletes an exchange with its bindings, if it exists.
+func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused bool) error {
+	c, b, vhost := ch.c, ch.c.b, ch.c.info.VirtualHost
+	if name = oneLine(name); name == "" {
+		return errDefaultExchange
+	} else if strings.HasPrefix(name, "amq.") {
+		return Refuse(AccessRefused, "deletion of system %s not allowed", describe("exchange", name, vhost))
+	}
+	return c.do(ctx, func(ctx context.Context) error {
+		if err := c.needExchange(ctx, mq.ACLDelete, name); err != nil || b.exchange(vhost, name) == nil {
+			return err
+		}
+		return b.deleteExchange(ctx, topology.Key(vhost, name), func(_ *topology.Exchange, used bool) (bool, error) {
+			if used && ifUnused {
+				return false, Refuse(PreconditionFailed, "%s in use", describe("exchange", name, vhost))
+			}
+			return true, nil
+		})
+	})
+}
+
+// deleteExchange deletes an exchange if it exists and decide says so. used says that it is the source of a binding.
+func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x *topology.Exchange, used bool) (bool, error)) error {
+	var id string
+	err := b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
+		if e == nil || e.Exchange == nil {
+			return nil
+		}
+		b.mu.Lock()
+		used := b.mu.table.IsSource(e.Exchange)
+		b.mu.Unlock()
+		if yes, err := decide(e.Exchange, used); !yes {
+			return err
+		}
+		id = e.Exchange.ID
+		return b.remove(topology.ExchangesDir, key)
+	})
+	if err != nil || id == "" {
+		return err
+	}
+	if err := b.announce(ctx); err != nil {
+		return err
+	}
+	return b.unbindAll(ctx, id)
+}
+
+// autoDelete deletes an auto-delete exchange that has lost its last binding.
+func (b *backend) autoDelete(ctx context.Context, vhost, name string) error {
+	if x := b.exchange(vhost, name); x == nil || !x.AutoDelete {
+		return nil
+	}
+	return b.deleteExchange(ctx, topology.Key(vhost, name), func(x *topology.Exchange, used bool) (bool, error) {
+		return x.AutoDelete && x.Bound && !used, nil
+	})
+}
+
+// unbindAll removes the bindings of a queue or an exchange that is deleted.
+func (b *backend) unbindAll(ctx context.Context, id string) error {
+	b.mu.Lock()
+	bindings := b.mu.table.Bindings(id)
+	b.mu.Unlock()
+	for _, binding := range bindings {
+		if err := b.remove(topology.BindingsDir, binding.Znode()); err != nil {
+			return err
+		}
+		if err := b.autoDelete(ctx, binding.VirtualHost, binding.Source); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// queueName resolves the empty name to the channel's last declared queue.
+func (ch *Channel) queueName(name string) (string, error) {
+	if name = cmp.Or(oneLine(name), ch.lastQueue); name == "" {
+		return "", Refuse(NotFound, "no previously declared queue")
+	}
+	return name, nil
+}
+
+func lockedByOwner(q *queue) error {
+	return Refuse(ResourceLocked, "cannot obtain exclusive access to locked %s. It could be originally declared on another "+
+		"connection or the exclusive property value does not match that of the original declaration.", q)
+}
+
+// use returns a queue on which the connection may do something. The owner of an exclusive queue may always delete it.
+func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*queue, error) {
+	c := ch.c
+	name, err := ch.queueName(name)
+	if err != nil {
+		return nil, err
+	}
+	q := c.b.queue(c.info.VirtualHost, name)
+	switch {
+	case q == nil:
+		return nil, cmp.Or(c.needName(ctx, op, name), error(missing("queue", name, c.info.VirtualHost)))
+	case q.exclusive() && q.def.Connection != c.info.ID:
+		return nil, cmp.Or(c.needQueue(ctx, op, q), lockedByOwner(q))
+	case q.exclusive() && op == mq.ACLDelete:
+		return q, nil
+	case op == mq.ACLRead:
+		return q, c.needToTake(ctx, q)
+	}
+	return q, c.needQueue(ctx, op, q)
+}
+
+func isNotFound(err error) bool { return err != nil && AsError(err).Code == NotFound }
+
+// DeclareQueue creates a queue, or checks the one that has the name.
+func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status QueueStatus, _ error) {
+	c, b := ch.c, ch.c.b
+	def := topology.Queue{
+		VirtualHost: c.info.VirtualHost, Name: oneLine(spec.Name), Durable: spec.Durable, AutoDelete: spec.AutoDelete,
+		Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
+	}
+	generated := def.Name == "" && !spec.Passive
+	if generated {
+		def.Name = "amq.gen-" + rand.Text()
+	}
+	if spec.Exclusive {
+		def.Gateway, def.Connection = b.id, c.info.ID
+	}
+	err := c.do(ctx, func(ctx context.Context) (err error) {
+		if def.Name == replyTo || strings.HasPrefix(def.Name, replyTo+".") {
+			status, err = c.declareReplies(ctx, def.Name)
+			return err
+		}
+		for attempts := 1; ; attempts++ {
+			if b.queue(def.VirtualHost, def.Name) == nil && !spec.Passive {
+				if created, err := c.createQueue(ctx, def, generated); err != nil || created {
+					status.Name = def.Name
+					return err
+				}
+			}
+			if status, err = ch.redeclare(ctx, &def, spec.Passive); spec.Passive || !isNotFound(err) {
+				return err
+			}
+			if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil { // another client has deleted it
+				return err
+			}
+		}
+	})
+	if err == nil {
+		ch.lastQueue = status.Name
+	}
+	return status, err
+}
+
+// declareReplies tells whether an address of direct replies has its consumer.
+func (c *Connection) declareReplies(ctx context.Context, name string) (QueueStatus, error) {
+	status := QueueStatus{Name: name, Consumers: 1}
+	if err := c.needName(ctx, mq.ACLDescribe, replyTo); err != nil || name == replyTo {
+		return status, err
+	}
+	if q := c.b.replyQueue(c.info.VirtualHost, name); q != nil && c.b.exists(ctx, q) {
+		return status, nil
+	}
+	return status, missing("queue", name, c.info.VirtualHost)
+}
+
+func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive bool) (QueueStatus, error) {
+	b := ch.c.b
+	if err := b.sync(ctx); err != nil { // for the number of consumers
+		return QueueStatus{}, err
+	}
+	q, err := ch.use(ctx, def.Name, mq.ACLDescribe)
+	switch {
+	case err != nil || passive:
+	case q.def.Connection != def.Connection:
+		err = lockedByOwner(q)
+	default:
+		err = inequivalent(def.Differs(q.def), q.String())
+		if _, invalid := def.Options(); err == nil && invalid != nil {
+			err = invalidArgument(invalid, q.String())
+		}
+	}
+	if err == nil {
+		err = b.touch(ctx, q)
+	}
+	if err != nil {
+		return QueueStatus{}, err
+	}
+	messages, err := q.count(ctx, true)
+	return QueueStatus{q.def.Name, messages, q.consumers()}, err
+}
+
+// checkQueue returns an error if the connection cannot create a queue.
+func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, generated bool) error {
+	err := cmp.Or(checkStorable(def.Name, def.Arguments.Table), c.needName(ctx, mq.ACLCreate, def.Name))
+	if !generated {
+		err = cmp.Or(err, checkPrefix("queue", def.Name))
+	}
+	o, invalid := def.Options()
+	switch {
+	case err != nil:
+		return err
+	case invalid != nil:
+		return invalidArgument(invalid, describe("queue", def.Name, def.VirtualHost))
+	case o.DeadLetterExchange != nil:
+		err = cmp.Or(c.needName(ctx, mq.ACLRead, def.Name), c.needExchange(ctx, mq.ACLWrite, *o.DeadLetterExchange))
+		if *o.DeadLetterExchange == "" && o.DeadLetterKey != nil {
+			err = cmp.Or(err, c.needName(ctx, mq.ACLWrite, *o.DeadLetterKey))
+		}
+	}
+	return cmp.Or(err, c.b.checkSpace(topology.QueuesDir, c.b.cfg.QueuesMax, "QueuesMax"))
+}
+
+// createQueue creates a queue unless another client is faster. It reports whether the queue is new and empty.
+func (c *Connection) createQueue(ctx context.Context, def topology.Queue, generated bool) (bool, error) {
+	b, key := c.b, topology.Key(def.VirtualHost, def.Name)
+	if err := c.checkQueue(ctx, &def, generated); err != nil {
+		return false, err
+	}
+	def.ID = rand.Text()
+	if def.Connection != "" && b.entry(topology.QueuesDir, key) == nil {
+		return c.createExclusive(def)
+	}
+	err := b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
+		switch {
+		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):
+			return nil
+		case e != nil && e.Queue.State != topology.Deleted:
+			return b.complete(ctx, e.Queue)
+		case def.Connection != "":
+			if e == nil {
+				return nil
+			}
+			return b.remove(topology.QueuesDir, key)
+		}
+		def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+		err := c.createShared(ctx, def)
+		if errors.Is(err, mq.ErrInvalidTopicException) { // another topic differs only in dots and underscores
+			def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, true)
+			return c.createShared(ctx, def)
+		}
+		return err
+	})
+	if err == nil {
+		err = b.announce(ctx)
+	}
+	return false, err
+}
+
+func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
+	b := c.b
+	def.State = topology.Ready
+	// The queue has its owner before any gateway can route to it.
+	q := b.newQueue(&def)
+	b.mu.Lock()
+	b.mu.queues[def.ID] = q
+	q.ownLocked(c)
+	b.mu.Unlock()
+	err := b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Ephemeral)
+	if err == nil {
+		err = b.announce(b.ctx)
+	}
+	if err == nil && b.queue(def.VirtualHost, def.Name) == q {
+		return true, nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	q.endLocked()
+	return false, err
+}
+
+// touch restarts the count of a queue's x-expires.
+func (b *backend) touch(ctx context.Context, q *queue) error {
+	if q.options.ExpiresMillis == topology.None {
+		return nil
+	}
+	b.mu.Lock()
+	q.used = time.Now()
+	e := b.mu.znodes[topology.QueuesDir][q.znode()]
+	b.mu.Unlock()
+	if q.exclusive() || e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod() {
+		return nil
+	}
+	return b.changeQueue(ctx, q, func(e *entry) error { return b.setState(*e.Queue, topology.Ready) })
+}
+
+// touchPeriod is how long the time in a shared queue's znode may lag its last use.
+func (q *queue) touchPeriod() time.Duration {
+	return min(millis(q.options.ExpiresMillis)/10, time.Minute)
+}
+
+// DeleteQueue deletes a queue if it exists, and returns the number of its ready messages.
+func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmpty bool) (messages int, _ error) {
+	b := ch.c.b
+	err := ch.c.do(ctx, func(ctx context.Context) error {
+		name, err := ch.queueName(name)
+		if err != nil {
+			return err
+		}
+		q, err := ch.use(ctx, name, mq.ACLDelete)
+		remove := func(e *entry) (err error) {
+			switch messages, err = q.count(ctx, true); {
+			case err != nil:
+				return err
+			case ifUnused && q.consumers() > 0:
+				return Refuse(PreconditionFailed, "%s in use", q)
+			case ifEmpty && messages > 0:
+				return q.notEmpty()
+			case ifEmpty && !q.exclusive():
+				return b.retireEmpty(ctx, q, *e.Queue)
+			}
+			return b.retire(ctx, q)
+		}
+		if err == nil && q.exclusive() {
+			err = remove(nil)
+		} else if err == nil {
+			err = b.changeQueue(ctx, q, remove)
+		}
+		if isNotFound(err) {
+			return nil
+		}
+		return err
+	})
+	return messages, err
+}
+
+// Purge drops a queue's ready messages, and returns their number.
+func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ error) {
+	c, b := ch.c, ch.c.b
+	err := c.do(ctx, func(ctx context.Context) error {
+		q, err := ch.use(ctx, name, mq.ACLRead)
+		if err == nil {
+			_, err = q.count(ctx, true) // it waits for what receivers give back
+		}
+		if err == nil && !q.exclusive() {
+			err = with(c.user, q.config(), func(stored *mq.Queue) error {
+				n, err := stored.Purge(ctx)
+				messages = int(n)
+				return err
+			})
+		}
+		if err != nil {
+			return err
+		}
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		q.counted = 0
+		for _, s := range q.sources {
+			messages += s.purgeLocked()
+			s.dispatchLocked()
+		}
+		return nil
+	})
+	return messages, err
+}
+
+// binding resolves what Bind or Unbind asks for, and checks the rights.
+func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
+	c, vhost := ch.c, ch.c.info.VirtualHost
+	binding := &topology.Binding{
+		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
+		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
+	}
+	if !spec.ToExchange {
+		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
+			return nil, nil, 0, err
+		} else if spec.Destination == "" && spec.Key == "" {
+			binding.Key = binding.Destination
+		}
+	}
+	if binding.Source == "" || binding.Destination == "" {
+		return nil, nil, 0, errDefaultExchange
+	}
+	if err := cmp.Or(checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
+		return nil, nil, 0, err
+	}
+	if source = c.b.exchange(vhost, binding.Source); source == nil {
+		return nil, nil, 0, missing("exchange", binding.Source, vhost)
+	}
+	if binding.SourceID = source.ID; spec.ToExchange {
+		x := c.b.exchange(vhost, binding.Destination)
+		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
+			return nil, nil, 0, cmp.Or(err, error(missing("exchange", binding.Destination, vhost)))
+		}
+		binding.DestinationID = x.ID
+		return binding, source, zk.Persistent, nil
+	}
+	q, err := ch.use(ctx, binding.Destination, mq.ACLWrite)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	if binding.DestinationID, mode = q.def.ID, zk.Persistent; q.exclusive() {
+		mode = zk.Ephemeral
+	}
+	return binding, source, mode, nil
+}
+
+// Bind adds a binding, or makes one that exists the user's. When it returns, every gateway routes by it.
+func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
+	b := ch.c.b
+	return ch.c.do(ctx, func(ctx context.Context) error {
+		binding, source, mode, err := ch.binding(ctx, spec)
+		if err != nil {
+			return err
+		}
+		if invalid := topology.CheckHeadersBinding(spec.Arguments); invalid != nil && source.Type == topology.Headers {
+			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
+		}
+		former, z := b.entry(topology.BindingsDir, binding.Znode()), topology.Znode{Binding: binding}
+		create := func() error {
+			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
+				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
+					return err
+				}
+			}
+			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
+		}
+		if former == nil {
+			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
+		}
+		if key := topology.Key(source.VirtualHost, source.Name); err == nil && source.AutoDelete {
+			err = b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
+				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
+					return missing("exchange", source.Name, source.VirtualHost)
+				}
+				x := *e.Exchange
+				if err := create(); err != nil || x.Bound {
+					return err
+				}
+				x.Bound = true
+				return b.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
+			})
+		} else if err == nil {
+			err = create()
+		}
+		if err != nil {
+			return err
+		}
+		return b.announce(ctx)
+	})
+}
+
+// Unbind removes a binding if it exists. When it returns, no gateway routes by it.
+func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
+	b := ch.c.b
+	return ch.c.do(ctx, func(ctx context.Context) error {
+		if _, err := ch.queueName(spec.Destination); err != nil && !spec.ToExchange {
+			return err
+		}
+		binding, _, _, err := ch.binding(ctx, spec)
+		if isNotFound(err) {
+			return nil
+		}
+		if err == nil {
+			err = b.remove(topology.BindingsDir, binding.Znode())
+		}
+		if err == nil {
+			err = b.announce(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		return b.autoDelete(ctx, binding.VirtualHost, binding.Source)
+	})
+}

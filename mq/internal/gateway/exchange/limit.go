@@ -1,0 +1,349 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// limiter applies x-max-length and x-max-length-bytes to a shared queue. Gateways take turns under a lock, each with
+// the messages that have come meanwhile: two that dropped the same excess would lose confirmed messages.
+type limiter struct {
+	waiting []put
+	check   bool // messages were requeued
+	running bool
+
+	// These belong to the running goroutine. sizes are those of the bodies of the last records before next.
+	sizes []int32
+	next  int64
+}
+
+const (
+	// sizesMax is the x-max-length of a queue with x-max-length-bytes, which bounds limiter.sizes.
+	sizesMax = 1 << 20
+	// drainTime is how long a queue with consumers may be over its limit without getting shorter. A message that a
+	// consumer takes at once must not count.
+	drainTime = 50 * time.Millisecond
+)
+
+func (q *queue) admitLocked(p put) {
+	q.limiter.waiting = append(q.limiter.waiting, p)
+	q.limitLocked()
+}
+
+func (q *queue) requeuedLocked() {
+	if q.options.Limited() && q.options.Overflow == topology.DropHead && !q.gone {
+		q.limiter.check = true
+		q.limitLocked()
+	}
+}
+
+// refusedLocked follows the refusal of a message under x-overflow.
+func (q *queue) refusedLocked(m *sealed) {
+	b := q.b
+	if q.options.Overflow == topology.RejectPublishDLX && b.mu.memory+m.size <= b.cfg.MemoryBytesMax {
+		b.mu.memory += m.size
+		b.postLocked(&letter{q: q, Message: m.Message, reason: topology.MaxLength, done: func() { b.mu.memory -= m.size }})
+	}
+}
+
+func (q *queue) limitLocked() {
+	b, l := q.b, &q.limiter
+	if l.running {
+		return
+	}
+	l.running = true
+	b.goLocked(func() {
+		for {
+			b.mu.Lock()
+			batch, check := l.waiting, l.check
+			l.waiting, l.check, l.running = nil, false, len(batch) > 0 || check
+			b.mu.Unlock()
+			if len(batch) == 0 && !check {
+				return
+			}
+			q.limit(batch)
+		}
+	})
+}
+
+// limit appends a batch of messages within the limits, and reports their outcomes.
+func (q *queue) limit(batch []put) {
+	b := q.b
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+	defer cancel()
+	var outcomes []error
+	var err error
+	if name := "limit:" + q.def.ID; q.options.Overflow != topology.DropHead {
+		err = b.locked(ctx, name, func() (err error) {
+			outcomes, err = q.storeWhatFits(ctx, batch)
+			return err
+		})
+	} else {
+		outcomes = q.storeAll(ctx, batch)
+		var excess int
+		if excess, err = q.excess(ctx); excess > 0 {
+			err = b.locked(ctx, name, func() error { return q.dropHead(ctx) })
+		}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if q.gone && !b.mu.closed {
+		err = nil
+	}
+	b.warn("cannot apply the limit of a queue", err, "queue", q.def.Name)
+	for i, p := range batch {
+		if i >= len(outcomes) {
+			p.done(err)
+			continue
+		}
+		if errors.Is(outcomes[i], errOverflow) {
+			q.refusedLocked(p.sealed)
+		}
+		p.done(outcomes[i])
+	}
+}
+
+// storeAll appends messages, and waits for their outcomes.
+func (q *queue) storeAll(ctx context.Context, batch []put) []error {
+	outcomes, done := make([]error, len(batch)), make(chan struct{}, len(batch))
+	for i, p := range batch {
+		q.store(ctx, put{p.user, p.sealed, func(err error) {
+			outcomes[i] = err
+			done <- struct{}{}
+		}})
+	}
+	for range batch {
+		<-done // a producer calls back when it closes too
+	}
+	return outcomes
+}
+
+// storeWhatFits returns the outcomes of the first messages of a batch, and an error for the rest.
+func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []error, _ error) {
+	for waited := false; len(outcomes) < len(batch); {
+		messages, bytes, err := q.measure(ctx)
+		if err != nil {
+			return outcomes, err
+		}
+		rest, n := batch[len(outcomes):], 0
+		for ; n < len(rest) && !q.exceeded(messages+n+1, bytes+int64(len(rest[n].Body))); n++ {
+			bytes += int64(len(rest[n].Body))
+		}
+		switch {
+		case n > 0:
+			outcomes, waited = append(outcomes, q.storeAll(ctx, rest[:n])...), false
+		case !waited && q.drains():
+			waited = retry.Sleep(ctx, drainTime) == nil
+		default:
+			for _, p := range rest {
+				if !q.exceeded(messages+1, bytes+int64(len(p.Body))) {
+					break
+				}
+				outcomes = append(outcomes, errOverflow)
+			}
+		}
+	}
+	return outcomes, nil
+}
+
+// drains reports whether a consumer may be about to take a message: one here has credit, or another gateway has one.
+func (q *queue) drains() bool {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	elsewhere := q.consumersLocked()
+	for _, s := range q.sources {
+		if elsewhere -= len(s.consumers); s.wantedLocked() {
+			return true
+		}
+	}
+	return elsewhere > 0
+}
+
+// dropHead gives up the oldest messages until the queue is within its limits.
+func (q *queue) dropHead(ctx context.Context) error {
+	for before := -1; ; {
+		excess, err := q.excess(ctx)
+		if excess == 0 {
+			return err
+		}
+		if (before < 0 || excess < before) && q.drains() {
+			if before = excess; retry.Sleep(ctx, drainTime) == nil {
+				continue
+			}
+		}
+		taken, err := q.take(ctx, q.b.own, min(excess, window))
+		if len(taken) == 0 {
+			return err
+		}
+		if before, err = 0, q.dropExcess(ctx, taken); err != nil || excess <= window {
+			return err
+		}
+	}
+}
+
+// dropExcess gives up messages that were taken from the head, and gives back those that fit after all: until a fetch
+// passes over expired messages, they count as ready.
+func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
+	n := len(taken)
+	messages, bytes, err := q.behind(ctx, taken[n-1].stored)
+	for ; n > 0; n-- {
+		if messages, bytes = messages+1, bytes+int64(len(taken[n-1].Body)); err == nil && q.exceeded(messages, bytes) {
+			break
+		}
+	}
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	s := taken[0].s
+	for _, it := range taken[:n] {
+		s.buryLocked(it, topology.MaxLength, nil)
+	}
+	s.giveBackLocked(taken[n:], nil)
+	return err
+}
+
+// behind is measure for the messages that are newer than one from the head. It counts by offsets where it can, so that
+// a consumer who takes one of them meanwhile does not make the head fit, and get it out of order.
+func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
+	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
+	if err != nil || len(ends) > 1 || q.options.Levels() > 1 {
+		return q.measure(ctx)
+	}
+	l := &q.limiter
+	for _, size := range l.sizes[len(l.sizes)-min(max(int(l.next-head.Offset-1), 0), len(l.sizes)):] {
+		bytes += int64(size)
+	}
+	return int(ends[0].Offset - head.Offset - 1), bytes, nil
+}
+
+func (q *queue) exceeded(messages int, bytes int64) bool {
+	return q.options.Exceeded(int64(messages), bytes) || q.options.BytesMax != topology.None && messages > sizesMax
+}
+
+// excess returns how many of the oldest messages are beyond the limits.
+func (q *queue) excess(ctx context.Context) (n int, _ error) {
+	messages, bytes, err := q.measure(ctx)
+	for sizes := q.limiter.sizes; err == nil && n < messages && q.exceeded(messages-n, bytes); n++ {
+		if i := n - (messages - len(sizes)); i >= 0 {
+			bytes -= int64(sizes[i])
+		}
+	}
+	return n, err
+}
+
+// measure returns the number of ready messages and, if those are limited, their bytes. Brokers do not count bytes, so
+// it takes the ready messages for the last ones in the topic, which they are unless some were requeued.
+func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err error) {
+	l := &q.limiter
+	if messages, err = q.count(ctx, true); err != nil || q.options.BytesMax == topology.None {
+		return messages, 0, err
+	}
+	if err := q.readSizes(ctx, messages); err != nil {
+		return 0, 0, err
+	}
+	for _, size := range l.sizes {
+		bytes += int64(size)
+	}
+	return messages, bytes, nil
+}
+
+// readSizes makes limiter.sizes those of the topic's last n records.
+func (q *queue) readSizes(ctx context.Context, n int) error {
+	l, kafka, partition := &q.limiter, q.b.own.kafka, mq.TopicPartition{Topic: q.def.Topic}
+	ends, err := kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
+	if err != nil {
+		return err
+	}
+	end, n := ends[0].Offset, min(n, sizesMax)
+	if fresh := end - l.next; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
+		l.sizes, l.next = nil, max(end-int64(n), 0)
+	}
+	if l.next < end {
+		consumer, err := kafka.NewConsumer(mq.ConsumerConfig{
+			Partitions: map[mq.TopicPartition]int64{partition: l.next}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
+		})
+		if err != nil {
+			return err
+		}
+		defer consumer.Close()
+		for l.next < end && ctx.Err() == nil {
+			// The consumer passes over the markers of transactions without yielding anything.
+			reading, cancel := context.WithTimeout(ctx, drainTime)
+			for r, err := range consumer.Records(reading) {
+				if err == nil && r.Offset < end {
+					l.sizes = append(l.sizes, int32(len(r.Value)))
+				}
+				if err == nil && r.Offset+1 >= end {
+					break
+				}
+			}
+			cancel()
+			at, err := consumer.Position(partition)
+			if err != nil {
+				l.sizes, l.next = nil, 0
+				return err
+			}
+			l.next = min(max(at, l.next), end)
+		}
+	}
+	l.sizes = l.sizes[max(len(l.sizes)-n, 0):]
+	return ctx.Err()
+}
+
+// Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
+// message polls its queue when it expires, unless consumers do.
+
+const (
+	// expiryStep is the least time between two such polls of a queue.
+	expiryStep = 20 * time.Millisecond
+	// expiriesMax bounds the polls that a gateway plans for a queue.
+	expiriesMax = 128
+)
+
+func (q *queue) noteExpiryLocked(ttl time.Duration) {
+	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep/2)
+	if len(q.expiries) > 0 { // rounding the time itself would put it on the wall clock
+		at = q.expiries[0].Add(at.Sub(q.expiries[0]).Round(expiryStep))
+	}
+	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
+	if found || q.gone || i >= expiriesMax {
+		return
+	}
+	if q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at); i > 0 {
+		return
+	}
+	wait := max(time.Until(at), time.Millisecond)
+	if q.expiry != nil {
+		q.expiry.Reset(wait)
+		return
+	}
+	q.expiry = time.AfterFunc(wait, func() {
+		q.b.mu.Lock()
+		defer q.b.mu.Unlock()
+		q.expiries = slices.DeleteFunc(q.expiries, func(at time.Time) bool { return time.Until(at) <= 0 })
+		if len(q.expiries) > 0 && !q.gone {
+			q.expiry.Reset(max(time.Until(q.expiries[0]), time.Millisecond))
+		}
+		if q.consumersLocked() == 0 && !q.expiring {
+			q.expiring = true
+			q.b.goLocked(q.expire)
+		}
+	})
+}
+
+func (q *queue) expire() {
+	b := q.b
+	ctx, cancel := context.WithTimeout(b.ctx, time.Second)
+	defer cancel()
+	taken, _ := q.take(ctx, b.own, 1) // the brokers will see to it
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if q.expiring = false; len(taken) > 0 {
+		taken[0].s.giveBackLocked(taken, nil)
+	}
+}

@@ -1,0 +1,382 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+var (
+	// errOverflow is a queue's refusal under x-overflow.
+	errOverflow = errors.New("the queue has reached its limit of length")
+	errMemory   = errors.New("an exclusive queue has reached its share of Config.MemoryBytesMax")
+	// errOversized is for a message that no gateway can write. Only a Kafka client can have put it into a queue.
+	errOversized = errors.New("the message is larger than a gateway's records can be")
+	// errDeleted is for a message that has come too late to keep its queue from a deletion with if-empty.
+	errDeleted = errors.New("the queue was deleted as empty")
+)
+
+// transitTime is the least time to live in a queue with consumers, which may take that long to get a message that no
+// other is ahead of.
+const transitTime = 200 * time.Millisecond
+
+// sealed is a message with what its queues need of it.
+type sealed struct {
+	*Message
+	headers    []mq.Header
+	size       int
+	expiration int64
+}
+
+func seal(m *Message) *sealed {
+	s := &sealed{Message: m, headers: m.recordHeaders()}
+	s.size = m.sizeIn(s.headers)
+	s.expiration, _ = topology.Expiration(&m.Properties) // checked when it was published
+	return s
+}
+
+// ttlIn returns the message's time to live in a queue, or None.
+func (m *sealed) ttlIn(q *queue) int64 {
+	if ttl := q.options.TTLMillis; ttl != topology.None && (m.expiration == topology.None || ttl < m.expiration) {
+		return ttl
+	}
+	return m.expiration
+}
+
+// publication is a message on its way to its queues.
+type publication struct {
+	*sealed
+	mandatory bool
+	targets   []target
+
+	number uint64 // 0 without confirms
+	left   int    // copies without an outcome
+	err    error
+}
+
+// target is a queue of a publication. lent says that the publisher may not write it, so the gateway does, with a right
+// that a binding lends.
+type target struct {
+	q    *queue
+	lent bool
+}
+
+// Publish routes a message, which it keeps. It waits only while too much is under way, or the user is over a quota.
+func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) error {
+	c := ch.c
+	if err := ch.prepare(m); err != nil {
+		return err
+	}
+	targets, err := c.route(ctx, m)
+	if err != nil {
+		return c.reply(err)
+	}
+	p := &publication{sealed: seal(m), mandatory: mandatory, targets: targets}
+	if !ch.transactional {
+		return c.reply(ch.send(ctx, p))
+	}
+	c.b.mu.Lock()
+	defer c.b.mu.Unlock()
+	size := p.size + 16*len(targets)
+	if !c.reserveLocked(size) {
+		return Refuse(PreconditionFailed, "the transaction exceeds the connection's share of the gateway's MemoryBytesMax")
+	}
+	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+size
+	return nil
+}
+
+// prepare checks a client's message, and makes the changes that the broker makes.
+func (ch *Channel) prepare(m *Message) (err error) {
+	c, p := ch.c, &m.Properties
+	if len(m.Body) > c.b.cfg.MessageBytesMax {
+		return Refuse(PreconditionFailed, "message size %d is larger than configured max size %d", len(m.Body), c.b.cfg.MessageBytesMax)
+	}
+	if (p.UserID != "" || p.Zero&amqpfield.HasUserID != 0) && p.UserID != c.info.User {
+		return Refuse(PreconditionFailed, "user_id property set to '%s' but authenticated user was '%s'", p.UserID, c.info.User)
+	}
+	if _, err := topology.Expiration(p); err != nil {
+		return Refuse(PreconditionFailed, "invalid expiration '%s': %v", p.Expiration, err)
+	}
+	if _, err := copyKeys(p.Headers, "CC"); err != nil {
+		return err
+	}
+	if m.bcc, err = copyKeys(p.Headers, "BCC"); err != nil {
+		return err
+	}
+	if m.setHeaders(p.Headers.Without("BCC")); p.ReplyTo != replyTo {
+		return nil
+	}
+	c.b.mu.Lock()
+	defer c.b.mu.Unlock()
+	if ch.replies == nil {
+		return Refuse(PreconditionFailed, "fast reply consumer does not exist")
+	}
+	p.ReplyTo = ch.replies.def.Name
+	return nil
+}
+
+// route returns the queues of a client's message. It routes again without the hops that it finds closed to the user.
+func (c *Connection) route(ctx context.Context, m *Message) ([]target, error) {
+	if err := c.b.fresh(ctx); err != nil {
+		return nil, err
+	}
+	if err := c.needExchange(ctx, mq.ACLWrite, m.Exchange); err != nil {
+		return nil, err
+	}
+	for w := (way{c: c, m: m}); ; {
+		x, queues := c.b.route(c.info.VirtualHost, m, w.openLocked)
+		if x == nil {
+			return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
+		} else if x.Internal {
+			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
+		}
+		if open, err := w.check(ctx); err != nil {
+			return nil, err
+		} else if open {
+			return w.targets(ctx, queues)
+		}
+	}
+}
+
+// route returns a message's exchange, which may be nil, and its queues. It calls open under the mutex.
+func (b *backend) route(vhost string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue) {
+	keys := append(m.visibleKeys(), m.bcc...)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: m.Exchange}]; x == nil {
+		return nil, nil
+	}
+	for _, def := range b.mu.table.Route(x, keys, m.Properties.Headers, open) {
+		if q := b.mu.queues[def.ID]; q != nil {
+			targets = append(targets, q)
+		}
+	}
+	for _, key := range keys {
+		q := b.replyQueue(vhost, key)
+		if q != nil && q.def.Gateway == b.id {
+			q = b.mu.queues[q.def.ID]
+		}
+		if q != nil && x.Name == "" && b.mu.znodes[topology.GatewaysDir][q.def.Gateway] != nil {
+			targets = append(targets, q)
+		}
+	}
+	return x, targets
+}
+
+// send puts a publication into its queues.
+func (ch *Channel) send(ctx context.Context, p *publication) error {
+	c, b, targets := ch.c, ch.c.b, p.targets
+	var debt time.Duration
+	err := c.await(ctx, func() bool {
+		debt = time.Until(c.user.producedUntil)
+		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.lent}] > 0 }) {
+			return false // the user's right has changed, and two producers keep no order
+		}
+		return c.pending == 0 || c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax
+	})
+	if err == nil && debt > 0 {
+		err = retry.Sleep(ctx, debt)
+	}
+	if err != nil {
+		return err
+	}
+	done := func(err error) {
+		if p.left--; err != nil {
+			p.err = err
+		}
+		ch.confirmLocked()
+	}
+	b.mu.Lock()
+	if ch.confirms {
+		ch.published++
+		p.number = ch.published
+	}
+	p.left, ch.pending = len(targets)+1, append(ch.pending, p)
+	c.pending, c.pendingBytes, b.mu.pendingBytes = c.pending+1, c.pendingBytes+p.size, b.mu.pendingBytes+p.size
+	if len(targets) == 0 {
+		if b.br.unroutable.Add(1); p.mandatory && !ch.closed {
+			ch.h.Return(p.Message)
+		}
+	}
+	for _, t := range targets {
+		if ch.copies[t]++; t.q.exclusive() || t.lent && c.user != b.own {
+			b.chargeProducedLocked(c.user, p.size-p.overhead())
+		}
+	}
+	done(nil)
+	b.mu.Unlock()
+	for _, t := range targets {
+		writer := c.user
+		if t.lent {
+			writer = b.own
+		}
+		t.q.put(ctx, put{writer, p.sealed, done})
+	}
+	return nil
+}
+
+// confirmLocked reports the outcomes of the oldest publications, as far as they have one.
+func (ch *Channel) confirmLocked() {
+	c := ch.c
+	for run := 0; len(ch.pending) > 0 && ch.pending[0].left == 0; {
+		p := ch.pending[0]
+		ch.pending[0], ch.pending = nil, ch.pending[1:]
+		c.pending, c.pendingBytes, c.b.mu.pendingBytes = c.pending-1, c.pendingBytes-p.size, c.b.mu.pendingBytes-p.size
+		for _, t := range p.targets {
+			if ch.copies[t]--; ch.copies[t] == 0 {
+				delete(ch.copies, t)
+			}
+		}
+		c.changedLocked()
+		declined := errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
+		if p.err == nil {
+			c.b.br.published.Add(1)
+		} else if c.b.br.refused.Add(1); !declined {
+			c.b.warn("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
+		}
+		ch.tx.failed = ch.tx.failed || p.err != nil
+		switch {
+		case ch.closed:
+		case p.err != nil && AsError(p.err).Code == AccessRefused:
+			ch.failLocked(p.err)
+		case p.number == 0 && p.err != nil && !declined && !errors.Is(p.err, errMemory):
+			ch.failLocked(p.err) // there is no other way to tell the client
+		case p.number == 0 || ch.failed:
+		case len(ch.pending) > 0 && ch.pending[0].left == 0 && ch.pending[0].err == nil && p.err == nil:
+			run++
+		default:
+			ch.h.Confirm(p.number, run > 0, p.err == nil)
+			run = 0
+		}
+	}
+}
+
+// Flush waits until the channel's publications have their outcomes.
+func (ch *Channel) Flush(ctx context.Context) error {
+	return ch.c.reply(ch.c.await(ctx, func() bool { return len(ch.pending) == 0 }))
+}
+
+// put is a copy of a message for one queue.
+type put struct {
+	user *user
+	*sealed
+	// done is called once, under the mutex, with nil when the queue has the message or is deleted.
+	done func(error)
+}
+
+// put appends a message to the queue. Those of one goroutine keep their order.
+func (q *queue) put(ctx context.Context, p put) {
+	b, done := q.b, p.done
+	p.done = func(err error) { q.reportLocked(done, err) }
+	b.mu.Lock()
+	switch {
+	case b.mu.closed:
+		p.done(errLeft)
+	case q.gone:
+		p.done(nil)
+	case q.exclusive() && q.def.Gateway != b.id:
+		b.forwardLocked(q, p)
+	case q.exclusive():
+		p.done(q.keepLocked(p.sealed))
+	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
+		b.postLocked(&letter{q: q, Message: p.Message, reason: topology.Expired, since: time.Now(), done: func() { p.done(nil) }})
+	case q.options.Limited():
+		q.admitLocked(p)
+	default:
+		defer q.store(ctx, p)
+	}
+	b.mu.Unlock()
+}
+
+// reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
+// whose count may have missed the message.
+func (q *queue) reportLocked(done func(error), err error) {
+	switch q.counted = 0; {
+	case err != nil || !q.closing:
+		done(err)
+	case q.gone:
+		done(errDeleted)
+	default:
+		q.withheld = append(q.withheld, done)
+	}
+}
+
+// reportWithheldLocked follows a change of closing or gone.
+func (q *queue) reportWithheldLocked() {
+	withheld := q.withheld
+	q.withheld = nil
+	for _, done := range withheld {
+		q.reportLocked(done, nil)
+	}
+}
+
+// keepLocked appends a message to an exclusive queue of this gateway.
+func (q *queue) keepLocked(m *sealed) error {
+	s, o := q.memoryLocked(), &q.options
+	if s == nil {
+		return nil
+	}
+	if s.expireLocked(); o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body))) &&
+		(len(s.ready) > 0 || !s.wantedLocked()) {
+		q.refusedLocked(m)
+		return errOverflow
+	}
+	if !q.owner.reserveLocked(m.size) {
+		return errMemory
+	}
+	s.received++
+	it := &item{Message: m.Message, s: s, size: m.size, priority: o.Priority(m.Properties.Priority), number: s.received}
+	if ttl := m.ttlIn(q); ttl != topology.None {
+		it.expires = time.Now().Add(millis(ttl))
+	}
+	if len(s.ready) == 0 && s.wantedLocked() { // even if its time to live is 0
+		s.nextLocked().deliverLocked(it)
+		return nil
+	}
+	s.pushLocked(it)
+	s.dispatchLocked()
+	return nil
+}
+
+// store appends a message to a shared queue's topic.
+func (q *queue) store(ctx context.Context, p put) {
+	b := q.b
+	r := &mq.Record{Topic: topology.LevelTopic(q.def.Topic, q.options.Level(p.Properties.Priority)), Value: p.Body, Headers: p.headers}
+	if r.Value == nil {
+		r.Value = []byte{}
+	}
+	ttl := p.ttlIn(q)
+	if ttl != topology.None {
+		if q.consumers() > 0 {
+			ttl = max(ttl, transitTime.Milliseconds())
+		}
+		r.Headers = withTTL(r.Headers, max(ttl, 1))
+	}
+	done := func(_ *mq.Record, err error) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if q.gone && !b.mu.closed {
+			err = nil
+		}
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
+			q.breakLocked()
+		} else if err == nil && ttl != topology.None {
+			q.noteExpiryLocked(millis(ttl))
+		}
+		if err == nil && r.Offset == 0 {
+			b.goLocked(func() { q.checkTopic(r.Topic) })
+		}
+		p.done(err)
+	}
+	if err := p.user.producer.Send(ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
+		done(r, errOversized)
+	} else if err != nil {
+		done(r, err)
+	}
+}

@@ -1,0 +1,188 @@
+package exchange
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+)
+
+// The headers of a record. See doc.go.
+const (
+	headerPrefix     = "amqp."
+	headerExchange   = headerPrefix + "exchange"
+	headerRoutingKey = headerPrefix + "routing-key"
+	headerProperties = headerPrefix + "properties"
+	headerBCC        = headerPrefix + "bcc"
+	headerDead       = headerPrefix + "dead"
+
+	// These are the brokers'.
+	brokersPrefix = "vivarium."
+	headerTTL     = brokersPrefix + "ttl.ms"
+	headerQuiet   = brokersPrefix + "ttl.quiet"
+	letterPrefix  = "__dlq."
+	letterGroup   = letterPrefix + "errors.group"
+	letterCause   = letterPrefix + "errors.message"
+)
+
+const (
+	// textBytesMax bounds the headers that repeat a message's properties as text.
+	textBytesMax = 16 << 10
+	// overheadBytes is roughly the memory of a message beyond its body and its properties.
+	overheadBytes = 512
+	// entryBytes is roughly the memory of an entry of its table, which may have only two bytes on the wire.
+	entryBytes = 96
+)
+
+// textProperty is a property that has a header of its own.
+type textProperty struct {
+	header string
+	value  *string
+}
+
+func textProperties(p *amqpfield.Properties) [7]textProperty {
+	return [...]textProperty{
+		{headerPrefix + "content-type", &p.ContentType},
+		{headerPrefix + "content-encoding", &p.ContentEncoding},
+		{headerPrefix + "correlation-id", &p.CorrelationID},
+		{headerPrefix + "reply-to", &p.ReplyTo},
+		{headerPrefix + "message-id", &p.MessageID},
+		{headerPrefix + "type", &p.Type},
+		{headerPrefix + "app-id", &p.AppID},
+	}
+}
+
+func reserved(header string) bool {
+	return strings.HasPrefix(header, headerPrefix) || strings.HasPrefix(header, brokersPrefix) || strings.HasPrefix(header, letterPrefix)
+}
+
+// recordHeaders returns the headers of the message's record.
+func (m *Message) recordHeaders() []mq.Header {
+	headers := make([]mq.Header, 0, 6+len(m.Properties.Headers))
+	add := func(key, value string) { headers = append(headers, mq.Header{Key: key, Value: []byte(value)}) }
+	space := textBytesMax
+	for _, e := range m.Properties.Headers {
+		if text := e.Value.String(); !reserved(e.Name) && len(e.Name)+len(text)+8 <= space {
+			space -= len(e.Name) + len(text) + 8
+			add(e.Name, text)
+		}
+	}
+	for _, p := range textProperties(&m.Properties) {
+		if *p.value != "" {
+			add(p.header, *p.value)
+		}
+	}
+	add(headerExchange, m.Exchange)
+	add(headerRoutingKey, m.RoutingKey)
+	for _, key := range m.bcc {
+		add(headerBCC, key)
+	}
+	if m.dead {
+		add(headerDead, "true")
+	}
+	return append(headers, mq.Header{Key: headerProperties, Value: m.Properties.Append(nil)})
+}
+
+// Bytes returns roughly the memory of the message's parts.
+func (m *Message) Bytes() int {
+	return len(m.Exchange) + len(m.RoutingKey) + m.Properties.Size() + len(m.Body) + m.overhead() - overheadBytes
+}
+
+// overhead returns the message's memory beyond what its record has. Quotas do not count it.
+func (m *Message) overhead() int {
+	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.removed
+}
+
+// setHeaders replaces the table. The bytes of the former one stay in memory, since the other properties share them.
+func (m *Message) setHeaders(headers amqpfield.Table) {
+	m.removed += max(m.Properties.Headers.Size()-headers.Size(), 0)
+	m.Properties.Headers = headers
+}
+
+// sizeIn returns roughly the memory of the message in a record with some headers.
+func (m *Message) sizeIn(headers []mq.Header) int {
+	size := m.overhead() + len(m.Body)
+	for _, h := range headers {
+		size += len(h.Key) + len(h.Value)
+	}
+	return size
+}
+
+func withTTL(headers []mq.Header, millis int64) []mq.Header {
+	return append(slices.Clip(headers), mq.Header{Key: headerTTL, Value: strconv.AppendInt(nil, millis, 10)}, mq.Header{Key: headerQuiet, Value: []byte("true")})
+}
+
+// plainHeadersBytesMax bounds the headers that a message takes from the record of a Kafka client. All properties must
+// fit into one frame.
+const plainHeadersBytesMax = 64 << 10
+
+// messageOf returns the message in a record of a queue. A record that no gateway has written looks as if it had come
+// through the default exchange, and its headers are strings.
+func messageOf(queue string, headers []mq.Header, body []byte) *Message {
+	m := &Message{RoutingKey: queue, Body: body}
+	short := func(b []byte) string { return string(b[:min(len(b), amqpfield.ShortMax)]) }
+	decoded := false
+	for _, h := range headers {
+		switch h.Key {
+		case headerExchange:
+			m.Exchange = short(h.Value)
+		case headerRoutingKey:
+			m.RoutingKey = short(h.Value)
+		case headerBCC:
+			m.bcc = append(m.bcc, short(h.Value))
+		case headerDead:
+			m.dead = true
+		case headerProperties:
+			p, err := amqpfield.DecodeProperties(h.Value)
+			if err == nil {
+				m.Properties, decoded = p, true
+			}
+		}
+	}
+	if decoded {
+		return m
+	}
+	m.Properties.DeliveryMode = 2
+	space := plainHeadersBytesMax
+	for _, h := range headers {
+		for _, p := range textProperties(&m.Properties) {
+			if p.header == h.Key {
+				*p.value = short(h.Value)
+			}
+		}
+		if size := len(h.Key) + len(h.Value) + 6; !reserved(h.Key) && len(h.Key) <= amqpfield.ShortMax && size <= space {
+			space -= size
+			m.Properties.Headers = append(m.Properties.Headers, amqpfield.Entry{Name: h.Key, Value: amqpfield.String(string(h.Value))})
+		}
+	}
+	return m
+}
+
+// copiesMax bounds the routing keys in CC, and those in BCC.
+const copiesMax = 100
+
+// copyKeys returns the routing keys in the header CC or BCC.
+func copyKeys(headers amqpfield.Table, name string) (keys []string, _ error) {
+	v, ok := headers.Get(name)
+	if !ok {
+		return nil, nil
+	}
+	values, ok := v.Array()
+	if !ok || len(values) > copiesMax {
+		return nil, Refuse(PreconditionFailed, "invalid message: the header %s is a %s, want an array of %d routing keys at most", name, v.Kind(), copiesMax)
+	}
+	for _, v := range values {
+		if key, ok := v.Text(); ok && len(key) <= amqpfield.ShortMax {
+			keys = append(keys, key)
+		}
+	}
+	return keys, nil
+}
+
+// visibleKeys returns the message's routing key and those of CC.
+func (m *Message) visibleKeys() []string {
+	cc, _ := copyKeys(m.Properties.Headers, "CC") // checked when it was published
+	return append([]string{m.RoutingKey}, cc...)
+}

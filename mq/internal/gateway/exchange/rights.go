@@ -1,0 +1,274 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// rightsKey has who has asked, so that a login whose password is gone cannot live on what a later one has learned.
+type rightsKey struct {
+	asker            userKey
+	principal, topic string
+	group            bool // the rights are those to the share group of the topic's name
+}
+
+type rights struct {
+	allowed []mq.ACLOperation
+	asked   time.Time
+}
+
+// rightsMax bounds the remembered rights.
+const rightsMax = 100_000
+
+// permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
+// remembered for checkPeriod, and for longer while the brokers do not respond.
+func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
+	return b.decide(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
+}
+
+// decide is permits for any key. With refusalLasts it trusts a refusal for as long as a permission.
+func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
+	b.mu.Lock()
+	known, found := b.mu.rights[key]
+	b.mu.Unlock()
+	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
+	trusted := permitted || found && refusalLasts
+	if trusted {
+		if timeout = time.Second; time.Since(known.asked) < checkPeriod {
+			return permitted, nil
+		}
+	}
+	principal, ask := key.principal, u.kafka.AuthorizedOperations
+	if key.group {
+		ask = b.groupOperations
+	} else if u != b.own {
+		principal = ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	allowed, err := ask(ctx, principal, key.topic)
+	if trusted && errors.Is(err, context.DeadlineExceeded) {
+		allowed = known.allowed
+	} else if err != nil {
+		return false, err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.mu.rights) >= rightsMax {
+		clear(b.mu.rights)
+	}
+	b.mu.rights[key] = rights{allowed, time.Now()}
+	return slices.Contains(allowed, op), nil
+}
+
+// forgetLocked drops the rights that are too old to bridge an outage, and the usage of users who have left and paid.
+func (b *backend) forgetLocked() {
+	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
+	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
+		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
+	})
+	for key, u := range b.mu.users {
+		b.mu.usages[key.name] = u.usage
+	}
+}
+
+// need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
+func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
+	ok, err := c.b.permits(ctx, c.user, c.principal, op, topic)
+	if err != nil || ok {
+		return err
+	}
+	access := "configure"
+	if op == mq.ACLRead || op == mq.ACLWrite {
+		access = strings.ToLower(string(op))
+	}
+	return Refuse(AccessRefused, "%s access to %s refused for user '%s': it needs %s on the topic %s",
+		access, describe(kind, name, c.info.VirtualHost), c.info.User, op, topic)
+}
+
+// needExchange is need for an exchange. The default exchange needs no right: that to the queue decides.
+func (c *Connection) needExchange(ctx context.Context, op mq.ACLOperation, name string) error {
+	if name == "" {
+		return nil
+	}
+	return c.need(ctx, op, "exchange", name, topology.ExchangeTopic(c.b.cfg.Name, c.info.VirtualHost, name))
+}
+
+// needName is need for a queue that may not exist.
+func (c *Connection) needName(ctx context.Context, op mq.ACLOperation, name string) error {
+	return c.need(ctx, op, "queue", name, topology.QueueTopic(c.b.cfg.Name, c.info.VirtualHost, name, false))
+}
+
+func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue) error {
+	return c.need(ctx, op, "queue", q.def.Name, q.resource)
+}
+
+// borrowsLogin reports whether the brokers see the gateway's login in place of the connection's principal.
+func (c *Connection) borrowsLogin() bool { return c.user == c.b.own && c.principal != "" }
+
+// groupNeeds is what a receiver needs on its share group.
+var groupNeeds = []mq.ACLOperation{mq.ACLRead, mq.ACLDescribeConfigs}
+
+// needToTake checks all that taking messages from a queue needs, as far as the brokers do not.
+func (c *Connection) needToTake(ctx context.Context, q *queue) error {
+	if err := c.needQueue(ctx, mq.ACLRead, q); err != nil || q.exclusive() || !c.borrowsLogin() {
+		return err
+	}
+	for level := 1; level < q.options.Levels(); level++ {
+		if err := c.need(ctx, mq.ACLRead, "queue", q.def.Name, topology.LevelTopic(q.resource, level)); err != nil {
+			return err
+		}
+	}
+	for _, op := range groupNeeds {
+		if ok, err := c.b.decide(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
+			return err
+		} else if !ok {
+			return Refuse(AccessRefused, "read access to %s refused for user '%s': it needs %s on the group %s", q, c.info.User, op, q.resource)
+		}
+	}
+	return nil
+}
+
+// groupOperations returns which of groupNeeds a principal may do to the share group of a topic's name. Brokers tell
+// another principal's rights only for topics, so it goes by the ACLs. It does not know which host the brokers see: an
+// ACL for one host can only deny.
+func (b *backend) groupOperations(ctx context.Context, principal, name string) (allowed []mq.ACLOperation, _ error) {
+	acls, err := b.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: name, Pattern: mq.ACLMatch})
+	if err != nil {
+		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled)
+	}
+	onTopic, err := b.own.kafka.AuthorizedOperations(ctx, principal, name)
+	if err != nil {
+		return nil, err
+	}
+	exists := func(resource mq.ACLResource) bool {
+		return slices.ContainsFunc(acls, func(a mq.ACL) bool { return a.Resource == resource })
+	}
+	says := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
+		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
+			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
+			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
+			return a.Resource == resource && a.Permission == permission && (a.Principal == principal || a.Principal == "User:*") &&
+				(a.Operation == op || a.Operation == mq.ACLAll || implied) && (a.Host == "*" || !grants)
+		})
+	}
+	// Who may read the topic although no ACL says so is a super user, or the brokers open whatever has no ACLs.
+	needsNone := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
+	for _, op := range groupNeeds {
+		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNone || says(mq.ACLGroup, mq.ACLAllow, op)) {
+			allowed = append(allowed, op)
+		}
+	}
+	return allowed, nil
+}
+
+// recheckLocked follows a delivery for which no broker has checked the user's rights. Once in a checkPeriod it asks
+// whether the user may still read the queue, and otherwise fails the channel.
+func (k *consumer) recheckLocked() {
+	c, b := k.ch.c, k.q.b
+	if c.principal == "" || time.Since(k.checked) < checkPeriod {
+		return
+	}
+	k.checked = time.Now()
+	b.goLocked(func() {
+		if err := c.needToTake(c.ctx, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			k.ch.failLocked(err)
+		}
+	})
+}
+
+// way checks the hops of a client's message. A publisher who may not write a hop's destination borrows the right that
+// its maker had then, and is refused if it is that maker. A hop that nobody has made is closed to such a publisher.
+type way struct {
+	c         *Connection
+	m         *Message
+	unchecked []claim
+	closed    map[claim]bool
+	lent      map[string]bool // the topics that the publisher may not write
+}
+
+// claim is a hop, with the topic by which ACLs name its destination.
+type claim struct {
+	topic, principal string
+	lent             bool
+}
+
+// openLocked takes a hop for open until check has found it closed.
+func (w *way) openLocked(h topology.Hop) bool {
+	b, k := w.c.b, claim{principal: h.Principal, lent: h.Lent}
+	switch {
+	case w.m.Exchange == "" || h.Exchange != nil && h.Exchange.Name == "":
+		return true // the right to the queue decides
+	case h.Exchange != nil:
+		k.topic = topology.ExchangeTopic(b.cfg.Name, h.Exchange.VirtualHost, h.Exchange.Name)
+	case b.mu.queues[h.Queue.ID] == nil:
+		return true // it gets nothing
+	default:
+		k.topic = b.mu.queues[h.Queue.ID].resourceFor(w.m)
+	}
+	if !w.closed[k] {
+		w.unchecked = append(w.unchecked, k)
+	}
+	return !w.closed[k]
+}
+
+// check reports whether all hops that were taken since its last call are open.
+func (w *way) check(ctx context.Context) (open bool, _ error) {
+	c, b, closed := w.c, w.c.b, len(w.closed)
+	for _, k := range w.unchecked {
+		ok, err := b.decide(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
+		if err != nil {
+			return false, err
+		} else if !ok && w.lent == nil {
+			w.lent, w.closed = map[string]bool{}, map[claim]bool{}
+		}
+		switch {
+		case ok:
+		case !k.lent:
+			w.closed[k] = true
+			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
+				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal)
+		case k.principal != c.principal:
+			w.lent[k.topic] = true
+		default:
+			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {
+				return false, err
+			}
+		}
+	}
+	w.unchecked = nil
+	return len(w.closed) == closed, nil
+}
+
+// targets says who writes each of the message's queues. It refuses a message that names a queue, which its user may not
+// write.
+func (w *way) targets(ctx context.Context, queues []*queue) ([]target, error) {
+	targets := make([]target, len(queues))
+	for i, q := range queues {
+		topic := q.resourceFor(w.m)
+		if targets[i] = (target{q, w.lent[topic]}); w.m.Exchange == "" {
+			if err := w.c.need(ctx, mq.ACLWrite, "queue", q.def.Name, topic); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return targets, nil
+}
+
+// resourceFor returns the topic by which ACLs name the queue's level for a message.
+func (q *queue) resourceFor(m *Message) string {
+	if q.exclusive() {
+		return q.resource
+	}
+	return topology.LevelTopic(q.resource, q.options.Level(m.Properties.Priority))
+}

@@ -1,0 +1,536 @@
+package exchange
+
+import (
+	"container/heap"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// item is a message of a queue that is in the gateway's memory.
+type item struct {
+	*Message
+	s      *source
+	stored *mq.Message // the lock of a message in a topic
+	size   int
+	// priority and number give the item its place among the ready ones.
+	priority int
+	number   int64
+	// deliveries counts those that were made, without one that is about to be.
+	deliveries int
+	expires    time.Time // zero: never
+}
+
+// items is a heap, with the next one to deliver first.
+type items []*item
+
+func (h items) Len() int      { return len(h) }
+func (h items) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *items) Push(x any)   { *h = append(*h, x.(*item)) }
+
+func (h items) Less(i, j int) bool {
+	return h[i].priority > h[j].priority || h[i].priority == h[j].priority && h[i].number < h[j].number
+}
+
+func (h *items) Pop() any {
+	last := len(*h) - 1
+	it := (*h)[last]
+	(*h)[last], *h = nil, (*h)[:last]
+	return it
+}
+
+// source deals messages out to consumers. That of an exclusive queue has all its messages. A shared queue has a source
+// for each user who consumes it in this gateway, and one for each who polls it. Such a source has a receiver, which it
+// grants as many messages as its consumers take now.
+type source struct {
+	q *queue
+	sourceKey
+
+	consumers []*consumer // the one whose turn is next comes first
+	ready     items
+	bytes     int64 // in the bodies of ready
+	received  int64
+	ended     bool
+	expiry    *time.Timer
+
+	receiver *mq.Queue
+	cancel   context.CancelFunc
+	granted  int64
+	held     int // locks
+	// rejected has the messages that a client has got, while their dead letters are routed.
+	rejected map[*item]struct{}
+	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
+	releasing   int
+	settlements []settlement
+	settling    bool      // settle runs
+	active      time.Time // when it last had a consumer, a lock or a poll
+	filled      time.Time // when ready last got an item
+	// unsettledUntil is when the receiver will have given back what it has fetched in vain.
+	unsettledUntil time.Time
+
+	polling wake.Mutex
+	poll    *poll
+}
+
+// poll asks for up to so many messages that are ready now.
+type poll struct {
+	want  int
+	taken []*item
+	done  chan error
+}
+
+const (
+	// window is how many messages a consumer without a lower prefetch count asks for at a time.
+	window = 512
+	// lingerTime is how long a receiver outlasts its use.
+	lingerTime = 5 * time.Second
+)
+
+// sourceLocked returns the source from which a user consumes or polls a queue.
+func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
+	b, key := q.b, sourceKey{u, polls}
+	if q.exclusive() {
+		key = sourceKey{}
+	}
+	if s := q.sources[key]; s != nil && !q.gone {
+		s.active = time.Now()
+		return s, nil
+	} else if q.gone || q.exclusive() {
+		return nil, q.missing()
+	}
+	cfg := q.config()
+	if cfg.Credit, cfg.IgnoreSuspects, cfg.StrictPriorities = 1<<20, true, true; polls {
+		cfg.WaitMax = -1
+	}
+	receiver, err := u.kafka.NewQueue(cfg)
+	if err == nil {
+		err = receiver.Grant(0)
+	}
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
+	s := &source{q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now()}
+	if q.sources == nil {
+		q.sources = map[sourceKey]*source{}
+	}
+	q.sources[key], b.mu.sources[s] = s, struct{}{}
+	u.refs++
+	b.goLocked(func() { s.receive(ctx) })
+	return s, nil
+}
+
+// ownLocked gives an exclusive queue its owner and its source.
+func (q *queue) ownLocked(c *Connection) {
+	q.owner, q.sources = c, map[sourceKey]*source{{}: {q: q}}
+	c.queues[q] = struct{}{}
+}
+
+func (s *source) receive(ctx context.Context) {
+	b := s.q.b
+	var failure error
+	for stored, err := range s.receiver.Messages(ctx) {
+		var it *item
+		if err == nil {
+			m := messageOf(s.q.def.Name, stored.Headers, stored.Value)
+			it = &item{Message: m, s: s, stored: stored, size: m.sizeIn(stored.Headers)}
+		} else if !errors.Is(err, mq.ErrNoMessage) {
+			failure = err
+			break
+		}
+		b.mu.Lock()
+		if it != nil {
+			s.receivedLocked(it)
+		} else {
+			s.endPollLocked(nil)
+		}
+		s.dispatchLocked()
+		b.mu.Unlock()
+	}
+	_ = s.receiver.Close() // it has no error
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.ctx.Err() != nil { // a cancellation would tell the clients that the queue is gone
+		failure = errLeft
+	}
+	s.endLocked(failure)
+	b.releaseLocked(s.user)
+}
+
+func (s *source) receivedLocked(it *item) {
+	o, stored := &s.q.options, it.stored
+	s.received++
+	s.held++
+	if it.number, it.deliveries = s.received, stored.Deliveries-1; o.Levels() > 1 {
+		s.unsettledUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
+	}
+	switch {
+	case s.ended:
+	case stored.TTL == 0 && o.TTLMillis != topology.None && time.Since(stored.Timestamp) > max(millis(o.TTLMillis), transitTime):
+		s.buryLocked(it, topology.Expired, nil) // a Kafka client has written it
+	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
+		s.buryLocked(it, topology.DeliveryLimit, nil)
+	case len(s.consumers) == 0 && s.poll == nil:
+		s.giveBackLocked([]*item{it}, nil)
+	default:
+		s.pushLocked(it)
+	}
+}
+
+func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
+
+func (s *source) pushLocked(it *item) {
+	heap.Push(&s.ready, it)
+	s.bytes, s.filled = s.bytes+int64(len(it.Body)), time.Now()
+}
+
+func (s *source) popLocked() *item {
+	it := heap.Pop(&s.ready).(*item)
+	s.bytes -= int64(len(it.Body))
+	return it
+}
+
+// dispatchLocked hands out what is ready, and asks for what the consumers take besides.
+func (s *source) dispatchLocked() {
+	if s.ended {
+		return
+	}
+	for s.releasing == 0 && len(s.ready) > 0 {
+		if p := s.poll; p != nil {
+			if p.taken = append(p.taken, s.popLocked()); len(p.taken) == p.want {
+				s.endPollLocked(nil)
+			}
+			continue
+		}
+		if s.expireLocked() {
+			continue
+		}
+		k := s.nextLocked()
+		if k == nil {
+			break
+		}
+		k.deliverLocked(s.popLocked())
+	}
+	if s.receiver == nil {
+		s.trimLocked()
+		return
+	}
+	demand := 0
+	for _, k := range s.consumers {
+		demand += k.creditLocked()
+	}
+	if s.poll != nil {
+		demand = s.poll.want - len(s.poll.taken)
+	}
+	if s.releasing > 0 {
+		demand = 0
+	}
+	if total := s.received + int64(demand); total != s.granted {
+		if total < s.granted {
+			s.unsettledUntil = time.Now().Add(giveBackTime)
+		}
+		s.granted = total
+		_ = s.receiver.Grant(total) // it has Credit
+	}
+}
+
+// wantedLocked reports whether a consumer takes a message now.
+func (s *source) wantedLocked() bool {
+	return slices.ContainsFunc(s.consumers, func(k *consumer) bool { return k.creditLocked() > 0 })
+}
+
+// nextLocked returns the consumer whose turn it is among those with credit and the highest priority, or nil.
+func (s *source) nextLocked() *consumer {
+	best := -1
+	for i, k := range s.consumers {
+		if (best < 0 || k.priority > s.consumers[best].priority) && k.creditLocked() > 0 {
+			best = i
+		}
+	}
+	if best < 0 {
+		return nil
+	}
+	k := s.consumers[best]
+	if !s.q.options.SingleActive {
+		s.consumers = append(slices.Delete(s.consumers, best, best+1), k)
+	}
+	return k
+}
+
+// expireLocked gives up the expired messages at the head of an exclusive queue, and reports whether there were any.
+func (s *source) expireLocked() (some bool) {
+	for len(s.ready) > 0 && !s.ready[0].expires.IsZero() && time.Until(s.ready[0].expires) <= 0 {
+		s.buryLocked(s.popLocked(), topology.Expired, nil)
+		some = true
+	}
+	return some
+}
+
+// trimLocked applies the limits of an exclusive queue, and sets the timer for its head.
+func (s *source) trimLocked() {
+	o := &s.q.options
+	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.bytes); s.expireLocked() {
+		s.buryLocked(s.popLocked(), topology.MaxLength, nil)
+	}
+	if len(s.ready) == 0 || s.ready[0].expires.IsZero() {
+		return
+	}
+	wait := max(time.Until(s.ready[0].expires), time.Millisecond)
+	if s.expiry != nil {
+		s.expiry.Reset(wait)
+		return
+	}
+	s.expiry = time.AfterFunc(wait, func() {
+		s.q.b.mu.Lock()
+		defer s.q.b.mu.Unlock()
+		s.dispatchLocked()
+	})
+}
+
+func (s *source) endPollLocked(err error) {
+	if s.poll != nil {
+		s.poll.done <- err
+		s.poll = nil
+	}
+}
+
+// take returns up to n messages that are ready now, which the caller must settle.
+func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
+	b := q.b
+	b.mu.Lock()
+	s, err := q.sourceLocked(u, true)
+	b.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	s.polling.Lock()
+	defer s.polling.Unlock()
+	p := &poll{want: n, done: make(chan error, 1)}
+	b.mu.Lock()
+	s.expireLocked()
+	s.poll = p
+	if s.dispatchLocked(); s.ended {
+		s.endPollLocked(q.missing())
+	} else if s.receiver == nil {
+		s.endPollLocked(nil)
+	}
+	b.mu.Unlock()
+	select {
+	case err = <-p.done:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err == nil {
+		return p.taken, nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	s.endPollLocked(nil)
+	s.giveBackLocked(p.taken, nil)
+	return nil, err
+}
+
+// endLocked ends the source. Its consumers are cancelled, or their channels fail if there is an error.
+func (s *source) endLocked(err error) {
+	if s.ended {
+		return
+	}
+	s.ended = true
+	for _, k := range slices.Clone(s.consumers) {
+		if k.endLocked(); err != nil {
+			k.ch.failLocked(err)
+		} else {
+			k.ch.h.Cancel(k.tag)
+		}
+		s.q.b.goLocked(func() { s.q.b.warn("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
+	}
+	if err == nil {
+		err = s.q.missing()
+	}
+	s.endPollLocked(err)
+	if s.receiver == nil {
+		s.purgeLocked()
+	} else {
+		sendVerdicts(cancelled, s.settlements)
+		for it := range s.rejected { // the receiver's stop would not count the delivery
+			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))
+		}
+		s.cancel()
+	}
+	if s.expiry != nil {
+		s.expiry.Stop()
+	}
+	delete(s.q.sources, s.sourceKey)
+	delete(s.q.b.mu.sources, s)
+}
+
+// drainLocked takes all that is ready.
+func (s *source) drainLocked() (all []*item) {
+	for len(s.ready) > 0 {
+		all = append(all, s.popLocked())
+	}
+	return all
+}
+
+func (s *source) purgeLocked() int {
+	all := s.drainLocked()
+	s.acceptLocked(all, nil)
+	return len(all)
+}
+
+// tendLocked gives back what no consumer takes, and ends a receiver that is not used.
+func (s *source) tendLocked() {
+	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
+		for _, k := range s.consumers {
+			k.ch.favourLocked(k)
+		}
+		s.giveBackLocked(s.drainLocked(), nil)
+	}
+	if len(s.consumers)+s.held > 0 || s.poll != nil {
+		s.active = time.Now()
+	} else if time.Since(s.active) > lingerTime {
+		s.endLocked(nil)
+	}
+}
+
+// The following methods settle items of the source. c, unless it is nil, can wait until the brokers have saved that.
+
+// acceptLocked finishes messages.
+func (s *source) acceptLocked(all []*item, c *Connection) {
+	if s.receiver != nil {
+		s.settleLocked(all, nil, c)
+		return
+	}
+	for _, it := range all {
+		s.q.owner.reserveLocked(-it.size)
+	}
+}
+
+// giveBackLocked returns messages that no client has seen.
+func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(all, mq.Postpone(0), c) }
+
+// requeueLocked returns delivered messages to their places.
+func (s *source) requeueLocked(all []*item, c *Connection) {
+	limit := s.q.options.DeliveryLimit
+	all = slices.DeleteFunc(all, func(it *item) bool {
+		over := limit != topology.None && int64(it.deliveries) > limit
+		if over {
+			s.buryLocked(it, topology.DeliveryLimit, c)
+		}
+		return over
+	})
+	s.q.b.br.requeued.Add(int64(len(all)))
+	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
+}
+
+func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
+	switch {
+	case s.receiver != nil:
+		s.settleLocked(all, verdict, c)
+	case s.ended:
+		s.acceptLocked(all, c)
+	default:
+		for _, it := range all {
+			s.pushLocked(it)
+		}
+	}
+	s.dispatchLocked()
+}
+
+// cancelled makes Settle send its verdict and return.
+var cancelled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// settlement is a verdict on stored messages.
+type settlement struct {
+	items   []*item
+	verdict error
+	c       *Connection
+}
+
+// settleLocked has a verdict sent to the brokers. If that fails the locks are lost, and the messages come again.
+func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
+	if len(all) == 0 {
+		return
+	}
+	if verdict != nil {
+		s.releasing, s.q.counted = s.releasing+len(all), 0
+		s.unsettledUntil = time.Now().Add(giveBackTime)
+	}
+	c.beginSettlingLocked()
+	if s.settlements = append(s.settlements, settlement{all, verdict, c}); !s.settling {
+		s.settling = true
+		s.q.b.goLocked(s.settle)
+	}
+}
+
+// settle sends the verdicts that have gathered, and waits until they are saved, for as long as there are any.
+func (s *source) settle() {
+	b := s.q.b
+	for {
+		b.mu.Lock()
+		batch := s.settlements
+		s.settling = len(batch) > 0
+		b.mu.Unlock()
+		if len(batch) == 0 {
+			return
+		}
+		sendVerdicts(b.ctx, batch)
+		b.mu.Lock()
+		released := 0
+		for _, v := range batch {
+			if s.held -= len(v.items); v.verdict != nil {
+				released += len(v.items)
+			}
+			v.c.endSettlingLocked()
+		}
+		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
+		if s.releasing -= released; released > 0 {
+			s.dispatchLocked()
+			s.q.requeuedLocked()
+		}
+		b.mu.Unlock()
+	}
+}
+
+// sendVerdicts waits within ctx for the last verdict on each partition, since those on one are saved in order.
+func sendVerdicts(ctx context.Context, batch []settlement) {
+	var last []settlement
+	for _, v := range batch {
+		for n, it := range v.items {
+			next := settlement{items: v.items[n : n+1], verdict: v.verdict}
+			i := slices.IndexFunc(last, func(l settlement) bool {
+				return l.items[0].stored.Topic == it.stored.Topic && l.items[0].stored.Partition == it.stored.Partition
+			})
+			if i < 0 {
+				last = append(last, next)
+				continue
+			}
+			_ = last[i].items[0].stored.Settle(cancelled, last[i].verdict)
+			last[i] = next
+		}
+	}
+	for _, l := range last {
+		_ = l.items[0].stored.Settle(ctx, l.verdict)
+	}
+}
+
+// deliveryLocked counts a delivery of the item, and returns it without its tags.
+func (it *item) deliveryLocked() Delivery {
+	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || it.stored != nil && it.stored.Suspect}
+	if it.deliveries > 0 && it.s.q.options.Quorum {
+		d.Message = new(*it.Message)
+		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", amqpfield.Int(int64(it.deliveries)))
+	}
+	it.deliveries++
+	return d
+}

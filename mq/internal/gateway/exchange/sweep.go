@@ -1,0 +1,238 @@
+package exchange
+
+import (
+	"context"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+const (
+	sweepPeriod = 100 * time.Millisecond
+	// choresMax is how many chores a sweeper does at a time.
+	choresMax = 16
+	// graceTime is how long a sweeper leaves a creation or a deletion to the gateway that has begun it.
+	graceTime = 2 * time.Second
+	// expiryLag is how long the brokers may take to make a dead letter of an expired message.
+	expiryLag = 3 * time.Second
+)
+
+// sweeper does what time, or the end of a gateway, has left to do. Every gateway has one: an elected one could be the
+// gateway that cannot reach the brokers. Its fields are guarded by the backend's mutex.
+type sweeper struct {
+	b       *backend
+	running int
+	resting map[znodeName]time.Time // until when a znode's chore is not begun again; zero while it runs
+}
+
+func (b *backend) sweep() {
+	w := &sweeper{b: b, resting: map[znodeName]time.Time{}}
+	for round := 0; retry.Sleep(b.ctx, sweepPeriod) == nil; round++ {
+		b.mu.Lock()
+		for s := range b.mu.sources {
+			s.tendLocked()
+		}
+		for c := range b.mu.conns {
+			if c.throttled && time.Until(c.user.consumedUntil) <= 0 {
+				c.throttled = false
+				c.dispatchLocked()
+			}
+		}
+		for n, until := range w.resting {
+			if !until.IsZero() && time.Until(until) < 0 {
+				delete(w.resting, n)
+			}
+		}
+		if w.sweepQueuesLocked(); round%10 == 0 {
+			w.sweepBindingsLocked()
+		}
+		if round%100 == 0 {
+			b.forgetLocked()
+		}
+		b.mu.Unlock()
+	}
+}
+
+// beginLocked starts the chore for a znode, unless that has just run or too many do.
+func (w *sweeper) beginLocked(n znodeName, chore func(context.Context) error) {
+	b := w.b
+	if _, rests := w.resting[n]; rests || w.running >= choresMax {
+		return
+	}
+	w.running, w.resting[n] = w.running+1, time.Time{}
+	b.goLocked(func() {
+		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+		defer cancel()
+		err := chore(ctx)
+		b.warn("cannot clean up a znode, and keeps trying", err, "path", b.znodes.Path(n.dir, n.name))
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		rest := sweepPeriod
+		if e := b.mu.znodes[n.dir][n.name]; err != nil || e != nil && e.Queue != nil && e.Queue.State != topology.Ready {
+			rest = checkPeriod
+		}
+		w.running, w.resting[n] = w.running-1, time.Now().Add(rest)
+	})
+}
+
+func (w *sweeper) sweepQueuesLocked() {
+	b := w.b
+	for key := range b.mu.watched {
+		e := b.mu.znodes[topology.QueuesDir][key]
+		if e == nil || e.Queue == nil {
+			delete(b.mu.watched, key)
+			continue
+		}
+		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
+		switch {
+		case e.Queue.State != topology.Ready || e.Queue.Closing:
+			if e.olderThan(graceTime) {
+				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
+			}
+		case q == nil || !q.broken && !e.Queue.Consumed && q.options.ExpiresMillis == topology.None:
+			delete(b.mu.watched, key)
+		case !q.exclusive():
+			if q.broken || q.dueLocked(e) {
+				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
+			}
+		case q.owner != nil && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options.ExpiresMillis):
+			w.beginLocked(n, func(ctx context.Context) error { return b.retire(ctx, q) })
+		}
+	}
+}
+
+// dueLocked reports whether a shared queue has just lost its last consumer or has expired, as far as that matters.
+func (q *queue) dueLocked(e *entry) bool {
+	if !e.Queue.Consumed && q.options.ExpiresMillis == topology.None || q.consumersLocked() > 0 {
+		return false
+	}
+	life := millis(q.options.ExpiresMillis) + q.touchPeriod()
+	if q.options.DeadLetterExchange != nil {
+		life += expiryLag
+	}
+	return e.Queue.Consumed || e.olderThan(life)
+}
+
+// tendQueue does what is due for the shared queue with a znode.
+func (b *backend) tendQueue(ctx context.Context, key string) error {
+	return b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
+		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
+			return nil
+		}
+		def := *e.Queue
+		if def.State != topology.Ready {
+			return b.complete(ctx, &def)
+		} else if def.Closing { // its deleter has lost the lock
+			def.Closing = false
+			return b.setState(def, topology.Ready)
+		}
+		b.mu.Lock()
+		q := b.mu.queues[def.ID]
+		due, broken := q != nil && q.dueLocked(e), q != nil && q.broken
+		if broken {
+			q.broken = false
+		}
+		b.mu.Unlock()
+		switch {
+		case due && def.Consumed && !def.AutoDelete:
+			def.Consumed = false
+			return b.setState(def, topology.Ready)
+		case due:
+			return b.retire(ctx, q)
+		case broken:
+			return q.provision(ctx, b.own)
+		}
+		return nil
+	})
+}
+
+// complete finishes the creation or the deletion of a shared queue. The caller holds the lock of its znode.
+func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
+	if def.State != topology.Creating {
+		if err := b.announce(ctx); err != nil {
+			return err
+		}
+		return b.destroy(ctx, def)
+	}
+	switch err := b.newQueue(def).provision(ctx, b.own); {
+	case err == nil:
+		return b.setState(*def, topology.Ready)
+	case AsError(err).Code == InternalError:
+		return err
+	}
+	// The topics stay, since they may have been there before.
+	return b.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
+}
+
+// doubtLocked notes for sweepBindingsLocked what the change of a znode may concern.
+func (b *backend) doubtLocked(n znodeName, before topology.Znode) {
+	if n.dir == topology.BindingsDir || n.dir == topology.ExchangesDir {
+		b.mu.doubted[n] = struct{}{}
+	}
+	var id string
+	switch {
+	case before.Binding != nil:
+		b.mu.doubted[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}
+	case before.Exchange != nil:
+		id = before.Exchange.ID
+	case before.Queue != nil:
+		id = before.Queue.ID
+	}
+	for _, binding := range b.mu.table.Bindings(id) {
+		b.mu.doubted[znodeName{topology.BindingsDir, binding.Znode()}] = struct{}{}
+	}
+}
+
+// sweepBindingsLocked removes the bindings that have lost an end, and the auto-delete exchanges that have lost all.
+func (w *sweeper) sweepBindingsLocked() {
+	b := w.b
+	for n := range b.mu.doubted {
+		switch e := b.mu.znodes[n.dir][n.name]; {
+		case e != nil && e.Binding != nil && b.lostEndLocked(e.Binding) != "":
+			w.beginLocked(n, func(ctx context.Context) error { return b.removeDangling(ctx, e.Binding) })
+		case e != nil && e.Exchange != nil && e.Exchange.Bound && !b.mu.table.IsSource(e.Exchange):
+			w.beginLocked(n, func(ctx context.Context) error { return b.autoDelete(ctx, e.Exchange.VirtualHost, e.Exchange.Name) })
+		default:
+			delete(b.mu.doubted, n)
+		}
+	}
+}
+
+// removeDangling removes a binding, and all others of the end that it has lost.
+func (b *backend) removeDangling(ctx context.Context, binding *topology.Binding) error {
+	if err := b.sync(ctx); err != nil {
+		return err
+	}
+	b.mu.Lock()
+	id := b.lostEndLocked(binding)
+	b.mu.Unlock()
+	return b.unbindAll(ctx, id)
+}
+
+// lostEndLocked returns the id of a binding's source or destination if that no longer exists, and otherwise "". It does
+// not go by the table, which lacks what this gateway cannot read, and may lack a virtual host that it does not serve.
+func (b *backend) lostEndLocked(binding *topology.Binding) string {
+	lost := func(dir, name, id string) bool {
+		key := topology.Key(binding.VirtualHost, name)
+		switch e := b.mu.znodes[dir][key]; {
+		case e == nil:
+			return id != key // otherwise it is a built-in exchange
+		case e.Exchange != nil:
+			return e.Exchange.ID != id
+		case e.Queue != nil:
+			return e.Queue.ID != id || e.Queue.State != topology.Ready
+		}
+		return false
+	}
+	dir := topology.QueuesDir
+	if binding.ToExchange {
+		dir = topology.ExchangesDir
+	}
+	if lost(topology.ExchangesDir, binding.Source, binding.SourceID) {
+		return binding.SourceID
+	} else if lost(dir, binding.Destination, binding.DestinationID) {
+		return binding.DestinationID
+	}
+	return ""
+}

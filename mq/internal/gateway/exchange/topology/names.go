@@ -1,0 +1,106 @@
+package topology
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+)
+
+// Key returns the name of the znode of an exchange or a queue.
+func Key(vhost, name string) string { return url.QueryEscape(vhost) + ":" + url.QueryEscape(name) }
+
+// Znode returns the name of the binding's znode. Bindings that differ only in the form of their arguments share it.
+func (b *Binding) Znode() string {
+	identity := amqpfield.AppendShort(fmt.Appendf(nil, "%s %s ", b.SourceID, b.DestinationID), b.Key)
+	sum := sha256.Sum256(b.Arguments.Canonical().Append(identity))
+	return fmt.Sprintf("%x", sum[:16])
+}
+
+// The types of exchanges.
+const (
+	Direct  = "direct"
+	Fanout  = "fanout"
+	Topic   = "topic"
+	Headers = "headers"
+)
+
+// BuiltinNames are the exchanges that every virtual host has.
+var BuiltinNames = []string{"", "amq.direct", "amq.fanout", "amq.headers", "amq.match", "amq.topic"}
+
+var builtinTypes = map[string]string{"": Direct, "amq.direct": Direct, "amq.fanout": Fanout, "amq.headers": Headers, "amq.match": Headers, "amq.topic": Topic}
+
+// Builtin returns one of the exchanges of BuiltinNames, or nil.
+func Builtin(vhost, name string) *Exchange {
+	kind, ok := builtinTypes[name]
+	if !ok {
+		return nil
+	}
+	return &Exchange{ID: Key(vhost, name), VirtualHost: vhost, Name: name, Type: kind, Durable: true}
+}
+
+const (
+	exchangeWord = "exchange."
+	// topicBytesMax leaves a topic room for the suffix of a priority.
+	topicBytesMax = 230
+)
+
+// QueueTopic returns the topic of a queue, by which ACLs name it too: PREFIX.NAME in the virtual host "/", else
+// PREFIX-VHOST.NAME. Brokers refuse a topic that differs from another only in dots and underscores. Such a queue gets
+// the topic with strict set, in which both are escaped.
+func QueueTopic(prefix, vhost, name string, strict bool) string {
+	escaped := escape(name, strict)
+	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok {
+		escaped = "exchange--2e" + rest
+	}
+	// Brokers give these suffixes a meaning.
+	if dot := strings.LastIndexByte(escaped, '.'); escaped[dot+1:] == "replies" || strings.HasPrefix(escaped[dot+1:], "priority") && len(escaped)-dot == len(".priority1") {
+		escaped = fmt.Sprintf("%s--%02x%s", escaped[:dot+1], escaped[dot+1], escaped[dot+2:])
+	}
+	return topicIn(prefix, vhost, escaped)
+}
+
+// ExchangeTopic returns the name by which ACLs of topics name an exchange. No such topic exists.
+func ExchangeTopic(prefix, vhost, name string) string {
+	return topicIn(prefix, vhost, exchangeWord+escape(name, false))
+}
+
+// LevelTopic returns the topic of a level of priority, as mq.QueueConfig.Priorities names it.
+func LevelTopic(topic string, level int) string {
+	if level == 0 {
+		return topic
+	}
+	return topic + ".priority" + strconv.Itoa(level)
+}
+
+func topicIn(prefix, vhost, escaped string) string {
+	if vhost != "/" {
+		prefix += "-" + escape(vhost, true)
+	}
+	topic := prefix + "." + escaped
+	if len(topic) > topicBytesMax {
+		sum := sha256.Sum256([]byte(topic))
+		topic = fmt.Sprintf("%s---%x", topic[:topicBytesMax-35], sum[:16])
+	}
+	return topic
+}
+
+// escape writes each byte that a topic cannot have as two hyphens and two hexadecimal digits, and so each hyphen that
+// could be taken for the start of that.
+func escape(name string, strict bool) string {
+	plain := func(c byte) bool {
+		return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || !strict && (c == '.' || c == '_')
+	}
+	var out []byte
+	for i := range len(name) {
+		if c := name[i]; plain(c) || c == '-' && (i+1 == len(name) || plain(name[i+1])) {
+			out = append(out, c)
+		} else {
+			out = fmt.Appendf(out, "--%02x", c)
+		}
+	}
+	return string(out)
+}

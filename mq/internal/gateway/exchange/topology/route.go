@@ -1,0 +1,218 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+)
+
+// Name names an exchange or a queue.
+type Name struct{ VirtualHost, Name string }
+
+// index has sets of bindings.
+type index[K comparable] map[K]map[*Binding]struct{}
+
+func (x index[K]) set(key K, b *Binding, present bool) {
+	if !present {
+		if delete(x[key], b); len(x[key]) == 0 {
+			delete(x, key)
+		}
+		return
+	}
+	if x[key] == nil {
+		x[key] = map[*Binding]struct{}{}
+	}
+	x[key][b] = struct{}{}
+}
+
+type sourceKey struct{ sourceID, key string }
+
+// Table routes messages. Its owner keeps Exchanges and Queues up to date, the latter with those that are Ready.
+type Table struct {
+	Exchanges map[Name]*Exchange
+	Queues    map[Name]*Queue
+
+	from, to, patterns index[string] // by id; patterns has the bindings with a wildcard in their key
+	keyed              index[sourceKey]
+}
+
+// NewTable returns a table that has only the built-in exchanges of some virtual hosts.
+func NewTable(vhosts []string) *Table {
+	t := &Table{
+		Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
+		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
+	}
+	for _, vhost := range vhosts {
+		t.AddVirtualHost(vhost)
+	}
+	return t
+}
+
+// AddVirtualHost adds the built-in exchanges of a virtual host, unless the table has them.
+func (t *Table) AddVirtualHost(vhost string) {
+	if t.Exchanges[Name{vhost, ""}] != nil {
+		return
+	}
+	for _, name := range BuiltinNames {
+		t.Exchanges[Name{vhost, name}] = Builtin(vhost, name)
+	}
+}
+
+// SetBinding adds a binding, or removes one that was added.
+func (t *Table) SetBinding(b *Binding, present bool) {
+	t.from.set(b.SourceID, b, present)
+	t.to.set(b.DestinationID, b, present)
+	if t.keyed.set(sourceKey{b.SourceID, b.Key}, b, present); strings.ContainsAny(b.Key, "*#") {
+		t.patterns.set(b.SourceID, b, present)
+	}
+}
+
+// Bindings returns the bindings from and to the exchange or queue with an id.
+func (t *Table) Bindings(id string) (all []*Binding) {
+	for b := range t.from[id] {
+		all = append(all, b)
+	}
+	for b := range t.to[id] {
+		all = append(all, b)
+	}
+	return all
+}
+
+// IsSource reports whether a binding leads from an exchange to something that exists.
+func (t *Table) IsSource(x *Exchange) bool {
+	for b := range t.from[x.ID] {
+		if h := t.hop(b); h.Exchange != nil || h.Queue != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// Hop is a step of a message, to an exchange or to a queue.
+type Hop struct {
+	Exchange *Exchange
+	Queue    *Queue
+	// Lent says that Principal has made the way, by a binding or an alternate exchange. Nobody has made those of the
+	// default exchange.
+	Lent      bool
+	Principal string
+}
+
+// hop returns where a binding leads, which may be nowhere.
+func (t *Table) hop(b *Binding) Hop {
+	h, name := Hop{Lent: true, Principal: b.Principal}, Name{b.VirtualHost, b.Destination}
+	if x := t.Exchanges[name]; b.ToExchange && x != nil && x.ID == b.DestinationID {
+		h.Exchange = x
+	} else if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
+		h.Queue = q
+	}
+	return h
+}
+
+// Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
+// CC and BCC. The message takes only the hops that are open.
+func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, open func(Hop) bool) (queues []*Queue) {
+	exchanges, matches := []*Exchange{from}, 0
+	follow := func(h Hop) {
+		switch {
+		case h.Queue == nil && h.Exchange == nil || !open(h):
+			return
+		case h.Queue != nil:
+			queues = append(queues, h.Queue)
+		case !slices.Contains(exchanges, h.Exchange):
+			exchanges = append(exchanges, h.Exchange)
+		}
+		matches++
+	}
+	for i := 0; i < len(exchanges); i++ {
+		x := exchanges[i]
+		matches = 0
+		t.match(x, keys, headers, follow)
+		if name, ok := x.Alternate(); ok && matches == 0 {
+			follow(Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true, Principal: x.Principal})
+		}
+	}
+	slices.SortFunc(queues, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
+	return slices.Compact(queues)
+}
+
+// match calls follow with the hop of each binding from x that a message matches.
+func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follow func(Hop)) {
+	if x.Type == Fanout || x.Type == Headers {
+		for b := range t.from[x.ID] {
+			if x.Type == Fanout || matchHeaders(b.Arguments.Table, headers) {
+				follow(t.hop(b))
+			}
+		}
+		return
+	}
+	for _, key := range keys {
+		if x.Name == "" {
+			follow(Hop{Queue: t.Queues[Name{x.VirtualHost, key}]})
+			continue
+		}
+		for b := range t.keyed[sourceKey{x.ID, key}] {
+			follow(t.hop(b))
+		}
+		if x.Type != Topic {
+			continue
+		}
+		for b := range t.patterns[x.ID] {
+			if matchTopic(b.Key, key) {
+				follow(t.hop(b))
+			}
+		}
+	}
+}
+
+// words is what is left of a key. An empty key has no words, but a word may be empty.
+type words struct {
+	rest string
+	more bool
+}
+
+func (w words) next() (word string, after words) {
+	word, after.rest, after.more = strings.Cut(w.rest, ".")
+	return word, after
+}
+
+// matchTopic reports whether a key matches a pattern, in which * stands for one word and # for any number. After a
+// mismatch only the last # takes another word, so the time is at most the product of the two lengths.
+func matchTopic(pattern, key string) bool {
+	p, k := words{pattern, pattern != ""}, words{key, key != ""}
+	var backP, backK words
+	for p.more || k.more {
+		want, restP := p.next()
+		word, restK := k.next()
+		switch {
+		case p.more && want == "#":
+			p, backP, backK = restP, restP, k
+		case p.more && k.more && (want == "*" || want == word):
+			p, k = restP, restK
+		case backK.more:
+			_, backK = backK.next()
+			p, k = backP, backK
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+// matchHeaders applies a binding of a headers exchange. A void value asks only for the header's presence.
+func matchHeaders(arguments, headers amqpfield.Table) bool {
+	v, _ := arguments.Get("x-match")
+	mode, _ := v.Text()
+	mode, withX := strings.CutSuffix(mode, "-with-x")
+	for _, e := range arguments {
+		if e.Name == "x-match" || !withX && strings.HasPrefix(e.Name, "x-") {
+			continue
+		}
+		got, ok := headers.Get(e.Name)
+		if ok = ok && (e.Value.Kind() == amqpfield.KindVoid || got.Equal(e.Value)); ok == (mode == "any") {
+			return ok
+		}
+	}
+	return mode != "any"
+}

@@ -1,9 +1,0 @@
-//go:build !linux
-
-package mount
-
-// ID is empty: the system does not tell.
-func ID(string) string { return "" }
-
-// File is empty: the system does not tell.
-func File(string) string { return "" }

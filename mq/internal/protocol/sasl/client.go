@@ -1,0 +1,143 @@
+package sasl
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Login is the internal form of mq.SASLLogin, which documents the fields.
+type Login struct {
+	Mechanism       string
+	User, Password  string
+	Token           func(ctx context.Context) (string, error)
+	TokenURL, Scope string
+	TokenTLS        *tls.Config
+	Extensions      map[string]string
+	Custom          func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
+}
+
+// Name returns the mechanism that the login uses.
+func (l *Login) Name() string {
+	switch {
+	case l.Mechanism != "":
+		return l.Mechanism
+	case l.Token != nil || l.TokenURL != "":
+		return OAuthBearer
+	}
+	return SCRAMSHA512
+}
+
+// Validate returns an error if the login is incomplete or inconsistent.
+func (l *Login) Validate() error {
+	switch name := l.Name(); {
+	case l.TokenTLS != nil && !IsHTTPS(l.TokenURL):
+		return errors.New("TokenTLS is set, but TokenURL is not https")
+	case l.Custom != nil && l.Mechanism == "":
+		return errors.New("a custom mechanism needs its name")
+	case l.Custom != nil:
+		return nil
+	case name == OAuthBearer:
+		return l.validateBearer()
+	case name != Plain && SCRAMByName(name) == nil:
+		return fmt.Errorf("mechanism %.60q is not PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER", name)
+	case l.User == "" || l.Password == "":
+		return fmt.Errorf("%s needs a user and a password", name)
+	case strings.Contains(l.User+l.Password, "\x00"):
+		return errors.New("the user or the password has a zero byte")
+	}
+	return nil
+}
+
+// Client authenticates any number of connections concurrently. It caches the salted password and the token, which are
+// expensive to obtain.
+type Client struct {
+	Login
+	salted atomic.Pointer[saltedPassword]
+	issued atomic.Pointer[issuedToken]
+}
+
+// NewClient returns a client for a valid login, or nil if l is nil.
+func NewClient(l *Login) *Client {
+	if l == nil {
+		return nil
+	}
+	c := &Client{Login: *l}
+	c.Extensions = maps.Clone(l.Extensions)
+	return c
+}
+
+// RefusedError is returned when one end has rejected the other, so that retrying the same login is pointless.
+type RefusedError struct {
+	Code kerr.Code
+	Text string
+}
+
+func (e *RefusedError) Error() string { return e.Code.String() + ": " + e.Text }
+
+func failed(text string) error { return &RefusedError{kerr.SASLAuthenticationFailed, text} }
+
+// sessionMax caps the session lifetime that a broker sends, so that it fits a Duration.
+const sessionMax = 10 * 365 * 24 * time.Hour
+
+// LogIn authenticates, using ask to send each request. It returns the time from which the connection must
+// reauthenticate before its next request, which is after three quarters of the session's lifetime. The zero time means
+// never.
+func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Response, error)) (renew time.Time, err error) {
+	resp, err := ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.Name()})
+	if err != nil {
+		return renew, err
+	}
+	switch r := resp.(*kmsg.SASLHandshakeResponse); kerr.Code(r.ErrorCode) {
+	case kerr.None:
+	case kerr.IllegalSASLState:
+		return renew, &RefusedError{kerr.IllegalSASLState, "the listener expects no login"}
+	default:
+		return renew, &RefusedError{kerr.Code(r.ErrorCode), fmt.Sprintf("the listener has %.200q, not %s", strings.Join(r.SupportedMechanisms, ", "), c.Name())}
+	}
+	err = c.run(ctx, func(message []byte) ([]byte, error) {
+		asked := time.Now()
+		resp, err := ask(&kmsg.SASLAuthenticateRequest{Version: 2, SASLAuthBytes: message})
+		if err != nil {
+			return nil, err
+		}
+		r := resp.(*kmsg.SASLAuthenticateResponse)
+		if r.ErrorCode != 0 {
+			refused := &RefusedError{Code: kerr.Code(r.ErrorCode)}
+			if r.ErrorMessage != nil {
+				refused.Text = *r.ErrorMessage
+			}
+			return nil, refused
+		}
+		if r.SessionLifetimeMillis > 0 {
+			renew = asked.Add(time.Duration(min(r.SessionLifetimeMillis, sessionMax.Milliseconds())) * time.Millisecond / 4 * 3)
+		}
+		return bytes.Clone(r.SASLAuthBytes), nil
+	})
+	return renew, err
+}
+
+// run performs the client's side of the mechanism.
+func (c *Client) run(ctx context.Context, exchange func([]byte) ([]byte, error)) error {
+	switch {
+	case c.Custom != nil:
+		return c.Custom(ctx, exchange)
+	case c.Name() == Plain:
+		_, err := exchange([]byte("\x00" + c.User + "\x00" + c.Password))
+		return err
+	case c.Name() == OAuthBearer:
+		return c.bearer(ctx, exchange)
+	}
+	return c.scram(SCRAMByName(c.Name()), rand.Text(), exchange)
+}

@@ -1,0 +1,85 @@
+package delay
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
+// the Progress, big-endian. Under planKey the pending batches follow, each as varints (ticket, partition, not before,
+// length of the topic, number of offsets, offset deltas) and then the topic.
+//
+// Earlier releases read only progressKey: they resume from the last plan without pending batches, and resend the rest.
+const (
+	progressKey = "progress.v1"
+	planKey     = "plan.v1"
+)
+
+// Plan is all that a leader saves: which messages have left, and which of those may not have arrived.
+type Plan struct {
+	Progress
+	Pending []*PendingBatch
+}
+
+// Start returns the first offset of the log that is still needed.
+func (p *Plan) Start() int64 {
+	start := p.Floor
+	for _, s := range p.Pending {
+		start = min(start, slices.Min(s.Offsets))
+	}
+	return start
+}
+
+// Encode returns the plan's record.
+func (p *Plan) Encode() (key, value []byte) {
+	b, _ := binary.Append(nil, binary.BigEndian, &p.Progress) // fails only for a type without a fixed size
+	if len(p.Pending) == 0 {
+		return []byte(progressKey), b
+	}
+	for _, s := range p.Pending {
+		for _, n := range []int64{int64(s.Ticket), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
+			b = binary.AppendVarint(b, n)
+		}
+		last := int64(0)
+		for _, offset := range s.Offsets {
+			b, last = binary.AppendVarint(b, offset-last), offset
+		}
+		b = append(b, s.Topic...)
+	}
+	return []byte(planKey), b
+}
+
+// PlanOf decodes a record. It returns false for a message or a damaged plan.
+func PlanOf(r *batch.Record) (_ Plan, ok bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != progressKey && string(r.Key) != planKey {
+		return Plan{}, false
+	}
+	var p Plan
+	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
+	b, ok := r.Value[n:], err == nil
+	between := func(least, most int64) int64 {
+		v, n := binary.Varint(b)
+		if ok = ok && n > 0 && least <= v && v <= most; !ok {
+			return 0
+		}
+		b = b[n:]
+		return v
+	}
+	for ok && len(b) > 0 {
+		s := &PendingBatch{Ticket: share.Ticket(between(1, math.MaxInt64))}
+		s.Partition, s.NotBefore = int32(between(0, math.MaxInt32)), between(0, math.MaxInt64)
+		length, last := between(0, math.MaxInt16), int64(0)
+		for count := between(1, math.MaxInt32); count > 0 && ok; count-- {
+			last += between(-last, math.MaxInt64-last)
+			s.Offsets = append(s.Offsets, last)
+		}
+		if ok = ok && length <= int64(len(b)); ok {
+			s.Topic, b, p.Pending = string(b[:length]), b[length:], append(p.Pending, s)
+		}
+	}
+	return p, ok
+}

@@ -1,0 +1,107 @@
+package delay
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Topic is where delayed messages wait. Its brokers stamp each record with the time of its append.
+const Topic = "__delayed_messages"
+
+// MessageBytesMax bounds a delayed message. Topic takes batches of twice as much, so that the message can be appended
+// again.
+const MessageBytesMax = 1 << 20
+
+// The headers that a record of Topic has besides the message's own, as text.
+const (
+	HeaderPrefix    = share.HeaderPrefix + "delay."
+	HeaderWait      = HeaderPrefix + "ms"
+	HeaderTopic     = HeaderPrefix + "topic"
+	HeaderPartition = HeaderPrefix + "partition"
+	// HeaderAt is optional: the time at which the message is due, in milliseconds since the epoch. See SetWait.
+	HeaderAt = HeaderPrefix + "at"
+	// HeaderFirst holds Entry.First of a message that a broker has moved. Clients may not set it.
+	HeaderFirst = HeaderPrefix + "first"
+)
+
+// Address says where a message goes, and when.
+type Address struct {
+	Topic     []byte
+	Partition int32
+	Due       int64
+}
+
+// AddressOf reads a record's headers; false if one is missing or no number.
+func AddressOf(r *batch.Record) (a Address, ok bool) { return addressOf(r, HeaderWait) }
+
+func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
+	wait, partition := int64(-1), int64(-1)
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch string(k) {
+		case waitHeader:
+			wait = number(v, math.MaxInt64/1024)
+		case HeaderTopic:
+			a.Topic = v
+		case HeaderPartition:
+			partition = number(v, math.MaxInt32)
+		}
+	}
+	a.Partition, a.Due = int32(partition), r.Timestamp+wait+1 // the timestamp is rounded down
+	return a, wait >= 0 && partition >= 0 && len(a.Topic) > 0
+}
+
+// WaitDigits is the length of a HeaderWait that leaves SetWait room for any time.
+const WaitDigits = 16
+
+// SetWait overwrites the HeaderWait of a record that has a HeaderAt with the time that is left by the broker's clock,
+// and reports whether it did. So the log holds only waits, on which brokers of all releases agree.
+func SetWait(now int64, r *batch.Record) bool {
+	var wait []byte
+	at := int64(-1)
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch string(k) {
+		case HeaderWait:
+			wait = v
+		case HeaderAt:
+			at = number(v, math.MaxInt64/1024)
+		}
+	}
+	if at < 0 || len(wait) != WaitDigits {
+		return false
+	}
+	copy(wait, WaitText(at-now))
+	return true
+}
+
+// WaitText returns a wait as WaitDigits digits.
+func WaitText(millis int64) []byte {
+	return fmt.Appendf(nil, "%0*d", WaitDigits, min(max(millis, 0), math.MaxInt64/1024))
+}
+
+func number(text []byte, most int64) int64 {
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	if err != nil || n > most {
+		return -1
+	}
+	return n
+}
+
+// Cut is the messages below an offset that are due by a time.
+type Cut struct{ End, Time int64 }
+
+func (c Cut) has(offset, due int64) bool { return offset < c.End && due <= c.Time }
+
+// Progress says which messages have left: all below Floor, those of Done, and those of Round below At.
+type Progress struct {
+	Floor       int64
+	Done, Round Cut
+	At          int64
+}
+
+func (p *Progress) left(offset, due int64) bool {
+	return offset < p.Floor || p.Done.has(offset, due) || offset < p.At && p.Round.has(offset, due)
+}

@@ -1,0 +1,178 @@
+package delay
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Limits bound what a Schedule takes.
+type Limits struct {
+	// Spans is how many are kept, 32 bytes each; 4 or more.
+	Spans int
+	// Slack is how many records the log may have beyond twice those that wait.
+	Slack int64
+}
+
+// clockSlack is how long a clock that is behind the last cut is waited for, in milliseconds. Further behind, the cut is
+// made void by moving all messages.
+const clockSlack = 10_000
+
+// span has the messages that wait from offset first to before end.
+type span struct{ first, end, due, count int64 }
+
+func (s *span) add(t span) {
+	if s.count == 0 {
+		*s = t
+		return
+	}
+	s.end, s.due, s.count = t.end, min(s.due, t.due), s.count+t.count
+}
+
+// Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
+type Schedule struct {
+	Progress
+	// Strikes are those of the log. The caller adds the ones that are there before it indexes.
+	Strikes Strikes
+	limits  Limits
+	spans   []span // ascending
+	indexed int64
+	wakeAt  int64 // the earliest due of the spans, between rounds
+	newest  int64 // the latest timestamp since the last Check
+	redate  bool  // see Redate
+
+	// A round is at offset cursor in spans[visit]; rest is what stays of that span.
+	moving bool
+	visit  int
+	cursor int64
+	rest   span
+}
+
+// New continues from the last Progress of a log. The caller indexes the log up to that record, or further, before the
+// first round.
+func New(limits Limits, p Progress) *Schedule {
+	return &Schedule{Progress: p, limits: limits, indexed: p.Floor, wakeAt: share.Never}
+}
+
+// Indexed is the offset that the next page for Index begins at.
+func (s *Schedule) Indexed() int64 { return s.indexed }
+
+// Index takes note of new messages, between rounds.
+func (s *Schedule) Index(page *share.Page) {
+	for i := range page.Records {
+		r := &page.Records[i]
+		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) && !s.Strikes.cancelled[r.Offset] {
+			if len(s.spans) == s.limits.Spans {
+				s.coarsen()
+			}
+			s.spans, s.wakeAt = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1}), min(s.wakeAt, a.Due)
+			s.newest = max(s.newest, r.Timestamp)
+		}
+	}
+	s.indexed = page.To
+}
+
+// coarsen joins neighbours until half of the spans are left, keeping them about equally wide: a span is read whole for
+// one message.
+func (s *Schedule) coarsen() {
+	for width := int64(2); len(s.spans) > s.limits.Spans/2; width *= 2 {
+		out := s.spans[:1]
+		for _, t := range s.spans[1:] {
+			if last := &out[len(out)-1]; t.end-last.first <= width {
+				last.add(t)
+			} else {
+				out = append(out, t)
+			}
+		}
+		s.spans = out
+	}
+}
+
+// WakeAt is when Begin has a round at the earliest.
+func (s *Schedule) WakeAt(now int64) int64 {
+	if s.redate {
+		return now
+	}
+	if now < s.Done.Time-clockSlack {
+		return s.wakeAt
+	}
+	return max(s.wakeAt, s.Done.Time)
+}
+
+// Begin starts a round if a message is due, or resumes the one that the last leader has left.
+func (s *Schedule) Begin(now int64) bool {
+	if now < s.WakeAt(now) {
+		return false
+	}
+	s.visit, s.cursor, s.moving = 0, 0, false
+	switch {
+	case s.At > 0:
+	case now < s.Done.Time:
+		s.Round, s.moving = s.Done, true
+	default:
+		waiting := int64(0)
+		for _, t := range s.spans {
+			waiting += t.count
+		}
+		s.Round, s.moving = Cut{s.indexed, now}, s.redate || s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
+	}
+	s.redate = s.redate && !s.moving
+	return true
+}
+
+// Wants returns the offset that the round's next page has to cover, or ends the round.
+func (s *Schedule) Wants() (int64, bool) {
+	for ; s.visit < len(s.spans); s.visit++ {
+		if t := s.spans[s.visit]; s.moving || s.Round.has(t.first, t.due) {
+			s.cursor = max(s.cursor, t.first)
+			return s.cursor, true
+		}
+	}
+	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.count == 0 })
+	s.Progress, s.wakeAt = Progress{Floor: s.indexed, Done: s.Round}, share.Never
+	for _, t := range s.spans {
+		s.Floor, s.wakeAt = min(s.Floor, t.first), min(s.wakeAt, t.due)
+	}
+	s.redate = s.redate && len(s.spans) > 0
+	if s.Floor >= s.Done.End {
+		s.Done = Cut{}
+	}
+	return 0, false
+}
+
+// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if it is Ripe, else into this
+// log again.
+type Leaving struct {
+	*share.Record
+	Address
+	Ripe bool
+	// Gain is the size of the headers that strikes add.
+	Gain int
+}
+
+// Read takes the page that Wants has asked for, and appends to out what leaves.
+func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
+	t := &s.spans[s.visit]
+	records := page.Since(s.cursor)
+	for i := 0; i < len(records) && records[i].Offset < t.end; i++ {
+		r := &records[i]
+		a, ok := AddressOf(&r.Record)
+		switch ripe := s.Round.has(r.Offset, a.Due); {
+		case !ok || s.left(r.Offset, a.Due) || s.Strikes.cancelled[r.Offset]:
+		case ripe || s.moving:
+			out = append(out, Leaving{r, a, ripe, batch.SizeOf(nil, nil, s.Strikes.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
+		default:
+			s.rest.add(span{r.Offset, r.Offset + 1, a.Due, 1})
+		}
+	}
+	s.cursor = min(page.To, t.end)
+	if s.At = max(s.At, s.cursor); s.moving {
+		s.Floor = s.cursor
+	}
+	if s.cursor == t.end {
+		*t, s.rest = s.rest, span{}
+		s.visit++
+	}
+	return out
+}

@@ -1,0 +1,64 @@
+package delay
+
+import (
+	"maps"
+	"math/bits"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Sendings knows for each topic when the oldest waiting message with an id was sent. Queues remember their ids from
+// that time on, since the message may repeat one of them.
+//
+// It rounds due times up by at most half of the delay, so a topic takes a few entries for each doubling of delays. The
+// zero value is not usable.
+type Sendings map[string]map[int64]int64 // by topic and rounded due time
+
+// Index takes note of the messages in a page of Topic.
+func (s Sendings) Index(page *share.Page) {
+	for i := range page.Records {
+		r := &page.Records[i]
+		sent, hasID := share.SentAt(r)
+		if !hasID {
+			continue
+		}
+		a, ok := AddressOf(&r.Record)
+		if !ok {
+			continue
+		}
+		byDue := s[string(a.Topic)]
+		if byDue == nil {
+			byDue = map[int64]int64{}
+			s[string(a.Topic)] = byDue
+		}
+		due := a.Due | (1<<max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) - 1)
+		if before, ok := byDue[due]; !ok || sent < before {
+			byDue[due] = sent
+		}
+	}
+}
+
+// Delivered drops the messages that were due before a time.
+func (s Sendings) Delivered(before int64) {
+	for topic, byDue := range s {
+		if maps.DeleteFunc(byDue, func(due, _ int64) bool { return due < before }); len(byDue) == 0 {
+			delete(s, topic)
+		}
+	}
+}
+
+// Oldest returns when the oldest message for a topic was sent, or now if that is earlier.
+func (s Sendings) Oldest(topic string, now int64) int64 {
+	for _, sent := range s[topic] {
+		now = min(now, sent)
+	}
+	return now
+}
+
+// DeliveredBefore returns a time before which no message that is still on its way was due.
+func DeliveredBefore(s *Schedule, o *Outbox) int64 {
+	if len(o.pending) > 0 {
+		return 0
+	}
+	return s.wakeAt
+}

@@ -1,0 +1,105 @@
+package delay
+
+import (
+	"encoding/binary"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// HeaderStaged takes the place of HeaderWait in a message of a transaction. Without a HeaderWait the record is no
+// message to a Schedule, a Backlog, or a broker of an earlier release. Both names have the same length.
+const HeaderStaged = HeaderPrefix + "tx"
+
+// adoptedKey is the key of the record that saves a Staging. It has no headers, and its value is an offset, big-endian.
+const adoptedKey = "adopted.v1"
+
+// adoptedOf returns the offset in a record with adoptedKey.
+func adoptedOf(r *batch.Record) (next int64, ok bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != adoptedKey || len(r.Value) != 8 {
+		return 0, false
+	}
+	return int64(binary.BigEndian.Uint64(r.Value)), true
+}
+
+// Stage turns a message of a transaction into a staged one, in place, and reports whether the result is valid.
+func Stage(r *batch.Record) bool {
+	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
+		if string(k) == HeaderWait {
+			copy(k, HeaderStaged)
+		}
+	}
+	_, ok := stagedAddressOf(r)
+	return ok
+}
+
+// DueOf returns when a message is due, whether it is staged or not.
+func DueOf(r *batch.Record) int64 {
+	a, ok := AddressOf(r)
+	if !ok {
+		a, _ = addressOf(r, HeaderStaged)
+	}
+	return a.Due
+}
+
+// stagedAddressOf is AddressOf for a staged message.
+func stagedAddressOf(r *batch.Record) (Address, bool) {
+	if _, plain := AddressOf(r); plain {
+		return Address{}, false
+	}
+	return addressOf(r, HeaderStaged)
+}
+
+// Staging follows the staged messages of a log. When their transaction has committed they are adopted: the Outbox
+// appends them again as ordinary messages. So an open transaction holds up only the staged messages behind it, and the
+// Schedule need not know of transactions. The zero value is ready for the start of a log.
+type Staging struct {
+	// The staged messages below next are adopted or aborted, and none has been indexed from end on.
+	next, end int64
+	since     int64 // no staged message from next on was appended earlier
+	unsaved   bool
+}
+
+// Index takes note of a page, which may have uncommitted records. A new leader indexes its whole log before it calls
+// Adopt. Pages may be indexed again.
+func (s *Staging) Index(page *share.Page) {
+	for i := range page.Records {
+		r := &page.Records[i].Record
+		if next, ok := adoptedOf(r); ok {
+			s.next = max(s.next, next)
+		} else if _, staged := stagedAddressOf(r); staged && r.Offset >= s.end {
+			if s.next >= s.end {
+				s.next, s.since = max(s.next, r.Offset), r.Timestamp
+			}
+			s.end = r.Offset + 1
+		}
+	}
+}
+
+// Wants returns the offset that the next page for Adopt has to cover, and false if no staged message waits. The log
+// must be kept from that offset on.
+func (s *Staging) Wants() (int64, bool) { return s.next, s.next < s.end }
+
+// Since returns a time before which no staged message that waits was appended.
+func (s *Staging) Since() int64 { return s.since }
+
+// Adopt takes a page of committed records, and appends its staged messages to out, for the Outbox.
+func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
+	records := page.Since(s.next)
+	for i := range records {
+		r := &records[i]
+		if a, ok := stagedAddressOf(&r.Record); ok {
+			out, s.unsaved = append(out, Leaving{Record: r, Address: a}), true
+		}
+		s.since = r.Timestamp
+	}
+	s.next = page.To
+	return out
+}
+
+// Save returns the record that has to be in one batch with the next Plan, or false if nothing was adopted since the
+// last call.
+func (s *Staging) Save() (key, value []byte, ok bool) {
+	ok, s.unsaved = s.unsaved, false
+	return []byte(adoptedKey), binary.BigEndian.AppendUint64(nil, uint64(s.next)), ok
+}

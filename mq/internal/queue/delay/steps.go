@@ -1,0 +1,71 @@
+package delay
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A message is due by its timestamp, so a clock that is set back would lengthen its wait. Cuts rely on due times that
+// never change. So after such a step a round moves all messages, which get new timestamps and what is left of their
+// waits.
+
+// Levels remembers at which level of the clock, the sum of its steps, messages were appended. The zero value is empty.
+type Levels struct {
+	known bool
+	level int64 // at the last Observe
+	// Every message below an end, and not below the one before it, was appended before the clock left that level.
+	past []pastLevel
+}
+
+type pastLevel struct{ end, level int64 }
+
+// Observe takes the clock's level, and reports whether the clock has stepped back. The messages below the offset end
+// were appended before the last call. None below floor is asked about any more.
+func (l *Levels) Observe(level, end, floor int64) (back bool) {
+	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
+	if l.known && level != l.level {
+		l.past, back = append(l.past, pastLevel{end, l.level}), level < l.level
+	}
+	l.known, l.level = true, level
+	return back
+}
+
+// Left returns how long a message still has to wait, at a date and level of the clock. That is never more than its
+// whole wait, unless it is due at a date, which follows the clock.
+func (l *Levels) Left(r *batch.Record, now, level int64) int64 {
+	due := DueOf(r)
+	if hasDate(r) {
+		return max(due-now, 0)
+	}
+	back := max(r.Timestamp-now, 0)
+	if i := slices.IndexFunc(l.past, func(p pastLevel) bool { return r.Offset < p.end }); i >= 0 {
+		back = max(back, l.past[i].level-level)
+	}
+	return max(due-back-now, 0)
+}
+
+func hasDate(r *batch.Record) bool {
+	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
+		if string(k) == HeaderAt {
+			return true
+		}
+	}
+	return false
+}
+
+// Redate makes the next round come at once, and move all messages.
+func (s *Schedule) Redate() { s.redate = len(s.spans) > 0 }
+
+// Check calls Redate if a message that was indexed since the last call lies in the future, as after a restart with a
+// corrected clock.
+func (s *Schedule) Check(now int64) {
+	if s.newest > now+share.AheadMax {
+		s.Redate()
+	}
+	s.newest = 0
+}
+
+// Pause returns how long the messages of a batch that goes back into the log have to wait at least.
+func (s *PendingBatch) Pause(now int64) int64 { return min(s.NotBefore-now, culpritWait) }

@@ -1,0 +1,210 @@
+package delay
+
+import (
+	"encoding/binary"
+	"maps"
+	"math"
+	"slices"
+	"sort"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// strikeKey is the key of a Strike's record, which has no headers, so that no client can write one. Its value is
+// unsigned varints: the length of the queue's name, that name, and each offset's distance from the one after the last.
+const strikeKey = "strike.v1"
+
+// StrikeOffsetsMax bounds the offsets of a Strike, so that its record fits a batch.
+const StrikeOffsetsMax = 100_000
+
+// Strike cancels waiting messages, or hides them from one queue. Its record follows theirs in the log, and so lasts
+// for as long as they do.
+type Strike struct {
+	// Queue is empty if the messages are cancelled. Otherwise they leave with a share.HeaderSkip.
+	Queue   string
+	Offsets []int64 // ascending
+}
+
+// Encode returns the strike's record.
+func (s *Strike) Encode() (key, value []byte) {
+	value = append(binary.AppendUvarint(nil, uint64(len(s.Queue))), s.Queue...)
+	next := int64(0)
+	for _, offset := range s.Offsets {
+		value, next = binary.AppendUvarint(value, uint64(offset-next)), offset+1
+	}
+	return []byte(strikeKey), value
+}
+
+// StrikeOf decodes a record. It returns false for any other record, and for a damaged strike.
+func StrikeOf(r *batch.Record) (s Strike, ok bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != strikeKey {
+		return Strike{}, false
+	}
+	length, n := binary.Uvarint(r.Value)
+	if n <= 0 || length > uint64(len(r.Value)-n) {
+		return Strike{}, false
+	}
+	b, next := r.Value[n+int(length):], int64(0)
+	for s.Queue = string(r.Value[n : n+int(length)]); len(b) > 0; b = b[n:] {
+		var distance uint64
+		if distance, n = binary.Uvarint(b); n <= 0 || distance >= uint64(math.MaxInt64-next) {
+			return Strike{}, false
+		}
+		next += int64(distance) + 1
+		s.Offsets = append(s.Offsets, next-1)
+	}
+	return s, true
+}
+
+// Strikes is the sum of a log's strikes. The zero value has none.
+type Strikes struct {
+	cancelled map[int64]bool
+	skips     map[int64][]string
+	floor     int64
+}
+
+// Add adds a strike.
+func (k *Strikes) Add(s *Strike) {
+	if k.cancelled == nil {
+		k.cancelled, k.skips = map[int64]bool{}, map[int64][]string{}
+	}
+	for _, offset := range s.Offsets {
+		if s.Queue == "" {
+			k.cancelled[offset] = true
+		} else if !slices.Contains(k.skips[offset], s.Queue) {
+			k.skips[offset] = append(k.skips[offset], s.Queue)
+		}
+	}
+}
+
+// Trim forgets the messages below the start of the log.
+func (k *Strikes) Trim(start int64) {
+	if start <= k.floor {
+		return
+	}
+	maps.DeleteFunc(k.cancelled, func(offset int64, _ bool) bool { return offset < start })
+	maps.DeleteFunc(k.skips, func(offset int64, _ []string) bool { return offset < start })
+	if k.floor = start; len(k.cancelled)+len(k.skips) == 0 {
+		k.cancelled, k.skips = nil, nil
+	}
+}
+
+// struck reports whether a message is cancelled, or hidden from a queue.
+func (k *Strikes) struck(offset int64, queue string) bool {
+	return k.cancelled[offset] || slices.Contains(k.skips[offset], queue)
+}
+
+// Uncancelled removes the cancelled ones from adopted messages.
+func (k *Strikes) Uncancelled(out []Leaving) []Leaving {
+	return slices.DeleteFunc(out, func(l Leaving) bool { return k.cancelled[l.Offset] })
+}
+
+// Headers returns the headers that a message for a topic gains when it leaves.
+func (k *Strikes) Headers(offset int64, topic []byte) (headers []batch.RecordHeader) {
+	for _, queue := range k.skips[offset] {
+		headers = append(headers, batch.RecordHeader{Key: share.HeaderSkip, Value: []byte(queue)})
+	}
+	if headers != nil {
+		headers = append(headers, batch.RecordHeader{Key: share.HeaderQueueTopic, Value: topic})
+	}
+	return headers
+}
+
+// Entry is a message of the log.
+type Entry struct {
+	Offset, Due int64
+	// First is the offset at which the message was first appended. It stays the same when the message is moved.
+	First int64
+	// Staged marks a message of a transaction, which leaves by being adopted.
+	Staged bool
+}
+
+// EntryOf returns a record as a message, staged or not. It returns false for any other record.
+func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
+	if a, ok = AddressOf(r); !ok {
+		a, ok = addressOf(r, HeaderStaged)
+		e.Staged = true
+	}
+	e.Offset, e.Due = r.Offset, a.Due
+	e.First, _ = FirstOf(r)
+	return e, a, ok
+}
+
+// FirstOf returns Entry.First for a record, and whether it has a HeaderFirst.
+func FirstOf(r *batch.Record) (first int64, moved bool) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == HeaderFirst {
+			first, _ = strconv.ParseInt(string(v), 10, 64)
+			return first, true
+		}
+	}
+	return r.Offset, false
+}
+
+// Prepare returns a strike for those of some messages, in offset order, that are indexed and have not left. The caller
+// appends its record and then calls Strike, between rounds.
+func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Strike {
+	strike := &Strike{Queue: queue}
+	for _, m := range messages {
+		left := s.left(m.Offset, m.Due)
+		if m.Staged {
+			left = m.Offset < staging.next
+		}
+		if m.Offset < s.indexed && !left && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
+			strike.Offsets = append(strike.Offsets, m.Offset)
+		}
+	}
+	return strike
+}
+
+// Strike applies a strike that is in the log. The spans of cancelled messages become due, so that the next round lets
+// the log shrink.
+func (s *Schedule) Strike(strike *Strike) {
+	if s.Strikes.Add(strike); strike.Queue != "" {
+		return
+	}
+	for _, offset := range strike.Offsets {
+		if i := sort.Search(len(s.spans), func(i int) bool { return s.spans[i].end > offset }); i < len(s.spans) {
+			s.spans[i].due, s.wakeAt = 0, 0
+		}
+	}
+}
+
+// Ledger follows a log's plans and strikes, for a reader other than its Schedule. The zero value has read nothing.
+type Ledger struct {
+	Strikes
+	plan    Plan
+	pending map[int64]bool
+	adopted int64 // the staged messages below it have left
+}
+
+// Note takes the next record of the log.
+func (l *Ledger) Note(r *batch.Record) {
+	if plan, ok := PlanOf(r); ok {
+		l.plan, l.pending = plan, nil
+	} else if strike, ok := StrikeOf(r); ok {
+		l.Add(&strike)
+	} else if next, ok := adoptedOf(r); ok {
+		l.adopted = max(l.adopted, next)
+	}
+}
+
+// Waits reports whether a message is still on its way to a queue. One that is being sent counts, so it may be in its
+// topic, or at a later offset, too. The ledger does not know whether a transaction was aborted.
+func (l *Ledger) Waits(m Entry, queue string) bool {
+	if l.pending == nil {
+		l.pending = map[int64]bool{}
+		for _, s := range l.plan.Pending {
+			for _, offset := range s.Offsets {
+				l.pending[offset] = true
+			}
+		}
+	}
+	left := l.plan.left(m.Offset, m.Due)
+	if m.Staged {
+		left = m.Offset < l.adopted
+	}
+	return (l.pending[m.Offset] || !left) && !l.struck(m.Offset, queue)
+}

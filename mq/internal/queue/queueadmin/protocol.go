@@ -1,0 +1,254 @@
+package queueadmin
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Tag is the tagged field of DescribeShareGroupOffsets that holds a Request, or its Response.
+const Tag = 10_060
+
+// The bounds of a request.
+const (
+	requestBytesMax = 4 << 20
+	queuesMax       = 200
+	topicsMax       = 1000
+	// RefsMax bounds Queue.Cancel.
+	RefsMax = 50_000
+)
+
+// Op is the operation of a Request.
+type Op string
+
+// The operations from Users on take one queue.
+const (
+	// Describe returns the Definition of the queues that the broker coordinates. The empty name stands for all.
+	Describe Op = "describe"
+	// CountDelayed also returns Result.Redriven, from the coordinator of that.
+	CountDelayed  Op = "countDelayed"
+	CountMessages Op = "countMessages"
+	CountDead     Op = "countDead"
+	// Users says which of the topics another group uses, or no queue has created. Any one broker serves it.
+	Users       Op = "users"
+	ListDelayed Op = "listDelayed"
+	// CancelDelayed cancels the messages of Queue.Cancel, for all readers of their topics.
+	CancelDelayed Op = "cancelDelayed"
+	// PurgeDelayed takes its delayed messages from the queue: it cancels those for Queue.Unused, and hides the others.
+	PurgeDelayed Op = "purgeDelayed"
+	Purge        Op = "purge"
+	// MarkLetters adds Queue.Redriven to what the coordinator of the queue's redrive group has.
+	MarkLetters Op = "markLetters"
+	// Delete has the coordinator delete the group with its progress and its configuration.
+	Delete Op = "delete"
+)
+
+// Name is a text that need not be UTF-8, which JSON would alter.
+type Name string
+
+// MarshalText implements encoding.TextMarshaler.
+func (n Name) MarshalText() ([]byte, error) { return []byte(url.QueryEscape(string(n))), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *Name) UnmarshalText(text []byte) error {
+	s, err := url.QueryUnescape(string(text))
+	*n = Name(s)
+	return err
+}
+
+// Request asks a broker to do its part of an operation.
+type Request struct {
+	Op     Op      `json:"op"`
+	Queues []Queue `json:"queues"`
+}
+
+// Queue is a queue in a Request.
+type Queue struct {
+	Name Name `json:"name"`
+	// Topics lists the topics of all priorities. For Describe it has topics of priority 0 to add to those that the
+	// cluster knows.
+	Topics      []string `json:"topics,omitempty"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	// Assumed is the filter of a caller that will declare the queue, and counts while nobody has.
+	Assumed *share.Filter `json:"assumed,omitempty"`
+	// Redriven is by partition of DeadLetters.
+	Redriven map[int32]Position `json:"redriven,omitempty"`
+	// Cursor has the offsets from which ListDelayed goes on, by partition. A negative one means the end.
+	Cursor map[int32]int64 `json:"cursor,omitempty"`
+	// Cancel has delay.Entry.First of messages, by partition.
+	Cancel map[int32][]int64 `json:"cancel,omitempty"`
+	Unused []string          `json:"unused,omitempty"`
+	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
+	Deleting bool `json:"deleting,omitempty"`
+}
+
+// Position is an encoded share.Redriven.
+type Position struct {
+	Offset   int64  `json:"offset"`
+	Metadata string `json:"metadata,omitempty"`
+}
+
+// ParseRequest reads and checks the value of Tag in a request.
+func ParseRequest(b []byte) (*Request, error) {
+	if len(b) > requestBytesMax {
+		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), requestBytesMax)
+	}
+	// Each queue has a name, and JSON would decode any number of empty ones.
+	if n := strings.Count(string(b), "{"); n > requestBytesMax/32 {
+		return nil, fmt.Errorf("%d objects", n)
+	}
+	r := new(Request)
+	if err := json.Unmarshal(b, r); err != nil {
+		return nil, err
+	}
+	most := 1
+	switch r.Op {
+	case Describe, CountDelayed, CountMessages, CountDead:
+		most = queuesMax
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, MarkLetters, Delete:
+	default:
+		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
+	}
+	if len(r.Queues) == 0 || len(r.Queues) > most {
+		return nil, fmt.Errorf("%d queues, want 1 to %d", len(r.Queues), most)
+	}
+	for i := range r.Queues {
+		if err := r.Queues[i].check(r.Op == Describe && len(r.Queues) == 1); err != nil {
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+func (q *Queue) check(mayBeAll bool) (err error) {
+	switch {
+	case q.Name == "" && !mayBeAll:
+		return errors.New("a queue has no name")
+	case len(q.Topics)+len(q.Unused) > topicsMax:
+		return fmt.Errorf("%d topics, want %d at most", len(q.Topics)+len(q.Unused), topicsMax)
+	case q.Assumed != nil:
+		_, err = q.Assumed.Text()
+	}
+	return err
+}
+
+// Response is a broker's response to a Request.
+type Response struct {
+	// Error refuses the whole request.
+	Error   *Error   `json:"error,omitempty"`
+	Results []Result `json:"results,omitempty"`
+}
+
+// Error is a refusal, or says which part of a result is missing.
+type Error struct {
+	Code kerr.Code `json:"code"`
+	Text string    `json:"text,omitempty"`
+}
+
+// Refusal returns an Error, or nil for kerr.None.
+func Refusal(code kerr.Code, format string, args ...any) *Error {
+	if code == kerr.None {
+		return nil
+	}
+	return &Error{code, fmt.Sprintf(format, args...)}
+}
+
+func (e *Error) Error() string { return e.Text + ": " + e.Code.String() }
+
+// Result is what one broker, or all, have for a queue.
+type Result struct {
+	Name       Name        `json:"name"`
+	Error      *Error      `json:"error,omitempty"`
+	Definition *Definition `json:"definition,omitempty"`
+	// Redriven is nil unless its coordinator has responded.
+	Redriven map[int32]Position `json:"redriven,omitzero"`
+	// RedrivenBytesMax is the result of MarkLetters: the bound on Position.Metadata. Earlier releases leave it out.
+	RedrivenBytesMax int `json:"redrivenBytesMax,omitempty"`
+	// Sizes has the numbers of partitions of the topics that the operation concerns. Parts are those that the broker
+	// leads.
+	Sizes map[string]int32 `json:"sizes,omitempty"`
+	Parts []Part           `json:"parts,omitempty"`
+	// Used and Unused are the result of Users. Unused includes missing topics, and neither has those that the caller
+	// may not describe.
+	Used   []string `json:"used,omitempty"`
+	Unused []string `json:"unused,omitempty"`
+}
+
+// Definition is what a queue's coordinator knows.
+type Definition struct {
+	// Exists is false for a name that no receiver or declaration has used.
+	Exists bool `json:"exists,omitempty"`
+	// Topics has the topics of all priorities, sorted. Those of priority 0 may be missing in the cluster.
+	Topics      []string `json:"topics,omitempty"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	Paused      bool     `json:"paused,omitempty"`
+	Receivers   int      `json:"receivers,omitempty"`
+}
+
+// Place is a partition.
+type Place struct {
+	Topic string `json:"topic"`
+	Index int32  `json:"index"`
+}
+
+// Part is the result of an operation in one partition.
+type Part struct {
+	Place
+	// Epoch is the leader epoch in which the broker has done its part. Earlier releases give none.
+	Epoch int32 `json:"epoch,omitempty"`
+	// Unfinished asks the caller to repeat the operation.
+	Unfinished bool   `json:"unfinished,omitempty"`
+	Counts     Counts `json:"counts,omitzero"`
+	// Changed counts the messages that were purged or cancelled.
+	Changed int64 `json:"changed,omitempty"`
+	// Messages and Cursor are a page of ListDelayed.
+	Messages []Delayed `json:"messages,omitempty"`
+	Cursor   int64     `json:"cursor,omitempty"`
+}
+
+// Counts are a queue's messages by state. See mq.QueueInfo.
+type Counts struct {
+	Ready        int64 `json:"ready,omitempty"`
+	Locked       int64 `json:"locked,omitempty"`
+	Retrying     int64 `json:"retrying,omitempty"`
+	Blocked      int64 `json:"blocked,omitempty"`
+	Dying        int64 `json:"dying,omitempty"`
+	Delayed      int64 `json:"delayed,omitempty"`
+	Dead         int64 `json:"dead,omitempty"`
+	OldestMillis int64 `json:"oldestMs,omitempty"`
+	Estimated    bool  `json:"estimated,omitempty"`
+}
+
+func (c *Counts) add(d *Counts) {
+	*c = Counts{
+		c.Ready + d.Ready, c.Locked + d.Locked, c.Retrying + d.Retrying, c.Blocked + d.Blocked, c.Dying + d.Dying, c.Delayed + d.Delayed,
+		c.Dead + d.Dead, max(c.OldestMillis, d.OldestMillis), c.Estimated || d.Estimated,
+	}
+}
+
+// Delayed is a delayed message. Place is where it goes.
+type Delayed struct {
+	Place
+	First   int64    `json:"first"`
+	Due     int64    `json:"due"`
+	Key     []byte   `json:"key"`
+	Value   []byte   `json:"value"`
+	Headers []Header `json:"headers,omitempty"`
+}
+
+// Header is a header of a message.
+type Header struct {
+	Key   Name   `json:"key"`
+	Value []byte `json:"value"`
+}
+
+// JSON encodes a Request or a Response.
+func JSON[T Request | Response](v *T) []byte {
+	b, _ := json.Marshal(v) // these types always encode
+	return b
+}

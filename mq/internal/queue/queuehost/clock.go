@@ -1,0 +1,74 @@
+package queuehost
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Queues go by the date, since their times are stored and compared with timestamps. This file has what partitions and
+// the sweeper do when the date steps; package delay has the same for delayed messages.
+
+// now returns the date in milliseconds.
+func (s *Service) now() int64 { return s.cfg.Clock.Now() }
+
+// until returns the duration until a date in milliseconds, and a minute at most.
+func (s *Service) until(at int64) time.Duration {
+	return time.Duration(min(at-s.now(), 60_000)) * time.Millisecond
+}
+
+// ClockStepped wakes all that wait for a date. It does not block.
+func (s *Service) ClockStepped() {
+	s.sweepWork.Wake()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.mu.partitions {
+		p.work.Wake()
+	}
+	for _, w := range s.mu.sendings {
+		w.work.Wake()
+	}
+}
+
+// nowLocked returns the date for a call of the core, which it first tells of any step.
+func (p *partition) nowLocked() int64 {
+	now := p.s.cfg.Clock.Read()
+	if now.Level != p.mu.level {
+		p.mu.core.Step(now.Level - p.mu.level)
+		p.mu.level, p.mu.forgetAt = now.Level, 0
+		p.work.Wake()
+	}
+	return now.Now
+}
+
+// followStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
+func (k *sweeper) followStep(level int64) {
+	if level == k.level {
+		return
+	}
+	k.level, k.findAt = level, 0
+	for _, l := range k.logs {
+		l.workAt, l.deleteAt = 0, 0
+		for _, w := range l.watches {
+			w.rouse()
+			w.retryAt, w.recallAt, w.dueAt = 0, 0, 0
+		}
+	}
+}
+
+// expiry is an unfinished message with a time to live.
+type expiry struct {
+	offset int64
+	// date is when the message expires by its timestamp. steadyEnd, plus the clock's level, is when it has lived that
+	// long under the sweeper's eyes: earlier than date if the clock was set back after the append.
+	date, steadyEnd int64
+	quiet           bool
+}
+
+func (s *Service) newExpiry(r *share.Record, date int64) expiry {
+	now := s.cfg.Clock.Read()
+	return expiry{offset: r.Offset, date: date, steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
+}
+
+// at returns the last moment at which the message may be delivered.
+func (e *expiry) at(level int64) int64 { return min(e.date, e.steadyEnd+level) }

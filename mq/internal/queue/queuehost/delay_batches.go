@@ -1,0 +1,179 @@
+package queuehost
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// send appends due messages to their target partitions, or back to this log.
+func (m *mover) send(out []delay.Leaving) error {
+	img := m.s.cfg.Cluster.Image()
+	m.outbox.Add(m.s.now(), out, func(topic string) int {
+		if t := img.Topics.Get(topic); t != nil {
+			return m.s.cfg.Cluster.Rules(img, t).BatchBytesMax
+		}
+		return delay.MessageBytesMax
+	})
+	read := make(map[int64]*share.Record, len(out))
+	for _, l := range out {
+		read[l.Offset] = l.Record
+	}
+	return m.flush(read)
+}
+
+// flush sends the outbox's pending batches, except those of unknown outcome. read holds the records already in memory.
+func (m *mover) flush(read map[int64]*share.Record) error {
+	for {
+		if m.outbox.Unsaved {
+			var b batch.Builder
+			key, value := m.outbox.Plan(m.Progress).Encode()
+			if err := b.Append(m.s.now(), key, value, nil); err != nil {
+				return err
+			}
+			if key, value, ok := m.staging.Save(); ok {
+				if err := b.Append(m.s.now(), key, value, nil); err != nil {
+					return err
+				}
+			}
+			if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
+				return err
+			}
+			m.outbox.Unsaved = false
+		}
+		queues := m.outbox.SendQueues(m.s.now())
+		if len(queues) == 0 {
+			return nil
+		}
+		var wg sync.WaitGroup
+		var own error // only one send queue is for this log
+		for _, queue := range queues {
+			wg.Go(func() {
+				queue.Send(func(s *delay.PendingBatch) delay.Outcome {
+					err := m.attempt(s, read)
+					switch outcome := outcomeOf(err); {
+					case outcome == delay.Arrived || outcome == delay.Fenced:
+					case s.Topic == "":
+						own = err
+					case m.s.ctx.Err() == nil:
+						m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", s.Topic, "partition", s.Partition, "err", err)
+					}
+					return outcomeOf(err)
+				})
+			})
+		}
+		if wg.Wait(); own != nil {
+			return own
+		}
+		m.outbox.Report(m.s.now(), queues)
+	}
+}
+
+// appendOwn appends to this log while the mover's epoch lasts.
+func (m *mover) appendOwn(records []byte) error {
+	result := make(chan kerr.Code, 1)
+	m.own.Append(m.epoch, records, 0, func(_ int64, code kerr.Code) { result <- code })
+	select {
+	case code := <-result:
+		return errorOf(code)
+	case <-m.s.ctx.Done():
+		return m.s.ctx.Err()
+	}
+}
+
+func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (err error) {
+	t := m.s.cfg.Cluster.Image().Topics.Get(s.Topic)
+	if s.Topic != "" && (t == nil || len(t.Partitions) == 0) {
+		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", s.Topic, "messages", len(s.Offsets))
+		return nil
+	}
+	if read[s.Offsets[0]] == nil {
+		if read, err = m.reread(s.Offsets); err != nil {
+			return err
+		}
+	}
+	var b batch.Builder
+	reading := m.s.cfg.Clock.Read()
+	now := reading.Now
+	for _, offset := range s.Offsets {
+		var next message
+		if r := read[offset]; r == nil { // an administrator has deleted it
+			continue
+		} else if s.Topic != "" {
+			next = messageOf(r, delay.HeaderPrefix)
+		} else {
+			next = messageOf(r, delay.HeaderWait)
+			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
+			next.add(delay.HeaderWait, strconv.FormatInt(max(m.levels.Left(&r.Record, now, reading.Level), s.Pause(now)), 10))
+			if first, moved := delay.FirstOf(&r.Record); !moved {
+				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
+			}
+		}
+		next.headers = append(next.headers, m.gains(read[offset])...)
+		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
+			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
+			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
+		}
+		if err := b.Append(now, next.key, next.value, next.headers); err != nil {
+			return err
+		}
+	}
+	// The requested partition selects the ticket's stream: if the topic has shrunk, two send queues share one
+	// partition.
+	switch records := b.Build(s.Ticket.Spec(s.Partition)); {
+	case b.Count() == 0:
+		return nil
+	case s.Topic == "":
+		return m.appendOwn(records)
+	default:
+		return m.s.produce(t.Name, s.Partition%int32(len(t.Partitions)), records)
+	}
+}
+
+// gains returns the headers that strikes add to a message.
+func (m *mover) gains(r *share.Record) []batch.RecordHeader {
+	a, _ := delay.AddressOf(&r.Record)
+	return m.Strikes.Headers(r.Offset, a.Topic)
+}
+
+// reread returns copies of records, which keep no pages in memory.
+func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
+	read := make(map[int64]*share.Record, len(offsets))
+	var g *page
+	for _, offset := range slices.Sorted(slices.Values(offsets)) {
+		if !g.covers(offset) {
+			var code kerr.Code
+			if g, code = readPage(m.log, m.epoch, offset, spanBytes, false); g == nil {
+				return nil, fmt.Errorf("offset %d cannot be read: %v", offset, code)
+			}
+		}
+		if r := g.At(offset); r != nil {
+			clone := batch.NewReader(g.batches[r.Batch].Header, slices.Clone(r.Raw))
+			clone.Next()
+			read[offset] = &share.Record{Record: clone.Record()}
+		}
+	}
+	return read, nil
+}
+
+// outcomeOf classifies the error of an append, which may be nil.
+func outcomeOf(err error) delay.Outcome {
+	switch code, responded := errors.AsType[codeError](err); {
+	case err == nil:
+		return delay.Arrived
+	case errors.Is(err, errNoLeader), code.Code == kerr.NotEnoughReplicas:
+		return delay.Away
+	case code.Code == kerr.InvalidProducerEpoch:
+		return delay.Fenced
+	case responded && !code.Retriable():
+		return delay.Refused
+	}
+	return delay.Unknown
+}

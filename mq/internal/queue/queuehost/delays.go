@@ -1,0 +1,283 @@
+package queuehost
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
+
+const (
+	// spanBytes is how much a round reads at a time. It is small because a round mostly needs few of those records.
+	spanBytes = 16 << 10
+	// trimPeriod is how often delivered messages are deleted from the log, in milliseconds.
+	trimPeriod = 1000
+)
+
+// mover delivers the delayed messages of one partition of delay.Topic, for one leader epoch.
+type mover struct {
+	s     *Service
+	log   backend.Partition
+	own   coordinator.Log // the same log
+	epoch int32
+	*delay.Schedule
+	outbox          *delay.Outbox
+	staging         delay.Staging
+	sendings        *sendings
+	levels          delay.Levels
+	trimmed, trimAt int64
+}
+
+// LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
+func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch int32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.closed || s.mu.movers[leadership{log, epoch}] {
+		return
+	}
+	s.mu.movers[leadership{log, epoch}] = true
+	s.wg.Go(func() {
+		grown := backend.NewWaiter()
+		log.Watch(grown, false)
+		defer log.Unwatch(grown)
+		for failures := 1; ; failures++ {
+			// After an error the mover's memory is ahead of the log, so a new mover starts over from the log.
+			err := (&mover{s: s, log: log, own: own, epoch: epoch}).run(grown)
+			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.resigned(leadership{log, epoch}) {
+				return
+			}
+			s.cfg.Logger.Warn("delayed messages are held up", "err", err)
+		}
+	})
+}
+
+// leadership is a log in a leader epoch.
+type leadership struct {
+	log   backend.Partition
+	epoch int32
+}
+
+// resigned reports whether a leadership is over, and forgets it if so.
+func (s *Service) resigned(l leadership) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if logEnd(l.log, l.epoch).Code != kerr.None {
+		delete(s.mu.movers, l)
+	}
+	return !s.mu.movers[l]
+}
+
+func (m *mover) run(grown *backend.Waiter) error {
+	// A new leader does not know at first how much of its log is replicated, and would miss the last plan.
+	replicated := make(chan bool, 1)
+	_, end := m.own.Bounds()
+	m.own.Replicated(m.epoch, end, func(ok bool) { replicated <- ok })
+	select {
+	case ok := <-replicated:
+		if !ok {
+			return errorOf(kerr.NotLeaderOrFollower)
+		}
+	case <-m.s.ctx.Done():
+		return m.s.ctx.Err()
+	}
+	var last delay.Plan
+	var strikes delay.Strikes
+	err := m.scan(0, func(g *share.Page) {
+		m.staging.Index(g)
+		for i := range g.Records {
+			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
+				last = p
+			} else if strike, ok := delay.StrikeOf(&g.Records[i].Record); ok {
+				strikes.Add(&strike)
+			}
+		}
+	})
+	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstTicket(random()), last.Pending)
+	m.Strikes = strikes
+	defer m.register(grown)()
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
+	for err == nil {
+		if err = m.flush(nil); err != nil {
+			break
+		}
+		began, indexed := m.s.now(), m.Indexed()
+		if err = m.scan(indexed, m.index); err != nil {
+			break
+		}
+		m.followClock(indexed)
+		if err = m.strike(); err != nil {
+			break
+		}
+		m.publish(began)
+		if err = m.adopt(grown); err != nil {
+			break
+		}
+		wakeAt := min(m.trim(), m.WakeAt(m.s.now()), m.outbox.WakeAt(m.s.now()))
+		if m.Begin(m.s.now()) {
+			err = m.round()
+			continue
+		}
+		select {
+		case <-grown.Woken():
+		case <-timer.Reset(alarm, m.s.until(wakeAt)):
+		case <-m.s.ctx.Done():
+		}
+	}
+	return err
+}
+
+// followClock has the waiting messages dated anew if the clock was set back. indexed is how far the log was indexed at
+// the last call.
+func (m *mover) followClock(indexed int64) {
+	now := m.s.cfg.Clock.Read()
+	if m.levels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
+		m.Redate()
+		m.trimAt, m.sendings.pruneAt = 0, 0
+	}
+	m.Check(now.Now)
+}
+
+// scan reads the log from an offset to its current end.
+func (m *mover) scan(from int64, take func(*share.Page)) error {
+	end := logEnd(m.log, m.epoch)
+	for from < end.Offset && m.s.ctx.Err() == nil {
+		g, code := readPage(m.log, m.epoch, from, pageBytes, false)
+		if g == nil {
+			return errorOf(code)
+		}
+		take(&g.Page)
+		from = g.To
+	}
+	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
+}
+
+// adopt appends the staged messages of committed transactions again, as ordinary ones. It leaves a long log to later
+// calls, for which it wakes again.
+func (m *mover) adopt(again *backend.Waiter) error {
+	var out []delay.Leaving
+	held := 0
+	for from, ok := m.staging.Wants(); ok; from, ok = m.staging.Wants() {
+		if held >= heldBytesMax {
+			again.Wake()
+			break
+		}
+		g, code := readPage(m.log, m.epoch, from, pageBytes, true)
+		if code != kerr.None {
+			return fmt.Errorf("offset %d cannot be read: %v", from, code)
+		} else if g == nil { // a transaction is open
+			break
+		}
+		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
+	}
+	if out = m.Strikes.Uncancelled(out); len(out) == 0 {
+		return nil
+	}
+	return m.send(out)
+}
+
+// trim deletes the records below the plan's start, and returns when to call it again. The plan's own record stays.
+func (m *mover) trim() int64 {
+	floor := m.outbox.Plan(m.Progress).Start()
+	if staged, ok := m.staging.Wants(); ok {
+		floor = min(floor, staged)
+	}
+	if now := m.s.now(); floor > m.trimmed && now >= m.trimAt {
+		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
+			m.trimmed = floor
+			m.Strikes.Trim(floor)
+		}
+		m.trimAt = now + trimPeriod
+	}
+	if floor > m.trimmed {
+		return m.trimAt
+	}
+	return share.Never
+}
+
+func (m *mover) round() error {
+	var out []delay.Leaving
+	var g *page
+	held := 0
+	for from, ok := m.Wants(); ok; from, ok = m.Wants() {
+		if !g.covers(from) {
+			if held >= heldBytesMax {
+				if err := m.send(out); err != nil {
+					return err
+				}
+				out, held = nil, 0
+			}
+			read, code := readPage(m.log, m.epoch, from, spanBytes, false)
+			if g = read; g == nil {
+				return fmt.Errorf("offset %d cannot be read: %v", from, code)
+			}
+			held += g.bytes
+		}
+		out = m.Read(out, &g.Page)
+	}
+	return m.send(out)
+}
+
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, turns times to
+// deliver at into waits, and stages the messages of transactions.
+func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
+	h, err := batch.Check(records)
+	if err != nil {
+		return backend.AppendResult{Code: kerr.CorruptMessage}
+	}
+	if h.Codec() != batch.None {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be compressed"}
+	}
+	if h.IsTransactional() && !s.cfg.Cluster.Image().StagedDelays() {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be part of a transaction while a broker of an earlier release runs"}
+	}
+	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
+	}
+	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
+	r, changed := batch.NewReader(h, batch.Section(records)), false
+	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
+		rec := r.Record()
+		changed = delay.SetWait(s.now(), &rec) || changed
+		a, ok := delay.AddressOf(&rec)
+		if ok && h.IsTransactional() {
+			ok, changed = delay.Stage(&rec), true
+		}
+		if ok && string(a.Topic) != topic {
+			topic = string(a.Topic)
+			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
+				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
+			}
+			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
+		}
+		_, moved := delay.FirstOf(&rec)
+		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, delay.MessageBytesMax); {
+		case !ok:
+			res.Message = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
+		case moved:
+			res.Message = "the header " + delay.HeaderFirst + " is reserved for brokers"
+		case size > most:
+			res.Message = fmt.Sprintf("a delayed message has %d bytes, and %s takes %d", size, topic, most)
+		case rules.NeedsKeys && rec.Key == nil:
+			res.Message = "a delayed message has no key, and " + topic + " is compacted"
+		default:
+			continue
+		}
+		res.Code, res.Records = kerr.InvalidRecord, []int32{i}
+		break
+	}
+	if changed {
+		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
+	}
+	return res
+}

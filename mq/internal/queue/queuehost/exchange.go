@@ -1,0 +1,206 @@
+package queuehost
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// exchange implements backend.ShareExchange.
+type exchange struct {
+	*backend.ShareRequest
+	s        *Service
+	m        *session
+	parts    []share.Part
+	queuedIn []*partition // for each of parts, the partition in whose wait queue the request is
+	results  []backend.ShareResult
+	named    int // the first so many results, ascending, are for partitions that the request names
+	unsaved  []unsaved
+	refused  bool // an acknowledgement was, which the member should learn soon
+	// released is set if a delivery has failed. The member needs the limit to tell whether that was the last one, and
+	// the response that has told it may be one to a later request, which ended first.
+	released bool
+}
+
+// noResult is the unsaved.result of a change that the response waits for, and does not report on.
+const noResult = -1
+
+// unsaved is a result whose acknowledgements or locks wait for a state change to be saved.
+type unsaved struct {
+	p      *partition
+	change int64
+	result int
+	locks  bool
+}
+
+// Begin implements backend.Queues.
+func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Code) {
+	m, code := s.session(r)
+	if code != kerr.None {
+		return nil, code
+	}
+	if r.Epoch == backend.ShareOpen {
+		s.adopt(m, r.Wish)
+		m.told.Store(0)
+	}
+	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
+		m.mode.Store(int32(r.Mode))
+	}
+	r.Mode, r.Paused = share.Mode(m.mode.Load()), &m.paused
+	x, _ := r.Ended.(*exchange)
+	if x == nil {
+		x = new(exchange)
+	}
+	*x = exchange{ShareRequest: r, s: s, m: m, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
+	if r.Adds && r.Epoch != backend.ShareClose {
+		x.parts = m.update(r, s.cfg.Cluster.Image())
+		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
+	}
+	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
+	for i, named := range r.Parts {
+		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
+			r.Parts[i].Acks, r.Parts[i+1].Acks = nil, append(named.Acks, r.Parts[i+1].Acks...)
+			continue
+		}
+		result := backend.ShareResult{Part: named.Part}
+		if len(named.Acks) > 0 {
+			result.AckCode, result.AckMessage = x.acknowledge(named)
+			x.refused = x.refused || result.AckCode != kerr.None
+		}
+		x.results = append(x.results, result)
+	}
+	if x.named = len(x.results); r.Epoch == backend.ShareClose {
+		x.unsaved = append(x.unsaved, m.end(true)...)
+	}
+	return x, kerr.None
+}
+
+func (x *exchange) use(part share.Part) (*partition, kerr.Code) {
+	if code := x.Rights.NeedRead(part.Topic); code != kerr.None {
+		return nil, code
+	}
+	return x.s.use(x.m, part, x.Rights)
+}
+
+func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
+	if err := share.CheckAcks(named.Acks, x.Renews); err != nil {
+		return kerr.InvalidRequest, err.Error()
+	}
+	p, code := x.use(named.Part)
+	if code != kerr.None {
+		return code, ""
+	}
+	change, code, why := p.acknowledge(x.m.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
+	if change > 0 {
+		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results), false})
+	}
+	x.released = x.released || slices.ContainsFunc(named.Acks, func(a share.Ack) bool { return !a.Untouched && slices.Contains(a.Verdicts, share.Release) })
+	return code, why
+}
+
+// Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
+// It hashes the epoch for that, because every second request may be an acknowledgement.
+func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
+	if x.m.holdsBack(x.Waiter) {
+		return 0, false, true
+	}
+	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
+	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax && !x.Notice.Suspects; n++ {
+		i := (turn + n) % len(x.parts)
+		out := packer{ranges: x.Batch}
+		p, code := x.use(x.parts[i])
+		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Mode: x.Mode, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
+		if code == kerr.None {
+			x.enqueue(i, p)
+			x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
+			var sure bool
+			sure, code = p.fetch(&f, &out, x.Waiter)
+			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
+			x.Notice.Suspects, due = f.Suspects, due || f.Suspects
+			if code != kerr.None || len(out.records) > 0 {
+				p.log.Fetched(len(out.records), code)
+			}
+		}
+		if code != kerr.None || len(out.acquired) > 0 {
+			at := x.result(x.parts[i])
+			r := &x.results[at]
+			r.Code, r.Records, r.Acquired, due = code, out.records, out.acquired, true
+			r.Expiring = f.Expiring
+			if f.Change > 0 {
+				x.unsaved = append(x.unsaved, unsaved{p, f.Change, at, true})
+			}
+		}
+	}
+	return bytes, due || x.refused, unsure
+}
+
+// result returns the index of a partition in results, and adds it if needed.
+func (x *exchange) result(part share.Part) int {
+	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, backend.ShareResult.Compare); ok {
+		return i
+	}
+	x.results = append(x.results, backend.ShareResult{Part: part})
+	return len(x.results) - 1
+}
+
+// enqueue moves the request to the wait queue of p for its ith partition. A nil p only removes it.
+func (x *exchange) enqueue(i int, p *partition) {
+	if x.queuedIn[i] == p {
+		return
+	}
+	if x.queuedIn[i] != nil {
+		x.queuedIn[i].waitQueue.leave(x.Waiter)
+	}
+	if x.queuedIn[i] = p; p != nil {
+		p.waitQueue.join(x.Waiter)
+	}
+}
+
+// Settled implements backend.ShareExchange.
+func (x *exchange) Settled() bool {
+	for i := range x.queuedIn {
+		x.enqueue(i, nil)
+	}
+	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) bool {
+		code, known := u.p.outcome(u.change, x.Waiter)
+		switch {
+		case u.result == noResult:
+		case !u.locks:
+			x.results[u.result].AckCode = code
+		case known && code != kerr.None:
+			r := &x.results[u.result]
+			r.Code, r.Records, r.Acquired = code, nil, nil
+		}
+		return known
+	})
+	return len(x.unsaved) == 0
+}
+
+// End implements backend.ShareExchange.
+func (x *exchange) End() ([]backend.ShareResult, int32) {
+	x.Settled()
+	for _, u := range x.unsaved {
+		if u.locks {
+			r := &x.results[u.result]
+			u.p.withdraw(x.m.holder, r.Acquired)
+			r.Records, r.Acquired = nil, nil
+		}
+	}
+	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
+	set := x.m.settings.of(x.s.cfg.Cluster, x.Group)
+	if x.Mode != share.Plain && (x.m.told.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
+		x.Notice.DeliveriesMax = set.DeliveriesMax
+	}
+	return x.results, int32(set.LockDuration)
+}
+
+// withdraw releases records that their member will not get, so that an unavailable store uses up no deliveries.
+func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
+	for _, a := range acquired {
+		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}}, false)
+	}
+}

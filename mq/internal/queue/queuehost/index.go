@@ -1,0 +1,223 @@
+package queuehost
+
+import (
+	"maps"
+	"math/bits"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Offsets do not tell how many messages wait: a log also has markers, aborted records, and those of other queues. So a
+// count reads the log, and keeps an index so that the next count reads only what is new.
+
+const (
+	// indexIdleMillis is how long an index that nobody uses is kept.
+	indexIdleMillis = 10 * 60 * 1000
+	// markedMax bounds the offsets of a recordIndex, which take a bit each.
+	markedMax = 1 << 27
+)
+
+// indexCache lends indexes to one request at a time. A concurrent request builds its own.
+type indexCache[K comparable, V any] struct {
+	mu      sync.Mutex
+	entries map[K]cachedIndex[V]
+}
+
+type cachedIndex[V any] struct {
+	index  *V
+	usedAt time.Time
+}
+
+// take removes an index from the cache, or returns an empty one.
+func (c *indexCache[K, V]) take(key K) *V {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e, ok := c.entries[key]
+	if delete(c.entries, key); !ok {
+		return new(V)
+	}
+	return e.index
+}
+
+func (c *indexCache[K, V]) put(key K, index *V) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.entries == nil {
+		c.entries = map[K]cachedIndex[V]{}
+	}
+	c.entries[key] = cachedIndex[V]{index, time.Now()}
+}
+
+// prune drops the idle indexes, and reports whether any is left.
+func (c *indexCache[K, V]) prune() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.entries, func(_ K, e cachedIndex[V]) bool { return time.Since(e.usedAt).Milliseconds() > indexIdleMillis })
+	return len(c.entries) > 0
+}
+
+// led is a partition that the broker leads, with the offsets that can be read.
+type led struct {
+	share.Part
+	topic      string
+	log        backend.Partition
+	epoch      int32
+	start, end int64
+	high       int64 // the high watermark, before which end lies while a transaction is open
+	committed  bool
+}
+
+// scan reads from an offset towards the end. It stops at a deadline, but not before it has read a page.
+func (l *led) scan(from int64, deadline time.Time, take func(*share.Page) (more bool)) kerr.Code {
+	for more := true; more && from < l.end; more = more && time.Now().Before(deadline) {
+		g, code := readPage(l.log, l.epoch, from, pageBytes, l.committed)
+		if g == nil {
+			return code
+		}
+		more, from = take(&g.Page), g.To
+	}
+	return kerr.None
+}
+
+// abortions returns a function that reports whether the record at an offset is known to be aborted.
+func (l *led) abortions() func(offset int64) bool {
+	stable := l.log.ListOffset(l.epoch, int64(share.Latest), false, true).Offset
+	var g *page
+	return func(offset int64) bool {
+		if offset < stable && !g.covers(offset) {
+			g, _ = readPage(l.log, l.epoch, offset, spanBytes, true)
+		}
+		return g.covers(offset) && g.At(offset) == nil
+	}
+}
+
+// recordIndex marks the records of a log that something selects, from the offset from to before next.
+type recordIndex struct {
+	epoch      int32
+	selection  string
+	from, next int64
+	words      []uint64 // bit 0 of the first is the offset from, rounded down to a multiple of 64
+}
+
+// update drops what lies below an offset, and marks new records.
+func (x *recordIndex) update(l *led, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
+	if x.epoch != l.epoch || x.selection != selection || from < x.from || from >= x.next {
+		*x = recordIndex{epoch: l.epoch, selection: selection, from: from, next: from}
+	}
+	x.words, x.from = x.words[min(int(from/64-x.from/64), len(x.words)):], from
+	return l.scan(x.next, deadline, func(g *share.Page) bool {
+		to := min(g.To, x.from+markedMax)
+		for i := range g.Records {
+			if r := &g.Records[i]; r.Offset < to && selects(r) {
+				word := int(r.Offset/64 - x.from/64)
+				x.words = append(x.words, make([]uint64, max(word+1-len(x.words), 0))...)
+				x.words[word] |= 1 << (r.Offset % 64)
+			}
+		}
+		x.next = to
+		return !x.full()
+	})
+}
+
+func (x *recordIndex) full() bool { return x.next-x.from >= markedMax }
+
+// count returns how many records from an offset to before another are marked, and the first of them or -1. Offsets
+// that are not indexed count as marked.
+func (x *recordIndex) count(from, to int64) (n, first int64) {
+	from, first = max(from, x.from), -1
+	for at := from; at < min(to, x.next) && int(at/64-x.from/64) < len(x.words); at = at | 63 + 1 {
+		word := x.words[at/64-x.from/64] >> (at % 64)
+		if to-at < 64 {
+			word &= 1<<(to-at) - 1
+		}
+		if n += int64(bits.OnesCount64(word)); first < 0 && word != 0 {
+			first = at + int64(bits.TrailingZeros64(word))
+		}
+	}
+	if rest := max(from, x.next); rest < to {
+		if n += to - rest; first < 0 {
+			first = rest
+		}
+	}
+	return n, first
+}
+
+// delayIndex lists, for each queue that was asked about, the messages that wait in a partition of delay.Topic.
+type delayIndex struct {
+	epoch  int32
+	next   int64 // ledger has the records below it
+	ledger delay.Ledger
+	queues map[string]*delayList
+}
+
+// delayList is the part of a delayIndex for one queue.
+type delayList struct {
+	selection string
+	next      int64
+	usedAt    time.Time
+	entries   []delayEntry // by offset
+}
+
+type delayEntry struct {
+	delay.Entry
+	topic  uint16 // the index in managed.Topics
+	wanted bool   // by the queue's filter
+}
+
+// update brings the lists of some queues up to date, in one pass over the log.
+func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.Code {
+	if x.queues == nil || x.epoch != l.epoch {
+		*x = delayIndex{epoch: l.epoch, queues: map[string]*delayList{}}
+	}
+	type reader struct {
+		*managed
+		list  *delayList
+		topic int
+	}
+	now, from, readers := time.Now(), x.next, map[string][]reader{}
+	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
+	for _, q := range queues {
+		if list, selection := x.queues[q.name], q.selection(); list == nil || list.selection != selection {
+			x.queues[q.name] = &delayList{selection: selection}
+		}
+		list := x.queues[q.name]
+		list.usedAt, from = now, min(from, list.next)
+		for i, topic := range q.Topics {
+			readers[topic] = append(readers[topic], reader{q, list, i})
+		}
+	}
+	reached := max(from, l.start)
+	code := l.scan(reached, deadline, func(g *share.Page) bool {
+		for i := range g.Records {
+			r := &g.Records[i]
+			e, a, ok := delay.EntryOf(&r.Record)
+			if !ok && r.Offset >= x.next {
+				x.ledger.Note(&r.Record)
+			}
+			for _, q := range readers[string(a.Topic)] {
+				if topic := q.Topics[q.topic]; ok && r.Offset >= q.list.next && !share.Skips(r, q.name, topic) {
+					q.list.entries = append(q.list.entries, delayEntry{e, uint16(q.topic), q.settings[q.topic].Takes(q.name, topic, r)})
+				}
+			}
+		}
+		reached = g.To
+		return true
+	})
+	x.next = max(x.next, reached)
+	aborted := l.abortions()
+	for _, q := range queues {
+		list := x.queues[q.name]
+		list.next = max(list.next, reached)
+		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool {
+			return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) || e.Staged && aborted(e.Offset)
+		})
+	}
+	x.ledger.Trim(l.start)
+	return code
+}

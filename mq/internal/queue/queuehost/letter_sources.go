@@ -1,0 +1,138 @@
+package queuehost
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// sourceList is a dead-letter topic, and the sources that its brokers are known to list.
+type sourceList struct {
+	topic   zklayout.ID
+	sources string
+}
+
+// noteSource closes a dead-letter topic to the clients that may not read the source topic, which may hold dead letters
+// itself. A handler's error counts as a payload, since it often quotes the message.
+//
+// Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
+// noteSource does not wrap errors, since no batch was refused.
+func (p *partition) noteSource(to, from *metadata.Topic) error {
+	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
+	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
+		p.sourceList = sourceList{}
+		if err := errorOf(p.s.cfg.Cluster.AddLetterSources(p.s.ctx, to.Name, want.sources)); err != nil {
+			return fmt.Errorf("%s cannot be changed: %v", share.KeyLetterSources, err)
+		}
+	}
+	if p.sourceList == want {
+		return nil
+	}
+	for _, broker := range to.Partitions[int(p.Index)%len(to.Partitions)].State.ISR {
+		if err := p.s.confirmSources(broker, to.Name, want.sources); err != nil {
+			return fmt.Errorf("broker %d has not confirmed %s: %v", broker, share.KeyLetterSources, err)
+		}
+	}
+	p.sourceList = want
+	return nil
+}
+
+// listsSources reports whether a value of share.KeyLetterSources stays the same when the wanted sources are added.
+func listsSources(has, want string) bool {
+	return share.JoinSources(has, want) == share.JoinSources(has)
+}
+
+// confirmSources returns an error unless a broker lists the sources for a topic. It accepts a broker of an earlier
+// release, which has no such setting, and one that denies the request.
+func (s *Service) confirmSources(broker int32, topic, sources string) error {
+	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
+	defer cancel()
+	resp, err := s.cfg.Cluster.Ask(ctx, broker, &kmsg.DescribeConfigsRequest{Version: 1, Resources: []kmsg.DescribeConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{share.KeyLetterSources},
+	}}})
+	if err != nil {
+		return err
+	}
+	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
+		if code := kerr.Code(r.ErrorCode); code != kerr.None && code != kerr.TopicAuthorizationFailed {
+			return errorOf(code)
+		}
+		for _, c := range r.Configs {
+			if c.Value != nil && !listsSources(*c.Value, sources) {
+				return fmt.Errorf("it still has %.200q", *c.Value)
+			}
+		}
+	}
+	return nil
+}
+
+// Brokers write dead letters under their own principal. A member that could make its group consume any topic could thus
+// write to the group's dead-letter topic. So a topic becomes a source of dead letters in one of three ways only:
+//
+//   - A client with Write on the dead-letter topic fetches from it, or sets the group's offsets in it.
+//   - share.KeyLettersFrom lists it. Changing that list takes Write on the dead-letter topic.
+//   - The group has no such list, and already has a state in the topic.
+
+// vouches reports whether the first or the second rule admits a topic.
+func (s *Service) vouches(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
+	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.listed(set, topic)
+}
+
+func (s *Service) listed(set *share.Settings, topic zklayout.ID) bool {
+	t := s.cfg.Cluster.Image().TopicByID(topic)
+	return t != nil && share.HasSource(set.LettersFrom, t.Name)
+}
+
+// admitByState applies the third rule. It returns None, TopicAuthorizationFailed, or the error of the store.
+func (s *Service) admitByState(ctx context.Context, set *share.Settings, group string, topic zklayout.ID) kerr.Code {
+	if set.LettersFrom != "" {
+		return kerr.TopicAuthorizationFailed
+	}
+	a := s.Call(ctx, &share.Call{Op: share.List, Group: group})
+	if a.Code == kerr.None && !slices.ContainsFunc(a.Progress, func(p share.Progress) bool { return p.Topic == topic }) {
+		return kerr.TopicAuthorizationFailed
+	}
+	return a.Code
+}
+
+// deny logs the right that a client lacks for adding a source, and returns the error code for that client.
+func deny(rights backend.Rights, set *share.Settings) kerr.Code {
+	for _, name := range set.LetterTopics {
+		rights.NeedWrite(name)
+	}
+	return kerr.TopicAuthorizationFailed
+}
+
+// AdmitSource implements backend.ShareStates.
+func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights backend.Rights) kerr.Code {
+	s.catchUp(ctx, group)
+	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
+	if s.vouches(rights, set, topic) {
+		return kerr.None
+	}
+	if code := s.admitByState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
+		return code
+	}
+	return deny(rights, set)
+}
+
+// vouch records that a member has admitted the partition as a source for this dead-letter topic.
+func (p *partition) vouch(set *share.Settings) {
+	if last := p.vouchedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
+		p.vouchedUnder.Store(set)
+	}
+}
+
+// vouched reports whether the first or the second rule has admitted the partition under the group's present settings.
+func (p *partition) vouched(set *share.Settings) bool {
+	last := p.vouchedUnder.Load()
+	return set.DeadLetters == "" || last != nil && last.DeadLetters == set.DeadLetters || p.s.listed(set, p.Topic)
+}

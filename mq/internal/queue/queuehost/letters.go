@@ -1,0 +1,159 @@
+package queuehost
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+const (
+	// lettersMax bounds the dead letters in one batch. heldBytesMax bounds their memory, and that of delayed messages.
+	lettersMax   = 1000
+	heldBytesMax = 8 << 20
+	// requestBytesMax is the default bound on a request, beyond which no setting of a topic lets a letter in.
+	requestBytesMax = 100 << 20
+)
+
+// writeBackoff spaces the attempts to write dead letters or delayed messages.
+var writeBackoff = retry.Backoff{First: retryPause, Max: 10 * time.Second}
+
+// writeLetters gives pending dead letters a ticket and writes them, until none is left. A record stays unfinished for
+// as long as its letter cannot be written.
+func (p *partition) writeLetters() {
+	for p.alive() {
+		set := p.lock()
+		letters, ticket := p.mu.core.Letters(lettersMax)
+		p.mu.writingLetters = len(letters) > 0
+		p.mu.Unlock()
+		if p.noLetterTopic.Store(false); len(letters) == 0 {
+			return
+		}
+		n, err := p.write(set, letters, ticket)
+		p.lock()
+		switch c, outcome := p.mu.core, outcomeOf(err); {
+		case err == nil && ticket == 0:
+			c.Stamp(n, p.ticket)
+			p.ticket++
+		case err == nil:
+			c.LettersWritten()
+			p.letterFailures = 0
+		case ticket == 0 || outcome == delay.Refused || outcome == delay.Fenced:
+			c.Postpone()
+			p.ticket = p.ticket.Skip()
+		}
+		p.mu.core.Confirm() // also after a failure: the group may have been deleted
+		if p.unlock(); err == nil {
+			continue
+		}
+		p.letterFailures++
+		wait := writeBackoff.Delay(p.letterFailures + 1)
+		if wait > time.Second {
+			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err)
+		}
+		if retry.Sleep(p.s.ctx, wait) != nil {
+			return
+		}
+	}
+}
+
+// write writes letters as one batch. Without a ticket it only returns how many fit into one.
+func (p *partition) write(set *share.Settings, letters []share.Letter, ticket share.Ticket) (int, error) {
+	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
+		return len(letters), nil
+	}
+	if set.LettersFrom != "" && !p.vouched(set) { // the records were locked before the list was set
+		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
+	}
+	to, err := p.s.letterTopic(set)
+	if was := p.noLetterTopic.Swap(err != nil); err != nil && !was {
+		p.waitQueue.wakeAll()
+	}
+	img := p.s.cfg.Cluster.Image()
+	from := img.TopicByID(p.Topic)
+	if err != nil || from == nil {
+		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
+	}
+	if set.LetterCopies || slices.ContainsFunc(letters, func(l share.Letter) bool { return l.Reason != "" }) {
+		if err := p.noteSource(to, from); err != nil {
+			return 0, err
+		}
+	}
+	var b batch.Builder
+	var g *page
+	now, bytesMax := p.s.now(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
+	for _, l := range letters {
+		var m message
+		if set.LetterCopies && !g.covers(l.Offset) {
+			read, code := readPage(p.log, p.epoch, l.Offset, pageBytes, false)
+			if g = read; g == nil {
+				return 0, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
+			}
+		}
+		if set.LetterCopies {
+			if r := g.At(l.Offset); r != nil {
+				m = messageOf(r, share.LetterPrefix)
+			} else {
+				l.Reason = share.ReasonGone
+			}
+		}
+		if l.Headers(p.group, from.Name, p.Index, m.add); ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+			break
+		}
+		if err := b.Append(now, m.key, m.value, m.headers); err != nil {
+			return 0, err
+		}
+	}
+	if ticket != 0 {
+		err = p.sendLetters(set, &b, ticket, from, to)
+	}
+	return b.Count(), err
+}
+
+// sendLetters appends a batch of dead letters. A letter that is too large for its topic is compressed, as its record
+// may have been. If that is not enough, a queue's topic of dead letters is made to take what the source topic takes.
+func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, ticket share.Ticket, from, to *metadata.Topic) (err error) {
+	img, records := p.s.cfg.Cluster.Image(), b.Build(ticket.Spec(0))
+	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
+	if len(records) > min(most, heldBytesMax) {
+		records, err = b.BuildCompressed(ticket.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
+		if err != nil {
+			return err
+		}
+	}
+	if len(records) > most && set.LetterTopicGrows && len(records) <= requestBytesMax {
+		want := max(len(records), p.s.cfg.Cluster.Rules(img, from).BatchBytesMax)
+		code := p.s.cfg.Cluster.RaiseBatchBytesMax(p.s.ctx, to.Name, want)
+		p.s.cfg.Logger.Warn("max.message.bytes is raised for a dead letter", "topic", to.Name, "from", most, "to", want, "result", code.String())
+	}
+	return p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), records)
+}
+
+// letterTopic returns a group's dead-letter topic, if it meets the rules by which KIP-1191 protects other topics.
+func (s *Service) letterTopic(set *share.Settings) (*metadata.Topic, error) {
+	if !strings.HasPrefix(set.DeadLetters, set.LetterPrefix) {
+		return nil, fmt.Errorf("the topic's name does not begin with %q, which is errors.deadletterqueue.topic.name.prefix", set.LetterPrefix)
+	}
+	if set.LetterCreates {
+		if err := errorOf(s.cfg.Cluster.Create(s.ctx, set.DeadLetters)); err != nil {
+			return nil, err
+		}
+	}
+	t := s.cfg.Cluster.Image().Topics.Get(set.DeadLetters)
+	if t == nil || len(t.Partitions) == 0 {
+		return nil, errors.New("the topic does not exist")
+	}
+	if !strings.EqualFold(strings.TrimSpace(t.Config[share.KeyTakesLetters]), "true") {
+		return nil, fmt.Errorf("the topic lacks %s=true", share.KeyTakesLetters)
+	}
+	return t, nil
+}

@@ -1,0 +1,343 @@
+package queuehost
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+const (
+	// countTime is how long a request for counts reads logs. Beyond it counts are estimates, until later requests have
+	// caught up.
+	countTime = 200 * time.Millisecond
+	// changeTime is how long any other request works, before it has the client ask again.
+	changeTime = time.Second
+)
+
+// managed is a queue in a request of package queueadmin.
+type managed struct {
+	*queueadmin.Queue
+	name     string
+	settings []*share.Settings // by topic
+	// kept reports that the queue has a configuration. Others get no place in the caches, which max.groups then bounds.
+	kept   bool
+	result *queueadmin.Result
+}
+
+func (q *managed) selection() string {
+	var b strings.Builder
+	for i, topic := range q.Topics {
+		b.WriteString(topic + " " + q.settings[i].Selection() + "\n")
+	}
+	return b.String()
+}
+
+func (s *Service) managed(img *metadata.Image, q *queueadmin.Queue, result *queueadmin.Result) *managed {
+	config, set := img.GroupConfig(string(q.Name)), s.cfg.Cluster.Settings(img, string(q.Name))
+	if q.Assumed != nil && config[share.KeyReset] == "" { // as the first receiver will set them
+		set.Start, set.Committed, set.Filter = share.Earliest, true, *q.Assumed
+	}
+	*result = queueadmin.Result{Name: q.Name, Sizes: map[string]int32{}}
+	m := &managed{Queue: q, name: string(q.Name), kept: len(config) > 0, result: result}
+	for _, topic := range q.Topics {
+		m.settings = append(m.settings, set.For(topic))
+	}
+	return m
+}
+
+// Manage does the part of a request that concerns the partitions which the broker leads. The caller has authorized it.
+func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result {
+	defer s.sweepWork.Wake() // it prunes the caches
+	img, results, queues := s.cfg.Cluster.Image(), make([]queueadmin.Result, len(r.Queues)), make([]*managed, len(r.Queues))
+	for i := range r.Queues {
+		queues[i] = s.managed(img, &r.Queues[i], &results[i])
+	}
+	deadline := time.Now().Add(changeTime)
+	switch r.Op {
+	case queueadmin.CountDelayed:
+		s.countDelayed(img, queues, time.Now().Add(countTime))
+	case queueadmin.CountMessages, queueadmin.CountDead:
+		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.count(ctx, r.Op) })
+	case queueadmin.Purge:
+		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.purge(ctx, rights) })
+	case queueadmin.Users:
+		s.findUsers(img, queues[0])
+	default:
+		s.changeDelayed(ctx, img, r.Op, queues[0], deadline)
+	}
+	return results
+}
+
+// ledOf returns the partitions of a topic that the broker leads, and the number of all.
+func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out []*led, size int32) {
+	t := img.Topics.Get(topic)
+	if t == nil {
+		return nil, 0
+	}
+	for i := range t.Partitions {
+		if img.Leader(&t.Partitions[i]) != s.cfg.Self {
+			continue
+		}
+		log, code := s.cfg.Logs.FindByID(t.ID, int32(i))
+		if code != kerr.None {
+			continue
+		}
+		epoch := logEnd(log, -1)
+		offset := func(at share.Start, committed bool) backend.ListedOffset {
+			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
+		}
+		// In this order a record between end and high is one of an open transaction, or behind one.
+		start, high, end := offset(share.Earliest, false), offset(share.Latest, false), offset(share.Latest, committed)
+		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
+			out = append(out, &led{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
+		}
+	}
+	return out, int32(len(t.Partitions))
+}
+
+// task is the work of a request for one queue in one partition.
+type task struct {
+	*led
+	s        *Service
+	q        *managed
+	set      *share.Settings
+	compacts bool
+	deadline time.Time
+	// The results. part is Unfinished until the work has succeeded.
+	part    queueadmin.Part
+	refusal *queueadmin.Error
+}
+
+// eachPart runs a task for each partition of the queues' topics, or for CountDead of their dead letters.
+func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*managed, deadline time.Time, do func(*task)) {
+	var tasks []*task
+	var running errgroup.Group
+	running.SetLimit(sweepsAtOnce)
+	for _, q := range queues {
+		topics, settings := q.Topics, q.settings
+		if op == queueadmin.CountDead {
+			topics, settings = []string{q.DeadLetters}, []*share.Settings{{}}
+		}
+		for i, topic := range topics {
+			var logs []*led
+			logs, q.result.Sizes[topic] = s.ledOf(img, topic, settings[i].Committed)
+			for _, l := range logs {
+				t := &task{led: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
+				t.part, tasks = queueadmin.Part{Place: queueadmin.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}, append(tasks, t)
+				running.Go(func() error { do(t); return nil })
+			}
+		}
+	}
+	_ = running.Wait()
+	for _, t := range tasks {
+		if t.q.result.Parts = append(t.q.result.Parts, t.part); t.refusal != nil {
+			t.q.result.Error = t.refusal
+		}
+	}
+}
+
+// withIndex calls use with the index of the records that the task selects from an offset on.
+func (t *task) withIndex(selection string, from int64, selects func(*share.Record) bool, use func(*recordIndex)) {
+	key := partitionKey{t.q.name, t.Part}
+	x := t.s.recordIndexes.take(key)
+	if x.update(t.led, selection, from, t.deadline, selects) == kerr.None {
+		use(x)
+	}
+	if t.q.kept && x.next > x.from && (!t.compacts || x.next < t.end) { // compaction removes marked records
+		t.s.recordIndexes.put(key, x)
+	}
+}
+
+func (t *task) takes(r *share.Record) bool { return t.set.Takes(t.q.name, t.topic, r) }
+
+func (t *task) count(ctx context.Context, op queueadmin.Op) {
+	if op == queueadmin.CountDead {
+		t.countDead()
+		return
+	}
+	tally, ok := t.tally(ctx)
+	if !ok {
+		return
+	}
+	t.withIndex(t.set.Selection(), tally.Next, t.takes, func(x *recordIndex) {
+		unread, first := x.count(tally.Next, t.end)
+		if tally.First >= 0 {
+			first = tally.First
+		}
+		t.part.Unfinished, t.part.Counts = false, queueadmin.Counts{
+			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
+			OldestMillis: t.ageOf(first), Estimated: x.next < t.end,
+		}
+	})
+}
+
+// countUnstable counts the messages from the start of an open transaction on, which the queue cannot read yet.
+func (t *task) countUnstable() int64 {
+	var x recordIndex
+	all := *t.led
+	all.end, all.committed = t.high, false
+	x.update(&all, "", t.end, t.deadline, t.takes) // what it cannot read counts
+	n, _ := x.count(t.end, all.end)
+	return n
+}
+
+// tally counts what the queue has read, from memory or else from the store. It starts no partition.
+func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
+	t.s.mu.Lock()
+	p := t.s.mu.partitions[partitionKey{t.q.name, t.Part}]
+	t.s.mu.Unlock()
+	if p != nil && p.epoch == t.epoch {
+		var tally share.Tally
+		p.mu.Lock()
+		if ok = p.mu.core != nil && !p.ended.Load(); ok {
+			tally = p.mu.core.Tally(p.nowLocked(), t.start)
+		}
+		if p.mu.Unlock(); ok {
+			return tally, true
+		}
+	}
+	a := share.Response{Code: kerr.UnknownTopicOrPartition}
+	if t.s.storeOf(t.q.name) >= 0 {
+		a = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
+	}
+	if a.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
+		a = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
+	}
+	return share.NewPartition(t.s.now(), t.q.name, t.set, a.State).Tally(t.s.now(), t.start), a.Code == kerr.None && a.State.Next >= 0
+}
+
+// ageOf returns the age in milliseconds of the record at an offset, or 0.
+func (t *task) ageOf(offset int64) int64 {
+	if offset < 0 {
+		return 0
+	}
+	if g, _ := readPage(t.log, t.epoch, offset, 1, t.committed); g != nil && len(g.Records) > 0 && g.Records[0].Timestamp > 0 {
+		return max(t.s.now()-share.ArrivedAt(&g.Records[0]), 0)
+	}
+	return 0
+}
+
+func (t *task) countDead() {
+	at := t.q.Redriven[t.Index]
+	done, err := share.ParseRedriven(at.Offset, at.Metadata)
+	if err != nil {
+		t.refusal = queueadmin.Refusal(kerr.InvalidRequest, "the progress of redrives: %v", err)
+		return
+	}
+	from := done.Next(t.start)
+	t.withIndex("letters", from, func(r *share.Record) bool { return isLetterOf(r, t.q.name) }, func(x *recordIndex) {
+		t.part.Unfinished, t.part.Counts.Estimated = false, x.next < t.end
+		for from, to := range done.Gaps(from, t.end) {
+			n, _ := x.count(from, to)
+			t.part.Counts.Dead += n
+		}
+	})
+}
+
+func isLetterOf(r *share.Record, group string) (is bool) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == share.LetterGroup {
+			is = string(v) == group
+		}
+	}
+	return is
+}
+
+// purge joins the queue's partition as a member that takes no records, and purges it.
+func (t *task) purge(ctx context.Context, rights backend.Rights) {
+	if t.end == 0 {
+		t.part.Unfinished = false
+		return
+	}
+	guest := t.s.newGuest(t.q.name)
+	defer guest.end(true)
+	p, code := t.s.use(guest, t.Part, rights)
+	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }) {
+		t.purgeIn(ctx, p)
+	} else if code == kerr.TopicAuthorizationFailed || p != nil && p.refused.Load() {
+		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
+	}
+}
+
+func (t *task) purgeIn(ctx context.Context, p *partition) {
+	p.removed(t.start)
+	p.mu.Lock()
+	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
+	p.mu.Unlock()
+	purged := false
+	// The index comes first, since the purge may let the topic delete the records.
+	t.withIndex(t.set.Selection(), next, t.takes, func(x *recordIndex) {
+		if purged = x.next >= t.end || x.full(); purged {
+			p.lock()
+			read, from := p.mu.core.Purge(t.end)
+			p.unlock()
+			unread, _ := x.count(from, t.end)
+			t.part.Changed = read + unread
+		}
+	})
+	for range 2 { // see share.Partition.Purge
+		p.lock()
+		change := p.mu.core.Confirm()
+		p.unlock()
+		purged = purged && p.await(ctx, func(c *share.Partition) bool { return c.Has(change) })
+	}
+	t.part.Unfinished = !purged
+}
+
+// await polls until the partition has its state and a condition holds, which runs under the mutex. It gives up after
+// requestTimeout, and when the partition ends.
+func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool) bool {
+	for pause, deadline := time.Millisecond, time.Now().Add(requestTimeout); ; pause = min(2*pause, retryPause) {
+		p.mu.Lock()
+		ok := p.mu.core != nil && holds(p.mu.core)
+		p.mu.Unlock()
+		if ok || p.ended.Load() || !time.Now().Before(deadline) || retry.Sleep(ctx, pause) != nil {
+			return ok
+		}
+	}
+}
+
+// findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
+// whoever created it may read it without a group.
+func (s *Service) findUsers(img *metadata.Image, q *managed) {
+	survey := &share.Survey{Positions: q.Topics, Except: []byte(q.name)}
+	needs := s.survey(img, survey)
+	if s.surveyConfigs(img, survey, needs); len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
+		return
+	}
+	for _, topic := range q.Topics {
+		if t := img.Topics.Get(topic); len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || t != nil && !share.Owned(t.Config) {
+			q.result.Used = append(q.result.Used, topic)
+		} else {
+			q.result.Unused = append(q.result.Unused, topic)
+		}
+	}
+}
+
+// surveyConfigs adds the topics that other groups are configured to read, or to put dead letters in.
+func (s *Service) surveyConfigs(img *metadata.Image, q *share.Survey, n *share.Needs) {
+	for _, group := range img.ConfiguredGroups() {
+		if group == string(q.Except) {
+			continue
+		}
+		config := img.GroupConfig(group)
+		reads, letters := slices.Collect(share.Sources(config[share.KeyTopics])), share.LetterTopics(func(key string) string { return config[key] })
+		for _, topic := range q.Positions {
+			if slices.Contains(reads, topic) || slices.Contains(reads, share.BaseTopic(topic)) || slices.Contains(letters, topic) {
+				n.Keep(topic, 0, 0)
+			}
+		}
+	}
+}

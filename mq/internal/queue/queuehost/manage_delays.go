@@ -1,0 +1,208 @@
+package queuehost
+
+import (
+	"context"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A page of delayed messages from one partition ends at either bound.
+const listedMax, listedBytesMax = 500, 1 << 20
+
+// eachDelayIndex calls use for each partition of delay.Topic that the broker leads.
+func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managed, use func(*led, *delayIndex)) {
+	logs, size := s.ledOf(img, delay.Topic, false)
+	for _, q := range queues {
+		q.result.Sizes[delay.Topic] = size
+	}
+	for _, l := range logs {
+		x := s.delayIndexes.take(l.Part)
+		use(l, x)
+		for _, q := range queues {
+			if !q.kept {
+				delete(x.queues, q.name)
+			}
+		}
+		s.delayIndexes.put(l.Part, x)
+	}
+}
+
+func (s *Service) countDelayed(img *metadata.Image, queues []*managed, deadline time.Time) {
+	s.eachDelayIndex(img, queues, func(l *led, x *delayIndex) {
+		if x.update(l, queues, deadline) != kerr.None {
+			return
+		}
+		for _, q := range queues {
+			list := x.queues[q.name]
+			counts := queueadmin.Counts{Estimated: list.next < l.end}
+			for i := range list.entries {
+				if list.entries[i].wanted {
+					counts.Delayed++
+				}
+			}
+			q.result.Parts = append(q.result.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Counts: counts})
+		}
+	})
+}
+
+// changeDelayed lists, cancels or purges a queue's delayed messages.
+func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managed, deadline time.Time) {
+	q.kept = true // a long log takes several requests
+	s.eachDelayIndex(img, []*managed{q}, func(l *led, x *delayIndex) {
+		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
+		switch {
+		case op == queueadmin.ListDelayed && q.Cursor[l.Index] >= 0:
+			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part)
+		case op == queueadmin.PurgeDelayed || op == queueadmin.CancelDelayed && len(q.Cancel[l.Index]) > 0:
+			part.Changed, part.Unfinished = s.strikeAll(ctx, l, x, q, chooser(op, q, l), deadline)
+		}
+		q.result.Parts = append(q.result.Parts, part)
+	})
+}
+
+// catchUp reports whether a queue's list has reached the present end of the log.
+func (x *delayIndex) catchUp(l *led, q *managed, deadline time.Time) bool {
+	end := l.log.ListOffset(l.epoch, int64(share.Latest), false, false)
+	l.end = end.Offset
+	return end.Code == kerr.None && x.update(l, []*managed{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
+}
+
+// listDelayed adds a page of messages to part. It returns false if the log cannot be read.
+func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part) bool {
+	var g *page
+	size := 0
+	for _, e := range entries[sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] }):] {
+		if !e.wanted {
+			continue
+		}
+		if len(part.Messages) == listedMax || size >= listedBytesMax {
+			part.Cursor = e.Offset
+			break
+		}
+		if !g.covers(e.Offset) {
+			if g, _ = readPage(l.log, l.epoch, e.Offset, spanBytes, false); g == nil {
+				return false
+			}
+		}
+		r := g.At(e.Offset)
+		if r == nil { // it has just been delivered or moved
+			return false
+		}
+		a, _ := delay.AddressOf(&r.Record)
+		m := queueadmin.Delayed{
+			Place: queueadmin.Place{Topic: string(a.Topic), Index: a.Partition}, First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
+		}
+		for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+			if !strings.HasPrefix(string(k), delay.HeaderPrefix) {
+				m.Headers = append(m.Headers, queueadmin.Header{Key: queueadmin.Name(k), Value: slices.Clone(v)})
+			}
+		}
+		part.Messages, size = append(part.Messages, m), size+len(r.Raw)
+	}
+	return true
+}
+
+// chooser returns the function that says whether an operation strikes a message, and whether it cancels it for all
+// readers. A purge spares the messages that are sent after it has begun.
+func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (strikes, cancels bool) {
+	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
+	return func(e *delayEntry) (bool, bool) {
+		if op == queueadmin.CancelDelayed {
+			_, found := slices.BinarySearch(named, e.First)
+			return found && e.wanted, true
+		}
+		return e.First < end && (e.wanted || q.Deleting), slices.Contains(q.Unused, q.Topics[e.topic])
+	}
+}
+
+// strikeAll has the mover strike the chosen messages, until the log shows none. One that is being sent or moved cannot
+// be struck: a later pass finds it gone, or at its new offset.
+func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (strikes, cancels bool), deadline time.Time) (struck int64, unfinished bool) {
+	for x.catchUp(l, q, deadline) {
+		chosen := map[string][]delay.Entry{}
+		for _, e := range x.queues[q.name].entries {
+			if strikes, cancels := choose(&e); strikes && cancels {
+				chosen[""] = append(chosen[""], e.Entry)
+			} else if strikes {
+				chosen[q.name] = append(chosen[q.name], e.Entry)
+			}
+		}
+		if len(chosen) == 0 {
+			return struck, false
+		}
+		before := struck
+		for queue, messages := range chosen {
+			struck += s.askMover(ctx, l, &strikeCall{queue, messages, make(chan int, 1)})
+		}
+		if struck == before && (!time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil) {
+			break
+		}
+	}
+	return struck, true
+}
+
+// strikeCall asks a mover to strike messages. The mover replies how many it has struck.
+type strikeCall struct {
+	queue    string
+	messages []delay.Entry
+	reply    chan int
+}
+
+func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struck int64) {
+	s.mu.Lock()
+	w := s.mu.sendings[l.log]
+	s.mu.Unlock()
+	if w == nil || w.epoch != l.epoch {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	select {
+	case w.strikes <- call:
+		w.work.Wake()
+	case <-ctx.Done():
+	}
+	select {
+	case n := <-call.reply:
+		return int64(n)
+	case <-ctx.Done():
+		return 0
+	}
+}
+
+// strike serves the next strikeCall, if there is one. The mover is between rounds.
+func (m *mover) strike() error {
+	var call *strikeCall
+	select {
+	case call = <-m.sendings.strikes:
+		m.sendings.work.Wake() // another may be waiting
+	default:
+		return nil
+	}
+	defer close(call.reply)
+	strike := m.Prepare(&m.staging, call.queue, call.messages)
+	if len(strike.Offsets) == 0 {
+		return nil
+	}
+	var b batch.Builder
+	key, value := strike.Encode()
+	err := b.Append(m.s.now(), key, value, nil)
+	if err == nil {
+		err = m.appendOwn(b.Build(batch.NewSpec()))
+	}
+	if err == nil {
+		m.Strike(strike)
+		call.reply <- len(strike.Offsets)
+	}
+	return err
+}

@@ -1,0 +1,488 @@
+package queuehost
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+type partitionKey struct {
+	group string
+	share.Part
+}
+
+// partition is the state of one group in one partition, for one leader epoch. It ends when the epoch ends, when the
+// store fences it, or when no session uses it and all changes are saved.
+type partition struct {
+	partitionKey
+	s         *Service
+	log       backend.Partition
+	epoch     int32
+	settings  settings
+	waitQueue waitQueue
+	work      *backend.Waiter // wakes run
+	ended     atomic.Bool
+	stirred   atomic.Bool // see stir
+	// asleep is set while the dispatcher watches the log for the group, and passed is the result of the last sleep.
+	dispatcher *dispatcher
+	asleep     atomic.Bool
+	passed     atomic.Pointer[passed]
+	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
+	// ended because nobody did. See letter_sources.go.
+	vouchedUnder atomic.Pointer[share.Settings]
+	refused      atomic.Bool
+	// noLetterTopic is set while dead letters wait for their topic, which members are told so that they declare it.
+	noLetterTopic atomic.Bool
+	// writeLetters owns these: the next ticket, the consecutive failures, and what noteSource has confirmed.
+	ticket         share.Ticket
+	letterFailures int
+	sourceList     sourceList
+
+	mu struct {
+		sync.Mutex
+		core  *share.Partition // nil until the state is claimed
+		users map[share.Holder]bool
+		// confirmed is the change that has to be saved before records are handed out.
+		confirmed      int64
+		change         share.Call        // the latest change
+		failed         bool              // change must be sent again
+		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
+		wakeAt         int64             // when run wakes by itself
+		forgetAt       int64             // the sweeper leaves the ids alone until then
+		level          int64             // of the clock, as the core knows it
+		writingLetters bool
+		pages          []*page // least recently used first
+	}
+}
+
+// pagesPerFetch bounds what a fetch reads of one partition before it tries the others: a filter may skip a long log.
+const pagesPerFetch = 64
+
+func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), ticket: share.FirstTicket(random())}
+	p.settings.topic, p.mu.users = key.Topic, map[share.Holder]bool{}
+	return p
+}
+
+// logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch (-1: in any).
+func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
+	return log.ListOffset(epoch, int64(share.Latest), true, false)
+}
+
+// alive reports whether the partition is still running, and ends it if its epoch is over.
+func (p *partition) alive() bool {
+	if !p.ended.Load() && logEnd(p.log, p.epoch).Code != kerr.None {
+		p.ended.Store(true)
+		p.work.Wake()
+	}
+	return !p.ended.Load()
+}
+
+// lock locks the mutex, passes the group's newest settings to the core, and returns them.
+func (p *partition) lock() *share.Settings {
+	set := p.settings.of(p.s.cfg.Cluster, p.group)
+	p.mu.Lock()
+	if p.mu.core != nil {
+		p.mu.core.Configure(set)
+	}
+	return set
+}
+
+// unlock unlocks the mutex, and wakes run if it has something new to do.
+func (p *partition) unlock() {
+	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || !p.mu.writingLetters && c.HasLetters() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+		p.work.Wake()
+	}
+	p.mu.Unlock()
+}
+
+// join adds a session. It returns false if the partition has ended.
+func (p *partition) join(h share.Holder) bool {
+	p.confirm()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.users[h] = true
+	return !p.ended.Load()
+}
+
+// confirm holds back records until the store has confirmed the state. An administrator may have changed the offsets
+// while the group had no members, and a partition with nothing to save would not notice otherwise.
+func (p *partition) confirm() {
+	p.mu.Lock()
+	defer p.unlock()
+	if p.mu.core != nil {
+		p.mu.confirmed = p.mu.core.Confirm()
+	}
+}
+
+// leave removes a session, and returns the change of share.Partition.Rest.
+func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
+	p.pass(new(p.dispatcher.unwanted(p)))
+	p.lock()
+	defer p.unlock()
+	if delete(p.mu.users, h); p.mu.core == nil {
+		return 0
+	}
+	if p.mu.core.Leave(h, closed); mode == share.Plain {
+		return 0
+	}
+	return p.mu.core.Rest()
+}
+
+// acknowledge applies acknowledgements. With direct and a local store, it passes the change to the store on the
+// caller's goroutine, which saves four goroutine switches.
+func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (change int64, code kerr.Code, why string) {
+	var shard *coordinator.Shard[*share.Store]
+	if direct {
+		shard = p.s.Stores.Shard(p.s.storeOf(p.group))
+	}
+	if p.lock(); p.mu.core == nil {
+		p.unlock()
+		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
+	}
+	now := p.nowLocked()
+	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
+		p.waitQueue.Wake()
+	}
+	if change, code, why = p.mu.core.Acknowledge(now, h, acks); shard == nil || !p.mu.core.Unsaved() {
+		p.unlock()
+		return change, code, why
+	}
+	c := p.changeLocked()
+	p.unlock()
+	if unavailable := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.storeResponded); unavailable != kerr.None {
+		p.storeResponded(share.Response{Code: unavailable})
+	}
+	return change, code, why
+}
+
+// changeLocked returns the next change. The caller owns it until it calls storeResponded.
+func (p *partition) changeLocked() *share.Call {
+	c := &p.mu.change
+	c.State, c.Number = p.mu.core.Change()
+	return c
+}
+
+// storeResponded handles the store's response to a change. After a failure, run sends the change again.
+func (p *partition) storeResponded(a share.Response) {
+	var unjudged []share.GivenUp
+	p.mu.Lock()
+	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
+		unjudged = p.mu.core.Saved(p.nowLocked())
+		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
+	}
+	p.unlock()
+	p.stir()
+	for _, g := range unjudged {
+		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
+	}
+}
+
+// outcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
+func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.mu.core.Has(change):
+		return kerr.None, true
+	case p.ended.Load():
+		return kerr.NotLeaderOrFollower, true
+	case !slices.Contains(p.mu.saving, w):
+		p.mu.saving = append(p.mu.saving, w)
+	}
+	return kerr.RequestTimedOut, false
+}
+
+// fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
+func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
+	var read *page
+	p.catchUp()
+	for range pagesPerFetch {
+		set := p.lock()
+		if c := p.mu.core; c == nil || !c.Has(p.mu.confirmed) || !p.mu.users[f.Holder] || p.ended.Load() {
+			p.mu.Unlock()
+			if p.ended.Load() {
+				w.Wake()
+			}
+			return false, kerr.None
+		}
+		offset, wants := p.mu.core.Wants(f)
+		if !wants {
+			requeuing := p.mu.core.Requeuing()
+			if requeuing && !slices.Contains(p.mu.saving, w) {
+				p.mu.saving = append(p.mu.saving, w)
+			}
+			p.mu.Unlock()
+			return !requeuing, kerr.None
+		}
+		g := p.pageLocked(offset, set.Committed, read)
+		if g != nil {
+			p.mu.core.Acquire(p.nowLocked(), f, &g.Page)
+			p.waitQueue.setSelective(p.mu.core.Selective())
+		}
+		p.unlock()
+		if read = nil; g != nil {
+			p.stir()
+			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
+				return true, kerr.None
+			}
+		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
+			if len(out.acquired) == 0 {
+				p.dispatcher.sleep(p, f, offset)
+			}
+			return true, kerr.None
+		} else if read, code = p.dispatcher.read(p.s.cfg.Clock.Steady(), offset, set.Committed); read == nil {
+			if len(out.acquired) > 0 { // the next fetch reports the error
+				code = kerr.None
+			}
+			return true, code
+		} else if read.removed {
+			p.removed(read.To)
+		}
+	}
+	w.Wake()
+	return false, kerr.None
+}
+
+// run is the partition's goroutine.
+func (p *partition) run() {
+	if p.serve() {
+		p.handOver()
+	}
+}
+
+// serve claims the state, and then saves changes and runs the timers until the partition ends. It reports whether the
+// store may still take its changes.
+func (p *partition) serve() (owns bool) {
+	p.log.Watch(&p.waitQueue, false)
+	defer p.end()
+	ok := p.claim()
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
+	for ok && p.alive() {
+		c, wakeAt := p.step()
+		if c != nil {
+			ok = p.save(c)
+			continue
+		}
+		select {
+		case <-p.work.Woken():
+		case <-timer.Reset(alarm, p.s.until(wakeAt)):
+		case <-p.s.ctx.Done():
+			return false
+		}
+	}
+	return ok
+}
+
+// claim retries until the store has given the partition its state. It returns false if the partition is to end.
+func (p *partition) claim() bool {
+	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
+	// the end of the log, and skip records for good.
+	p.s.catchUp(p.s.ctx, p.group)
+	p.awaitHandOver()
+	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
+	var trouble retry.Lasting
+	for p.alive() {
+		admitted, topic := kerr.None, p.topicName()
+		if !p.vouched(set) {
+			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
+		}
+		if admitted == kerr.TopicAuthorizationFailed {
+			p.refused.Store(true)
+			break
+		}
+		if start < 0 {
+			start = p.s.startOf(p.log, p.epoch, set)
+		}
+		if end := logEnd(p.log, p.epoch); admitted == kerr.None && topic != "" && start >= 0 && end.Code == kerr.None {
+			owner := random() | 1
+			a := p.s.callOnce(p.s.ctx, &share.Call{
+				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
+			})
+			if a.Code == kerr.None {
+				inherited := p.inheritedEnd(end.Offset)
+				p.mu.Lock()
+				now := p.s.cfg.Clock.Read()
+				p.mu.core, p.mu.level = share.NewPartition(now.Now, p.group, set, a.State), now.Level
+				p.mu.core.Topic = topic
+				if p.mu.core.Recover(a.State, inherited); p.s.retired.Load() {
+					p.mu.core.Retire()
+				}
+				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
+				p.mu.Unlock()
+				p.waitQueue.wakeAll()
+				return true
+			}
+			p.storeFailed(&trouble, a.Code)
+		}
+		if retry.Sleep(p.s.ctx, retryPause) != nil {
+			break
+		}
+	}
+	return false
+}
+
+// topicName returns the name of the partition's topic, or "" if the image does not have it.
+func (p *partition) topicName() string {
+	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); t != nil {
+		return t.Name
+	}
+	return ""
+}
+
+// storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
+func (p *partition) storeFailed(trouble *retry.Lasting, code kerr.Code) {
+	if lasted, report := trouble.Failed(time.Now()); report {
+		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
+			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String())
+	}
+}
+
+// startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
+func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
+	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
+	at := int64(set.Start)
+	if at >= 0 {
+		at = max(s.now()-at, 0)
+	}
+	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
+		return found.Offset
+	}
+	return latest
+}
+
+// step advances the core's clock. It returns a change to save, or else when to call it again.
+func (p *partition) step() (*share.Call, int64) {
+	p.lock()
+	defer p.mu.Unlock()
+	c := p.mu.core
+	if now := p.nowLocked(); now >= c.WakeAt() {
+		c.Tick(now)
+		p.waitQueue.Wake()
+	}
+	if !p.mu.writingLetters && c.HasLetters() {
+		p.mu.writingLetters = true
+		p.s.wg.Go(p.writeLetters)
+	}
+	if p.mu.wakeAt = c.WakeAt(); p.mu.failed {
+		p.mu.failed = false
+		return &p.mu.change, 0
+	} else if c.Unsaved() {
+		return p.changeLocked(), 0
+	}
+	if len(p.mu.users) == 0 && c.Idle() {
+		p.ended.Store(true)
+		p.work.Wake()
+	}
+	return nil, p.mu.wakeAt
+}
+
+// save sends a change until the store accepts it. It returns false if the partition is to end.
+func (p *partition) save(c *share.Call) bool {
+	var trouble retry.Lasting
+	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
+		p.storeFailed(&trouble, code)
+		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
+			return false
+		}
+	}
+	p.storeResponded(share.Response{})
+	return true
+}
+
+// wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
+func (p *partition) wakeLocked(all bool) {
+	for _, w := range p.mu.saving {
+		w.Wake()
+	}
+	if p.mu.saving = p.mu.saving[:0]; all {
+		p.waitQueue.wakeAll()
+	} else {
+		p.waitQueue.Wake()
+	}
+}
+
+func (p *partition) end() {
+	p.ended.Store(true)
+	p.dispatcher.wake(p)
+	p.log.Unwatch(&p.waitQueue)
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	if p.dispatcher.users.Add(-1) == 0 {
+		delete(p.s.mu.dispatchers, p.dispatcher.dispatcherKey)
+	}
+	if p.s.mu.partitions[p.partitionKey] == p {
+		delete(p.s.mu.partitions, p.partitionKey)
+	}
+	p.stir()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.keepPagesLocked(0)
+	p.wakeLocked(true)
+}
+
+// waitQueue holds the fetches that wait for a group's records in a partition, oldest first. Wake wakes only the first,
+// which wakes the next when it leaves. So members take turns, and one record does not wake them all.
+type waitQueue struct {
+	mu      sync.Mutex
+	waiters []*backend.Waiter
+	// selective makes Wake wake all, because the members have different filters.
+	selective atomic.Bool
+}
+
+func (l *waitQueue) setSelective(on bool) {
+	if l.selective.Load() != on {
+		l.selective.Store(on)
+		l.wakeAll()
+	}
+}
+
+func (l *waitQueue) join(w *backend.Waiter) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.waiters = append(l.waiters, w)
+}
+
+func (l *waitQueue) leave(w *backend.Waiter) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.Index(l.waiters, w)
+	if l.waiters = slices.Delete(l.waiters, i, i+1); i == 0 && len(l.waiters) > 0 {
+		l.waiters[0].Wake()
+	}
+}
+
+// Wake implements backend.Watcher.
+func (l *waitQueue) Wake() {
+	if l.selective.Load() {
+		l.wakeAll()
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.waiters) > 0 {
+		l.waiters[0].Wake()
+	}
+}
+
+// Note implements backend.Watcher.
+func (l *waitQueue) Note() {}
+
+func (l *waitQueue) wakeAll() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range l.waiters {
+		w.Wake()
+	}
+}

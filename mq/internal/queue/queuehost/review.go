@@ -1,0 +1,56 @@
+package queuehost
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// reviewPause is the shortest time between two reviews. It may delay a handOver, for which awaitHandOver waits twice as
+// long.
+const reviewPause = 50 * time.Millisecond
+
+// Demoted tells the service that a replica does not lead, or no longer. It does not block.
+func (s *Service) Demoted(topic zklayout.ID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.mu.partitions) > 0 {
+		s.mu.demoted[topic] = true
+		s.reviewWork.Wake()
+	}
+}
+
+// review wakes the fetches that wait while something other than their log changes: their group's settings, the rights
+// of clients, or the broker's role. It runs until the service ends.
+func (s *Service) review() {
+	for before := s.cfg.Cluster.Image(); ; {
+		select {
+		case <-s.reviewWork.Woken():
+		case <-s.ctx.Done():
+			return
+		}
+		img, groups := s.cfg.Cluster.Image(), map[string]bool{}
+		for _, group := range img.ChangedGroups(before) {
+			groups[group] = true
+		}
+		all := img.BrokersMark() != before.BrokersMark() || img.ACLs != before.ACLs || img.ACLsHidden != before.ACLsHidden
+		var due []*partition
+		s.mu.Lock()
+		for key, p := range s.mu.partitions {
+			if all || groups[key.group] || s.mu.demoted[key.Topic] {
+				due = append(due, p)
+			}
+		}
+		clear(s.mu.demoted)
+		s.mu.Unlock()
+		for _, p := range due {
+			p.alive() // starts a former leader's handOver, also if no fetch waits
+			p.waitQueue.wakeAll()
+			p.stir() // its duplicate window may have changed
+		}
+		if before = img; retry.Sleep(s.ctx, reviewPause) != nil {
+			return
+		}
+	}
+}

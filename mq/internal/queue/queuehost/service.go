@@ -1,0 +1,345 @@
+package queuehost
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Cluster is the broker that a Service runs on.
+type Cluster interface {
+	// Image returns the newest metadata image.
+	Image() *metadata.Image
+	// Settings returns a group's settings.
+	Settings(img *metadata.Image, group string) *share.Settings
+	// Rules returns the limits of a topic.
+	Rules(img *metadata.Image, t *metadata.Topic) Rules
+	// Create creates backend.ShareTopic or a dead-letter topic, unless it exists.
+	Create(ctx context.Context, topic string) kerr.Code
+	// AddLetterSources adds to a topic's share.KeyLetterSources.
+	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
+	// RaiseBatchBytesMax sets a topic's max.message.bytes.
+	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
+	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given.
+	// It returns the partitions of backend.OffsetsTopic for which it has done so. If except names a queue, one call
+	// is left out for each position of that queue's redrive group.
+	Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32)
+	// Ask sends a request to a broker, which may be this one.
+	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
+}
+
+// Rules are the limits that a topic puts on batches.
+type Rules struct {
+	BatchBytesMax int
+	NeedsKeys     bool
+	Deletes       bool // the cleanup policy lets records be deleted
+}
+
+// Config configures a Service.
+type Config struct {
+	Self int32
+	// GroupsMax is share.Store.GroupsMax.
+	GroupsMax int
+	Cluster   Cluster
+	Logs      backend.Logs
+	// CatchUp waits until the image has the group's configuration as set through any broker, or until ctx ends.
+	CatchUp     func(ctx context.Context, group string)
+	SessionsMax int
+	// CacheBytesMax bounds the pages that are kept between fetches.
+	CacheBytesMax int64
+	Logger        *slog.Logger
+	// Alerts is told of messages that end without a handler's verdict. It writes even if the program has set no Logger.
+	Alerts *slog.Logger
+	Pace   *beat.Pace // nil outside of tests
+	Clock  *clock.Clock
+}
+
+// Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
+type Service struct {
+	cfg                   Config
+	ctx                   context.Context
+	wg                    sync.WaitGroup
+	cached                atomic.Int64 // bytes of pages
+	lost                  atomic.Int64 // see Lost
+	retired               atomic.Bool  // see Retire
+	declarations          atomic.Pointer[declarations]
+	sweepWork, reviewWork *backend.Waiter
+	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
+	recordIndexes indexCache[partitionKey, recordIndex]
+	delayIndexes  indexCache[share.Part, delayIndex]
+	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
+	Stores *coordinator.Coordinator[*share.Store]
+
+	// stirred lists the partitions for the next sweep. No other lock is taken while its mutex is held.
+	stirred struct {
+		sync.Mutex
+		partitions []*partition
+	}
+	mu struct {
+		sync.Mutex
+		closed      bool
+		holders     share.Holder
+		full        retry.Lasting // sessions are refused
+		sessions    map[sessionKey]*session
+		partitions  map[partitionKey]*partition
+		demoted     map[zklayout.ID]bool // the topics of Demoted since the last review
+		dispatchers map[dispatcherKey]*dispatcher
+		movers      map[leadership]bool
+		sendings    map[backend.Partition]*sendings
+	}
+}
+
+const (
+	// retryPause is the pause before a request to another broker is retried.
+	retryPause = 20 * time.Millisecond
+	// requestTimeout bounds one request to another broker.
+	requestTimeout = 3 * time.Second
+	// leaderCheckPeriod is how often a request that waits checks that its broker still leads.
+	leaderCheckPeriod = 250 * time.Millisecond
+)
+
+// Start returns a service that runs until ctx ends.
+func Start(ctx context.Context, cfg Config) *Service {
+	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter(), reviewWork: backend.NewWaiter()}
+	s.mu.dispatchers, s.mu.demoted = map[dispatcherKey]*dispatcher{}, map[zklayout.ID]bool{}
+	s.mu.sendings = map[backend.Partition]*sendings{}
+	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
+	newStore := func() *share.Store {
+		store := share.NewStore()
+		store.GroupsMax = cfg.GroupsMax
+		store.TopicExists = func(id zklayout.ID) bool { return cfg.Cluster.Image().TopicByID(id) != nil }
+		return store
+	}
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{
+		New: newStore, Pace: cfg.Pace, Clock: cfg.Clock, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic),
+	})
+	s.Stores.Start()
+	s.wg.Go(s.sweep)
+	s.wg.Go(s.review)
+	return s
+}
+
+// Close waits for the service's goroutines. The caller must have ended the context of Start.
+func (s *Service) Close() {
+	s.mu.Lock()
+	s.mu.closed = true
+	s.mu.Unlock()
+	s.Stores.Close()
+	s.wg.Wait()
+}
+
+func random() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:])
+	return binary.BigEndian.Uint64(b[:])
+}
+
+// catchUp calls Config.CatchUp with a timeout.
+func (s *Service) catchUp(ctx context.Context, group string) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	s.cfg.CatchUp(ctx, group)
+}
+
+// storeOf returns the partition of backend.ShareTopic that holds a group's states, or -1 if that topic is missing.
+func (s *Service) storeOf(name string) int32 {
+	if _, n, _ := s.cfg.Cluster.Image().Topic(backend.ShareTopic); n > 0 {
+		return classicgroup.PartitionFor(name, int32(n))
+	}
+	return -1
+}
+
+// Serve implements backend.ShareStates.
+func (s *Service) Serve(c *share.Call, done func(share.Response)) {
+	code := kerr.NotCoordinator
+	if shard := s.Stores.Shard(s.storeOf(c.Group)); shard != nil {
+		code = coordinator.Ask(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, done)
+	}
+	if code != kerr.None {
+		done(share.Response{Code: code})
+	}
+}
+
+// Call implements backend.ShareStates.
+func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
+	for {
+		if a := s.callOnce(ctx, c); !retriable(a.Code) {
+			return a
+		}
+		if retry.Sleep(ctx, retryPause) != nil {
+			return share.Response{Code: kerr.CoordinatorNotAvailable}
+		}
+	}
+}
+
+// retriable reports whether a store's error code is worth another attempt.
+func retriable(code kerr.Code) bool {
+	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
+}
+
+func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
+	unavailable := share.Response{Code: kerr.CoordinatorNotAvailable}
+	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
+		return unavailable
+	}
+	index := s.storeOf(c.Group)
+	if s.Stores.Shard(index) != nil {
+		response := make(chan share.Response, 1)
+		s.Serve(c, func(a share.Response) { response <- a })
+		return <-response // a store responds by its deadline, or when it closes
+	}
+	req := kmsg.NewPtrWriteShareGroupStateRequest()
+	req.UnknownTags.Set(share.CallTag, c.Encode())
+	resp, err := s.requestLeader(ctx, backend.ShareTopic, index, req)
+	if err != nil {
+		return unavailable
+	}
+	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
+	if err != nil {
+		return unavailable
+	}
+	return a
+}
+
+var errNoLeader = errors.New("has no leader")
+
+// leader returns the leader of a partition, or a negative number.
+func (s *Service) leader(topic string, index int32) int32 {
+	img := s.cfg.Cluster.Image()
+	if p := img.Partition(topic, index); p != nil {
+		return img.Leader(p)
+	}
+	return zklayout.NoLeader
+}
+
+// requestLeader sends a request to a partition's leader. It stops waiting for a broker that no longer leads.
+func (s *Service) requestLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
+	leader := s.leader(topic, index)
+	if leader < 0 {
+		return nil, fmt.Errorf("partition %d of %s %w", index, topic, errNoLeader)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	watch := time.AfterFunc(leaderCheckPeriod, func() {
+		defer cancel()
+		for ctx.Err() == nil && s.leader(topic, index) == leader {
+			_ = retry.Sleep(ctx, leaderCheckPeriod)
+		}
+	})
+	defer watch.Stop()
+	return s.cfg.Cluster.Ask(ctx, leader, req)
+}
+
+// End implements backend.ShareStates.
+func (s *Service) End(ctx context.Context, part share.Part) int64 {
+	t := s.cfg.Cluster.Image().TopicByID(part.Topic)
+	if t == nil {
+		return -1
+	}
+	requested := kmsg.ListOffsetsRequestTopicPartition{Partition: part.Index, Timestamp: int64(share.Latest)}
+	resp, err := s.requestLeader(ctx, t.Name, part.Index, &kmsg.ListOffsetsRequest{
+		Version: 1, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: t.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{requested}}},
+	})
+	if r, _ := resp.(*kmsg.ListOffsetsResponse); err == nil && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+		return r.Topics[0].Partitions[0].Offset
+	}
+	return -1
+}
+
+// message is a record to be written.
+type message struct {
+	key, value []byte
+	headers    []batch.RecordHeader
+}
+
+// messageOf copies a record's key and value, and the headers whose names do not have the prefix without.
+func messageOf(r *share.Record, without string) message {
+	m := message{key: r.Key, value: r.Value}
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if len(k) < len(without) || string(k[:len(without)]) != without {
+			m.headers = append(m.headers, batch.RecordHeader{Key: string(k), Value: v})
+		}
+	}
+	return m
+}
+
+func (m *message) add(key, value string) {
+	m.headers = append(m.headers, batch.RecordHeader{Key: key, Value: []byte(value)})
+}
+
+// produce appends a batch to a partition on whichever broker leads it, and returns when the batch is replicated.
+func (s *Service) produce(topic string, index int32, records []byte) error {
+	resp, err := s.requestLeader(s.ctx, topic, index, &kmsg.ProduceRequest{
+		Version: 9, Acks: -1, TimeoutMillis: int32(requestTimeout.Milliseconds()),
+		Topics: []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
+	})
+	if err != nil {
+		return err
+	}
+	if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+		return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
+	}
+	return errors.New("the leader's answer does not name the partition")
+}
+
+type codeError struct{ kerr.Code }
+
+func (e codeError) Error() string { return e.String() }
+
+func errorOf(code kerr.Code) error {
+	if code == kerr.None {
+		return nil
+	}
+	return codeError{code}
+}
+
+// Counts implements backend.ShareStates.
+func (s *Service) Counts(group string) map[share.Part]share.Counts {
+	var served []*partition
+	members := map[share.Holder]string{}
+	s.mu.Lock()
+	for key, p := range s.mu.partitions {
+		if key.group == group {
+			served = append(served, p)
+		}
+	}
+	for key, m := range s.mu.sessions {
+		if key.group == group {
+			members[m.holder] = key.member
+		}
+	}
+	s.mu.Unlock()
+	out := map[share.Part]share.Counts{}
+	for _, p := range served {
+		p.mu.Lock()
+		if p.mu.core != nil && !p.ended.Load() {
+			c, holder := p.mu.core.Counts(p.nowLocked())
+			c.LockMember = members[holder]
+			out[p.Part] = c
+		}
+		p.mu.Unlock()
+	}
+	return out
+}

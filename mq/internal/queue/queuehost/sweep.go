@@ -1,0 +1,504 @@
+package queuehost
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+const (
+	// sweepPeriod is the shortest pause between two sweeps.
+	sweepPeriod = time.Second
+	// heldMillis is how long the sweeper leaves alone a partition whose deletion or ids something else has held back.
+	heldMillis = 5000
+	// sweepsAtOnce bounds the partitions that a sweep works on at a time.
+	sweepsAtOnce = 8
+)
+
+// declarations lists the declared queues of each topic of priority 0, sorted, as of an image.
+type declarations struct {
+	img    *metadata.Image
+	queues hashtrie.Map[string, []string]
+}
+
+// declared returns the declarations of an image. It derives them from the last ones.
+func (s *Service) declared(img *metadata.Image) *declarations {
+	last := s.declarations.Load()
+	if last == nil || last.img.ClusterID != img.ClusterID {
+		last = &declarations{img: &metadata.Image{}}
+	}
+	if last.img == img {
+		return last
+	}
+	groups := img.ChangedGroups(last.img)
+	added := map[string][]string{}
+	for _, group := range groups {
+		for topic := range declaredTopics(last.img, group) {
+			added[topic] = slices.Clip(added[topic])
+		}
+		for topic := range declaredTopics(img, group) {
+			added[topic] = append(added[topic], group)
+		}
+	}
+	queues := last.queues
+	for topic, list := range added {
+		for _, group := range last.queues.Get(topic) {
+			if _, changed := slices.BinarySearch(groups, group); !changed {
+				list = append(list, group)
+			}
+		}
+		if slices.Sort(list); len(list) == 0 || backend.InternalTopic(topic) {
+			queues = queues.Without(topic)
+		} else if !slices.Equal(list, last.queues.Get(topic)) {
+			queues = queues.With(topic, list)
+		}
+	}
+	next := &declarations{img, queues}
+	s.declarations.Store(next)
+	return next
+}
+
+func declaredTopics(img *metadata.Image, group string) iter.Seq[string] {
+	return share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID))
+}
+
+// of returns the declared queues that read a topic.
+func (d *declarations) of(topic string) []string {
+	if base := share.BaseTopic(topic); base != topic {
+		return slices.Concat(d.queues.Get(base), d.queues.Get(topic))
+	}
+	return d.queues.Get(topic)
+}
+
+func deletesFinished(t *metadata.Topic) bool { return t != nil && share.DeletesFinished(t.Config) }
+
+// KeepsUnfinished reports whether the sweeper, and not their age, decides when a topic's records go.
+func (s *Service) KeepsUnfinished(topic string) bool {
+	img := s.cfg.Cluster.Image()
+	return deletesFinished(img.Topics.Get(topic)) && len(s.declared(img).of(topic)) > 0
+}
+
+// ImageChanged tells the service of a new image. It does not block.
+func (s *Service) ImageChanged() {
+	s.sweepWork.Wake()
+	s.reviewWork.Wake()
+}
+
+// Lost returns how many unfinished offsets queues have found removed from their logs.
+func (s *Service) Lost() int64 { return s.lost.Load() }
+
+// sweeper does for the partitions that the broker leads what no fetch does: it gives up expired messages, reports those
+// that retention has removed, lets groups forget ids, and deletes what all queues have finished.
+//
+// Appends, changes of metadata and partitions at work wake it. Otherwise it sleeps until something is due, so that an
+// idle queue costs next to nothing.
+type sweeper struct {
+	s    *Service
+	logs map[share.Part]*sweptLog
+	// img is the image that logs goes by. findAt is when the sweeper looks for logs again even so.
+	img    *metadata.Image
+	findAt int64
+	level  int64 // of the clock in the last round
+	// unready lists the topics with a replica that does not lead although the image says so.
+	unready map[string]bool
+	// remembering has the running partitions that may have ids to forget.
+	remembering map[*partition]struct{}
+}
+
+// sweptLog is a partition of a topic with declared queues, for one leader epoch.
+type sweptLog struct {
+	share.Part
+	topic      *metadata.Topic
+	log        backend.Partition
+	epoch      int32
+	start, end int64
+	watches    map[string]*watch // by group
+	deletes    bool              // deletesFinished(topic)
+	workAt     int64             // when the sweeper looks at the log even if it has not changed
+	deleteAt   int64             // no deletion is tried before this time
+	changed    atomic.Bool       // start and end may be out of date
+	work       *backend.Waiter   // wakes the sweeper
+}
+
+// Wake implements backend.Watcher.
+func (l *sweptLog) Wake() {
+	if !l.changed.Load() {
+		l.changed.Store(true)
+		l.work.Wake()
+	}
+}
+
+// Note implements backend.Watcher.
+func (l *sweptLog) Note() {}
+
+// sweep runs the sweeper until the service ends.
+func (s *Service) sweep() {
+	k := &sweeper{s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}, remembering: map[*partition]struct{}{}}
+	defer func() {
+		for part := range k.logs {
+			k.keepLog(part, nil)
+		}
+	}()
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
+		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
+			if timer.Reset(pause); wakeAt == share.Never {
+				timer.Stop()
+			}
+			select {
+			case <-s.sweepWork.Woken():
+			case <-timer.C:
+			case <-s.ctx.Done():
+			}
+		}
+		if k.doze(); retry.Sleep(s.ctx, sweepPeriod) != nil {
+			return
+		}
+	}
+}
+
+// doze waits for the next round of a test's cluster that dozes, but not beyond the expiry of a message.
+func (k *sweeper) doze() {
+	if !k.s.cfg.Pace.Dozing() {
+		return
+	}
+	now := k.s.now()
+	end := now + restMillisMax
+	for _, l := range k.logs {
+		for _, w := range l.watches {
+			if w.known {
+				end = min(end, w.dueAt)
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(k.s.ctx, time.Duration(end-now)*time.Millisecond-sweepPeriod)
+	defer cancel()
+	k.s.cfg.Pace.Rest(ctx)
+}
+
+func (s *Service) livePartitions() []*partition {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.mu.partitions))
+}
+
+// stir makes the next sweep look at the partition, which has read records, saved a change or ended.
+func (p *partition) stir() {
+	if p.stirred.Load() || p.stirred.Swap(true) {
+		return
+	}
+	p.s.stirred.Lock()
+	defer p.s.stirred.Unlock()
+	p.s.stirred.partitions = append(p.s.stirred.partitions, p)
+	p.s.sweepWork.Wake()
+}
+
+// round does what is due, and returns when the next round is.
+func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
+	reading := k.s.cfg.Clock.Read()
+	k.followStep(reading.Level)
+	now := reading.Now
+	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
+		k.findLogs(img, now >= k.findAt)
+	}
+	k.rouseStirred()
+	var due []*sweptLog
+	wakeAt = k.findAt
+	for _, l := range k.logs {
+		if l.changed.Load() || now >= l.workAt {
+			due = append(due, l)
+		} else {
+			wakeAt = min(wakeAt, l.workAt)
+		}
+	}
+	k.tend(due, now)
+	wakeAt = min(wakeAt, k.release(img, due), k.endRound(due, now))
+	if len(k.unready) > 0 {
+		return now
+	}
+	return wakeAt
+}
+
+// tend tends the watches of some logs that have work.
+func (k *sweeper) tend(logs []*sweptLog, now int64) {
+	var due []*watch
+	for _, l := range logs {
+		if l.changed.Swap(false) && !l.measure() {
+			k.unready[l.topic.Name] = false
+			continue
+		}
+		for _, w := range l.watches {
+			if now >= w.workAt() && !w.followSleeper(now) {
+				due = append(due, w)
+			}
+		}
+	}
+	var wg sync.WaitGroup
+	var taken atomic.Int64
+	for range min(len(due), sweepsAtOnce) {
+		wg.Go(func() {
+			for i := taken.Add(1); i <= int64(len(due)); i = taken.Add(1) {
+				due[i-1].tendAndRest()
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// endRound ends the visits in some logs and prunes the indexes. It returns when those have more to do.
+func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
+	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
+	if wakeAt = share.Never; records || delays {
+		wakeAt = now + indexIdleMillis
+	}
+	for _, l := range logs {
+		if l.workAt = share.Never; l.deletes && l.finished() > l.start {
+			l.workAt = l.deleteAt
+		}
+		for _, w := range l.watches {
+			w.leave()
+			l.workAt = min(l.workAt, w.workAt())
+		}
+		wakeAt = min(wakeAt, l.workAt)
+	}
+	return wakeAt
+}
+
+// rouseStirred rouses the watches of the partitions that have done something since the last round.
+func (k *sweeper) rouseStirred() {
+	k.s.stirred.Lock()
+	stirred := k.s.stirred.partitions
+	k.s.stirred.partitions = nil
+	k.s.stirred.Unlock()
+	for _, p := range stirred {
+		p.stirred.Store(false)
+		p.dropPages()
+		k.remembering[p] = struct{}{}
+		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
+			l.watches[p.group].rouse()
+			l.workAt = 0
+		}
+	}
+}
+
+// findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
+// changed, or whose queues have.
+func (k *sweeper) findLogs(img *metadata.Image, all bool) {
+	before, topics := k.img, k.unready
+	k.img, k.unready = img, map[string]bool{}
+	for _, name := range img.ChangedTopics(before) {
+		topics[name] = false
+	}
+	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
+		k.findAt = k.s.now() + restMillisMax
+		for name := range img.Topics.Keys() {
+			topics[name] = false
+		}
+	}
+	bases := map[string]bool{}
+	for _, group := range img.ChangedGroups(before) {
+		for _, base := range slices.AppendSeq(slices.Collect(declaredTopics(before, group)), declaredTopics(img, group)) {
+			bases[base] = true
+		}
+	}
+	for base := range bases {
+		for level := range share.PrioritiesMax {
+			if name := share.LevelTopic(base, level); img.Topics.Get(name) != nil {
+				topics[name] = true
+			}
+		}
+	}
+	declared := k.s.declared(img)
+	for name, reconfigured := range topics {
+		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
+	}
+	if k.findAt = min(k.findAt, k.s.now()+restMillisMax); len(k.logs) == 0 {
+		k.findAt = share.Never
+	}
+}
+
+// findLogsOf is findLogs for one topic, as it was and as it is. Either may be nil.
+func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfigured bool) {
+	for i := 0; before != nil && i < len(before.Partitions); i++ {
+		if t == nil || t.ID != before.ID || i >= len(t.Partitions) {
+			k.keepLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
+		}
+	}
+	for i := 0; t != nil && i < len(t.Partitions); i++ {
+		var l *sweptLog
+		part := share.Part{Topic: t.ID, Index: int32(i)}
+		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.Wishes() {
+			if l = k.logOf(part); l == nil {
+				k.unready[t.Name] = false
+			} else {
+				l.setQueues(k.s, t, groups, reconfigured)
+			}
+		}
+		k.keepLog(part, l)
+	}
+}
+
+// keepLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
+func (k *sweeper) keepLog(part share.Part, l *sweptLog) {
+	if old := k.logs[part]; old != nil && old != l {
+		old.log.Unwatch(old)
+	}
+	if k.logs[part] = l; l == nil {
+		delete(k.logs, part)
+	}
+}
+
+// logOf returns the log of a partition in its present epoch, or nil.
+func (k *sweeper) logOf(part share.Part) *sweptLog {
+	log := k.s.cfg.Logs.Replica(part.Topic, part.Index)
+	if log == nil {
+		return nil
+	}
+	end, l := logEnd(log, -1), k.logs[part]
+	if end.Code != kerr.None {
+		return nil
+	}
+	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
+		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
+		log.Watch(l, false)
+	}
+	l.changed.Store(true)
+	return l
+}
+
+func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, reconfigured bool) {
+	for _, group := range groups {
+		if l.watches[group] == nil {
+			l.watches[group] = &watch{s: s, sweptLog: l, group: group}
+		} else if reconfigured || l.topic != t {
+			l.watches[group].rouse()
+		}
+	}
+	if l.topic, l.deletes = t, deletesFinished(t); len(l.watches) > len(groups) {
+		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
+	}
+}
+
+// measure reads the log's bounds. It returns false if the epoch is over.
+func (l *sweptLog) measure() bool {
+	start, end := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false), logEnd(l.log, l.epoch)
+	if start.Code != kerr.None || end.Code != kerr.None {
+		return false
+	}
+	if start.Offset != l.start || end.Offset != l.end {
+		for _, w := range l.watches {
+			w.rouse()
+		}
+	}
+	l.start, l.end = start.Offset, end.Offset
+	return true
+}
+
+// finished returns the offset below which the log's declared queues need nothing.
+func (l *sweptLog) finished() int64 {
+	floor := l.end
+	for _, w := range l.watches {
+		floor = min(floor, w.state.Needs())
+	}
+	return floor
+}
+
+// release asks the cluster what it still needs, and then deletes finished records and forgets old ids. It returns
+// when more ids may be old.
+func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
+	var q share.Survey
+	var logs []*sweptLog
+	now := k.s.now()
+	for _, l := range due {
+		if l.deletes && now >= l.deleteAt && l.finished() > l.start {
+			logs, q.Positions = append(logs, l), append(q.Positions, l.topic.Name)
+		}
+	}
+	stale := map[*partition]string{}
+	for _, l := range due {
+		for _, w := range l.watches {
+			if w.guest == nil {
+				continue
+			}
+			if p := w.running(); p != nil { // the visit of this round may have recalled ids
+				k.remembering[p] = struct{}{}
+			}
+		}
+	}
+	wakeAt = share.Never
+	for p := range k.remembering {
+		at := p.oldIDsAt()
+		if wakeAt = min(wakeAt, at); at == share.Never {
+			delete(k.remembering, p)
+		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
+			stale[p], q.Delays = t.Name, append(q.Delays, t.Name)
+		}
+	}
+	if len(logs)+len(stale) == 0 {
+		return wakeAt
+	}
+	needs := share.NewNeeds()
+	if img.Wishes() { // a broker of an earlier release would not answer, and its delayed messages tell no time of sending
+		slices.Sort(q.Positions)
+		slices.Sort(q.Delays)
+		needs = k.s.survey(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
+	}
+	for p, topic := range stale {
+		if needs.Await(topic, now); !img.Wishes() || complete(img, needs, delay.Topic) {
+			p.forget(now, needs.Sent[topic]-transitMillis)
+		}
+	}
+	for _, l := range logs {
+		if complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finished()))
+		}
+	}
+	return wakeAt
+}
+
+func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
+	if floor <= l.start {
+		l.deleteAt = k.s.now() + heldMillis
+		return
+	}
+	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the survey
+	unknown := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
+	if t := img.TopicByID(l.Topic); !unknown && deletesFinished(t) && k.s.cfg.Cluster.Rules(img, t).Deletes {
+		_, _ = l.log.DeleteRecords(floor) // the next sweep tries again
+	}
+}
+
+// oldIDsAt returns from when on the group remembers ids beyond their window, and has not just been told to keep them.
+// It returns share.Never if the group remembers none.
+func (p *partition) oldIDsAt() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.mu.core
+	if c == nil || p.ended.Load() || c.ForgetAt() == 0 || c.ForgetAt() >= share.Never-transitMillis {
+		return share.Never
+	}
+	return max(p.mu.forgetAt, c.ForgetAt()+transitMillis)
+}
+
+// forget lets the group forget the ids that no message sent from a time on can repeat.
+func (p *partition) forget(now, sent int64) {
+	end := logEnd(p.log, p.epoch)
+	p.lock()
+	defer p.unlock()
+	if p.mu.forgetAt = now + heldMillis; end.Code == kerr.None {
+		p.mu.core.Forget(end.Offset, sent)
+	}
+}

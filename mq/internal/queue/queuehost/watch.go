@@ -1,0 +1,305 @@
+package queuehost
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+const (
+	// busyOffsets is how far a group must have come since the last sweep for its backlog not to be searched. It meets
+	// its expired messages soon enough.
+	busyOffsets = 1000
+	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
+	// from recallMillis to recallMillisMax, because each attempt writes to the store.
+	recallMillis, recallMillisMax = 60_000, 6 * 3_600_000
+	// restMillisMax is the longest time between two looks at the stored progress of a queue that nobody uses. Only an
+	// administrator can change that.
+	restMillisMax = 5 * 60_000
+)
+
+// watch is what the sweeper knows of one declared queue in one log. None of it is saved.
+type watch struct {
+	*sweptLog
+	s     *Service
+	group string
+	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
+	state   share.State
+	known   bool
+	retryAt int64 // after a failure
+	// rest is the last pause between two looks that found no change, and restUntil its end.
+	rest, restUntil int64
+	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
+	// that the sweeper has not acted on.
+	expiring       []expiry
+	scanned, dueAt int64
+	checkedStart   int64 // the log start offset at the last look for lost messages
+	recallAt       int64
+	recallPause    int64 // the last one; 0 after any progress
+	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
+	guest *session
+}
+
+// workAt returns when the sweeper has to tend the watch, or share.Never.
+func (w *watch) workAt() int64 {
+	at := int64(share.Never)
+	if w.end == 0 {
+		return at
+	}
+	if !w.known || w.scanned < w.end || w.start > w.checkedStart || w.deletes && w.state.Needs() < w.end {
+		at = w.restUntil
+	}
+	if w.known && w.dueAt < at {
+		at = w.dueAt + 1
+	}
+	if w.state.Recall < w.state.Next {
+		at = min(at, w.recallAt)
+	}
+	return max(at, w.retryAt)
+}
+
+// rouse ends a rest, because the log, the group's progress or its settings may have changed.
+func (w *watch) rouse() { w.rest, w.restUntil = 0, 0 }
+
+// tendAndRest tends the watch. For as long as that brings nothing new, the rests between two looks double.
+func (w *watch) tendAndRest() {
+	needs, scanned := w.state.Needs(), w.scanned
+	if w.tend(); w.state.Needs() != needs || w.scanned != scanned {
+		w.rouse()
+		return
+	}
+	w.rest = min(max(2*w.rest, sweepPeriod.Milliseconds()), restMillisMax)
+	w.restUntil = w.s.now() + w.rest
+}
+
+// followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves
+// nothing to do.
+func (w *watch) followSleeper(now int64) bool {
+	p := w.running()
+	if p == nil || !p.asleep.Load() {
+		return false
+	}
+	if r := p.dispatcher.unwanted(p); w.deletes || w.start > w.checkedStart { // then its progress matters
+		p.pass(&r)
+	} else if w.known && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
+		w.scanned = max(w.scanned, r.to)
+		return w.dueAt > now && w.state.Recall >= w.state.Next
+	}
+	return false
+}
+
+// running returns the group's partition, or nil.
+func (w *watch) running() *partition {
+	w.s.mu.Lock()
+	defer w.s.mu.Unlock()
+	return w.s.mu.partitions[partitionKey{w.group, w.Part}]
+}
+
+// tend looks at the group's progress, and visits its partition if there is something to do in it.
+func (w *watch) tend() {
+	cache, before := &settings{topic: w.Topic}, w.state
+	if p := w.running(); p != nil {
+		cache = &p.settings
+	}
+	set := cache.of(w.s.cfg.Cluster, w.group)
+	live, code := w.look()
+	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
+	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.listed(set, w.Topic)
+	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && !unlisted && w.stillDeclared() { // a state is what shows later losses
+		w.visit(func(*partition) {})
+		live, code = w.look()
+	}
+	if w.known = code == kerr.None; !w.known {
+		if w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis; code != kerr.UnknownTopicOrPartition {
+			w.rouse() // the store may be back soon
+		}
+		return
+	}
+	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
+		w.expiring, w.scanned = nil, 0
+	}
+	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
+		w.scan(set)
+	}
+	reading := w.s.cfg.Clock.Read()
+	now := reading.Now
+	due, fresh := w.due(now, reading.Level)
+	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
+	if live {
+		w.recallAt = now + heldMillis
+	}
+	if w.state.Recall != before.Recall || w.state.Next != before.Next {
+		w.recallPause = 0
+	}
+	if !fresh && !lost && !recalls {
+		w.checkedStart = w.start
+		return
+	}
+	if !w.visit(func(p *partition) { w.act(p, due) }) {
+		w.retryAt, w.dueAt = now+heldMillis, 0
+	}
+}
+
+// stillDeclared rules out that the group has no state because it has just been deleted.
+func (w *watch) stillDeclared() bool {
+	w.s.catchUp(w.s.ctx, w.group)
+	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
+}
+
+// look reads the group's progress, from memory if its partition is running.
+func (w *watch) look() (live bool, _ kerr.Code) {
+	if p := w.running(); p != nil {
+		p.mu.Lock()
+		if live = p.mu.core != nil && !p.ended.Load(); live {
+			w.state = p.mu.core.State()
+		}
+		p.mu.Unlock()
+	}
+	if live {
+		return true, kerr.None
+	}
+	a := w.s.callOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
+	w.state = a.State
+	return false, a.Code
+}
+
+// scan searches the unfinished records for times to live, a bounded number at a time.
+func (w *watch) scan(set *share.Settings) {
+	var unwanted passed
+	if p := w.running(); p != nil {
+		unwanted = p.dispatcher.unwanted(p)
+	}
+	for range pagesPerFetch {
+		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= unwanted.from {
+			w.scanned = max(w.scanned, unwanted.to)
+		}
+		if w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
+			return
+		}
+		g, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)
+		if g == nil {
+			return
+		}
+		for i := range g.Records {
+			if at := set.ExpiresAt(w.group, w.topic.Name, &g.Records[i]); at != share.Never {
+				w.expiring, w.dueAt = append(w.expiring, w.s.newExpiry(&g.Records[i], at)), min(w.dueAt, at)
+			}
+		}
+		w.scanned = g.To
+	}
+}
+
+// due returns the unfinished messages that have expired, ascending, and whether some have since the last call.
+func (w *watch) due(now, level int64) (offsets []int64, fresh bool) {
+	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
+	since := w.dueAt
+	w.dueAt = share.Never
+	for _, e := range w.expiring {
+		if at := e.at(level); now <= at {
+			w.dueAt = min(w.dueAt, at)
+		} else {
+			offsets, fresh = append(offsets, e.offset), fresh || at >= since
+		}
+	}
+	return offsets, fresh
+}
+
+// act reports lost messages, and gives up the expired ones. It reads no further than to the last of those, because a
+// receiver that starts later may have a wider filter.
+func (w *watch) act(p *partition, due []int64) {
+	p.removed(w.start)
+	end, before := int64(0), w.state.Next
+	if len(due) > 0 {
+		end = due[len(due)-1] + 1
+	}
+	p.readAhead(end)
+	p.lock()
+	defer p.unlock()
+	c := p.mu.core
+	for _, e := range w.expiring {
+		if e.quiet && e.offset < end {
+			c.NoteQuiet(e.offset)
+		}
+	}
+	c.Expire(due)
+	now := w.s.now()
+	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished
+		if w.dueAt = 0; w.state.Next == before {
+			w.retryAt = now + heldMillis
+		}
+	}
+	if w.recallAt = max(c.ForgetAt(), now) + transitMillis; c.ForgetAt() <= now-transitMillis {
+		w.recallPause = min(max(2*w.recallPause, recallMillis), recallMillisMax)
+		w.recallAt = now + w.recallPause // if the sweep cannot forget them now, a delayed message holds them
+	} else if c.ForgetAt() == share.Never {
+		w.recallAt = 0
+	}
+}
+
+// visit runs fn as a member that takes no records, once the group's partition has its state.
+func (w *watch) visit(fn func(*partition)) (ok bool) {
+	if w.guest == nil {
+		w.guest = w.s.newGuest(w.group)
+	}
+	p, code := w.s.open(w.guest, w.Part)
+	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }); ok {
+		fn(p)
+	}
+	return ok
+}
+
+// newGuest returns the session of a member that takes no records.
+func (s *Service) newGuest(group string) *session {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.holders++
+	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.holders}
+	guest.mu.used = map[share.Part]*partition{}
+	return guest
+}
+
+// leave ends a visit.
+func (w *watch) leave() {
+	if w.guest != nil {
+		w.guest.end(true)
+		w.guest = nil
+	}
+}
+
+// readAhead has the group read the log below an offset, without delivering.
+func (p *partition) readAhead(end int64) {
+	var g *page
+	for p.s.ctx.Err() == nil {
+		set := p.lock()
+		offset, behind := p.mu.core.Behind(end)
+		if behind && g.covers(offset) {
+			p.mu.core.ReadAhead(p.nowLocked(), &g.Page, end)
+			p.unlock()
+			continue
+		}
+		if p.unlock(); !behind {
+			break
+		}
+		if g, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); g == nil {
+			break
+		} else if g.removed {
+			p.removed(g.To)
+		}
+	}
+	p.waitQueue.Wake()
+}
+
+// removed finishes what the group has left unfinished below the start of the log, and reports it.
+func (p *partition) removed(logStart int64) {
+	p.pass(new(p.dispatcher.unwanted(p)))
+	p.pass(p.passed.Swap(nil))
+	p.lock()
+	lost := p.mu.core.Removed(logStart)
+	p.unlock()
+	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
+		p.s.lost.Add(lost)
+		p.s.cfg.Alerts.Error("retention or DeleteRecords has removed messages that a queue had not handled",
+			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", logStart)
+	}
+}

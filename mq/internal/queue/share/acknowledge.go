@@ -1,0 +1,210 @@
+package share
+
+import (
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// The verdicts of members, as the protocol numbers them.
+const (
+	Gap int8 = iota
+	Accept
+	Release
+	Reject
+	Renew
+)
+
+// Ack has a member's verdicts on the records from First to Last: one for all, or one for each.
+type Ack struct {
+	First, Last int64
+	Verdicts    []int8
+	Remark
+}
+
+// Remark is what our client adds to verdicts, in the tagged field RemarkTag, which Apache's brokers ignore.
+type Remark struct {
+	// Wait is how long a released record stays away, in milliseconds.
+	Wait int64
+	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
+	// ignore Wait.
+	Untouched bool
+	// Reason is for the dead letter.
+	Reason string
+}
+
+const (
+	// RemarkTag is far above the tags that Kafka uses.
+	RemarkTag = 10_000
+	// NoticeTag is a tagged field of ShareFetch. A broker responds with it if the request has it, and whenever it has
+	// something to report, then also to a ShareAcknowledge. In a response it holds an encoded Notice.
+	NoticeTag = 10_040
+	// ReasonBytesMax bounds Remark.Reason.
+	ReasonBytesMax = 1024
+)
+
+// Notice is what a broker tells a Queue beside its records.
+type Notice struct {
+	// NoLetterTopic reports dead letters that wait because their topic is missing or takes none.
+	NoLetterTopic bool
+	// Suspects reports that a suspect waits for a fetch in the mode Alone.
+	Suspects bool
+	// DeliveriesMax is the group's limit if the session has not been told it yet, or the request reports a failed
+	// delivery. Otherwise it is 0.
+	DeliveriesMax int16
+}
+
+// Encode returns a byte of flags and two of DeliveriesMax.
+func (n Notice) Encode() []byte {
+	b := []byte{0, byte(n.DeliveriesMax >> 8), byte(n.DeliveriesMax)}
+	if n.NoLetterTopic {
+		b[0] |= 1
+	}
+	if n.Suspects {
+		b[0] |= 2
+	}
+	return b
+}
+
+// ParseNotice reads the value of NoticeTag. Missing bytes count as zeros.
+func ParseNotice(value []byte) Notice {
+	var b [3]byte
+	copy(b[:], value)
+	return Notice{b[0]&1 != 0, b[0]&2 != 0, int16(b[1]&0x7f)<<8 | int16(b[2])}
+}
+
+func (a *Ack) verdict(offset int64) int8 {
+	if len(a.Verdicts) == 1 {
+		return a.Verdicts[0]
+	}
+	return a.Verdicts[offset-a.First]
+}
+
+// CheckAcks says what is wrong with the form of one partition's acknowledgements. renews says that the request
+// announces renewals.
+func CheckAcks(acks []Ack, renews bool) error {
+	last := int64(-1)
+	for _, a := range acks {
+		if a.First <= last || a.Last < a.First {
+			return fmt.Errorf("offsets %d to %d are out of order", a.First, a.Last)
+		}
+		if n := int64(len(a.Verdicts)); n != 1 && n-1 != a.Last-a.First {
+			return fmt.Errorf("%d acknowledge types for offsets %d to %d", n, a.First, a.Last)
+		}
+		for _, v := range a.Verdicts {
+			if v < Gap || v > Renew || v == Renew && !renews {
+				return fmt.Errorf("acknowledge type %d is not allowed in this request", v)
+			}
+		}
+		last = a.Last
+	}
+	return nil
+}
+
+// Acknowledge takes all of some acknowledgements that CheckAcks has passed, or none. The member is answered once the
+// Partition Has the change.
+func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, code kerr.Code, why string) {
+	p.Tick(now)
+	for i := range acks {
+		if why := p.refusal(h, &acks[i]); why != "" {
+			return 0, kerr.InvalidRecordState, why
+		}
+	}
+	for i := range acks {
+		a := &acks[i]
+		for j := p.index(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
+			switch e := &p.entries[j]; {
+			case !e.heldBy(h):
+			case a.verdict(e.offset) == Renew:
+				change = max(change, p.hold(now, e))
+			default:
+				p.judge(now, e, a)
+				change = p.sent + 1
+			}
+		}
+	}
+	return change, kerr.None, ""
+}
+
+func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
+
+// refusal says why a member may not give these verdicts. It may call anything a gap: that counts for its own records
+// only.
+func (p *Partition) refusal(h Holder, a *Ack) string {
+	if len(a.Verdicts) == 1 && a.Verdicts[0] == Gap {
+		return ""
+	}
+	i := p.index(a.First)
+	for offset := a.First; offset <= a.Last && offset >= 0; offset++ {
+		held := false
+		if i < len(p.entries) && p.entries[i].offset == offset {
+			held = p.entries[i].heldBy(h)
+			i++
+		}
+		switch v := a.verdict(offset); {
+		case v != Gap && !held:
+			return fmt.Sprintf("the member does not hold the lock of offset %d", offset)
+		case v == Renew && !p.set.Renew:
+			return KeyRenew + " is false for the group"
+		}
+	}
+	return ""
+}
+
+// judge ends a delivery as its member says.
+func (p *Partition) judge(now int64, e *entry, a *Ack) {
+	v := a.verdict(e.offset)
+	e.suspect = e.suspect && v == Release && a.Untouched && a.Wait == 0 // otherwise its handler has returned
+	switch {
+	case v == Reject:
+		p.unlock(e, Rejected, 0)
+	case v != Release:
+		p.unlock(e, Done, 0)
+	default:
+		due := int64(0)
+		if a.Wait > 0 {
+			due = now + a.Wait + 1 // now is rounded down
+		}
+		if a.Untouched {
+			e.count--
+		}
+		p.unlock(e, Open, due)
+	}
+	if e.unjudged = Open; e.fate > Done && a.Reason != "" {
+		p.reasons[e.offset] = a.Reason
+	}
+}
+
+// hold begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
+func (p *Partition) hold(now int64, e *entry) (change int64) {
+	e.due = now + p.set.LockDuration
+	if p.wakeAt = min(p.wakeAt, e.due); !p.set.DurableLocks {
+		return 0
+	}
+	p.held = append(p.held, e.offset)
+	return p.Confirm()
+}
+
+// unlock ends a delivery.
+func (p *Partition) unlock(e *entry, fate Fate, due int64) {
+	p.locks--
+	e.count = min(e.count, countMax-1) + 1
+	p.decide(e, fate, due)
+}
+
+// Leave releases the records of a session that has ended. If its member has not closed it, that may still be at work on
+// them, and durable locks are left to run out.
+func (p *Partition) Leave(h Holder, closed bool) {
+	if p.set.DurableLocks && !closed {
+		return
+	}
+	for i := range p.entries {
+		switch e := &p.entries[i]; {
+		case !e.heldBy(h):
+		case closed:
+			p.unlock(e, Open, 0)
+		default:
+			p.cutShort(e)
+		}
+	}
+}

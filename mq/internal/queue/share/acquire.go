@@ -1,0 +1,255 @@
+package share
+
+import (
+	"hash/fnv"
+	"slices"
+	"sort"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
+// was aborted, compacted or deleted.
+type Page struct {
+	From, To int64
+	Records  []Record
+}
+
+// Record is a record of a Page.
+type Record struct {
+	batch.Record
+	Raw   []byte // its encoding
+	Batch int    // the same for records of one batch
+}
+
+// Since returns the records from an offset on.
+func (g *Page) Since(offset int64) []Record {
+	return g.Records[sort.Search(len(g.Records), func(i int) bool { return g.Records[i].Offset >= offset }):]
+}
+
+// At returns the record at an offset, or nil.
+func (g *Page) At(offset int64) *Record {
+	if rest := g.Since(offset); len(rest) > 0 && rest[0].Offset == offset {
+		return &rest[0]
+	}
+	return nil
+}
+
+// Fetch is one pass of a member over a partition, by ascending offsets.
+type Fetch struct {
+	Holder Holder
+	// Filter is the member's own. If it is nil, that of the Settings applies.
+	Filter *Filter
+	Mode   Mode
+	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun
+	// (KIP-1206).
+	Records, Bytes int
+	Strict         bool
+	// Got is what the last call of Acquire has locked.
+	Got []Delivery
+	// Change has to be saved before the member gets the records, unless it is 0.
+	Change int64
+	// Suspects reports that a Careful fetch has stopped at a suspect.
+	Suspects bool
+	// Expiring reports that the member has got a record with a time to live.
+	Expiring bool
+
+	from  int64
+	taken int
+	limit int // of taken, because of records that have failed often; 0: none
+	over  bool
+}
+
+// Delivery is a record that a member has locked, for the Count-th time.
+type Delivery struct {
+	*Record
+	Count   int16
+	Suspect bool // never in the mode Plain
+}
+
+// Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
+func (p *Partition) Wants(f *Fetch) (int64, bool) {
+	if f.over || !p.room(f) || p.set.Paused || p.Requeuing() {
+		return 0, false
+	}
+	if p.recall < p.next {
+		return p.recall, true
+	}
+	if p.backlogs.starving > 0 {
+		return p.backlogs.starvedAt(), true
+	}
+	if offset, ok := p.firstFree(f); ok {
+		return offset, true
+	}
+	return p.next, !p.full() && (f.Mode != Alone || p.next < p.exposure.below)
+}
+
+// Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
+// record keeps its place.
+func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
+
+func (p *Partition) room(f *Fetch) bool {
+	return f.Records > 0 && f.Bytes > 0 && p.locks < p.set.LocksMax && !p.exposure.retired
+}
+
+// Acquire locks records of the page that Wants has just asked for: first those that come again, then new ones.
+func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
+	f.Got = f.Got[:0]
+	if p.recall < p.next {
+		p.recallIDs(page)
+		return
+	}
+	if p.backlogs.starving > 0 {
+		p.reread(page)
+		return
+	}
+	p.takeFree(now, f, page)
+	switch next := p.next; {
+	case f.over || next >= page.To:
+	case next < p.exposure.below: // the fetch meets these records again, as free entries
+		p.ReadAhead(now, page, p.exposure.below)
+		f.from, f.over = next, len(f.Got) > 0 // a response must not contain a batch twice
+		return
+	case f.Mode != Alone:
+		p.advance(now, f, page)
+	}
+	f.from = page.To
+}
+
+// takeFree locks the free entries of a page.
+func (p *Partition) takeFree(now int64, f *Fetch, page *Page) {
+	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
+	i, kept := first, first
+	for ; i < len(p.free) && p.free[i] < page.To; i++ {
+		e, r := p.at(p.free[i]), page.At(p.free[i])
+		if r == nil {
+			p.decide(e, Done, 0)
+			continue
+		}
+		l := labelsOf(r, p.Topic)
+		if f.passes(e) || !p.takes(f, r, l) {
+			if f.passes(e) || p.leave(f, e, r, l) {
+				p.free[kept], kept = e.offset, kept+1
+			}
+			continue
+		}
+		f.Suspects = e.suspect && f.Mode == Careful
+		if f.over = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.over {
+			break
+		}
+		p.deliver(now, f, e, r, l, kept)
+	}
+	p.free = slices.Delete(p.free, kept, i)
+}
+
+// advance reads records that the group has not seen.
+func (p *Partition) advance(now int64, f *Fetch, page *Page) {
+	known, next := len(p.entries), page.To
+	records := page.Since(p.next)
+	for i := range records {
+		r := &records[i]
+		if f.over = p.full() || !p.fits(f, r); f.over {
+			next = r.Offset
+			break
+		}
+		l := labelsOf(r, p.Topic)
+		mine := p.filterOf(f).Matches(l.subject, r.Headers)
+		key, ok := p.admits(r, l, mine)
+		if !ok || p.shelve(r, key) {
+			continue
+		}
+		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
+		case !first:
+		case mine || l.queue != nil && p.takes(f, r, l):
+			p.deliver(now, f, e, r, l, 0)
+		case p.leave(f, e, r, l):
+			e.phase, p.free = free, append(p.free, e.offset)
+		}
+	}
+	added := p.entries[known:]
+	for i := range added {
+		added[i].cohort = int32(len(added))
+	}
+	if len(added) == 0 && next > p.next { // no verdict will save this progress
+		p.wanted = true
+	}
+	p.next, p.recall = next, next
+}
+
+// admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
+// the member which reads it wants it.
+func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool) {
+	g := p.set.guarantees()
+	if !mine {
+		g, mine = p.set.wants(r, l)
+	}
+	if l.queue != nil {
+		ok = string(l.queue) == p.group
+	} else if !l.skips || !Skips(r, p.group, p.Topic) {
+		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l, g))
+	}
+	if ok && g.Ordered {
+		key = keyOf(r)
+	}
+	return key, ok
+}
+
+// recallIDs learns again the ids that the last leader knew.
+func (p *Partition) recallIDs(page *Page) {
+	records := page.Since(p.recall)
+	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
+		p.admits(&records[i], labelsOf(&records[i], p.Topic), false)
+	}
+	p.recall = min(page.To, p.next)
+}
+
+// keyOf is what orders a record. Two keys with the same hash merely wait for each other.
+func keyOf(r *Record) uint64 {
+	if r.Key == nil {
+		return 0
+	}
+	h := fnv.New64a()
+	_, _ = h.Write(r.Key)
+	return max(h.Sum64(), 1)
+}
+
+// fits says whether the fetch takes one more record.
+func (p *Partition) fits(f *Fetch, r *Record) bool {
+	if f.limit > 0 && f.taken >= f.limit || f.Mode == Alone && f.taken > 0 {
+		return false
+	}
+	return p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
+}
+
+// throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their
+// deliveries records come in ever smaller company, and the last time alone. It says whether the fetch takes this one.
+func (p *Partition) throttle(f *Fetch, e *entry) bool {
+	most := p.set.DeliveriesMax
+	if most > 2 && e.count == most-1 {
+		f.limit = 1
+		return f.taken == 0
+	}
+	if half := max(2, (most+1)/2); e.count >= half && f.limit == 0 {
+		f.limit = max(1, int(e.cohort)>>(e.count-half+1))
+	}
+	return true
+}
+
+// deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
+func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
+	if e.quiet = l.quiet; l.ttl > 0 && now > l.expiresAt(&r.Record) {
+		p.decide(e, Expired, 0)
+		return
+	}
+	if f.Change = max(f.Change, p.expose(f, e, left)); e.phase == free {
+		p.exposure.taken++
+	}
+	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode
+	f.Change = max(f.Change, p.hold(now, e))
+	p.locks++
+	f.Expiring = f.Expiring || l.ttl > 0
+	f.taken++
+	f.Records--
+	f.Bytes -= len(r.Raw)
+	f.Got = append(f.Got, Delivery{r, e.count + 1, e.suspect && f.Mode != Plain})
+}

@@ -1,0 +1,105 @@
+package share
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// Times to live and duplicate windows go by the brokers' clocks, but a record's timestamp is its sender's. Where the
+// two differ, the leader adds the time of the append to the record as a header. So it is replicated and copied with the
+// record, other consumers keep the sender's timestamp, and brokers of earlier releases have nothing new to read.
+const (
+	// HeaderAppended holds "A@T": the record with the timestamp T was appended at the time A. On a record with another
+	// timestamp, such as one that a program has forwarded with its headers, it means nothing.
+	HeaderAppended = HeaderPrefix + "appended"
+	// HeaderDelayed holds for how many milliseconds before its timestamp a record with an id has waited as a delayed
+	// message.
+	HeaderDelayed = HeaderPrefix + "delayed.ms"
+	// SkewMax is by how many milliseconds a timestamp may differ from the time of the append and still stand for it.
+	SkewMax = 250
+)
+
+// TimeTag is a tagged field of a ShareFetch response that has a record with a time to live. It holds the leader's time
+// in milliseconds, as a big-endian int64, so that the member measures the record's age on the clock that has dated it.
+const TimeTag = 10_141
+
+// Skewed reports whether a timestamp cannot stand for the time now.
+func Skewed(timestamp, now int64) bool { return timestamp < now-SkewMax || timestamp > now+SkewMax }
+
+// AppendedAt returns the time of a record's append, given its HeaderAppended or nil. ok reports that the header counts.
+func AppendedAt(header []byte, timestamp int64) (at int64, ok bool) {
+	if header == nil {
+		return timestamp, false
+	}
+	appended, of, _ := bytes.Cut(header, []byte("@"))
+	at, err := strconv.ParseInt(string(appended), 10, 60)
+	if err != nil || string(of) != strconv.FormatInt(timestamp, 10) {
+		return timestamp, false
+	}
+	return at, true
+}
+
+// appendedAt returns the time of the record's append.
+func (l labels) appendedAt(r *batch.Record) int64 {
+	at, _ := AppendedAt(l.appended, r.Timestamp)
+	return at
+}
+
+// sentAt returns when the record first reached a broker.
+func (l labels) sentAt(r *batch.Record) int64 {
+	if l.delayed > 0 {
+		return r.Timestamp - l.delayed
+	}
+	return l.appendedAt(r)
+}
+
+// expiresAt returns the last moment at which the record may be delivered, or Never.
+func (l labels) expiresAt(r *batch.Record) int64 {
+	if at := l.appendedAt(r); l.ttl > 0 && l.ttl < Never-max(at, 0) {
+		return at + l.ttl
+	}
+	return Never
+}
+
+// SentAt returns when a record first reached a broker, and whether it has an id.
+func SentAt(r *Record) (at int64, hasID bool) {
+	l := labelsOf(r, "")
+	return l.sentAt(&r.Record), len(l.id) > 0
+}
+
+// Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
+// decompressed and valid. A sender that brings the header, as a copy does, is believed. If that says that the timestamp
+// is right, it is removed.
+func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
+	if !bytes.Contains(section, []byte(HeaderPrefix)) {
+		return nil, nil
+	}
+	var b batch.Builder
+	var headers []batch.RecordHeader
+	changed := false
+	for r := batch.NewReader(*h, section); r.Next(); {
+		rec := Record{Record: r.Record()}
+		headers = headers[:0]
+		for k, v, rest, ok := rec.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+			headers = append(headers, batch.RecordHeader{Key: string(k), Value: v})
+		}
+		l := labelsOf(&rec, "")
+		at, given := AppendedAt(l.appended, rec.Timestamp)
+		if needs := !given && (l.ttl > 0 || len(l.id) > 0) && Skewed(rec.Timestamp, now); needs || given && at == rec.Timestamp {
+			changed, headers = true, slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
+			if needs {
+				headers = append(headers, batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(append(strconv.AppendInt(nil, now, 10), '@'), rec.Timestamp, 10)})
+			}
+		}
+		if err := b.Append(rec.Timestamp, rec.Key, rec.Value, headers); err != nil {
+			return nil, err
+		}
+	}
+	if !changed {
+		return nil, nil
+	}
+	return &b, nil
+}

@@ -1,0 +1,268 @@
+package share
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its
+// tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
+//
+//	key     format, group, topic id, partition, slot
+//	value   format, leader epoch, owner, number, state, marks
+//	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
+//	marks   window, end of the suspects, backlogged, and a byte for each run: 1 suspect, 2 more
+//
+// Marks end a value, a call or a response, where earlier releases ignore them. They are left out if all are zero.
+const format = "v1"
+
+var errFormat = errors.New("share: damaged, or of a later release")
+
+// waitMax bounds Remark.Wait: as many milliseconds as a time.Duration holds.
+const waitMax = math.MaxInt64/1_000_000 + 1
+
+func begin() []byte { return append(make([]byte, 0, 64), format...) }
+
+func appendNumbers(b []byte, numbers ...int64) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
+}
+
+func appendText(b []byte, s string) []byte { return append(appendNumbers(b, int64(len(s))), s...) }
+
+func appendPart(b []byte, p Part) []byte {
+	return appendNumbers(append(b, p.Topic[:]...), int64(p.Index))
+}
+
+func appendState(b []byte, s *State) []byte {
+	b = appendNumbers(b, s.Next, s.Next-s.Recall, int64(len(s.Runs)))
+	from := int64(0)
+	for _, r := range s.Runs {
+		b = appendNumbers(b, r.First-from, r.Last-r.First, int64(r.Fate), int64(r.Count), r.Due, int64(r.Key))
+		from = r.Last + 1
+	}
+	return b
+}
+
+const (
+	markSuspect = 1 << iota
+	markMore
+)
+
+func (r Run) marks() (m byte) {
+	if r.Suspect {
+		m |= markSuspect
+	}
+	if r.More {
+		m |= markMore
+	}
+	return m
+}
+
+func appendMarks(b []byte, s *State) []byte {
+	if s.Window|s.SuspectsEnd|s.Backlogged == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.marks() != 0 }) {
+		return b
+	}
+	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
+	for _, r := range s.Runs {
+		b = append(b, r.marks())
+	}
+	return b
+}
+
+// reader is sticky: after a missing or out-of-range value it sets err and returns zeros.
+type reader struct {
+	b   []byte
+	err error
+}
+
+func newReader(b []byte) *reader {
+	r := &reader{b: b}
+	if string(r.take(int64(len(format)))) != format {
+		r.fail()
+	}
+	return r
+}
+
+func (r *reader) fail() { r.b, r.err = nil, errFormat }
+
+func (r *reader) take(n int64) (out []byte) {
+	if n > int64(len(r.b)) {
+		r.fail()
+		return nil
+	}
+	out, r.b = r.b[:n], r.b[n:]
+	return out
+}
+
+func (r *reader) bits() uint64 {
+	v, n := binary.Uvarint(r.b)
+	if n <= 0 {
+		r.fail()
+		return 0
+	}
+	r.b = r.b[n:]
+	return v
+}
+
+// upTo reads a number from 0 to most.
+func (r *reader) upTo(most int64) int64 {
+	v := r.bits()
+	if most < 0 || v > uint64(most) {
+		r.fail()
+		return 0
+	}
+	return int64(v)
+}
+
+func (r *reader) int64() int64           { return r.upTo(math.MaxInt64) }
+func (r *reader) int32() int32           { return int32(r.upTo(math.MaxInt32)) }
+func (r *reader) text(most int64) string { return string(r.take(r.upTo(most))) }
+
+func (r *reader) part() (p Part) {
+	copy(p.Topic[:], r.take(int64(len(p.Topic))))
+	p.Index = r.int32()
+	return p
+}
+
+func (r *reader) state() (s State) {
+	s.Next = r.int64()
+	s.Recall = s.Next - r.upTo(s.Next)
+	from, space := int64(0), int64(PendingMax)
+	for n := r.upTo(space); n > 0 && r.err == nil; n-- {
+		first := from + r.upTo(s.Next-from-1)
+		from = first + r.upTo(min(s.Next-first, space)-1) + 1
+		space -= from - first
+		s.Runs = append(s.Runs, Run{
+			First: first, Last: from - 1, Fate: Fate(r.upTo(int64(Expired))), Count: int16(r.upTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.bits(),
+		})
+	}
+	return s
+}
+
+// marks reads the marks of a state, if there are any.
+func (r *reader) marks(s *State) {
+	if len(r.b) == 0 {
+		return
+	}
+	s.Window, s.SuspectsEnd, s.Backlogged = r.upTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.upTo(math.MaxInt64-PendingMax)
+	for i, m := range r.take(int64(len(s.Runs))) {
+		s.Runs[i].Suspect, s.Runs[i].More = m&markSuspect != 0, m&markMore != 0
+	}
+}
+
+func encodeKey(group string, p Part, slot int) []byte {
+	return appendNumbers(appendPart(appendText(begin(), group), p), int64(slot))
+}
+
+func parseKey(b []byte) (group string, p Part, slot int, err error) {
+	r := newReader(b)
+	group, p, slot = r.text(math.MaxInt16), r.part(), int(r.upTo(slotsMax))
+	return group, p, slot, r.err
+}
+
+func encodeVersion(v *version) []byte {
+	return appendMarks(appendState(appendNumbers(begin(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state), &v.state)
+}
+
+func parseVersion(b []byte) (version, error) {
+	r := newReader(b)
+	v := version{r.int32(), r.bits(), r.int64(), r.state()}
+	r.marks(&v.state)
+	return v, r.err
+}
+
+// Encode returns what ParseCall reads.
+func (c *Call) Encode() []byte {
+	b := appendPart(appendText(appendNumbers(begin(), int64(c.Op)), c.Group), c.Part)
+	return appendMarks(appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State), &c.State)
+}
+
+// ParseCall reads another broker's call.
+func ParseCall(b []byte) (Call, error) {
+	r := newReader(b)
+	c := Call{Op(r.upTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.bits(), r.int64(), r.int64(), r.state()}
+	r.marks(&c.State)
+	return c, r.err
+}
+
+// Encode returns what ParseResponse reads.
+func (a *Response) Encode() []byte {
+	b := appendNumbers(appendState(appendNumbers(begin(), int64(uint16(a.Code))), &a.State), int64(len(a.Progress)))
+	for _, p := range a.Progress {
+		b = appendNumbers(appendPart(b, p.Part), int64(p.LeaderEpoch), p.Start, p.Finished)
+	}
+	return appendMarks(b, &a.State)
+}
+
+// ParseResponse reads another broker's response.
+func ParseResponse(b []byte) (Response, error) {
+	r := newReader(b)
+	a := Response{Code: kerr.Code(r.upTo(math.MaxUint16)), State: r.state()}
+	for n := r.int64(); n > 0 && r.err == nil; n-- {
+		a.Progress = append(a.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
+	}
+	r.marks(&a.State)
+	return a, r.err
+}
+
+// Encode returns what ParseRemark reads.
+func (m *Remark) Encode() []byte {
+	untouched := int64(0)
+	if m.Untouched {
+		untouched = 1
+	}
+	return appendText(appendNumbers(begin(), m.Wait, untouched), m.Reason)
+}
+
+// ParseRemark reads the tagged field RemarkTag.
+func ParseRemark(b []byte) (Remark, error) {
+	r := newReader(b)
+	m := Remark{r.upTo(waitMax), r.upTo(1) == 1, r.text(ReasonBytesMax)}
+	return m, r.err
+}
+
+// CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its Response. Kafka's own
+// fields cannot express backoffs and keys, and stay empty.
+const CallTag = 10_000
+
+// StateTag is a tagged field that carries a whole State between a client and a broker, where Kafka has only the start
+// offset. In a request of DescribeShareGroupOffsets it asks for states, which come in the partitions of the response.
+// In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
+const StateTag = 10_001
+
+// Encode returns what ParseState reads. That has no marks, so it ends where the first backlog begins: the records
+// from there on count as unread.
+func (s *State) Encode() []byte {
+	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.More }); i >= 0 {
+		s = new(s.cut(s.Runs[i].Last + 1))
+	}
+	return appendState(begin(), s)
+}
+
+// ParseState reads the value of StateTag. It drops the tickets of dead letters, which mean nothing in another cluster,
+// and with which a client could have a broker's batch pass for a duplicate.
+func ParseState(b []byte) (State, error) {
+	r := newReader(b)
+	in := r.state()
+	if r.err != nil || len(r.b) > 0 {
+		return State{}, errFormat
+	}
+	out := State{Next: in.Next, Recall: in.Recall}
+	for _, run := range in.Runs {
+		if run.Fate == Done {
+			return State{}, errFormat
+		}
+		if run.Fate != Open {
+			run.Due = 0
+		}
+		out.add(run)
+	}
+	return out, nil
+}

@@ -1,0 +1,35 @@
+// Package share decides which member of a share group (KIP-932) gets which record, as pure state machines. Package
+// queuehost runs them.
+//
+// A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once,
+// up to an offset called next, and keeps an entry for each record below next that is not finished:
+//
+//	           its key is free              a member fetches            verdict, or the lock ends
+//	blocked ───────────────────► free ───────────────────────► locked ───────────────────────────► saving ──► gone
+//	                              ▲                                                                 │ │ ▲
+//	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
+//	                                    due                                                          dying
+//
+// A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
+// Locks end with the leader, unless they are durable: then each is saved before its member gets the record. An entry is
+// starved instead of free while the log is searched for the next record of its key's backlog.
+//
+// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
+// begins by claiming its State, which fences the one before it.
+//
+//	partition.go    entries, time, saving
+//	acquire.go      fetches
+//	acknowledge.go  verdicts
+//	suspects.go     what a crash may have had in flight, and runs alone afterwards
+//	backlog.go      the records of busy keys, which have no entries
+//	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
+//	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
+//	clock.go        the times of sending and of the append; steps.go follows steps of the clock
+//	upkeep.go       expiry and losses without a fetch; what groups still need of a log
+//	purge.go        counts and purges
+//	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
+//	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
+//	redriven.go     which dead letters were sent back
+//	settings.go     the settings of a group
+//	wish.go         what one receiver asks for; roster.go combines wishes, selection.go applies their filters
+package share

@@ -1,0 +1,110 @@
+package share
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// filterBytesMax bounds a filter's text, and with it the work for each record.
+const filterBytesMax = 16 << 10
+
+// Filter says which records a group wants; see mq.Filter. The zero value wants all.
+type Filter struct {
+	Subjects  []string          `json:"subjects,omitempty"`
+	Headers   map[string]string `json:"headers,omitempty"`
+	AnyHeader bool              `json:"anyHeader,omitempty"`
+}
+
+// ParseFilter reads the value of KeyFilter: JSON, or nothing.
+func ParseFilter(text string) (f Filter, err error) {
+	if len(text) > filterBytesMax {
+		return f, fmt.Errorf("%d bytes, want %d at most", len(text), filterBytesMax)
+	}
+	if text = strings.TrimSpace(text); text == "" {
+		return f, nil
+	}
+	d := json.NewDecoder(strings.NewReader(text))
+	d.DisallowUnknownFields()
+	if err := d.Decode(&f); err != nil {
+		return f, err
+	}
+	if d.InputOffset() != int64(len(text)) {
+		return f, errors.New("text follows the filter")
+	}
+	_, err = f.Text()
+	return f, err
+}
+
+// Text checks the filter and returns what ParseFilter reads.
+func (f *Filter) Text() (string, error) {
+	for _, pattern := range f.Subjects {
+		words := strings.Split(pattern, ".")
+		for i, w := range words {
+			if w == "" || !utf8.ValidString(w) || strings.ContainsAny(w, "*>") && w != "*" && (w != ">" || i < len(words)-1) {
+				return "", fmt.Errorf("subject pattern %.100q: want words between dots, * for one word, > at the end for the rest", pattern)
+			}
+		}
+	}
+	for k, v := range f.Headers {
+		if !utf8.ValidString(k) || !utf8.ValidString(v) {
+			return "", errors.New("a header is not UTF-8")
+		}
+	}
+	if len(f.Subjects)+len(f.Headers) == 0 {
+		return "", nil
+	}
+	var b strings.Builder
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(f)
+	if b.Len() > filterBytesMax {
+		return "", fmt.Errorf("%d bytes, want %d at most", b.Len(), filterBytesMax)
+	}
+	return strings.TrimSpace(b.String()), err
+}
+
+// Matches says whether the filter wants a record with these headers, whose SubjectOf is subject.
+func (f *Filter) Matches(subject []byte, headers batch.Headers) bool {
+	if len(f.Subjects) > 0 && !slices.ContainsFunc(f.Subjects, func(pattern string) bool { return subjectMatches(pattern, subject) }) {
+		return false
+	}
+	if len(f.Headers) == 0 {
+		return true
+	}
+	for key, value := range f.Headers {
+		if hasHeader(headers, key, value) == f.AnyHeader {
+			return f.AnyHeader
+		}
+	}
+	return !f.AnyHeader
+}
+
+func hasHeader(headers batch.Headers, key, value string) bool {
+	for k, v, rest, ok := headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == key && string(v) == value {
+			return true
+		}
+	}
+	return false
+}
+
+func subjectMatches(pattern string, subject []byte) bool {
+	more := len(subject) > 0
+	for want := range strings.SplitSeq(pattern, ".") {
+		if !more || want == ">" {
+			return more
+		}
+		var word []byte
+		if word, subject, more = bytes.Cut(subject, []byte(".")); want != "*" && want != string(word) {
+			return false
+		}
+	}
+	return !more
+}

@@ -1,0 +1,129 @@
+package share
+
+import (
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// The headers that mean something to queues. Their values are text, so that any client can write them.
+const (
+	// HeaderPrefix begins them all.
+	HeaderPrefix = "vivarium."
+	// HeaderSubject is what Filter.Subjects are matched with.
+	HeaderSubject = HeaderPrefix + "subject"
+	// HeaderID tells duplicates.
+	HeaderID = HeaderPrefix + "id"
+	// HeaderTTL is for how many milliseconds after its append a record is delivered.
+	HeaderTTL = HeaderPrefix + "ttl.ms"
+	// HeaderQuiet, with any value, says that a record is meant to expire, so that nobody reports that.
+	HeaderQuiet = HeaderPrefix + "ttl.quiet"
+	// HeaderQueue names the only group that a record is for.
+	HeaderQueue = HeaderPrefix + "queue"
+	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which that counts: programs copy records with
+	// their headers.
+	HeaderQueueTopic = HeaderQueue + ".topic"
+	// HeaderSkip names a group that a record is not for, because the group was purged or deleted while the record was
+	// delayed. HeaderQueueTopic follows it too.
+	HeaderSkip = HeaderQueue + ".skip"
+)
+
+// The headers of a dead letter: those of KIP-1191, and Remark.Reason.
+const (
+	LetterPrefix    = "__dlq.errors."
+	LetterTopic     = LetterPrefix + "topic"
+	LetterPartition = LetterPrefix + "partition"
+	LetterOffset    = LetterPrefix + "offset"
+	LetterGroup     = LetterPrefix + "group"
+	LetterCount     = LetterPrefix + "delivery.count"
+	LetterMessage   = LetterPrefix + "message"
+	LetterReason    = LetterPrefix + "reason"
+)
+
+// AddedHeader reports whether brokers or Redrive add a header to a record that its topic has accepted, and how long its
+// value gets.
+func AddedHeader(key string) (bytesMax int, added bool) {
+	switch key {
+	case HeaderQueue, HeaderSkip, LetterGroup, LetterReason:
+		return ReasonBytesMax, true // as long as a group's name
+	case HeaderQueueTopic, LetterTopic:
+		return 249, true
+	case HeaderAppended, HeaderDelayed, LetterPartition, LetterOffset, LetterCount, LetterMessage:
+		return 64, true
+	}
+	return 0, false
+}
+
+// Headers calls add with each header of the letter, whose record a group has given up in a partition of a topic.
+func (l *Letter) Headers(group, topic string, partition int32, add func(key, value string)) {
+	add(LetterTopic, topic)
+	add(LetterPartition, strconv.Itoa(int(partition)))
+	add(LetterOffset, strconv.FormatInt(l.Offset, 10))
+	add(LetterGroup, group)
+	add(LetterCount, strconv.Itoa(l.Count))
+	if add(LetterMessage, l.Fate.Message()); l.Reason != "" {
+		add(LetterReason, l.Reason)
+	}
+}
+
+// ReasonGone is the LetterReason of a letter that lacks its record, which retention or compaction has removed.
+const ReasonGone = "the record is no longer in its topic"
+
+// Message is the value of LetterMessage. Programs compare it, so it is Kafka's where Kafka has one.
+func (f Fate) Message() string {
+	switch f {
+	case Rejected:
+		return "Offset rejected by client."
+	case Expired:
+		return "Time to live exceeded."
+	}
+	return "Offset delivery count exceeded the threshold."
+}
+
+// labels are what a record's headers say to a queue. A time to live that is no number says nothing.
+type labels struct {
+	subject, id, queue []byte
+	appended           []byte
+	ttl, delayed       int64
+	skips              bool // there is a HeaderSkip
+	quiet              bool // there is a HeaderQuiet
+}
+
+// SubjectOf returns the value of HeaderSubject.
+func SubjectOf(headers batch.Headers) []byte {
+	return labelsOf(&Record{Record: batch.Record{Headers: headers}}, "").subject
+}
+
+// Quiet reports whether a record has HeaderQuiet.
+func (r *Record) Quiet() bool { return labelsOf(r, "").quiet }
+
+// labelsOf reads the headers of a record of the topic.
+func labelsOf(r *Record, topic string) (l labels) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch string(k) {
+		case HeaderSubject:
+			l.subject = v
+		case HeaderID:
+			l.id = v
+		case HeaderQueue:
+			l.queue = v
+		case HeaderQueueTopic:
+			if string(v) != topic { // the record is a copy
+				l.queue = nil
+			}
+		case HeaderSkip:
+			l.skips = true
+		case HeaderTTL:
+			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
+		case HeaderQuiet:
+			l.quiet = true
+		case HeaderAppended:
+			l.appended = v
+		case HeaderDelayed:
+			l.delayed, _ = strconv.ParseInt(string(v), 10, 50)
+		case LetterGroup: // the headers before it were for the queue that has given the record up
+			l.id, l.queue, l.ttl = nil, nil, 0
+		}
+	}
+	return l
+}

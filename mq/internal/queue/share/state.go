@@ -1,0 +1,129 @@
+package share
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a
+// batch. At the bound the group reads no further until some are finished. Records in a backlog do not count.
+const PendingMax = 20_000
+
+// Part names a partition of a topic.
+type Part struct {
+	Topic zklayout.ID
+	Index int32
+}
+
+// Compare orders partitions by topic and number.
+func (p Part) Compare(q Part) int {
+	return cmp.Or(bytes.Compare(p.Topic[:], q.Topic[:]), cmp.Compare(p.Index, q.Index))
+}
+
+// Fate says what is to become of a record. The numbers are stored.
+type Fate uint8
+
+// The last three fates are reasons for a dead letter that is not written yet.
+const (
+	Open Fate = iota
+	Done
+	Rejected
+	Exhausted
+	Expired
+)
+
+// Run is the records from First to Last, of which the same is known.
+type Run struct {
+	First, Last int64
+	Fate        Fate
+	Count       int16  // deliveries that have ended
+	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its Ticket
+	Key         uint64 // hash of the key in a group that keeps order, else 0
+	Suspect     bool   // the next delivery runs alone
+	More        bool   // every later record of the key below State.Next is unfinished too, and in no Run
+}
+
+// State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
+// State too, whose Runs name the records that differ.
+type State struct {
+	Next int64
+	// Recall is the offset from which on ids still count for duplicates; Next at most.
+	Recall int64
+	Runs   []Run // ascending
+	// Window is how many more records the leader may have handed out. The records from Next to before SuspectsEnd
+	// are suspects already.
+	Window, SuspectsEnd int64
+	// Backlogged is about how many records Run.More stands for.
+	Backlogged int64
+}
+
+// Start is the offset of the first unfinished record.
+func (s *State) Start() int64 {
+	if len(s.Runs) > 0 {
+		return s.Runs[0].First
+	}
+	return s.Next
+}
+
+// Pending counts the unfinished records below Next.
+func (s *State) Pending() int64 {
+	n := s.Backlogged
+	for _, r := range s.Runs {
+		n += r.Last - r.First + 1
+	}
+	return min(n, s.Next)
+}
+
+// cut returns the state without the records from an offset on.
+func (s *State) cut(end int64) State {
+	return s.changed(&State{Next: end, Recall: min(s.Recall, end), Window: s.Window, SuspectsEnd: min(s.SuspectsEnd, end), Backlogged: s.Backlogged})
+}
+
+// says returns what is known of the run's records.
+func (r Run) says() Run {
+	r.First, r.Last = 0, 0
+	return r
+}
+
+// add appends the part of r that is below Next, joined with the last run if that says the same.
+func (s *State) add(r Run) {
+	if r.Last = min(r.Last, s.Next-1); r.Last < r.First {
+		return
+	}
+	if n := len(s.Runs); n > 0 {
+		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.says() == r.says() {
+			last.Last = r.Last
+			return
+		}
+	}
+	s.Runs = append(s.Runs, r)
+}
+
+// changed returns the state after a change. It modifies neither.
+func (s *State) changed(change *State) State { return s.overlaid(change, false) }
+
+// overlaid is changed, and keeps the runs that are Done if the result is to be a change itself.
+func (s *State) overlaid(change *State, keepDone bool) State {
+	out := *change
+	out.Runs = make([]Run, 0, len(s.Runs))
+	old, from := s.Runs, int64(0)
+	keepBelow := func(end int64) {
+		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
+			r := old[0]
+			r.First, r.Last = max(r.First, from), min(r.Last, end-1)
+			if out.add(r); old[0].Last >= end {
+				return
+			}
+		}
+	}
+	for _, r := range change.Runs {
+		if keepBelow(r.First); r.Fate != Done || keepDone {
+			out.add(r)
+		}
+		from = r.Last + 1
+	}
+	keepBelow(out.Next)
+	return out
+}

@@ -1,0 +1,336 @@
+package share
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Op is the operation of a Call. The numbers are part of the inter-broker protocol.
+type Op uint8
+
+const (
+	// Claim makes Owner the only writer, and returns the state (State if there is none yet), truncated at End.
+	Claim Op = iota
+	// Save applies State, the owner's change of this Number.
+	Save
+	// Reset replaces the state by State, and fences its owner.
+	Reset
+	// Delete removes the group's states in Part.Topic, or all of them if that is zero.
+	Delete
+	// List returns the group's Progress.
+	List
+	// Read returns the State. An earlier release refuses it, and the client then gets only the start offset.
+	Read
+)
+
+// Call is a request to the Store. Its sender may repeat it.
+type Call struct {
+	Op          Op
+	Group       string
+	Part        Part
+	LeaderEpoch int32
+	Owner       uint64 // drawn at random for each attempt to claim; not 0
+	Number      int64
+	End         int64 // of the partition's log, which an unclean election may have truncated
+	State       State
+}
+
+// Response is the response to a Call.
+type Response struct {
+	Code     kerr.Code
+	State    State
+	Progress []Progress // ascending
+}
+
+// Progress summarizes a State. The group's lag is the log end offset minus Finished.
+type Progress struct {
+	Part
+	LeaderEpoch     int32
+	Start, Finished int64
+}
+
+// kept is one group's state in one partition.
+//
+// Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
+// compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
+type kept struct {
+	savedAt     int64 // the date of the last write
+	leaderEpoch int32
+	owner       uint64
+	number      int64
+	state       history
+	former      []uint64 // the last owners that were replaced, whose claims may still arrive again
+	key         []byte   // of slot 0, once that was written
+	slot, slots int      // the last slot written, and the highest that may have a record
+	gone        bool     // there is no snapshot, or its tombstone is in flight
+	orphan      bool     // the next sweep deletes it unless the topic exists
+}
+
+// replaceOwner fences the owner, unless that is the same.
+func (k *kept) replaceOwner(owner uint64) {
+	if owner == k.owner {
+		return
+	}
+	if k.owner != 0 {
+		k.former = append(k.former[max(len(k.former)-formerMax+1, 0):], k.owner)
+	}
+	k.owner, k.number = owner, 0
+}
+
+// version is the value of a record.
+type version struct {
+	leaderEpoch int32
+	owner       uint64
+	number      int64
+	state       State
+}
+
+const (
+	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
+	slotsMax  = 255
+	smallRuns = 4
+	// formerMax bounds kept.former.
+	formerMax = 16
+	// responseMax is how long a Call waits for its records to be replicated, in milliseconds.
+	responseMax = 5000
+	// flyingMax bounds the writes in flight.
+	flyingMax = 100_000
+	// sweepPeriod is how often the states of deleted topics are removed, in milliseconds. The first sweep comes
+	// sweepGrace after loading, since the process may not live for a whole period.
+	sweepPeriod = 5 * 60 * 1000
+	sweepGrace  = 10_000
+)
+
+// Store is the fsm.Machine that holds the group states of one partition of __share_group_state.
+//
+// It updates memory first and responds when the record is replicated. After a failed write, the next one for that state
+// is a repeated Save, a Claim or a Reset, each of which writes a snapshot, so no change follows a missing one.
+type Store struct {
+	fsm.Outbox
+	fsm.Calendar
+	// GroupsMax bounds the groups with a state, since a fetch needs no membership. 0: no bound.
+	GroupsMax int
+	// TopicExists reports whether the broker knows a topic. If it is nil, no state is swept.
+	TopicExists func(zklayout.ID) bool
+	groups      map[string]map[Part]*kept
+	sweepAt     int64 // 0 until loading is complete
+	loadDate    int64 // of the records that are being loaded
+}
+
+// NewStore returns the store of an empty partition.
+func NewStore() *Store { return &Store{groups: map[string]map[Part]*kept{}} }
+
+// find returns a state, which it creates as gone if there was none.
+func (s *Store) find(group string, part Part) *kept {
+	if s.groups[group] == nil {
+		s.groups[group] = map[Part]*kept{}
+	}
+	if s.groups[group][part] == nil {
+		s.groups[group][part] = &kept{gone: true}
+	}
+	return s.groups[group][part]
+}
+
+func (s *Store) forget(group string, part Part) {
+	if delete(s.groups[group], part); len(s.groups[group]) == 0 {
+		delete(s.groups, group)
+	}
+}
+
+// LoadDate implements fsm.Dated.
+func (s *Store) LoadDate(millis int64) { s.loadDate = millis }
+
+// Load implements fsm.Machine.
+func (s *Store) Load(_ int64, key, value []byte) error {
+	group, part, slot, err := parseKey(key)
+	if err != nil {
+		return err
+	}
+	if value == nil {
+		s.forget(group, part)
+		return nil
+	}
+	v, err := parseVersion(value)
+	if err != nil {
+		return err
+	}
+	k := s.find(group, part)
+	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
+	k.savedAt = s.loadDate
+	if slot == 0 {
+		k.replaceOwner(v.owner)
+		k.leaderEpoch, k.number, k.state, k.gone = v.leaderEpoch, v.number, history{base: v.state}, false
+	} else if !k.gone {
+		k.number = v.number
+		k.state.add(v.state)
+	}
+	return nil
+}
+
+// Tick implements fsm.Machine.
+func (s *Store) Tick(now int64) {
+	s.Expire(now)
+	switch {
+	case s.sweepAt == 0:
+		s.sweepAt = now + sweepGrace
+	case now >= s.sweepAt && s.TopicExists != nil:
+		s.sweepAt = now + sweepPeriod
+		s.sweep(now)
+	}
+}
+
+// Serve handles a call. The reply is a Response.
+func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
+	switch {
+	case s.Flying() >= flyingMax:
+		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
+	case (c.Op == Claim || c.Op == Reset) && s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax && s.groups[c.Group] == nil:
+		s.Respond(token, Response{Code: kerr.PolicyViolation})
+	case c.Op == Claim:
+		s.claim(now, token, c)
+	case c.Op == Save:
+		s.save(now, token, c)
+	case c.Op == Reset:
+		k := s.find(c.Group, c.Part)
+		k.replaceOwner(0)
+		k.gone, k.state = false, history{base: c.State}
+		s.write(now, token, c, k, 0, *k.state.now())
+	case c.Op == Delete:
+		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
+	case c.Op == Read:
+		if k := s.groups[c.Group][c.Part]; k != nil && !k.gone {
+			s.Respond(token, Response{State: *k.state.now()})
+		} else {
+			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
+		}
+	default:
+		var a Response
+		for _, part := range s.parts(c.Group) {
+			if k := s.groups[c.Group][part]; !k.gone {
+				state := k.state.now()
+				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, state.Start(), state.Next - state.Pending()})
+			}
+		}
+		s.Respond(token, a)
+	}
+}
+
+func (s *Store) parts(group string) []Part {
+	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
+}
+
+// claim never starts an owner's numbers again: a late copy of its first change would then rewind the state.
+func (s *Store) claim(now int64, token fsm.Token, c *Call) {
+	k := s.find(c.Group, c.Part)
+	if c.LeaderEpoch < k.leaderEpoch {
+		s.Respond(token, Response{Code: kerr.FencedLeaderEpoch})
+		return
+	}
+	if slices.Contains(k.former, c.Owner) {
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
+		return
+	}
+	if k.gone {
+		k.gone, k.state = false, history{base: c.State}
+	}
+	// Within an epoch the log only grows, and the End of a delayed claim is stale.
+	if c.End < k.state.now().Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
+		k.state = history{base: k.state.now().cut(c.End)}
+	}
+	if ahead := k.savedAt - s.Date(now); ahead > AheadMax {
+		k.state = history{base: k.state.now().earlier(ahead)}
+	}
+	k.replaceOwner(c.Owner)
+	k.leaderEpoch = c.LeaderEpoch
+	s.write(now, token, c, k, 0, *k.state.now())
+}
+
+func (s *Store) save(now int64, token fsm.Token, c *Call) {
+	k := s.groups[c.Group][c.Part]
+	if k == nil || k.gone || k.owner != c.Owner || c.Number != k.number && c.Number != k.number+1 {
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
+		return
+	}
+	again := c.Number == k.number
+	k.number = c.Number
+	k.state.add(c.State)
+	if again || k.slot == slotsMax || k.state.within(smallRuns+len(c.State.Runs)) {
+		s.write(now, token, c, k, 0, *k.state.now())
+	} else {
+		s.write(now, token, c, k, k.slot+1, c.State)
+	}
+}
+
+// write puts a snapshot or a change into a slot.
+func (s *Store) write(now int64, token fsm.Token, c *Call, k *kept, slot int, state State) {
+	k.slot, k.slots, k.savedAt = slot, max(k.slots, slot), s.Date(now)
+	reply := codeResponse
+	if c.Op == Claim {
+		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
+	}
+	key := k.key
+	if key == nil || slot > 0 {
+		if key = encodeKey(c.Group, c.Part, slot); slot == 0 {
+			k.key = key
+		}
+	}
+	s.Send(&fsm.Flight{Token: token, Deadline: now + responseMax, Reply: reply},
+		fsm.Record{Key: key, Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
+}
+
+func codeResponse(code kerr.Code) any {
+	if code == kerr.None {
+		return success
+	}
+	return Response{Code: code}
+}
+
+var success any = Response{}
+
+// delete writes the tombstones of states, one write each, since one batch may not hold them all.
+func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Part) bool) {
+	var last *fsm.Flight
+	failed := kerr.None
+	for _, part := range s.parts(group) {
+		if !doomed(part) {
+			continue
+		}
+		k := s.groups[group][part]
+		k.gone = true
+		records := make([]fsm.Record, k.slots+1)
+		for slot := range records {
+			records[slot].Key = encodeKey(group, part, slot)
+		}
+		last = &fsm.Flight{Deadline: now + responseMax, Then: func(_ int64, code kerr.Code) {
+			if code != kerr.None {
+				failed = code
+			} else if k.gone && s.groups[group][part] == k {
+				s.forget(group, part)
+			}
+		}}
+		s.Send(last, records...)
+	}
+	if last != nil {
+		last.Token, last.Reply = token, func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
+	} else if token != 0 {
+		s.Respond(token, Response{})
+	}
+}
+
+// sweep deletes the states of missing topics. A state that was created in this leadership must be missing twice in a
+// row: its topic may just be new, and a broker that is cut off from ZooKeeper does not stay a leader for two periods.
+func (s *Store) sweep(now int64) {
+	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
+		s.delete(now, 0, group, func(p Part) bool {
+			k := s.groups[group][p]
+			was := k.orphan
+			k.orphan = !s.TopicExists(p.Topic)
+			return was && k.orphan
+		})
+	}
+}

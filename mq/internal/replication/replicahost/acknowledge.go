@@ -1,0 +1,109 @@
+package replicahost
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// effects is the work that a call of the core leaves for after the mutex is released.
+type effects struct {
+	acks       []ackWaiter
+	write      *replicastate.StateWrite
+	read       bool
+	role       bool
+	suspension bool // one has begun or ended
+	hw         bool
+	markDirty  bool // the replica follows, and its fetch position may have changed
+}
+
+// drainLocked collects the core's pending effects.
+func (p *Replica) drainLocked() effects {
+	var fx effects
+	for rd, ok := p.mu.core.Ready(); ok; rd, ok = p.mu.core.Ready() {
+		if rd.Role != nil {
+			role := *rd.Role
+			p.mu.role, fx.role = &role, true
+		}
+		if rd.SuspensionMoved {
+			p.tenure.Add(1)
+			fx.suspension = true
+		}
+		if rd.Role != nil || rd.SuspensionMoved {
+			p.leads.Store(p.mu.core.Role().Kind == replicastate.Leader && !p.mu.core.Suspended())
+		}
+		if rd.Write != nil {
+			w := *rd.Write
+			w.State, w.Joins = w.State.Clone(), slices.Clone(w.Joins)
+			fx.write = &w
+		}
+		fx.read = fx.read || rd.Read
+		fx.hw = fx.hw || rd.HighWatermarkMoved
+		for _, a := range rd.Acks {
+			if w, ok := p.mu.acks[a.Token]; ok {
+				delete(p.mu.acks, a.Token)
+				if a.Code != kerr.None {
+					w.res = backend.AppendResult{Code: a.Code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
+				}
+				fx.acks = append(fx.acks, w)
+			}
+		}
+	}
+	_, version := p.mu.core.State()
+	all := fx.role || fx.suspension || version != p.mu.version // also wakes followers that have left the ISR
+	if p.mu.version = version; fx.hw || all {
+		p.wakeLocked(all || p.mu.referred)
+	}
+	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
+	if !p.mu.behind && p.mu.core.Behind() {
+		p.mu.behind = true
+		p.host.behind.add(p)
+	}
+	if fx.hw {
+		p.host.watermarksDirty.Store(true)
+	}
+	return fx
+}
+
+// wakeLocked wakes consumers that wait for the high watermark, and followers too if all.
+func (p *Replica) wakeLocked(all bool) {
+	for _, w := range p.mu.watchers {
+		if all || !w.follower {
+			w.w.Wake()
+		} else {
+			w.w.Note()
+		}
+	}
+}
+
+// carryOut performs effects. It needs neither the log's lock nor the mutex, except in goroutines that it starts.
+func (p *Replica) carryOut(fx *effects) {
+	for _, ack := range fx.acks {
+		ack.done(ack.res)
+	}
+	if fx.role {
+		p.host.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
+			p.lockLog()
+			p.unlockLog()
+		})
+	}
+	if fx.suspension {
+		p.announceSuspension()
+	}
+	if fx.write != nil {
+		p.writeState(fx.write)
+	}
+	if fx.markDirty {
+		p.markDirty()
+	}
+	if fx.read {
+		p.readState()
+	}
+}
+
+// refused returns the result of an append that was rejected.
+func refused(code kerr.Code) backend.AppendResult {
+	return backend.AppendResult{Code: code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
+}

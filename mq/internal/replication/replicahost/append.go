@@ -1,0 +1,208 @@
+package replicahost
+
+import (
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// acksOwn is acks=all without a timeout, for a coordinator on this broker, which has to learn the outcome of its write.
+const acksOwn = -2
+
+// Cold implements backend.Partition.
+func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
+
+// Append implements backend.Partition.
+func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
+	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
+	if err != nil {
+		done(p.failedAppend(err))
+		return
+	}
+	p.appendInspected(-1, in, acks, done)
+}
+
+// AppendAlone implements backend.Partition.
+func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
+	p.serving.Add(1)
+	p.Append(records, budget, acks, done)
+	followers := make([]backend.Watcher, 0, 4)
+	p.mu.Lock()
+	p.serving.Add(-1)
+	for _, w := range p.mu.watchers {
+		if w.follower {
+			followers = append(followers, w.w)
+		}
+	}
+	p.mu.Unlock()
+	for _, w := range followers {
+		backend.Serve(w)
+	}
+}
+
+// appendInspected appends in the given leader epoch, or with -1 in the current one. The caller has inspected the
+// records before the log is locked, so that other appends do not wait for that.
+func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
+	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) { return p.appendToLog(epoch, in) }, done)
+}
+
+// appendToLog appends records as the leader. The log is locked.
+func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Appended, error) {
+	if p.dir.Load().Refuses(p.topic) {
+		return partition.Appended{}, logdir.ErrFull
+	}
+	end := p.log.LEO()
+	a, err := p.log.AppendAsLeader(epoch, in, p.host.cfg.Clock.Now())
+	if err == nil && !a.Duplicate {
+		p.traffic.recordsIn.Add(p.log.LEO() - end)
+		p.traffic.bytesIn.Add(int64(in.Len()))
+	}
+	return a, err
+}
+
+// appendWith calls change between the core's BeginAppend and EndAppend.
+func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
+	p.host.pace.Wake()
+	if p.bypassed() { // the connection may carry records for other directories
+		p.traffic.produced(kerr.KafkaStorageError)
+		done(refused(kerr.KafkaStorageError))
+		return
+	}
+	p.host.awaitRelease()
+	p.lockLog()
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		p.unlockLog()
+		done(refused(kerr.NotLeaderOrFollower))
+		return
+	}
+	epoch, code := p.mu.core.BeginAppend(epoch, acks < 0)
+	p.mu.Unlock()
+	if code != kerr.None {
+		p.unlockLog()
+		if code == replicastate.Busy {
+			code = kerr.NotLeaderOrFollower
+		}
+		p.traffic.produced(code)
+		res := refused(code)
+		if code == kerr.NotEnoughReplicas { // only a leader gives this code, so it knows the log start
+			res.LogStart = p.log.LogStart()
+		}
+		done(res)
+		return
+	}
+	a, err := change(epoch)
+	p.finishAppend(epoch, a, err, acks, done)
+}
+
+// failedAppend counts a failed append and returns its result. As in Kafka, the result has the log start offset if it
+// was the log that rejected the batch.
+func (p *Replica) failedAppend(err error) backend.AppendResult {
+	res := refused(appendCode(err))
+	p.traffic.produced(res.Code)
+	if res.Code != kerr.KafkaStorageError {
+		res.Message = err.Error()
+	}
+	switch res.Code {
+	case kerr.KafkaStorageError, kerr.NotLeaderOrFollower, kerr.CorruptMessage, kerr.MessageTooLarge:
+	default:
+		res.LogStart = p.log.LogStart()
+	}
+	var records *partition.RecordsError
+	if errors.As(err, &records) {
+		res.Records = records.Records
+	}
+	return res
+}
+
+// finishAppend ends an append, and completes or queues the producer's request. The log is locked, and is unlocked here.
+func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, acks int16, done func(backend.AppendResult)) {
+	res := backend.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
+	if err != nil {
+		res = p.failedAppend(err)
+	} else {
+		p.traffic.produced(kerr.None)
+	}
+	p.mu.Lock()
+	switch {
+	case err == nil:
+		p.endAppendLocked()
+		if acks != 0 {
+			p.mu.token++
+			p.mu.acks[p.mu.token] = ackWaiter{done, res}
+			switch acks {
+			case acksOwn:
+				p.mu.core.WaitReplicated(epoch, a.NextOffset, p.mu.token)
+			case -1:
+				p.mu.core.WaitAll(epoch, a.NextOffset, p.mu.token)
+			default:
+				p.mu.core.WaitSynced(epoch, a.NextOffset, p.mu.token)
+			}
+		}
+		for _, w := range p.mu.watchers {
+			if w.follower && p.serving.Load() == 0 {
+				w.w.Wake()
+			}
+		}
+	case p.log.Err() != nil:
+		p.mu.core.Fail()
+	default:
+		p.endAppendLocked()
+	}
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	p.unlockLog()
+	if err != nil || acks == 0 {
+		done(res)
+	}
+	p.carryOut(&fx)
+}
+
+// endAppendLocked tells the core that an append has ended. The sync may have finished first, so it reports the synced
+// end again.
+func (p *Replica) endAppendLocked() {
+	c := p.coreLocked()
+	c.EndAppend(p.log.LEO())
+	c.Synced(p.log.SyncedEnd())
+	p.use()
+	if p.mu.retains && p.log.RetentionDue() {
+		p.host.retainSoon(p)
+	}
+}
+
+// appendCode maps the error of an append to the protocol's error code.
+func appendCode(err error) kerr.Code {
+	if code := txnCode(err); code != kerr.None {
+		return code
+	}
+	switch {
+	case errors.Is(err, partition.ErrUnsupportedMagic):
+		return kerr.UnsupportedForMessageFormat
+	case errors.Is(err, batch.ErrCorrupt):
+		return kerr.CorruptMessage
+	case errors.Is(err, partition.ErrMessageTooLarge):
+		return kerr.MessageTooLarge
+	case errors.Is(err, codec.ErrBudget):
+		return kerr.RequestTimedOut // which makes every producer send the batch again
+	case errors.Is(err, partition.ErrInvalidTimestamp):
+		return kerr.InvalidTimestamp
+	case errors.Is(err, partition.ErrInvalidRecord):
+		return kerr.InvalidRecord
+	case errors.Is(err, partition.ErrUnsupportedCodec):
+		return kerr.UnsupportedCompressionType
+	case errors.Is(err, partition.ErrOutOfOrderSequence):
+		return kerr.OutOfOrderSequenceNumber
+	case errors.Is(err, partition.ErrInvalidProducerEpoch):
+		return kerr.InvalidProducerEpoch
+	case errors.Is(err, partition.ErrFencedEpoch), errors.Is(err, partition.ErrClosed):
+		return kerr.NotLeaderOrFollower
+	}
+	return kerr.KafkaStorageError
+}

@@ -1,0 +1,127 @@
+package replicahost
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// Join implements backend.Partition.
+func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
+	p.lockInRole() // a new leader epoch begins without guards
+	closed, role := p.mu.closed, p.mu.core.Role()
+	p.mu.Unlock()
+	if closed || role.Kind != replicastate.Leader {
+		done(backend.Joined{Code: kerr.NotLeaderOrFollower})
+		return
+	}
+	if p.log.Fenced(t.Producer, t.ProducerEpoch) {
+		done(backend.Joined{Code: kerr.InvalidProducerEpoch})
+		return
+	}
+	first := t.Sequence
+	if t.Add { // each transaction has its own epoch and starts at sequence 0; earlier batches may have gone to the last leader
+		first = min(first, 0)
+	}
+	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
+	switch {
+	case joined.Guard == 0:
+		done(joined)
+	case t.ID == "":
+		done(backend.Joined{Code: kerr.InvalidRequest})
+	default:
+		p.host.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
+			switch {
+			case code == kerr.InvalidProducerEpoch:
+				p.log.DropGuard(t.Producer, joined.Guard)
+			case code == kerr.InvalidTxnState && t.Abortable:
+				code = kerr.TransactionAbortable
+			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // a newer coordinator may have aborted the transaction
+				code = kerr.NotEnoughReplicas
+			}
+			joined.Code = code
+			done(joined)
+		})
+	}
+}
+
+// AppendTxn implements backend.Partition.
+func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
+	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
+	if err != nil {
+		done(p.failedAppend(err))
+		return
+	}
+	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r backend.AppendResult) {
+		if r.Code == kerr.FencedLeaderEpoch || r.Code == kerr.UnknownLeaderEpoch { // producers do not know leader epochs
+			r.Code = kerr.NotLeaderOrFollower
+		}
+		done(r)
+	})
+}
+
+// appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from partition.Guard if the
+// batch belongs to a producer's transaction.
+func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
+	p := l.p
+	in, err := p.log.InspectOwn(records, p.host.cfg.Clock.Now())
+	if err != nil {
+		done(p.failedAppend(err))
+		return
+	}
+	p.appendWith(epoch, acksOwn, func(epoch int32) (partition.Appended, error) {
+		if l.tenure != anyTenure && l.tenure != p.tenure.Load() {
+			return partition.Appended{}, partition.ErrFencedEpoch
+		}
+		return p.appendToLog(epoch, in.Guarded(guard))
+	}, done)
+}
+
+// AppendMarker implements backend.Partition.
+func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Marker, strict bool, done func(kerr.Code)) {
+	p.appendWith(-1, acksOwn, func(epoch int32) (partition.Appended, error) {
+		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
+	}, func(r backend.AppendResult) {
+		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
+			p.host.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
+		}
+		done(r.Code)
+	})
+}
+
+// txnCode maps the rejection of a transactional batch or a marker to its error code, and any other error to None.
+func txnCode(err error) kerr.Code {
+	switch {
+	case errors.Is(err, partition.ErrTxnState):
+		return kerr.InvalidTxnState
+	case errors.Is(err, partition.ErrCoordinatorFenced):
+		return kerr.TransactionCoordinatorFenced
+	}
+	return kerr.None
+}
+
+// Producers implements backend.Leader. As in Kafka, a follower responds too, so that a client can compare replicas.
+func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code) {
+	p.mu.Lock()
+	closed := p.mu.closed
+	p.mu.Unlock()
+	if closed {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	all := p.log.Producers()
+	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(all))
+	for _, q := range all {
+		a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
+		a.ProducerID, a.ProducerEpoch, a.LastSequence, a.LastTimestamp = q.ID, int32(q.Epoch), q.LastSequence, q.LastTimestamp
+		a.CoordinatorEpoch, a.CurrentTxnStartOffset = q.CoordinatorEpoch, q.TxnStart
+		out = append(out, a)
+	}
+	return out, kerr.None
+}

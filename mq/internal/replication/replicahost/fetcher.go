@@ -1,0 +1,175 @@
+package replicahost
+
+import (
+	"context"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// fetcherKey names a fetcher. Each data directory has its own, so that a disk that hangs holds up no other.
+type fetcherKey struct {
+	leader int32
+	dir    *logdir.Dir
+}
+
+// fetcher copies partitions from one leader, over one connection, with one request at a time for all of them. This is
+// the part that other goroutines share; fetchLoop is the rest.
+type fetcher struct {
+	fetcherKey
+	host        *Host
+	cancel      context.CancelFunc
+	wake        chan struct{}
+	inspections atomic.Int64 // calls of inspect
+	// askedAt is the tick, plus one, since which the fetcher waits for its leader; 0 if it does not. answeredAt is the
+	// tick of the last response.
+	askedAt, answeredAt atomic.Int64
+
+	mu struct {
+		sync.Mutex
+		parts map[*Replica]struct{}
+		// dirty are the replicas whose fetch position may have changed since they were inspected, or that have left
+		// parts.
+		dirty map[*Replica]struct{}
+		// listening is the connection on which the fetcher waits for a response to begin. wakeUp ends that wait.
+		listening net.Conn
+	}
+}
+
+// markDirty makes the replica's fetcher, if it has one, inspect it.
+func (p *Replica) markDirty() {
+	if f := p.fetcher.Load(); f != nil {
+		f.markDirty(p)
+	}
+}
+
+func (f *fetcher) markDirty(p *Replica) {
+	f.mu.Lock()
+	_, again := f.mu.dirty[p]
+	f.mu.dirty[p] = struct{}{}
+	f.mu.Unlock()
+	if !again {
+		f.wakeUp()
+	}
+}
+
+// dirtyReplica is a replica to inspect, and whether the fetcher still copies it.
+type dirtyReplica struct {
+	p      *Replica
+	copied bool
+}
+
+// takeDirty appends the dirty replicas to out, and clears the set.
+func (f *fetcher) takeDirty(out []dirtyReplica) []dirtyReplica {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for p := range f.mu.dirty {
+		_, copied := f.mu.parts[p]
+		out = append(out, dirtyReplica{p, copied})
+	}
+	clear(f.mu.dirty)
+	return out
+}
+
+// wakeUp wakes the fetcher, wherever it waits.
+func (f *fetcher) wakeUp() {
+	f.mu.Lock()
+	if f.mu.listening != nil {
+		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0)) // under the mutex, or it might interrupt the reading of the response
+		f.mu.listening = nil
+	}
+	f.mu.Unlock()
+	wake.Up(f.wake)
+}
+
+// awaitResponse waits until a response begins to arrive. It returns os.ErrDeadlineExceeded at the deadline, or as soon
+// as a replica is dirty.
+func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
+	_ = c.Net.SetReadDeadline(deadline)
+	f.mu.Lock()
+	if len(f.mu.dirty) > 0 {
+		f.mu.Unlock()
+		return os.ErrDeadlineExceeded
+	}
+	f.mu.listening = c.Net
+	f.mu.Unlock()
+	err := c.AwaitResponse()
+	f.mu.Lock()
+	f.mu.listening = nil
+	f.mu.Unlock()
+	return err
+}
+
+// assign gives a replica to its leader's fetcher, or to none. It is called with each role in order, while the log is
+// locked.
+func (h *Host) assign(p *Replica, role replicastate.Role) {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	follows := role.Kind == replicastate.Follower && role.Leader != zklayout.NoLeader && !h.fetchers.closed
+	key := fetcherKey{role.Leader, p.dir.Load()}
+	if f := p.fetcher.Load(); f != nil && (!follows || f.fetcherKey != key) {
+		p.fetcher.Store(nil)
+		f.mu.Lock()
+		delete(f.mu.parts, p)
+		f.mu.dirty[p] = struct{}{}
+		f.mu.Unlock()
+		f.wakeUp()
+	}
+	if !follows {
+		return
+	}
+	f := h.fetchers.m[key]
+	if f == nil {
+		ctx, cancel := context.WithCancel(h.ctx)
+		f = &fetcher{fetcherKey: key, host: h, cancel: cancel, wake: make(chan struct{}, 1)}
+		f.mu.parts, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
+		h.fetchers.m[key] = f
+		h.wg.Go(func() { newFetchLoop(f).run(ctx) })
+	}
+	f.mu.Lock()
+	f.mu.parts[p] = struct{}{}
+	f.mu.Unlock()
+	p.fetcher.Store(f)
+	f.markDirty(p)
+}
+
+// changeFetcher gives a replica that has moved to the fetcher of its new directory.
+func (p *Replica) changeFetcher() {
+	defer p.Pause()()
+	p.mu.Lock()
+	role, closed := p.mu.applied, p.mu.closed
+	p.mu.Unlock()
+	if !closed {
+		p.host.assign(p, role)
+	}
+}
+
+// closeFetchers stops all fetchers for good.
+func (h *Host) closeFetchers() {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	h.fetchers.closed = true
+	for _, f := range h.fetchers.m {
+		f.cancel()
+	}
+}
+
+// closeFetchersOf stops the fetchers of a directory that has no replicas any more.
+func (h *Host) closeFetchersOf(d *logdir.Dir) {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	for key, f := range h.fetchers.m {
+		if key.dir == d {
+			f.cancel()
+			delete(h.fetchers.m, key)
+		}
+	}
+}

@@ -1,0 +1,119 @@
+package replicahost
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// Find implements backend.Logs.
+func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
+	name := partitionName{topic, index}
+	h.mu.RLock()
+	p := h.mu.byName[name]
+	h.mu.RUnlock()
+	if p = h.unlessDeleted(p); p != nil && p.leads.Load() {
+		return p, kerr.None
+	}
+	img := h.imageAfterFailover()
+	mp := img.Partition(topic, index)
+	if mp == nil {
+		return nil, kerr.UnknownTopicOrPartition
+	}
+	if h.aboutToLead(mp) && !p.turnsAway() {
+		p = h.awaitLeading(logdir.Key{Topic: img.Topics.Get(topic).ID, Index: index})
+	}
+	if p == nil || p.turnsAway() {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	return p, kerr.None
+}
+
+// FindByID implements backend.Logs.
+func (h *Host) FindByID(topic zklayout.ID, index int32) (backend.Partition, kerr.Code) {
+	key := logdir.Key{Topic: topic, Index: index}
+	p := h.unlessDeleted(h.ByKey(key))
+	if p != nil && p.leads.Load() {
+		return p, kerr.None
+	}
+	t := h.imageAfterFailover().TopicByID(topic)
+	switch {
+	case t == nil:
+		return nil, kerr.UnknownTopicID
+	case index < 0 || int(index) >= len(t.Partitions):
+		return nil, kerr.UnknownTopicOrPartition
+	case h.aboutToLead(&t.Partitions[index]) && !p.turnsAway():
+		p = h.awaitLeading(key)
+	}
+	if p == nil || p.turnsAway() {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	return p, kerr.None
+}
+
+// unlessDeleted returns p, or nil if the image no longer has its topic. The replica stays open a moment longer, but a
+// client that has seen the deletion must not write to it.
+func (h *Host) unlessDeleted(p *Replica) *Replica {
+	if p == nil || h.view.Image().TopicByID(p.key.Topic) == nil {
+		return nil
+	}
+	return p
+}
+
+// Replica implements backend.Logs.
+func (h *Host) Replica(topic zklayout.ID, index int32) backend.Partition {
+	if p := h.ByKey(logdir.Key{Topic: topic, Index: index}); p != nil {
+		return p
+	}
+	return nil
+}
+
+// imageAfterFailover returns the image after a failover that is under way: another broker may already have told the
+// client that this one leads.
+func (h *Host) imageAfterFailover() *metadata.Image {
+	h.view.AwaitFailover(false)
+	return h.view.Image()
+}
+
+// aboutToLead reports whether the image names this incarnation of the broker as a partition's leader. If the replica
+// does not lead yet, it soon will.
+func (h *Host) aboutToLead(mp *metadata.Partition) bool {
+	session := h.view.Session()
+	return session != nil && mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == "" && mp.State.LeaderIncarnation == session.Incarnation()
+}
+
+// leadWait is how long a request waits for a replica that is about to lead. Without the wait, the first request after
+// an election or a topic's creation would be rejected, and clients back off before they retry.
+const leadWait = 200 * time.Millisecond
+
+// awaitLeading waits until the replica leads or has failed, for leadWait at most.
+func (h *Host) awaitLeading(key logdir.Key) *Replica {
+	deadline := time.NewTimer(leadWait)
+	defer deadline.Stop()
+	for {
+		h.mu.RLock()
+		next := h.mu.progress
+		h.mu.RUnlock()
+		p := h.ByKey(key)
+		if h.isBroken(key) || p != nil && (p.leads.Load() || p.failed()) {
+			return p
+		}
+		select {
+		case <-next:
+		case <-deadline.C:
+			return p
+		case <-h.ctx.Done():
+			return p
+		}
+	}
+}
+
+// partitionName identifies a partition by its topic's name.
+type partitionName struct {
+	topic string
+	index int32
+}

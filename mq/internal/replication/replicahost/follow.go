@@ -1,0 +1,127 @@
+package replicahost
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
+// decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
+func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
+	p.patch(req, rp)
+	resp := replicastate.FetchResponse{
+		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
+		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
+	}
+	if rp.DivergingEpoch.Epoch >= 0 {
+		resp.DivergingEpoch, resp.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
+	}
+	p.lockLog()
+	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
+		resp.Erased = erased
+	}
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		p.unlockLog()
+		return false
+	}
+	action := p.mu.core.HandleFetch(resp, len(rp.RecordBatches) > 0)
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
+	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
+		failed = true
+		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
+			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		}
+	}
+	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
+		p.followStart(resp.LogStart)
+		if req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO() {
+			p.log.CaughtUp()
+		}
+	}
+	p.mu.Lock()
+	more := p.drainLocked()
+	if p.mu.savedMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
+		p.host.watermarksDirty.Store(true)
+	}
+	p.mu.Unlock()
+	p.applyRole()
+	p.unlockLog()
+	fx.role, more.role = false, false
+	p.carryOut(&fx)
+	p.carryOut(&more)
+	return failed
+}
+
+// followStart deletes the records that the leader has deleted (KIP-107), which would otherwise come back when this
+// replica leads. The log is locked.
+func (p *Replica) followStart(start int64) {
+	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
+		return
+	}
+	if err := p.log.DeleteRecordsBefore(start); p.reportDamage(err) {
+		return
+	} else if err != nil {
+		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.core.SetLogStart(start)
+}
+
+// change carries out the core's action on the log, and reports the result to the core. The log is locked.
+func (p *Replica) change(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
+	if action.Kind == replicastate.Truncate || action.Kind == replicastate.Reset {
+		if err := p.prepareCut(action); err != nil {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.mu.core.CancelChange()
+			return err
+		}
+	}
+	var end int64
+	switch action.Kind {
+	case replicastate.Append:
+		records := rp.RecordBatches
+		switch {
+		case p.dir.Load().Refuses(p.topic):
+			err = logdir.ErrFull
+		case syncNow:
+			_, err = p.log.AppendAsFollowerNow(epoch, records)
+		default:
+			_, err = p.log.AppendAsFollower(epoch, records)
+		}
+		p.traffic.replicationIn.Add(int64(len(records)))
+	case replicastate.Truncate:
+		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
+		end, err = p.log.TruncateTo(epoch, action.Offset)
+	case replicastate.Reset:
+		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
+		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, backend.FetchedProducers(rp))
+	case replicastate.Ignore, replicastate.Stale:
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.log.Err() != nil || (err != nil && action.Kind != replicastate.Append):
+		p.mu.core.Fail()
+	case action.Kind == replicastate.Append:
+		p.endAppendLocked()
+	case action.Kind == replicastate.Truncate:
+		p.mu.core.EndTruncate(end)
+	default:
+		p.mu.core.EndReset(action.Offset)
+	}
+	return err
+}

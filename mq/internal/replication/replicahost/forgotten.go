@@ -1,0 +1,151 @@
+package replicahost
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// An ensemble that has lost a part of its log knows less than the broker's disk: it lacks topics, partitions or leader
+// epochs. Epochs are raised at once. Topics stay untouched on the disk until a person asks for them (R12).
+
+const (
+	// epochsSkipped is how far a leader epoch is raised beyond the log's last one. Clients and transaction markers may
+	// remember epochs in which the log got no record.
+	epochsSkipped = 10_000
+	// forgottenNamedMax bounds the topics that Health names. The log names all.
+	forgottenNamedMax = 20
+)
+
+// knownPartitions returns how many partitions of a topic an image accounts for: all, if the topic is being deleted.
+func knownPartitions(img *metadata.Image, id zklayout.ID) int {
+	if img.Tombstones[id] != nil {
+		return math.MaxInt
+	}
+	if t := img.TopicByID(id); t != nil {
+		return len(t.Partitions)
+	}
+	return 0
+}
+
+// FindForgotten compares the directories with the image. It is for a starting broker, whose files have not changed yet.
+func (h *Host) FindForgotten() []logdir.Forgotten {
+	img := h.view.Image()
+	return h.dirs.Forgotten(func(id zklayout.ID) int { return knownPartitions(img, id) })
+}
+
+// Forgotten returns the topics that the start found forgotten, without those that the image has shown since.
+func (h *Host) Forgotten() []logdir.Forgotten {
+	img := h.view.Image()
+	h.forgotten.Lock()
+	defer h.forgotten.Unlock()
+	h.forgotten.topics = slices.DeleteFunc(h.forgotten.topics, func(f logdir.Forgotten) bool {
+		return knownPartitions(img, f.ID) >= f.Partitions
+	})
+	return slices.Clone(h.forgotten.topics)
+}
+
+func (h *Host) noteForgotten() {
+	found := h.FindForgotten()
+	h.forgotten.Lock()
+	defer h.forgotten.Unlock()
+	h.forgotten.topics = found
+}
+
+// IsOnlyBroker reports whether the ensemble knows of no other broker, alive or not.
+func (h *Host) IsOnlyBroker() bool {
+	for id := range h.view.Image().Features {
+		if id != h.self {
+			return false
+		}
+	}
+	return true
+}
+
+// DescribeForgotten names forgotten topics, and the way on if there is one. It returns "" for none.
+func (h *Host) DescribeForgotten(topics []logdir.Forgotten) string {
+	if len(topics) == 0 {
+		return ""
+	}
+	var names []string
+	for _, f := range topics[:min(len(topics), forgottenNamedMax)] {
+		names = append(names, f.String())
+	}
+	if more := len(topics) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("%d more", more))
+	}
+	text := "ZooKeeper has forgotten " + strings.Join(names, ", ") + ", whose records are on the disk"
+	if !h.IsOnlyBroker() {
+		return text + ": they stay there, and vivarium dump-log reads them"
+	}
+	return text + ": stop the process and run " + logdir.RecoverAdvice(cmp.Or(h.cfg.Owner.Root, h.dirs.All()[0].Path()))
+}
+
+// watermarksOfForgotten returns the saved high watermarks of forgotten partitions. They are kept because only they
+// tell how many partitions such a topic has.
+func (h *Host) watermarksOfForgotten(d *logdir.Dir) (offsets []partition.Offset) {
+	for _, f := range h.Forgotten() {
+		for i := f.Known; i < f.Partitions; i++ {
+			key := logdir.Key{Topic: f.ID, Index: int32(i)}
+			if h.ByKey(key) == nil {
+				offsets = append(offsets, partition.Offset{TopicID: f.ID, Partition: key.Index, Offset: d.SavedWatermark(key)})
+			}
+		}
+	}
+	return offsets
+}
+
+// raiseEpochs moves each partition's leader epoch beyond that of its log, where the ensemble has fallen behind. A log
+// refuses to lead in an earlier epoch.
+func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metadata.Image) error {
+	for _, p := range h.All() {
+		t, mp := h.assigned(img, p.key)
+		last := p.log.LatestEpoch()
+		if mp == nil || last < 0 || (mp.Version >= 0 && last <= mp.State.LeaderEpoch) {
+			continue
+		}
+		raise := func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
+			next := state.Clone()
+			next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+			next.LeaderEpoch = int32(min(int64(last)+epochsSkipped, math.MaxInt32))
+			return next, last > state.LeaderEpoch
+		}
+		var err error
+		if mp.Version < 0 {
+			first, _ := raise(zklayout.PartitionState{ISR: mp.Replicas})
+			err = h.createState(ctx, s, t.Name, p.key.Index, first)
+		} else {
+			_, err = s.AmendState(ctx, t, p.key.Index, raise)
+		}
+		if err != nil {
+			return fmt.Errorf("raising the leader epoch of %s-%d: %w", p.topic, p.key.Index, err)
+		}
+	}
+	return nil
+}
+
+// createState gives a partition a state, unless it has got one meanwhile or its topic is gone.
+func (h *Host) createState(ctx context.Context, s *zksession.Session, topic string, index int32, state zklayout.PartitionState) error {
+	for _, op := range zksession.Ops(h.cfg, []zklayout.Op{
+		zklayout.Create(zklayout.PartitionsPath(topic), nil),
+		zklayout.Create(zklayout.PartitionPath(topic, index), nil),
+		zklayout.Create(zklayout.StatePath(topic, index), zklayout.EncodeState(state)),
+	}) {
+		_, err := s.ZK.Multi(ctx, op)
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,275 @@
+package replicahost
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either.
+//
+// The goroutine that changes the log holds the log's lock from the core's Begin to its End, also across I/O. The mutex
+// guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
+// When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
+type Replica struct {
+	host    *Host
+	topic   string
+	key     logdir.Key
+	log     *partition.Partition
+	dir     atomic.Pointer[logdir.Dir] // where the log is
+	logLock chan struct{}
+	leads   atomic.Bool             // whether the core's role is Leader, and it is not suspended
+	relaxed atomic.Bool             // whether records are acknowledged before they are synced
+	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
+	// retentionOwed says that the replica did not lead at the last check of retention.
+	retentionOwed atomic.Bool
+	used          atomic.Bool             // whether it is in Host.used
+	serving       atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	copy          atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
+	salvaged      atomic.Bool             // the log has the mark of vivarium repair
+	traffic       trafficCounters
+	// tenure grows when a suspension begins or ends. announcing keeps the calls of Hooks.RoleChanged in order.
+	tenure     atomic.Int64
+	announcing sync.Mutex
+	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
+	setAsideAfter time.Time
+	eraseAfter    time.Time // when to try again after erasure has failed; Host.erase owns it
+
+	mu struct {
+		sync.Mutex
+		core *replicastate.Replica
+		// role is the role that has yet to be applied to the log, if any.
+		role *replicastate.Role
+		// applied is the role that the log is in.
+		applied  replicastate.Role
+		version  int32 // of the partition's state when the watchers were last woken
+		savedMax int64 // an upper bound of the saved high watermark
+		behind   bool  // whether it is in Host.behind
+		settings brokercfg.TopicSettings
+		replicas []int32 // the assignment
+		acks     map[uint64]ackWaiter
+		token    uint64
+		watchers []watcher
+		closed   bool
+		referred bool // consumers were referred to followers, so those need each high watermark at once
+		retains  bool // whether retention applies
+		// flushMillis is the topic's flush.ms; flushed is when that last caused a flush.
+		flushMillis, flushed int64
+	}
+}
+
+// ackWaiter is a producer that waits for its batch to be replicated.
+type ackWaiter struct {
+	done func(backend.AppendResult)
+	res  backend.AppendResult
+}
+
+// watcher is a fetch that waits for more records.
+type watcher struct {
+	w        backend.Watcher
+	follower bool
+}
+
+// Topic returns the name of the replica's topic.
+func (p *Replica) Topic() string { return p.topic }
+
+// Key identifies the replica's partition.
+func (p *Replica) Key() logdir.Key { return p.key }
+
+// Dir returns the data directory that holds the replica.
+func (p *Replica) Dir() *logdir.Dir { return p.dir.Load() }
+
+// Log returns the replica's log, for reading. Only this package changes it.
+func (p *Replica) Log() *partition.Partition { return p.log }
+
+// Role returns the role that the core has given the replica.
+func (p *Replica) Role() replicastate.Role {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Role()
+}
+
+// Pause waits for the change of the log that is under way, and holds up further ones until resume is called.
+func (p *Replica) Pause() (resume func()) {
+	p.lockLog()
+	return p.unlockLog
+}
+
+// lockLog locks the log, and applies a pending role.
+func (p *Replica) lockLog() {
+	p.logLock <- struct{}{}
+	p.applyRole()
+}
+
+func (p *Replica) unlockLog() { <-p.logLock }
+
+// applyRole applies the newest role to the log. The log is locked.
+func (p *Replica) applyRole() {
+	p.mu.Lock()
+	role := p.mu.role
+	p.mu.role = nil
+	closed := p.mu.closed
+	p.mu.Unlock()
+	if role == nil || closed {
+		return
+	}
+	var err error
+	switch role.Kind {
+	case replicastate.Leader:
+		err = p.beginLeading(role)
+	case replicastate.Follower:
+		err = p.log.Follow(role.Epoch)
+	case replicastate.Waiting, replicastate.Failed, replicastate.Comparing:
+		// The log stays as it is. A waiting replica may yet lead this same epoch: it can be elected as soon as its
+		// broker is registered, before it learns the new incarnation.
+	}
+	if err != nil {
+		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
+	}
+	p.mu.Lock()
+	compared := p.mu.applied.Kind == replicastate.Comparing
+	p.mu.applied = *role
+	p.mu.Unlock()
+	p.host.roleChanged(p, *role)
+	if compared {
+		p.host.progressed()
+	}
+}
+
+// beginLeading prepares the log for a leader's epoch. The log is locked.
+func (p *Replica) beginLeading(role *replicastate.Role) error {
+	if err := p.log.StartEpoch(role.Epoch); err != nil {
+		return err
+	}
+	if role.LogStart > p.log.LogStart() {
+		if err := p.log.DeleteRecordsBefore(role.LogStart); err != nil {
+			return err
+		}
+	}
+	return p.lowerWatermark()
+}
+
+// lockInRole locks the mutex once the log is in the core's role. Until a new leader's log has begun its epoch, it does
+// not know where earlier epochs ended, and would tell a follower to truncate everything.
+func (p *Replica) lockInRole() {
+	p.mu.Lock()
+	for !p.mu.closed && p.mu.applied != p.mu.core.Role() {
+		p.mu.Unlock()
+		p.lockLog()
+		p.unlockLog()
+		p.mu.Lock()
+	}
+}
+
+// with calls the core under the mutex, and then carries out the effects.
+func (p *Replica) with(fn func(core *replicastate.Replica)) {
+	fx := p.call(fn)
+	p.carryOut(&fx)
+}
+
+// withLogLocked is with for a caller that has locked the log: a change of role is applied at once.
+func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
+	fx := p.call(fn)
+	if fx.role {
+		fx.role = false
+		p.applyRole()
+	}
+	p.carryOut(&fx)
+}
+
+// withRoleApplied is with for a call that may change the role. The log is in the new role when it returns.
+func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
+	p.lockLog()
+	p.withLogLocked(fn)
+	p.unlockLog()
+}
+
+// call calls the core under the mutex, unless the replica is closed, and returns the effects.
+func (p *Replica) call(fn func(core *replicastate.Replica)) effects {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed {
+		return effects{}
+	}
+	fn(p.coreLocked())
+	return p.drainLocked()
+}
+
+// coreLocked sets the core's clock and returns the core.
+func (p *Replica) coreLocked() *replicastate.Replica {
+	p.mu.core.At(int(p.host.ticks.Load()))
+	return p.mu.core
+}
+
+// use records that the log was read or written since the last checkpoint.
+func (p *Replica) use() {
+	if !p.used.Load() && !p.used.Swap(true) {
+		p.host.used.add(p)
+	}
+}
+
+// synced is called by the log when more of it is on disk.
+func (p *Replica) synced() {
+	p.with(func(c *replicastate.Replica) { c.Synced(p.log.SyncedEnd()) })
+}
+
+// Fail takes the replica out of service because its log takes no more appends.
+func (p *Replica) Fail(err error) {
+	if !p.reportDamage(err) {
+		p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+	}
+	p.with(func(c *replicastate.Replica) { c.Fail() })
+	if err := p.dir.Load().Distrust(); err != nil {
+		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
+	}
+	p.host.markSoon() // the failed disk may lose the note, so it goes into the partition's state too
+}
+
+// failed reports whether the replica's log has failed, so that it cannot lead.
+func (p *Replica) failed() bool { return p.Role().Kind == replicastate.Failed }
+
+// verified reports whether the log has caught up with a leader, or has won a comparison, since the broker started.
+func (p *Replica) verified() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Verified()
+}
+
+// highWatermark returns the high watermark as far as this replica knows it.
+func (p *Replica) highWatermark() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	hw, _ := p.mu.core.HighWatermark()
+	return hw
+}
+
+// close fails the requests that wait for the replica, and closes the log, cleanly or as a crash would leave it.
+func (p *Replica) close(clean bool) error {
+	p.lockLog()
+	defer p.unlockLog()
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		return nil
+	}
+	p.mu.closed = true
+	acks := p.mu.acks
+	p.mu.acks = map[uint64]ackWaiter{}
+	p.wakeLocked(true)
+	p.mu.Unlock()
+	for _, a := range acks {
+		a.done(refused(kerr.NotLeaderOrFollower))
+	}
+	if !clean || p.dir.Load().Failure() != nil {
+		p.log.Abort()
+		return nil
+	}
+	return p.log.Close()
+}

@@ -1,0 +1,451 @@
+package replicahost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+const (
+	// FetchVersion is the version of Fetch between brokers. It has topic ids and the follower's incarnation.
+	FetchVersion = 15
+	// responseSlack is how much larger than what a fetch asks for its response may be.
+	responseSlack = 4 << 20
+	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that one request covers them all.
+	syncWaitMax = 20 * time.Millisecond
+	// fetchRetryPause is the pause after a fetch has failed, as a whole or for one partition. For a partition that
+	// keeps failing it doubles, up to fetchRetryPauseMax.
+	fetchRetryPause    = 20 * time.Millisecond
+	fetchRetryPauseMax = 16 * fetchRetryPause
+	// A follower often learns of a new topic a moment before its leader does, and the first producer waits for both. So
+	// earlyRetries short pauses come first, unless more than earlyPausedMax partitions are failing.
+	earlyRetryPause = time.Millisecond
+	earlyRetries    = 3
+	earlyPausedMax  = 16
+)
+
+// fetchLoop is the state that only a fetcher's own goroutine uses.
+//
+// A request lists a partition once, and again only after the leader has responded for it or its fetch position has
+// changed (KIP-227; package api has the leader's side). Leaders of the first releases keep no sessions, and get all
+// partitions in every request. When a position changes while a request waits at the leader, the fetcher sends an empty
+// second request, which makes the leader respond at once.
+type fetchLoop struct {
+	*fetcher
+	conn *peer.Conn
+	// unwatch cancels the closing of conn by the context.
+	unwatch func() bool
+	// session is the id of the fetch session on this connection, and epoch the number of its next request. 0 and 0 mean
+	// that there is no session yet, 0 and -1 that the leader keeps none.
+	session, epoch int32
+
+	sent      map[logdir.Key]*position // positions that the leader has, and has not responded to
+	unsent    map[logdir.Key]*position // positions for the next request, which may replace sent ones
+	forgotten map[logdir.Key]struct{}  // partitions that the next request removes from the session
+	syncing   map[*Replica]struct{}    // replicas that will fetch once their logs are synced
+	paused    map[*Replica]*fetchPause
+	retry     *time.Timer // runs while retrying
+	retrying  bool
+	retryAt   time.Time // when retry fires
+	syncWait  *time.Timer
+	dirty     []dirtyReplica    // scratch
+	req       kmsg.FetchRequest // the last one, whose memory the next reuses
+}
+
+// position is where a replica fetches from.
+type position struct {
+	p   *Replica
+	req replicastate.FetchRequest
+	// state is the version of the partition's state that the replica knew. A follower that has left the ISR must fetch
+	// again to rejoin it.
+	state int32
+	// outside says that the replica was outside the ISR then.
+	outside bool
+}
+
+// fetchPause holds back a partition's fetches, in the leader epoch in which one failed.
+type fetchPause struct {
+	epoch int32
+	fails int
+	early int // short pauses, which fails does not count
+	until time.Time
+}
+
+func newFetchLoop(f *fetcher) *fetchLoop {
+	l := &fetchLoop{
+		fetcher: f, sent: map[logdir.Key]*position{}, unsent: map[logdir.Key]*position{}, forgotten: map[logdir.Key]struct{}{},
+		syncing: map[*Replica]struct{}{}, paused: map[*Replica]*fetchPause{}, retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
+	}
+	l.retry.Stop()
+	l.syncWait.Stop()
+	return l
+}
+
+// run fetches until ctx ends.
+func (f *fetchLoop) run(ctx context.Context) {
+	defer f.disconnect()
+	defer f.retry.Stop()
+	for ctx.Err() == nil {
+		f.inspectDirty()
+		if len(f.syncing) > 0 {
+			f.waitSynced(ctx)
+		}
+		if len(f.sent)+len(f.unsent) == 0 {
+			f.askedAt.Store(0)
+			f.await(ctx, nil)
+			continue
+		}
+		f.askedAt.CompareAndSwap(0, f.host.ticks.Load()+1)
+		if err := f.fetch(ctx); err != nil {
+			if ctx.Err() == nil {
+				f.host.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
+			}
+			f.disconnect()
+			_ = retry.Sleep(ctx, fetchRetryPause)
+		}
+		f.host.pace.Rest(ctx)
+	}
+}
+
+// await waits until a fetch position may have changed. It returns false if ctx has ended or over has fired.
+func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
+	select {
+	case <-f.wake:
+	case <-f.retry.C:
+		f.resume()
+	case <-over:
+		return false
+	case <-ctx.Done():
+		return false
+	}
+	return true
+}
+
+// waitSynced gives logs a moment to be synced.
+func (f *fetchLoop) waitSynced(ctx context.Context) {
+	f.syncWait.Reset(syncWaitMax)
+	defer f.syncWait.Stop()
+	for len(f.syncing) > 0 && f.await(ctx, f.syncWait.C) {
+		f.inspectDirty()
+	}
+}
+
+// inspectDirty inspects the dirty replicas.
+func (f *fetchLoop) inspectDirty() {
+	f.dirty = f.takeDirty(f.dirty[:0])
+	for _, s := range f.dirty {
+		f.inspect(s.p, s.copied)
+	}
+	clear(f.dirty)
+}
+
+// inspect updates a replica's fetch position.
+func (f *fetchLoop) inspect(p *Replica, copied bool) {
+	f.inspections.Add(1)
+	p.mu.Lock()
+	req, ok := p.mu.core.NextFetch()
+	end, synced := p.mu.core.LogEnd()
+	known, state := p.mu.core.State()
+	outside := !slices.Contains(known.ISR, f.host.self)
+	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.patched()
+	p.mu.Unlock()
+	delete(f.syncing, p)
+	if w := f.paused[p]; w != nil && (!copied || ok && w.epoch != req.LeaderEpoch) {
+		delete(f.paused, p)
+	}
+	old := f.unsent[p.key]
+	if old == nil {
+		old = f.sent[p.key]
+	}
+	switch {
+	case !copied || !inRole || !ok || req.Leader != f.leader:
+		if copied && inRole && !ok && synced < end {
+			f.syncing[p] = struct{}{}
+		}
+		if old != nil && old.p == p {
+			f.drop(p.key)
+		}
+	case f.paused[p] != nil && !f.paused[p].until.IsZero():
+	case old == nil && outside && f.host.followerThrottle.spend(p, 0):
+		f.pauseAt(p, req.LeaderEpoch, false)
+	case old == nil || old.p != p || old.req != req || old.state != state:
+		f.unsent[p.key] = &position{p, req, state, outside}
+		delete(f.forgotten, p.key)
+		if !verified {
+			// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
+			// is new to the session, and forgets partitions before it adds any.
+			f.forgotten[p.key] = struct{}{}
+		}
+	}
+}
+
+// drop removes a partition from the session.
+func (f *fetchLoop) drop(key logdir.Key) {
+	if f.sent[key] != nil { // also without a session: the request in flight may open one
+		f.forgotten[key] = struct{}{}
+	}
+	delete(f.sent, key)
+	delete(f.unsent, key)
+}
+
+// pauseAt holds back the fetches of a partition that has failed. unknown says that the leader does not have it.
+func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
+	w := f.paused[p]
+	if w == nil || w.epoch != epoch {
+		w = &fetchPause{epoch: epoch}
+		f.paused[p] = w
+	}
+	if unknown && w.early < earlyRetries && len(f.paused) <= earlyPausedMax {
+		pause := earlyRetryPause << w.early
+		w.early++
+		w.until = time.Now().Add(pause)
+		f.retryWithin(pause)
+		return
+	}
+	w.fails++
+	w.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(w.fails))
+	f.retryWithin(fetchRetryPause)
+}
+
+// retryWithin makes resume run after d at the latest.
+func (f *fetchLoop) retryWithin(d time.Duration) {
+	if at := time.Now().Add(d); !f.retrying || at.Before(f.retryAt) {
+		f.retrying, f.retryAt = true, at
+		f.retry.Reset(d)
+	}
+}
+
+// resume ends the pauses that are over.
+func (f *fetchLoop) resume() {
+	now, left := time.Now(), false
+	f.retrying = false
+	for p, w := range f.paused {
+		switch {
+		case w.until.IsZero():
+		case now.Before(w.until):
+			left = true
+		default:
+			w.until = time.Time{}
+			f.markDirty(p)
+		}
+	}
+	if left {
+		f.retryWithin(fetchRetryPause)
+	}
+}
+
+// connect makes sure that there is a connection.
+func (f *fetchLoop) connect(ctx context.Context) error {
+	if f.conn != nil {
+		return nil
+	}
+	// The first batch always comes whole, and a topic may allow batches as large as a request.
+	bytesMax := int(f.host.cfg.ReplicaFetchResponseBytesMax) + int(f.host.cfg.SocketRequestBytesMax) + responseSlack
+	c, err := f.host.dialer.DialBroker(ctx, f.host.view.Image(), f.leader, "vivarium-replica", bytesMax)
+	if err != nil {
+		return err
+	}
+	c.Patience = peer.DialTimeout
+	c.Stream()
+	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.Close)
+	return nil
+}
+
+func (f *fetchLoop) disconnect() {
+	if f.conn == nil {
+		return
+	}
+	f.unwatch()
+	f.conn.Close()
+	f.conn, f.session, f.epoch = nil, 0, 0
+	clear(f.forgotten)
+	f.resendAll()
+}
+
+// resendAll puts every position into the next request.
+func (f *fetchLoop) resendAll() {
+	for key, q := range f.sent {
+		if f.unsent[key] == nil {
+			f.unsent[key] = q
+		}
+	}
+	clear(f.sent)
+}
+
+// fetch sends one request and applies its response.
+func (f *fetchLoop) fetch(ctx context.Context) error {
+	if err := f.connect(ctx); err != nil {
+		return err
+	}
+	c := f.conn
+	req := f.request()
+	if f.host.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
+		defer c.Guard(ctx, f.host.view.Image, f.leader)()
+	}
+	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
+	// Patience.
+	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
+	_ = c.Net.SetReadDeadline(deadline)
+	if err := c.Send(req); err != nil {
+		return err
+	}
+	corr := c.LastSent()
+	cut, err := f.awaitOrCut(deadline)
+	if err != nil {
+		return err
+	}
+	_ = c.Net.SetReadDeadline(deadline)
+	resp, err := c.Receive(req, corr)
+	if err == nil {
+		err = f.take(resp.(*kmsg.FetchResponse))
+	}
+	if err == nil && cut != nil {
+		_ = c.Net.SetReadDeadline(time.Now().Add(c.Patience))
+		_, err = c.Receive(cut, c.LastSent())
+	}
+	return err
+}
+
+// awaitOrCut waits for the response to begin. If a position changes first, it sends a second request, which makes the
+// leader respond at once, and returns that request.
+func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error) {
+	for len(f.unsent) == 0 {
+		until := deadline
+		if f.retrying && f.retryAt.Before(until) {
+			until = f.retryAt
+		}
+		err := f.awaitResponse(f.conn, until)
+		if e, ok := errors.AsType[net.Error](err); !ok || !e.Timeout() || !time.Now().Before(deadline) {
+			return nil, err
+		}
+		if f.retrying && !time.Now().Before(f.retryAt) {
+			f.retry.Stop()
+			f.resume()
+		}
+		f.inspectDirty()
+	}
+	cut = kmsg.NewPtrApiVersionsRequest()
+	return cut, f.conn.Send(cut)
+}
+
+// request builds the Fetch for the unsent positions, and marks them as sent.
+func (f *fetchLoop) request() *kmsg.FetchRequest {
+	cfg := f.host.cfg
+	req, lists := &f.req, f.req.Topics[:0]
+	*req = kmsg.NewFetchRequest()
+	req.Version, req.Topics = FetchVersion, lists
+	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(cfg.ReplicaFetchWaitMax.Milliseconds()), 1, cfg.ReplicaFetchResponseBytesMax
+	req.ReplicaState.ID, req.ReplicaState.Epoch = f.host.self, -1
+	req.SessionID, req.SessionEpoch = f.session, f.epoch
+	for _, q := range f.unsent {
+		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // a position with an older incarnation is about to be replaced
+	}
+	topics := map[zklayout.ID]int{}
+	for key, q := range f.unsent {
+		i, ok := topics[key.Topic]
+		if !ok {
+			i = len(req.Topics)
+			topics[key.Topic] = i
+			req.Topics = slices.Grow(req.Topics, 1)[:i+1]
+			req.Topics[i].TopicID, req.Topics[i].Partitions = key.Topic, req.Topics[i].Partitions[:0]
+		}
+		rp := kmsg.NewFetchRequestTopicPartition()
+		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
+		rp.LastFetchedEpoch, rp.LogStartOffset, rp.PartitionMaxBytes = q.req.LastEpoch, q.req.LogStart, cfg.ReplicaFetchBytesMax
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
+		f.sent[key] = q
+	}
+	if f.session == 0 {
+		clear(f.forgotten)
+	}
+	for key := range f.forgotten {
+		t := kmsg.NewFetchRequestForgottenTopic()
+		t.TopicID, t.Partitions = key.Topic, []int32{key.Index}
+		req.ForgottenTopics = append(req.ForgottenTopics, t)
+	}
+	clear(f.unsent)
+	clear(f.forgotten)
+	return req
+}
+
+// take passes each partition its part of the response.
+func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
+	f.askedAt.Store(0)
+	f.answeredAt.Store(f.host.ticks.Load())
+	if resp.ErrorCode != 0 {
+		return fmt.Errorf("the leader answers with error %d", resp.ErrorCode)
+	}
+	switch {
+	case resp.SessionID != 0:
+		f.session = resp.SessionID
+		f.epoch++
+	case f.epoch == 0:
+		f.epoch = -1
+	}
+	// After the last partition with records the fetcher can only wait for the syncs, so it syncs that one itself.
+	// Not with several data directories: a disk that hangs would hold up the partitions of the others.
+	unfed := f.warm(resp)
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		for j := range t.Partitions {
+			rp := &t.Partitions[j]
+			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
+			unfed -= min(len(rp.RecordBatches), 1)
+			if q := f.sent[key]; q != nil {
+				f.takePartition(q, rp, unfed == 0 && len(f.host.cfg.ExtraDataDirs) == 0)
+			}
+		}
+	}
+	if f.session == 0 {
+		f.resendAll()
+	}
+	return nil
+}
+
+// warm concurrently prepares the logs that need new files for the records of a response. It returns how many partitions
+// get records.
+func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
+	var cold bulkio.Group
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		cold.Expect(max(len(resp.Topics), len(t.Partitions)))
+		for j := range t.Partitions {
+			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
+			fed += min(size, 1)
+			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
+				cold.Go(func() { q.p.log.Warm(size) })
+			}
+		}
+	}
+	cold.Wait()
+	return fed
+}
+
+func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
+	if backend.EndsFetch(rp) {
+		delete(f.sent, q.p.key) // inspect adds the next position
+		f.markDirty(q.p)
+	}
+	if q.outside {
+		f.host.followerThrottle.spend(q.p, len(rp.RecordBatches))
+	}
+	if q.p.takeFetched(q.req, rp, syncNow) {
+		f.pauseAt(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode) == kerr.UnknownTopicID)
+	} else if f.paused[q.p] != nil && rp.ErrorCode == 0 {
+		delete(f.paused, q.p)
+	}
+}

@@ -1,0 +1,57 @@
+package replicahost
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// A restarted follower is ready only after a response in the current epoch, and a leader sends none for a quiet
+// partition that its session knows. So the follower must take the partition out of the session, also if the epoch
+// changes while the request that opens the session is in flight.
+func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
+	h := &Host{cfg: &brokercfg.Config{}, self: 1}
+	p := &Replica{host: h}
+	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &replicastate.EpochList{})
+	f := newFetchLoop(&fetcher{host: h, fetcherKey: fetcherKey{leader: 2}})
+	elect := func(epoch int32) {
+		p.mu.core.SetState(zklayout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
+		f.inspect(p, true)
+	}
+
+	elect(1)
+	opening := f.request()
+	require.Len(t, opening.Topics, 1)
+	require.Empty(t, opening.ForgottenTopics, "there is no session yet")
+
+	elect(2)
+	require.NoError(t, f.take(&kmsg.FetchResponse{SessionID: 7}))
+	next := f.request()
+	require.Len(t, next.Topics, 1)
+	require.Len(t, next.ForgottenTopics, 1)
+}
+
+func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, p := newFetchLoop(&fetcher{}), &Replica{}
+		for _, want := range []time.Duration{time.Millisecond, 2 * time.Millisecond, 4 * time.Millisecond, fetchRetryPause} {
+			began := time.Now()
+			f.retrying = false
+			f.retryWithin(fetchRetryPause) // for another partition
+			f.pauseAt(p, 0, true)
+			require.Equal(t, want, (<-f.retry.C).Sub(began))
+		}
+		for range earlyPausedMax {
+			p = &Replica{}
+			f.pauseAt(p, 0, true)
+		}
+		require.Zero(t, f.paused[p].early, "many partitions fail")
+	})
+}

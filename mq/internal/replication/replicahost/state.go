@@ -1,0 +1,146 @@
+package replicahost
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// writeState starts a conditional write of the partition's state.
+func (p *Replica) writeState(w *replicastate.StateWrite) {
+	session := p.host.view.Session()
+	if session == nil {
+		p.with(func(c *replicastate.Replica) { c.WriteDone(w.ID, zklayout.Unknown) })
+		return
+	}
+	id := w.ID
+	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
+	ops := replicastate.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
+	if w.Reason.ChoosesISR() {
+		check, assigned := p.assignmentCheck(w.State.ISR)
+		if !assigned {
+			p.with(func(c *replicastate.Replica) { c.WriteDone(id, zklayout.Refused) })
+			return
+		}
+		ops = append(ops, check)
+	}
+	session.ZK.GoMulti(session.Context(), func(_ []zk.OpResult, err error) {
+		if zksession.OutcomeOf(err) != zklayout.Refused {
+			p.logComparison(w)
+		}
+		p.with(func(c *replicastate.Replica) { c.WriteDone(id, zksession.OutcomeOf(err)) })
+	}, zksession.Ops(p.host.cfg, ops)...)
+}
+
+// readState has the partition's state read after a ZooKeeper sync, and passed to the core.
+func (p *Replica) readState() {
+	p.host.stale.add(p)
+	wake.Up(p.host.wakeStale)
+}
+
+// readStates serves readState until the host ends. After an election thousands of replicas ask at once, and share one
+// sync.
+func (h *Host) readStates() {
+	for woken(h, h.wakeStale) {
+		h.readStatesOf(slices.Collect(maps.Keys(h.stale.take())))
+	}
+}
+
+func (h *Host) readStatesOf(stale []*Replica) {
+	defer func() {
+		for _, unread := range stale {
+			h.wg.Go(unread.readLater)
+		}
+	}()
+	session := h.view.Session()
+	if session == nil || len(stale) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
+	defer cancel()
+	if session.ZK.Sync(ctx, zklayout.TopicsPath) != nil {
+		return
+	}
+	for chunk := range slices.Chunk(stale, zksession.ReadChunk) {
+		ops := make([]zk.Op, len(chunk))
+		for i, p := range chunk {
+			ops[i] = zk.GetOp(zklayout.StatePath(p.topic, p.key.Index))
+		}
+		results, err := session.ZK.MultiRead(ctx, ops...)
+		if err != nil {
+			return
+		}
+		for i, p := range chunk {
+			h.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
+		}
+		stale = stale[len(chunk):]
+	}
+}
+
+// stateRead passes the result of reading the state to the core.
+func (p *Replica) stateRead(data []byte, version int32, err error) {
+	var state zklayout.PartitionState
+	if err == nil {
+		state, err = zklayout.DecodeState(data)
+	}
+	switch {
+	case err == nil:
+		p.withRoleApplied(func(c *replicastate.Replica) {
+			c.SetState(state, version)
+			c.ReadDone(true)
+		})
+	case errors.Is(err, zk.ErrNoNode):
+		p.withRoleApplied(func(c *replicastate.Replica) {
+			c.StateGone()
+			c.ReadDone(true)
+		})
+	default:
+		p.readLater()
+	}
+}
+
+// readLater reports a failed read after a pause, which makes the core ask again.
+func (p *Replica) readLater() {
+	if retry.Sleep(p.host.ctx, zksession.RetryPause) == nil {
+		p.with(func(c *replicastate.Replica) { c.ReadDone(false) })
+	}
+}
+
+// show passes the partition's state in the image to the core.
+func (p *Replica) show(mp *metadata.Partition) {
+	if mp.Version < 0 {
+		return
+	}
+	p.withRoleApplied(func(c *replicastate.Replica) { c.SetState(mp.State, mp.Version) })
+}
+
+// staleEpoch has the partition's state read again if a request named a newer leader epoch than this replica knows (R8).
+func (p *Replica) staleEpoch(code kerr.Code) {
+	if code != kerr.UnknownLeaderEpoch {
+		return
+	}
+	if session := p.host.view.Session(); session != nil {
+		session.Reread(zklayout.StatePath(p.topic, p.key.Index))
+	}
+}
+
+// markSoon wakes markOffline.
+func (h *Host) markSoon() { wake.Up(h.wakeMarks) }
+
+// progressed wakes the requests that wait for a replica to lead.
+func (h *Host) progressed() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	close(h.mu.progress)
+	h.mu.progress = make(chan struct{})
+}

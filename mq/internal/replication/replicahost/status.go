@@ -1,0 +1,200 @@
+package replicahost
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// ReplicaStatus is mq.ReplicaStatus.
+type ReplicaStatus struct {
+	Topic                           string
+	Partition                       int32
+	Leader                          int32
+	LeaderEpoch                     int32
+	ISR                             []int32
+	LogStart, HighWatermark, LogEnd int64
+	Checksum                        uint32
+}
+
+// ReplicaError names the topic or the partition that could not be read.
+type ReplicaError struct {
+	Subject string
+	Err     error
+}
+
+func (e *ReplicaError) Error() string { return e.Subject + ": " + e.Err.Error() }
+
+func (e *ReplicaError) Unwrap() error { return e.Err }
+
+// Status describes the broker's replicas of a topic, sorted by partition; those of all topics if topic is empty. It
+// fails with kerr.ErrClosed or a *ReplicaError.
+func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
+	if h.ctx.Err() != nil {
+		return nil, kerr.ErrClosed
+	}
+	var out []ReplicaStatus
+	for _, p := range h.All() {
+		if topic != "" && p.topic != topic {
+			continue
+		}
+		s, err := p.status()
+		if err != nil {
+			return nil, &ReplicaError{fmt.Sprintf("%s-%d", p.topic, p.key.Index), err}
+		}
+		out = append(out, s)
+	}
+	if topic != "" && len(out) == 0 {
+		return nil, &ReplicaError{topic, fmt.Errorf("broker %d has no replica of it", h.self)}
+	}
+	slices.SortFunc(out, func(a, b ReplicaStatus) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return out, nil
+}
+
+// status describes the replica, with a checksum of its log.
+func (p *Replica) status() (ReplicaStatus, error) {
+	p.mu.Lock()
+	role := p.mu.core.Role()
+	state, _ := p.mu.core.State()
+	hw, _ := p.mu.core.HighWatermark()
+	isr := slices.Clone(state.ISR)
+	p.mu.Unlock()
+	s := ReplicaStatus{
+		Topic: p.topic, Partition: p.key.Index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
+		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
+	}
+	var err error
+	s.Checksum, err = p.log.Checksum(s.LogStart, s.LogEnd)
+	p.reportDamage(err)
+	return s, err
+}
+
+// Faults describes the first replica that is not healthy, and counts the others. With inSync, a replica that lags
+// counts too. It returns "" if all are healthy.
+func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
+	n := 0
+	for _, name := range img.TopicNames() {
+		t := img.Topics.Get(name)
+		for i := range int32(len(t.Partitions)) {
+			if why := h.faultOf(img, t, i, inSync); why != "" {
+				if n++; n == 1 {
+					first = fmt.Sprintf("its replica of %s-%d %s", name, i, why)
+				}
+			}
+		}
+	}
+	if n > 1 {
+		first += fmt.Sprintf(" (the first of %d)", n)
+	}
+	return first
+}
+
+func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSync bool) string {
+	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
+	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
+		return ""
+	}
+	if why := h.repairFault(mp, key); why != "" {
+		return why
+	}
+	switch p := h.ByKey(key); {
+	case p == nil && h.isBroken(key), p != nil && p.failed():
+		return "is offline"
+	case p != nil && len(mp.Replicas) == 1 && p.lacksRecords() && !p.dir.Load().InMemory():
+		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
+	case slices.Contains(mp.State.Suspect, h.self) && h.repairSeesCluster():
+		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
+	case slices.Contains(mp.State.Suspect, h.self):
+		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
+	case mp.State.Pending == zklayout.PendingRecords && mp.State.Leader == h.self:
+		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
+	case p != nil && p.dir.Load().Refuses(p.topic):
+		return "is on a full disk"
+	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
+	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):
+		return "is not in sync"
+	case img.Leader(mp) < 0 && slices.Contains(mp.State.ISR, h.self):
+		return "has no leader"
+	case img.Leader(mp) >= 0 && p != nil && !p.verified():
+		return "has not been compared with the others since the start"
+	}
+	return ""
+}
+
+// lacksRecords reports whether the log ends below its saved high watermark.
+func (p *Replica) lacksRecords() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Lost() > 0
+}
+
+// repairSeesCluster reports whether the owner's directory holds the whole cluster, with its znodes.
+func (h *Host) repairSeesCluster() bool {
+	return h.cfg.Owner.Root != "" && (h.cfg.Owner.Cluster || h.IsOnlyBroker())
+}
+
+// howToElect names the way to an unclean election. No command reaches a network in memory.
+func (h *Host) howToElect(topic string, index int32) string {
+	if h.cfg.Owner.OwnNetwork {
+		return "call Client.ElectLeaders with ElectUnclean"
+	}
+	return "run " + electAdvice(topic, index)
+}
+
+// ReplicaStats is mq.ReplicaStats.
+type ReplicaStats struct {
+	Topic                                       string
+	Partition                                   int32
+	Leads, Offline                              bool
+	Replicas, InSync, MinInsync                 int
+	LogStart, LastStable, HighWatermark, LogEnd int64
+	Bytes                                       int64
+}
+
+// Stats describes the broker's replica of a partition.
+func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
+	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
+	key := logdir.Key{Topic: t.ID, Index: index}
+	p := h.ByKey(key)
+	if p == nil {
+		s.Offline = h.isBroken(key)
+		return s
+	}
+	p.mu.Lock()
+	role := p.mu.core.Role().Kind
+	s.Leads, s.Offline, s.MinInsync = p.leads.Load() && !p.mu.closed, role == replicastate.Failed, p.mu.settings.MinInsync
+	s.HighWatermark, _ = p.mu.core.HighWatermark()
+	p.mu.Unlock()
+	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
+	if p.dir.Load().Condition() != zklayout.DiskStalled {
+		s.Bytes = p.log.StoredSize() // which may open the log
+	}
+	return s
+}
+
+// CompactionStats returns the progress of compaction.
+func (h *Host) CompactionStats() (stats CompactionStats) {
+	h.compaction.with(func(s *CompactionStats) { stats = *s })
+	return stats
+}
+
+// RecordsSetAside returns how many records the replicas have set aside since the start.
+func (h *Host) RecordsSetAside() int64 { return h.setAside.Load() }
+
+// FetcherWork returns how often the fetchers have looked at a partition. Idle partitions must not make it grow.
+func (h *Host) FetcherWork() (looks int64) {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	for _, f := range h.fetchers.m {
+		looks += f.inspections.Load()
+	}
+	return looks
+}

@@ -1,0 +1,64 @@
+package replicahost
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// dropStrays deletes the data of partitions that were reassigned to other brokers. It retries failures with the next
+// image.
+func (h *Host) dropStrays(img *metadata.Image, session *zksession.Session) {
+	h.pending.Lock()
+	topics := h.pending.strays
+	h.pending.strays = nil
+	h.pending.Unlock()
+	slices.Sort(topics)
+	for _, name := range slices.Compact(topics) {
+		if t := img.Topics.Get(name); t != nil {
+			err := h.dirs.Each(func(d *logdir.Dir) error { return h.dropStraysOf(d, t, session) })
+			if err != nil && session.Context().Err() == nil {
+				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
+				h.mayHaveStrays(name)
+			}
+		}
+	}
+}
+
+// mayHaveStrays makes dropStrays check a topic.
+func (h *Host) mayHaveStrays(topic string) {
+	h.pending.Lock()
+	defer h.pending.Unlock()
+	h.pending.strays = append(h.pending.strays, topic)
+}
+
+// dropStraysOf deletes a topic's strays in one directory. A late image may hide that a replica has been assigned again
+// and is in sync, so it reads the assignment from ZooKeeper after the replica was closed. If the replica is assigned
+// after that read, a new leader epoch begins, in which this broker has fetched nothing.
+func (h *Host) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zksession.Session) error {
+	strays, err := d.PartitionsOf(t.ID)
+	if strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return h.ByKey(key) != nil }); len(strays) == 0 {
+		return err
+	}
+	now, err := session.ReadTopic(t.Name)
+	if err != nil || now.ID != t.ID {
+		return err
+	}
+	for _, key := range strays {
+		if int(key.Index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.Index], h.self) {
+			continue
+		}
+		if err := d.RemovePartition(key); err != nil {
+			return err
+		}
+		h.opened(key, nil)
+		h.watermarksDirty.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
+		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", now.Replicas[key.Index])
+	}
+	if len(h.OfTopic(t.Name)) == 0 {
+		d.RemoveTopicIfEmpty(t.ID)
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package replicahost
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+)
+
+// throttleCredit is how long a throttle saves up its unused rate. It exceeds a fetcher's longest pause, or the rate
+// would never be reached.
+const throttleCredit = time.Second
+
+// throttle limits the bytes that a broker sends to replicas that catch up, or fetches as one (KIP-73). Replicas in the
+// ISR are never throttled.
+type throttle struct {
+	limit       brokercfg.Throttle
+	replicasKey string // the topic configuration that lists the throttled replicas
+
+	mu   sync.Mutex
+	debt float64 // bytes beyond the rate as of at; not a duration, so that a new rate applies at once
+	at   time.Time
+}
+
+func newThrottle(limit brokercfg.Throttle) *throttle {
+	return &throttle{limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
+}
+
+// rate returns a replica's limit in bytes a second, or 0 if it is not throttled.
+func (t *throttle) rate(p *Replica) float64 {
+	img := p.host.view.Image()
+	topic := img.TopicByID(p.key.Topic)
+	if topic == nil || topic.Config[t.replicasKey] == "" {
+		return 0
+	}
+	now := p.host.cfg.Dynamic(img)
+	rate := now.Rate(t.limit)
+	if rate == 0 {
+		return 0
+	}
+	self := fmt.Sprintf("%d:%d", p.key.Index, p.host.self)
+	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
+		if named = strings.TrimSpace(named); named == "*" || named == self {
+			return rate
+		}
+	}
+	return 0
+}
+
+// spend counts bytes that are copied for a replica, and reports whether the next ones have to wait.
+func (t *throttle) spend(p *Replica, bytes int) (wait bool) {
+	rate := t.rate(p)
+	if rate == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	t.debt = max(t.debt-rate*now.Sub(t.at).Seconds(), -rate*throttleCredit.Seconds()) + float64(bytes)
+	t.at = now
+	return t.debt > 0
+}

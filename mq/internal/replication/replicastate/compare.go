@@ -1,0 +1,250 @@
+package replicastate
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// A comparison of logs (R17) needs no request of its own: a follower's fetch names its last epoch and its log end, in
+// every release. The elected replica refuses these fetches until it has one from every assigned replica, or has waited
+// long enough. If no log is better than its own it leads, and in the common case nothing is written. Otherwise it
+// resigns and makes the best logs the ISR, from which the controller elects.
+
+// joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
+const joinRetryTicks = 10
+
+// Position is where a replica's log ends.
+type Position struct {
+	Epoch int32 // of the last record; -1 if the log has none
+	End   int64
+}
+
+// candidate is a replica whose log takes part in a comparison.
+type candidate struct {
+	broker int32
+	log    Position
+	start  int64
+	member *member // nil for this replica
+}
+
+// abandoned reports whether the whole ISR is suspect. Only an unclean election ends that, also if the controller is of
+// an earlier release and does not say so.
+func abandoned(s zklayout.PartitionState) bool {
+	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Suspect, b) })
+}
+
+// acceptLoss drops the evidence of a loss, after an unclean election.
+func (r *Replica) acceptLoss() { r.trust.lost, r.leaderHW = 0, 0 }
+
+// elected begins the epoch of a state that elects this replica.
+func (r *Replica) elected() {
+	if r.state.Pending == zklayout.PendingUnclean {
+		r.acceptLoss()
+	}
+	if r.state.LeaderEpoch == 0 || r.trust.verified && r.state.Pending == "" { // no records precede the first epoch
+		r.lead(false)
+		return
+	}
+	r.step(Role{Kind: Comparing, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch})
+	r.trust.electedAt = r.now
+	r.forgetMembers()
+}
+
+// report takes a follower's fetch as its part in the comparison.
+func (r *Replica) report(req FetchRequest) {
+	m := r.member(req.Replica)
+	if m == nil || req.Incarnation < m.incarnation {
+		return
+	}
+	m.reported, m.incarnation = true, req.Incarnation
+	m.log, m.start = Position{req.LastEpoch, req.Offset}, req.LogStart
+	r.review()
+}
+
+// review takes the next step of a replica that does not lead: with evidence of a loss it leaves the ISR to the other
+// members, and a comparison that has waited enough is decided.
+func (r *Replica) review() {
+	if r.role.Kind == Leader || r.role.Kind == Failed || !r.isr.free() {
+		return
+	}
+	comparing := r.role.Kind == Comparing
+	switch {
+	case len(r.state.ISR) > 1 && (r.Lost() > 0 || comparing && r.committed() > r.end):
+		r.resign()
+	case comparing && !slices.ContainsFunc(r.members, r.awaited):
+		r.decide()
+	}
+}
+
+// committed returns an offset that a complete log reaches, by the evidence that an unverified replica has.
+func (r *Replica) committed() int64 {
+	if r.trust.verified {
+		return 0
+	}
+	return max(r.trust.lost, r.leaderHW)
+}
+
+// awaited reports whether the comparison still waits for a replica. The time for a broker that is down runs from this
+// broker's start, so that it passes once. The time for a live broker runs from the election; if that broker has been
+// overruled already, only an unclean election waits for it again.
+func (r *Replica) awaited(m member) bool {
+	switch {
+	case m.reported || slices.Contains(r.state.Offline, m.broker):
+		return false
+	case r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker): // it may not be fetching
+		return false
+	case !r.trust.verified && r.now-r.trust.registeredAt <= r.cfg.CompareTicks:
+		return true
+	case r.state.Pending != zklayout.PendingUnclean && slices.Contains(r.state.Overruled, m.broker):
+		return false
+	}
+	return r.expected(m.broker)
+}
+
+// expected reports whether a broker is live, and its time is not over.
+func (r *Replica) expected(broker int32) bool {
+	return r.now-r.trust.electedAt <= r.cfg.CompareTicks && r.cfg.Live != nil && r.cfg.Live(broker)
+}
+
+// decide ends a comparison.
+func (r *Replica) decide() {
+	all, absent := r.candidates()
+	best := bestOf(all)
+	short := best[0].log.End < r.committed()
+	switch {
+	case short && len(absent) > 0:
+		r.setPending(zklayout.PendingRecords, Await)
+	case short:
+		r.yield(all, best, absent, Abandon)
+	case best[0].member != nil:
+		r.yield(all, best, absent, Yield)
+	case slices.ContainsFunc(r.unheard(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
+		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
+	case r.state.Pending != "":
+		r.setPending("", Confirm)
+	default:
+		r.lead(len(absent) == 0 && all[0].log == r.Position())
+		r.advance()
+	}
+}
+
+// candidates returns this replica and then those that have reported, and the brokers of those that have not.
+func (r *Replica) candidates() (all []candidate, absent []int32) {
+	all = append(all, candidate{r.cfg.Broker, r.rank(r.cfg.Broker, r.Position()), r.start, nil})
+	for i := range r.members {
+		if m := &r.members[i]; m.reported {
+			all = append(all, candidate{m.broker, r.rank(m.broker, m.log), m.start, m})
+		} else {
+			absent = append(absent, m.broker)
+		}
+	}
+	return all, absent
+}
+
+// rank returns the position for which a log counts.
+func (r *Replica) rank(broker int32, log Position) Position {
+	tail := r.state.Inherited
+	switch {
+	case log.Epoch > tail.LastEpoch && log.Epoch < tail.LeaderEpoch: // its last records were never committed
+		return Position{tail.LastEpoch, tail.End - 1}
+	case log.Epoch < 0 && r.state.Pending != zklayout.PendingUnclean && slices.Contains(r.state.Overruled, broker):
+		return Position{-1, 0} // its offsets may be those of a history that was given up
+	}
+	return log
+}
+
+// bestOf returns the candidates with the best log, in their order: the highest last epoch, then the greatest end. A log
+// that retention has emptied has no epoch, and is as good as a log that ends where it does.
+func bestOf(all []candidate) []candidate {
+	best := slices.MaxFunc(all, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.log.Epoch, b.log.Epoch), cmp.Compare(a.log.End, b.log.End))
+	}).log
+	for _, c := range all {
+		if c.log.Epoch < 0 && c.log.End > best.End {
+			best = c.log
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(c candidate) bool {
+		return c.log != best && (c.log.Epoch >= 0 || c.log.End != best.End)
+	})
+}
+
+// yield ends the epoch, and makes those of the best candidates the ISR that are in it already; if none is, one joins. A
+// replica that is absent, or whose records may differ from theirs, is overruled.
+func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
+	s := r.state.Clone()
+	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
+		s.Leader, s.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+	}
+	s.LeaderEpoch, s.ISR, s.Suspect = s.LeaderEpoch+1, nil, nil
+	for _, c := range best {
+		if slices.Contains(r.state.ISR, c.broker) {
+			s.ISR = append(s.ISR, c.broker)
+		}
+	}
+	var joins []Join
+	if len(s.ISR) == 0 {
+		i := slices.IndexFunc(best, func(c candidate) bool {
+			return c.member.barred != c.member.incarnation || r.now-c.member.barredAt >= joinRetryTicks
+		})
+		if i < 0 {
+			r.miss(best)
+			return
+		}
+		s.ISR, joins = []int32{best[i].broker}, []Join{{best[i].broker, best[i].member.incarnation}}
+	}
+	if reason == Abandon {
+		s.Suspect = slices.Clone(s.ISR)
+	}
+	if s.Pending == zklayout.PendingRecords {
+		s.Pending = ""
+	}
+	s.Overruled = append(s.Overruled, r.unheard(absent)...)
+	for _, c := range all {
+		if c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch || c.broker == r.cfg.Broker && s.Pending != "" {
+			s.Overruled = append(s.Overruled, c.broker)
+		}
+		deleted := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End
+		if deleted && r.sameHistory(c, best[0]) {
+			s.LogStart = max(s.LogStart, c.start)
+		}
+	}
+	slices.Sort(s.Overruled)
+	s.Overruled = slices.DeleteFunc(slices.Compact(s.Overruled), func(b int32) bool { return slices.Contains(s.ISR, b) })
+	r.propose(s, reason, joins...)
+}
+
+// sameHistory reports whether the offsets that a candidate has deleted are known to hold the same records in the best
+// log. A history that was given up has used the same offsets for other records.
+func (r *Replica) sameHistory(c, best candidate) bool {
+	if c.log.Epoch >= 0 && c.log.Epoch == best.log.Epoch {
+		return true
+	}
+	return r.state.Pending != zklayout.PendingUnclean && !slices.Contains(r.state.Overruled, c.broker)
+}
+
+// miss follows up on better logs whose brokers have gone again. This replica now has evidence of a loss, and waits for
+// them, unless the election is an unclean one.
+func (r *Replica) miss(best []candidate) {
+	if r.state.Pending != zklayout.PendingUnclean {
+		r.setPending(zklayout.PendingRecords, Await)
+		return
+	}
+	for _, c := range best {
+		c.member.reported = r.expected(c.broker)
+	}
+}
+
+// setPending writes why the partition is not served, unless the state says so already.
+func (r *Replica) setPending(pending zklayout.Pending, reason Reason) {
+	if r.state.Pending != pending {
+		s := r.state.Clone()
+		s.Pending = pending
+		r.propose(s, reason)
+	}
+}
+
+// Position returns where the log ends.
+func (r *Replica) Position() Position { return Position{r.lastEpoch(), r.end} }

@@ -1,0 +1,127 @@
+package replicastate
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+func TestBestLog(t *testing.T) {
+	for name, c := range map[string]struct {
+		state zklayout.PartitionState
+		logs  []Position // of brokers 0, 1, …
+		best  []int32
+	}{
+		"the greatest end":          {logs: []Position{{1, 5}, {1, 9}, {1, 9}}, best: []int32{1, 2}},
+		"the epoch before the end":  {logs: []Position{{1, 9}, {2, 5}}, best: []int32{1}},
+		"any record before none":    {logs: []Position{{-1, 0}, {0, 1}}, best: []int32{1}},
+		"all are empty":             {logs: []Position{{-1, 0}, {-1, 0}}, best: []int32{0, 1}},
+		"emptied by retention":      {logs: []Position{{3, 50}, {-1, 100}}, best: []int32{1}},
+		"emptied where others end":  {logs: []Position{{-1, 100}, {3, 100}}, best: []int32{0, 1}},
+		"emptied, then written to":  {logs: []Position{{-1, 100}, {3, 101}}, best: []int32{1}},
+		"emptied before a loss":     {state: zklayout.PartitionState{Overruled: []int32{1}}, logs: []Position{{3, 50}, {-1, 100}}, best: []int32{0}},
+		"never committed":           {state: inherited, logs: []Position{{1, 6}, {2, 8}}, best: []int32{0}},
+		"never committed, but more": {state: inherited, logs: []Position{{1, 2}, {2, 8}}, best: []int32{1}},
+		"after the inherited tail":  {state: inherited, logs: []Position{{1, 6}, {3, 7}}, best: []int32{1}},
+	} {
+		r := Replica{state: c.state}
+		var all []candidate
+		for broker, log := range c.logs {
+			all = append(all, candidate{broker: int32(broker), log: r.rank(int32(broker), log)})
+		}
+		var best []int32
+		for _, c := range bestOf(all) {
+			best = append(best, c.broker)
+		}
+		require.Equal(t, c.best, best, name)
+	}
+}
+
+var inherited = zklayout.PartitionState{Inherited: zklayout.Tail{LeaderEpoch: 3, LastEpoch: 1, End: 6}}
+
+// restarted returns a broker's replica of three after a start. Its records are of one epoch.
+func restarted(broker, epoch int32, end, savedHW int64) *Replica {
+	cfg := config(broker)
+	cfg.Replicas, cfg.CompareTicks = []int32{1, 2, 3}, 3
+	log := Log{End: end, Synced: end, HighWatermark: savedHW, Reopened: true}
+	r := New(cfg, log, &EpochList{Starts: []EpochStart{{epoch, 0}}, End: end})
+	r.Register(cfg.Incarnation)
+	return r
+}
+
+// hear hands the replica a follower's fetch in the present leader epoch.
+func hear(r *Replica, follower int32, log Position, start int64) {
+	r.Fetch(FetchRequest{
+		Replica: follower, Incarnation: int64(follower) * 10, LeaderEpoch: r.Role().Epoch, Offset: log.End, LastEpoch: log.Epoch, LogStart: start,
+	})
+}
+
+// commit carries out the write that the replica must want, and returns it.
+func commit(t *testing.T, r *Replica) StateWrite {
+	t.Helper()
+	rd, _ := r.Ready()
+	require.NotNil(t, rd.Write)
+	w := *rd.Write
+	r.WriteDone(w.ID, zklayout.Committed)
+	return w
+}
+
+// The controller of an earlier release drops Overruled when it elects. A replica that resigned in order to write the
+// list would be elected without it, for ever.
+func TestOverrulingNeedsNoController(t *testing.T) {
+	r := restarted(1, 0, 10, 10)
+	r.SetState(state(1, 1, 1), 0)
+	r.At(4)
+	require.Equal(t, []int32{2, 3}, commit(t, r).State.Overruled)
+	require.Equal(t, Role{Kind: Leader, Leader: 1, Epoch: 2, EpochStart: 10}, r.Role())
+}
+
+// The controller of an earlier release does not say that an election is unclean, and prefers a replica that is not
+// suspect.
+func TestUncleanElectionByAnEarlierRelease(t *testing.T) {
+	short, best := restarted(1, 0, 5, 10), restarted(2, 0, 7, 10)
+	abandoned := state(zklayout.NoLeader, 2, 2)
+	abandoned.Suspect = []int32{2}
+	for _, r := range []*Replica{short, best} {
+		r.SetState(abandoned, 0)
+		r.SetState(state(1, 3, 1), 1)
+	}
+	hear(short, 2, best.Position(), 0)
+	hear(short, 3, Position{0, 4}, 0)
+	w := commit(t, short)
+	require.Equal(t, Yield, w.Reason)
+
+	best.SetState(w.State, 2)
+	best.SetState(state(2, 5, 2), 3)
+	hear(best, 1, short.Position(), 0)
+	hear(best, 3, Position{0, 4}, 0)
+	require.Equal(t, Leader, best.Role().Kind)
+}
+
+// Broker 3 has deleted the offsets below 50. Those may hold other records in the best log, if the histories have
+// parted.
+func TestLogStartOfAnotherHistoryDeletesNothing(t *testing.T) {
+	for name, c := range map[string]struct {
+		log       Position
+		overruled []int32
+		pending   zklayout.Pending
+		want      int64
+	}{
+		"lagging":                 {log: Position{0, 100}, want: 50},
+		"overruled":               {log: Position{0, 100}, overruled: []int32{3}},
+		"overruled and emptied":   {log: Position{-1, 50}, overruled: []int32{3}},
+		"overruled, same history": {log: Position{4, 100}, overruled: []int32{3}, want: 50},
+		"unclean":                 {log: Position{0, 100}, pending: zklayout.PendingUnclean},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r, s := restarted(1, 4, 199, 0), state(1, 5, 1)
+			s.Overruled, s.Pending = c.overruled, c.pending
+			r.SetState(s, 0)
+			hear(r, 2, Position{4, 200}, 0)
+			hear(r, 3, c.log, 50)
+			require.Equal(t, c.want, commit(t, r).State.LogStart)
+		})
+	}
+}

@@ -1,0 +1,153 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Retire prepares for shutdown: once out of the ISR the replica stops fetching, so the leader does not add it back.
+func (r *Replica) Retire() { r.retiring = true }
+
+// NextFetch returns the follower's next fetch. It returns false if there is no leader, the log is being changed, the
+// broker is not registered, or records are unsynced (on durable topics the fetch offset is the synced end).
+func (r *Replica) NextFetch() (FetchRequest, bool) {
+	if r.role.Kind != Follower || r.busy != idle || r.position() < r.end || r.cfg.Incarnation < 0 {
+		return FetchRequest{}, false
+	}
+	if r.awaitsRepair() || r.retiring && !slices.Contains(r.state.ISR, r.cfg.Broker) {
+		return FetchRequest{}, false
+	}
+	return FetchRequest{
+		Replica: r.cfg.Broker, Incarnation: r.cfg.Incarnation, Leader: r.role.Leader, LeaderEpoch: r.role.Epoch,
+		Offset: r.end, LastEpoch: r.lastEpoch(), LogStart: r.start,
+	}, true
+}
+
+// lastEpoch returns the epoch of the last record, or -1. It skips epochs that this replica led without a record (K7).
+func (r *Replica) lastEpoch() int32 {
+	if r.start == r.end {
+		return -1
+	}
+	epoch := r.epochs.LatestEpoch()
+	for epoch > 0 {
+		before, end := r.epochs.EndOffsetFor(epoch - 1)
+		if before < 0 || end < r.end {
+			break
+		}
+		epoch = before
+	}
+	return epoch
+}
+
+// HandleFetch handles a fetch response, unless it is stale; records says whether it carried any. After Append, Truncate
+// or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
+func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
+	if r.role.Kind != Follower || r.busy != idle || a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
+		return Action{}
+	}
+	switch a.Code {
+	case kerr.None:
+	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
+		r.reread()
+		return Action{Kind: Stale}
+	case kerr.OffsetOutOfRange:
+		return r.outOfRange(a)
+	default:
+		return Action{Kind: Stale}
+	}
+	if a.DivergingEpoch >= 0 {
+		return r.truncate(a)
+	}
+	if a.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
+		return r.reset(a.LogStart, a.Erased)
+	}
+	r.trust.follow(a.LogEnd)
+	r.trust.reached(r.end)
+	if records {
+		r.busy, r.leaderHW = appending, a.HighWatermark
+		return Action{Kind: Append, Offset: r.end}
+	}
+	r.raise(min(a.HighWatermark, r.end))
+	return Action{}
+}
+
+// outOfRange resets the log to the leader's start. An empty log beyond the leader's end moves to that end. A log with
+// records is compared by epoch, so it waits: the leader briefly lags its own log.
+func (r *Replica) outOfRange(a FetchResponse) Action {
+	switch {
+	case r.end < a.LogStart:
+		return r.reset(a.LogStart, a.Erased)
+	case r.end > a.LogEnd && r.start == r.end:
+		return r.reset(a.LogEnd, a.Erased)
+	}
+	return Action{Kind: Stale}
+}
+
+func (r *Replica) reset(start, erased int64) Action {
+	r.busy, r.cut = resetting, start
+	return Action{Kind: Reset, Offset: start, Erased: erased}
+}
+
+// truncate removes what diverges from the leader's log (KIP-101, KIP-279): everything after the largest epoch that both
+// may have, or the whole log if they share none. The next fetch compares again.
+func (r *Replica) truncate(a FetchResponse) Action {
+	if a.DivergingEnd <= a.LogStart {
+		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
+	}
+	target := r.start
+	if epoch, end := r.epochs.EndOffsetFor(a.DivergingEpoch); epoch >= 0 {
+		target = min(end, a.DivergingEnd, r.end)
+	}
+	if target < r.start {
+		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
+	}
+	r.busy, r.cut = truncating, target
+	return r.preserving(Action{Kind: Truncate, Offset: target}, target)
+}
+
+// preserving sets aside the records from an offset on if they may be acknowledged. An in-sync leader has all of those.
+func (r *Replica) preserving(action Action, from int64) Action {
+	from = max(from, r.start)
+	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
+		action.SetAside, action.AsideFrom = true, from
+	}
+	return action
+}
+
+// CancelChange cancels a Truncate or Reset that the shell has not begun. The next fetch calls for it again.
+func (r *Replica) CancelChange() {
+	if r.role.Kind != Failed {
+		r.endChange()
+	}
+}
+
+// EndTruncate records that the log durably ends at end. Like EndReset, it is ignored if the log failed meanwhile.
+func (r *Replica) EndTruncate(end int64) {
+	if r.role.Kind == Failed {
+		return
+	}
+	invariant.Check(r.busy == truncating && end <= r.end, "replica: truncated to %d, log ended at %d, change %d", end, r.end, r.busy)
+	r.end, r.synced = end, min(r.synced, end)
+	r.hw = min(r.hw, r.end)
+	r.endChange()
+}
+
+// EndReset records that the log is empty, and starts and ends at start.
+func (r *Replica) EndReset(start int64) {
+	if r.role.Kind == Failed {
+		return
+	}
+	invariant.Check(r.busy == resetting, "replica: reset to %d, change %d", start, r.busy)
+	r.start, r.end, r.synced, r.hw = start, start, start, start
+	r.endChange()
+}
+
+// Lag is how far a follower's log ends below the high watermark that its leader sent with the last records.
+func (r *Replica) Lag() int64 {
+	if r.role.Kind != Follower {
+		return 0
+	}
+	return max(r.leaderHW-r.end, 0)
+}

@@ -1,0 +1,329 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// member is another replica of the partition, as the leader sees it.
+type member struct {
+	broker      int32
+	incarnation int64    // the newest that fetched; -1: none yet
+	end         int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
+	start       int64    // its log start offset at that fetch
+	caughtUp    int      // it has everything that the leader had at this tick
+	fetchedAt   int      // tick of its last fetch in this leader epoch
+	fetchNumber int64    // of that fetch; see Replica.Fetches
+	goal        int64    // a log end offset of the leader that it is catching up to
+	goalAt      int      // tick at which the leader's log ended there
+	barred      int64    // incarnation that ZooKeeper refused for the ISR; -1: none
+	barredAt    int      // tick of that refusal
+	reported    bool     // it has fetched during the comparison of logs
+	log         Position // as of that fetch
+}
+
+func newMember(broker int32) member {
+	return member{broker: broker, incarnation: -1, end: -1, barred: -1}
+}
+
+// BeginAppend starts an append for a producer. expected is the caller's leader epoch, or -1 for any; acksAll refuses an
+// ISR below min.insync.replicas. On OK the shell stamps the batches with the returned epoch, then calls EndAppend or
+// Fail.
+func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code kerr.Code) {
+	switch {
+	case r.role.Kind == Failed:
+		return -1, kerr.KafkaStorageError
+	case r.role.Kind != Leader || r.suspension.active:
+		return -1, kerr.NotLeaderOrFollower
+	case r.busy != idle:
+		return -1, Busy
+	case expected >= 0 && expected < r.role.Epoch:
+		return -1, kerr.FencedLeaderEpoch
+	case expected > r.role.Epoch:
+		return -1, kerr.UnknownLeaderEpoch
+	case acksAll && len(r.state.ISR) < r.cfg.MinInsync:
+		return -1, kerr.NotEnoughReplicas
+	}
+	r.busy = appending
+	return r.role.Epoch, kerr.None
+}
+
+// WaitAll queues an acks=all producer until the high watermark reaches end. epoch is the one from BeginAppend.
+func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
+	switch {
+	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
+		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
+	case end <= r.hw:
+		r.acks = append(r.acks, Ack{token, kerr.None})
+	case len(r.state.ISR) < r.cfg.MinInsync:
+		r.acks = append(r.acks, Ack{token, kerr.NotEnoughReplicasAfterAppend})
+	default:
+		r.all.push(end, token, false)
+	}
+}
+
+// WaitReplicated is WaitAll for a broker's own state, whose outcome it must know. Only the high watermark or a role
+// change releases it: when the ISR becomes too small, the records stay in the log.
+func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
+	if r.role.Kind == Leader && r.role.Epoch == epoch && end > r.hw && !r.suspension.active {
+		r.all.push(end, token, true)
+		return
+	}
+	r.WaitAll(epoch, end, token)
+}
+
+// WaitSynced queues a producer with acks=1 until the leader's own log is synced to end. On a topic that relaxes flush
+// it is released at once. epoch is the one that BeginAppend returned.
+func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
+	switch {
+	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
+		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
+	case end <= r.position():
+		r.acks = append(r.acks, Ack{token, kerr.None})
+	default:
+		r.one.push(end, token, false)
+	}
+}
+
+// checkLeader checks that a request made in a leader epoch (-1: any) reached the leader of that epoch.
+func (r *Replica) checkLeader(epoch int32) kerr.Code {
+	switch {
+	case epoch >= 0 && epoch < r.role.Epoch:
+		return kerr.FencedLeaderEpoch
+	case epoch > r.role.Epoch:
+		return kerr.UnknownLeaderEpoch
+	case r.role.Kind == Failed:
+		return kerr.KafkaStorageError
+	case r.role.Kind != Leader:
+		return kerr.NotLeaderOrFollower
+	}
+	return kerr.None
+}
+
+// CheckReader checks a consumer's current leader epoch (-1: none). Records below the high watermark may then be served.
+func (r *Replica) CheckReader(currentEpoch int32) kerr.Code {
+	code := r.checkLeader(currentEpoch)
+	if code == kerr.None && r.suspension.active {
+		return kerr.NotLeaderOrFollower
+	}
+	return code
+}
+
+// CheckFollower is CheckReader for a follower's fetch that Fetch has seen before.
+func (r *Replica) CheckFollower(currentEpoch int32) kerr.Code { return r.checkLeader(currentEpoch) }
+
+// OffsetForEpoch serves OffsetForLeaderEpoch: the largest epoch <= asked and its end, or -1 and -1.
+func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epoch int32, end int64) {
+	if code := r.CheckReader(currentEpoch); code != kerr.None {
+		return code, -1, -1
+	}
+	epoch, end = r.epochs.EndOffsetFor(asked)
+	return kerr.None, epoch, end
+}
+
+// Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset if the response is OK without
+// a diverging epoch. A Comparing replica records the follower's log end and refuses; the follower retries.
+func (r *Replica) Fetch(req FetchRequest) FetchResponse {
+	a := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
+	a.Code = r.admit(req)
+	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
+		r.report(req)
+	}
+	if a.Code != kerr.None {
+		return a
+	}
+	a.LogStart, a.LogEnd = r.start, r.end
+	if epoch, end, differs := r.diverges(req); differs {
+		a.DivergingEpoch, a.DivergingEnd = epoch, end
+	} else if req.Offset < r.start || req.Offset > r.end {
+		a.Code = kerr.OffsetOutOfRange
+	} else {
+		r.fetched(req)
+	}
+	r.fetches++
+	m := r.member(req.Replica)
+	m.fetchedAt, m.fetchNumber = r.now, r.fetches
+	r.reconsider()
+	a.HighWatermark = r.hw
+	return a
+}
+
+func (r *Replica) admit(req FetchRequest) kerr.Code {
+	if req.LeaderEpoch < 0 {
+		return kerr.FencedLeaderEpoch
+	}
+	if code := r.checkLeader(req.LeaderEpoch); code != kerr.None {
+		if code == kerr.UnknownLeaderEpoch {
+			r.reread()
+		}
+		return code
+	}
+	m := r.member(req.Replica)
+	if m == nil {
+		return kerr.UnknownServerError
+	}
+	if req.Incarnation < m.incarnation {
+		return kerr.StaleBrokerEpoch
+	}
+	return kerr.None
+}
+
+func (r *Replica) member(broker int32) *member {
+	for i := range r.members {
+		if r.members[i].broker == broker {
+			return &r.members[i]
+		}
+	}
+	return nil
+}
+
+// diverges compares the epoch of the follower's last record with this log (KIP-595). If this log starts in a later
+// epoch, the follower must restart at this log's start, since its earlier records may differ too.
+func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bool) {
+	if req.LastEpoch < 0 {
+		return -1, -1, false
+	}
+	epoch, end = r.epochs.EndOffsetFor(req.LastEpoch)
+	if epoch < 0 {
+		return req.LastEpoch, r.start, true
+	}
+	return epoch, end, epoch < req.LastEpoch || end < req.Offset
+}
+
+// fetched records a follower's progress: it has everything below its fetch offset.
+func (r *Replica) fetched(req FetchRequest) {
+	m := r.member(req.Replica)
+	if req.Incarnation > m.incarnation {
+		fresh := newMember(m.broker)
+		fresh.incarnation, fresh.caughtUp, fresh.barred, fresh.barredAt = req.Incarnation, m.caughtUp, m.barred, m.barredAt
+		*m = fresh
+	}
+	m.end, m.start = req.Offset, req.LogStart
+	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
+	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
+	if req.Offset >= m.goal {
+		m.caughtUp = max(m.caughtUp, m.goalAt)
+		m.goal, m.goalAt = r.end, r.now
+	}
+	if req.Offset >= r.end {
+		m.caughtUp = r.now
+	}
+	r.advance()
+	r.expand(m)
+}
+
+// Deleted reports whether every ISR member, and so any next leader, has deleted the records below start.
+func (r *Replica) Deleted(start int64) bool {
+	return !slices.ContainsFunc(r.members, func(m member) bool { return m.start < start && slices.Contains(r.state.ISR, m.broker) })
+}
+
+// advance moves the leader's high watermark: the least position of every member of the committed ISR and of every ISR
+// proposed at its version (R10, K29), given enough members (K13).
+func (r *Replica) advance() {
+	if r.role.Kind != Leader || len(r.state.ISR) < min(r.cfg.MinInsync, len(r.cfg.Replicas)) {
+		return
+	}
+	// A reassignment changes assignment and ISR together, but they are observed separately. Nothing is known of a
+	// member that is only in the ISR.
+	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.isr.proposed, r.unassigned) {
+		return
+	}
+	hw := r.position()
+	for i := range r.members {
+		m := &r.members[i]
+		if slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker) {
+			hw = min(hw, m.end)
+		}
+	}
+	if hw > r.hw && r.mayCommit(hw) {
+		r.raise(hw)
+		for w, ok := r.all.pop(r.hw); ok; w, ok = r.all.pop(r.hw) {
+			r.acks = append(r.acks, Ack{w.token, kerr.None})
+		}
+	}
+}
+
+func (r *Replica) unassigned(broker int32) bool { return !slices.Contains(r.cfg.Replicas, broker) }
+
+func (r *Replica) releaseSynced() {
+	for w, ok := r.one.pop(r.position()); ok; w, ok = r.one.pop(r.position()) {
+		r.acks = append(r.acks, Ack{w.token, kerr.None})
+	}
+}
+
+// checkMinInsync fails the producers that wait for an ISR that has become too small; their records stay in the log.
+func (r *Replica) checkMinInsync() {
+	if len(r.state.ISR) < r.cfg.MinInsync {
+		r.release(&r.all, kerr.NotEnoughReplicasAfterAppend, false)
+	}
+}
+
+func (r *Replica) releaseAll(code kerr.Code) {
+	r.release(&r.all, code, true)
+	r.release(&r.one, code, true)
+}
+
+// release completes a queue's waiters with a code; patient waiters only if patient is set.
+func (r *Replica) release(q *waiters, code kerr.Code, patient bool) {
+	stay := 0
+	for _, w := range q.list[q.head:] {
+		if w.patient && !patient {
+			q.list[stay] = w
+			stay++
+		} else {
+			r.acks = append(r.acks, Ack{w.token, code})
+		}
+	}
+	q.list, q.head = q.list[:stay], 0
+}
+
+// waiters is a queue of producers in append order. Its memory is reused.
+type waiters struct {
+	list []waiter
+	head int
+}
+
+type waiter struct {
+	end     int64
+	token   uint64
+	patient bool
+}
+
+func (q *waiters) push(end int64, token uint64, patient bool) {
+	if q.head > 0 && len(q.list) == cap(q.list) {
+		q.list = q.list[:copy(q.list, q.list[q.head:])]
+		q.head = 0
+	}
+	q.list = append(q.list, waiter{end, token, patient})
+}
+
+// pop removes the first waiter if its offset is at most reached.
+func (q *waiters) pop(reached int64) (waiter, bool) {
+	if q.head == len(q.list) || q.list[q.head].end > reached {
+		return waiter{}, false
+	}
+	w := q.list[q.head]
+	if q.head++; q.head == len(q.list) {
+		q.list, q.head = q.list[:0], 0
+	}
+	return w, true
+}
+
+// ReadReplica chooses, on the leader, a follower from which a consumer can read at offset (KIP-392): of those that near
+// accepts, that are in sync and whose logs reach there, the one that has most.
+func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broker int32, ok bool) {
+	end := offset - 1
+	for i := range r.members {
+		if m := &r.members[i]; m.start <= offset && m.end > end && slices.Contains(r.state.ISR, m.broker) && near(m.broker) {
+			broker, end, ok = m.broker, m.end, true
+		}
+	}
+	return broker, ok
+}
+
+// FollowsInSync reports whether the replica is a follower in the ISR, whose records below its high watermark are the
+// leader's.
+func (r *Replica) FollowsInSync() bool {
+	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker) && r.current()
+}

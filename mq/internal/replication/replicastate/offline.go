@@ -1,0 +1,27 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// Offline is Leave for a broker whose data directory has failed. Alone in the ISR it becomes suspect only if the caller
+// says so: the directory may come back with all its records.
+func Offline(s zklayout.PartitionState, broker int32, suspect bool) (zklayout.PartitionState, bool) {
+	n, _ := Leave(s.Clone(), broker)
+	if !suspect && len(s.ISR) < 2 {
+		n.Suspect = slices.Clone(s.Suspect)
+	}
+	if !slices.Contains(n.Offline, broker) {
+		n.Offline = append(n.Offline, broker)
+	}
+	return n, !n.Equal(s)
+}
+
+// Online returns the state in which a broker's replica is no longer offline. False: the state need not change.
+func Online(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
+	n := s.Clone()
+	n.Offline = slices.DeleteFunc(n.Offline, func(b int32) bool { return b == broker })
+	return n, !n.Equal(s)
+}

@@ -1,0 +1,88 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// A replica whose files are damaged is copied anew (R19). Its broker takes these steps, each by a conditional write of
+// the partition's state, on top of what ZooKeeper holds:
+//
+//  1. ListDamaged enters the replica in the state's list of damaged ones, and takes it out of the ISR unless it is the
+//     last member. No leader admits a listed replica, so a fetch of the old log that arrives late does no harm.
+//  2. BeginRepair takes the turn. Only then does the broker set the files aside, and follow with an empty log.
+//  3. EndRepair removes the entry, once the new log has caught up and was read back. The leader then admits it.
+//
+// The list is the queue of repairs. A broker of an earlier release drops it when it writes the state; the owner enters
+// itself again, and the evidence of a loss (trust.go) keeps an incomplete copy from leading.
+
+// ListDamaged returns the state of step 1. False: the state need not change. The last member of the ISR stays, and
+// keeps leading: no other replica is known to have all that was committed.
+func ListDamaged(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
+	n := s.Clone()
+	if len(s.ISR) > 1 && slices.Contains(s.ISR, broker) {
+		n, _ = Leave(s, broker)
+		n, _ = EndRepair(n, broker) // its place in the queue counts from now on
+	}
+	if !slices.Contains(n.Damaged, broker) {
+		n.Damaged = append(n.Damaged, broker)
+	}
+	return n, !n.Equal(s)
+}
+
+// HasTurn reports whether a broker is the first in the queue of repairs. The queue skips members of the ISR, and the
+// brokers for which repairs is false: those that are down or no longer assigned, or whose release repairs nothing.
+func HasTurn(s zklayout.PartitionState, broker int32, repairs func(broker int32) bool) bool {
+	i := slices.IndexFunc(s.Damaged, func(b int32) bool { return !slices.Contains(s.ISR, b) && (b == broker || repairs(b)) })
+	return i >= 0 && s.Damaged[i] == broker
+}
+
+// BeginRepair returns the state of step 2, in which the broker heads the queue: a broker that was skipped must not take
+// the turn away when it returns. False: the broker may not set its files aside, since it is not its turn or no other
+// replica serves the partition. The broker writes the state even if it is unchanged: the new version fences a write of
+// step 3 that is still under way from its previous repair.
+func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker int32) bool) (zklayout.PartitionState, bool) {
+	if s.Leader == zklayout.NoLeader || s.Pending != "" || !HasTurn(s, broker, repairs) {
+		return s, false
+	}
+	n, _ := EndRepair(s, broker)
+	n.Damaged = slices.Insert(n.Damaged, 0, broker)
+	return n, true
+}
+
+// PassTurn moves a broker whose repair is stuck to the end of the queue. The next replica may have the records that
+// this one and the leader both lack. False: the state need not change.
+func PassTurn(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
+	n, listed := EndRepair(s, broker)
+	if listed {
+		n.Damaged = append(n.Damaged, broker)
+	}
+	return n, !n.Equal(s)
+}
+
+// EndRepair returns the state of step 3. False: the state need not change.
+func EndRepair(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
+	n := s.Clone()
+	n.Damaged = slices.DeleteFunc(n.Damaged, func(b int32) bool { return b == broker })
+	return n, !n.Equal(s)
+}
+
+// SetDamaged records whether the log is known to be damaged. Outside the ISR a damaged log does not fetch, or a leader
+// of an earlier release would admit it.
+func (r *Replica) SetDamaged(damaged bool) { r.trust.damaged = damaged }
+
+// awaitsRepair reports whether the replica must not fetch because of damage. While the partition is not served, its
+// fetch is its part in a comparison of logs: a damaged log may still be the best one.
+func (r *Replica) awaitsRepair() bool {
+	return r.trust.damaged && r.state.Pending == "" && !slices.Contains(r.state.ISR, r.cfg.Broker)
+}
+
+// unheard returns the replicas that may hold records of which a comparison has not learned: the absent ones, and those
+// whose damaged files may be set aside.
+func (r *Replica) unheard(absent []int32) []int32 {
+	others := slices.DeleteFunc(slices.Clone(r.state.Damaged), func(b int32) bool {
+		return r.unassigned(b) || slices.Contains(r.state.ISR, b)
+	})
+	return append(others, absent...)
+}

@@ -1,0 +1,351 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// change is the operation in progress on the log.
+type change uint8
+
+const (
+	idle change = iota
+	appending
+	truncating
+	resetting
+)
+
+// Replica is one partition's replica on one broker. Create it with New.
+type Replica struct {
+	cfg    Config
+	epochs Epochs
+
+	// The log. Invariant: start <= hw <= end, synced <= end.
+	start, end, synced, hw int64
+	busy                   change
+	leaderHW               int64 // follower: the leader's high watermark that came with the records being appended
+	cut                    int64 // where the log is being truncated or reset to
+
+	// The state in effect, and a newer one that waits for a change of the log to end.
+	state        zklayout.PartitionState
+	version      int32
+	later        zklayout.PartitionState
+	laterVersion int32
+
+	role      Role
+	roleMoved bool
+	hwMoved   bool
+	retiring  bool
+	now       int
+
+	members []member // the other replicas, as a leader sees them
+	isr     isrWrite
+	trust   trust
+
+	suspension suspension
+	fetches    int64 // of followers, so far
+
+	all   waiters // acks=all, by high watermark
+	one   waiters // acks=1, by the leader's synced end
+	acks  []Ack
+	given []Ack // handed out by the last Ready; swapped with acks
+
+	readyRole  Role
+	readyWrite StateWrite
+}
+
+// New returns a waiting replica with this log. Feed it SetState.
+func New(cfg Config, log Log, epochs Epochs) *Replica {
+	invariant.Check(log.Start <= log.End && log.Synced <= log.End, "replica: log %+v", log)
+	r := &Replica{
+		epochs: epochs, start: log.Start, end: log.End, synced: log.Synced,
+		hw: min(max(log.HighWatermark, log.Start), log.End), version: -1, laterVersion: -1,
+		role: Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: -1}, suspension: suspension{foreseen: -1, dropped: -1},
+	}
+	r.trust = newTrust(log)
+	r.Configure(cfg)
+	return r
+}
+
+// Register records the broker's new incarnation. A leader elected in the previous one no longer leads.
+func (r *Replica) Register(incarnation int64) {
+	if r.cfg.Incarnation = incarnation; incarnation >= 0 && r.trust.registeredAt < 0 {
+		r.trust.registeredAt = r.now
+	}
+	switch {
+	case r.version < 0 || r.laterVersion >= 0:
+	case r.busy != idle:
+		r.later, r.laterVersion = r.state.Clone(), r.version
+	default:
+		r.adopt(r.state, r.version)
+	}
+}
+
+// Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
+func (r *Replica) Configure(cfg Config) {
+	if r.cfg.Replicas != nil {
+		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
+		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
+		cfg.Fitness, cfg.DiagnosisTicks, cfg.FetchTicks = r.cfg.Fitness, r.cfg.DiagnosisTicks, r.cfg.FetchTicks
+	}
+	cfg.MinInsync = max(cfg.MinInsync, 1)
+	if cfg.LagTicks <= 0 {
+		cfg.LagTicks = 30
+	}
+	cfg.Replicas = append(make([]int32, 0, len(cfg.Replicas)), cfg.Replicas...)
+	r.cfg = cfg
+	old := r.members
+	r.members = make([]member, 0, len(cfg.Replicas))
+	for _, b := range cfg.Replicas {
+		if b == cfg.Broker {
+			continue
+		}
+		m := newMember(b)
+		m.caughtUp = r.now
+		if i := slices.IndexFunc(old, func(o member) bool { return o.broker == b }); i >= 0 {
+			m = old[i]
+		}
+		r.members = append(r.members, m)
+	}
+	if r.role.Kind == Leader {
+		r.checkMinInsync()
+		r.advance()
+	}
+	r.review()
+}
+
+// SetState applies the partition's state znode; older versions are ignored.
+func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
+	if version <= max(r.version, r.laterVersion) {
+		return
+	}
+	if r.busy != idle {
+		r.later, r.laterVersion = s.Clone(), version
+		return
+	}
+	r.adopt(s.Clone(), version)
+}
+
+// adopt puts s into effect, and takes the role that it gives.
+func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
+	if abandoned(r.state) && !abandoned(s) {
+		r.acceptLoss()
+	}
+	r.state, r.version, r.laterVersion = s, version, -1
+	r.isr.settle()
+	if r.role.Kind == Failed {
+		r.resign()
+		return
+	}
+	me := s.Leader == r.cfg.Broker
+	switch {
+	case me && s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0 && slices.Contains(s.ISR, r.cfg.Broker):
+		if r.role.Kind != Leader && r.role.Kind != Comparing || r.role.Epoch != s.LeaderEpoch {
+			r.elected()
+		}
+		r.checkMinInsync()
+		r.advance()
+	case !me && s.Leader >= 0:
+		r.step(Role{Kind: Follower, Leader: s.Leader, Epoch: s.LeaderEpoch})
+	default:
+		r.step(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: s.LeaderEpoch})
+	}
+	r.reconsider()
+	r.review()
+}
+
+// lead starts a leader epoch. compared means that no other replica has a better log.
+func (r *Replica) lead(compared bool) {
+	role := Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch, EpochStart: r.end}
+	if start := min(r.state.LogStart, r.end); start > r.start {
+		role.LogStart = start
+		r.SetLogStart(start)
+	}
+	r.step(role)
+	r.trust.begin(r, compared)
+	r.forgetMembers()
+}
+
+// forgetMembers resets what is known of the followers, for a new epoch.
+func (r *Replica) forgetMembers() {
+	for i := range r.members {
+		m := newMember(r.members[i].broker)
+		m.caughtUp = r.now
+		r.members[i] = m
+	}
+}
+
+// step switches to a role that does not continue the current one.
+func (r *Replica) step(role Role) {
+	if r.role == role {
+		return
+	}
+	if r.role.Kind == Leader {
+		r.releaseAll(kerr.NotLeaderOrFollower)
+	}
+	r.role, r.roleMoved, r.suspension.active = role, true, false
+}
+
+// endChange ends a change of the log, and applies a state that arrived meanwhile.
+func (r *Replica) endChange() {
+	r.busy = idle
+	if r.laterVersion >= 0 {
+		s, v := r.later, r.laterVersion
+		r.later = zklayout.PartitionState{}
+		r.adopt(s, v)
+	}
+}
+
+// StateGone records that the state znode is missing: the topic is being deleted.
+func (r *Replica) StateGone() {
+	if r.role.Kind == Failed {
+		return
+	}
+	r.laterVersion = -1
+	r.isr.settle()
+	r.step(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: r.role.Epoch})
+}
+
+// Tick advances time by one tick.
+func (r *Replica) Tick() { r.At(r.now + 1) }
+
+// At sets the time, in ticks. A shell with many replicas calls it before any other method, and regularly on replicas
+// that are Behind; the others do not need the time.
+func (r *Replica) At(now int) {
+	if now <= r.now {
+		return
+	}
+	if r.now = now; r.role.Kind == Leader {
+		r.shrink()
+		r.reconsider()
+	} else if r.role.Kind == Comparing {
+		r.review()
+	}
+}
+
+// Behind reports whether the replica is comparing logs, or leads while an ISR member lags or has not fetched.
+func (r *Replica) Behind() bool {
+	if r.role.Kind != Leader {
+		return r.role.Kind == Comparing
+	}
+	for i := range r.members {
+		if m := &r.members[i]; m.end < r.end && slices.Contains(r.state.ISR, m.broker) {
+			return true
+		}
+	}
+	return false
+}
+
+// Ready returns what the shell has to carry out; false: nothing.
+func (r *Replica) Ready() (Ready, bool) {
+	var rd Ready
+	if r.roleMoved {
+		r.readyRole, r.roleMoved = r.role, false
+		rd.Role = &r.readyRole
+	}
+	if r.isr.fresh {
+		r.isr.fresh = false
+		r.readyWrite = r.isr.write
+		rd.Write = &r.readyWrite
+	}
+	if r.isr.wantRead && !r.isr.reading {
+		r.isr.wantRead, r.isr.reading = false, true
+		rd.Read = true
+	}
+	if len(r.acks) > 0 {
+		r.acks, r.given = r.given[:0], r.acks
+		rd.Acks = r.given
+	}
+	rd.HighWatermarkMoved, r.hwMoved = r.hwMoved, false
+	rd.SuspensionMoved, r.suspension.moved = r.suspension.moved, false
+	return rd, rd.Role != nil || rd.Write != nil || rd.Read || len(rd.Acks) > 0 || rd.HighWatermarkMoved || rd.SuspensionMoved
+}
+
+// EndAppend records the new log end. It is ignored if a concurrent sync or read has found the log failed.
+func (r *Replica) EndAppend(end int64) {
+	if r.role.Kind == Failed {
+		return
+	}
+	if r.busy != appending || end < r.end {
+		invariant.Check(false, "replica: append ends at %d, log at %d, change %d", end, r.end, r.busy)
+	}
+	if r.role.Kind == Follower {
+		r.end = end
+		r.raise(min(r.leaderHW, r.end))
+		r.trust.reached(r.end)
+	} else {
+		for i := range r.members { // a caught-up follower has nothing to fetch, and lags only from now on
+			if m := &r.members[i]; m.end >= r.end {
+				m.caughtUp = r.now
+			}
+		}
+		r.end = end
+		r.advance()
+	}
+	r.endChange()
+}
+
+// Synced records that the log is on disk below end. The shell reads end under the partition's lock, so that it never
+// covers truncated records.
+func (r *Replica) Synced(end int64) {
+	if end = min(end, r.end); end <= r.synced {
+		return
+	}
+	r.synced = end
+	if r.role.Kind == Leader {
+		r.releaseSynced()
+		r.advance()
+	}
+}
+
+// SetLogStart records that retention or DeleteRecords raised the log start offset.
+func (r *Replica) SetLogStart(start int64) {
+	r.start = max(r.start, min(start, r.end))
+	r.raise(r.start)
+}
+
+// Fail records that the log accepts no more appends (K15), and ends any change in progress. The replica leaves the ISR
+// unless it is the only member, and never leads again.
+func (r *Replica) Fail() {
+	if r.role.Kind == Failed {
+		return
+	}
+	r.releaseAll(kerr.KafkaStorageError)
+	r.role, r.roleMoved = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}, true
+	r.reconsider()
+	r.endChange()
+	r.resign()
+}
+
+// raise moves the high watermark up, never down.
+func (r *Replica) raise(hw int64) {
+	if hw > r.hw {
+		r.hw, r.hwMoved = hw, true
+	}
+}
+
+// Role returns the replica's current role.
+func (r *Replica) Role() Role { return r.role }
+
+// State returns the state in effect and its version, -1 if there is none. The slices belong to the replica.
+func (r *Replica) State() (zklayout.PartitionState, int32) { return r.state, r.version }
+
+// HighWatermark returns the high watermark, and whether a leader may give it to clients as the latest offset. A new
+// leader's may trail its predecessor's until it reaches the log end offset at the election.
+func (r *Replica) HighWatermark() (hw int64, known bool) {
+	return r.hw, r.role.Kind == Leader && r.hw >= r.role.EpochStart
+}
+
+// LogEnd returns the log end offset and the synced end.
+func (r *Replica) LogEnd() (end, synced int64) { return r.end, r.synced }
+
+// position returns how much of this replica's log counts toward the high watermark.
+func (r *Replica) position() int64 {
+	if r.cfg.Durable {
+		return r.synced
+	}
+	return r.end
+}

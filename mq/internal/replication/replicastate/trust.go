@@ -1,0 +1,93 @@
+package replicastate
+
+import (
+	"math"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// trust is what a replica knows about the completeness of its own log.
+type trust struct {
+	// verified is false from a restart until the log has caught up with a leader, or has won a comparison.
+	verified bool
+	// goal is the lowest log end that a leader has told the unverified replica. Every record that was committed before
+	// the restart lies below it.
+	goal int64
+	// lost is a saved high watermark beyond the log's end, or 0.
+	lost int64
+	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last election.
+	registeredAt, electedAt int
+	// inherited is the tail that the leader has to record in the state before it commits it. Zero: there is none.
+	inherited zklayout.Tail
+	// damaged says that some of the log cannot be read.
+	damaged bool
+}
+
+func newTrust(log Log) trust {
+	t := trust{verified: !log.Reopened, goal: math.MaxInt64, registeredAt: -1}
+	if log.Reopened && log.HighWatermark > log.End {
+		t.lost = log.HighWatermark
+	}
+	return t
+}
+
+// follow notes the log end of a leader whose log continues this one.
+func (t *trust) follow(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
+
+// reached notes where a follower's log ends.
+func (t *trust) reached(end int64) {
+	if end >= t.goal {
+		t.verified, t.lost = true, 0
+	}
+}
+
+// begin notes that the replica has begun to lead.
+func (t *trust) begin(r *Replica, compared bool) {
+	t.verified, t.lost, t.inherited = true, 0, zklayout.Tail{}
+	if r.hw == r.end || compared || len(r.members) == 0 {
+		return
+	}
+	if last := r.lastEpoch(); last < r.role.Epoch-1 {
+		t.inherited = zklayout.Tail{LeaderEpoch: r.role.Epoch, LastEpoch: last, End: r.end}
+	}
+}
+
+// mayCommit reports whether the leader's high watermark may move to hw, which the whole ISR has reached.
+//
+// Comparisons rank logs by their last epoch first. A leader that commits records of an old epoch, and none of its own,
+// would let a replica outside the ISR outrank them with uncommitted records of an epoch in between (figure 8 of the
+// Raft paper). Raft appends an empty entry against that, which here would take an offset. The leader records the tail
+// in the partition's state instead, once the whole ISR has it.
+func (r *Replica) mayCommit(hw int64) bool {
+	tail := r.trust.inherited
+	if hw > tail.End || r.state.Inherited == tail {
+		return true
+	}
+	if hw == tail.End && r.isr.free() {
+		s := r.state.Clone()
+		s.Inherited = tail
+		r.propose(s, Inherit)
+	}
+	return false
+}
+
+// Verified reports whether the log has caught up with a leader, or has won a comparison, since the broker started.
+func (r *Replica) Verified() bool { return r.trust.verified }
+
+// Lost returns the offset up to which records are known to have been committed, if the log ends below it; else 0.
+func (r *Replica) Lost() int64 {
+	if r.trust.lost <= r.end {
+		return 0
+	}
+	return r.trust.lost
+}
+
+// Checkpoint returns the high watermark to save. The log on disk reaches it unless records are lost, so the shell saves
+// a lower one before it carries out a Truncate or Reset. Evidence of a loss stays in it until the log is verified.
+func (r *Replica) Checkpoint() int64 {
+	hw := min(r.hw, r.position())
+	if r.busy == truncating || r.busy == resetting {
+		hw = min(hw, r.cut)
+	}
+	return max(hw, r.trust.lost)
+}

@@ -1,0 +1,102 @@
+package groupsim
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+func (c *client) classicHeartbeat() {
+	w := c.w
+	call(c, func(t fsm.Token) { w.answer(t, w.m.Heartbeat(w.now(), name, c.id, c.instance, c.epoch)) }, func(code kerr.Code) {
+		if code != kerr.None {
+			c.refused(code)
+			return
+		}
+		c.confirmed()
+		c.rejoin = c.divided != 0 && c.divided != w.topic.partitions
+		c.pause()
+	})
+}
+
+func (c *client) join() {
+	w := c.w
+	c.assigned = c.owned()
+	sub := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{name}, OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: name, Partitions: c.owned()}}}
+	j := classicgroup.Join{
+		MemberID: c.id, InstanceID: c.instance, NewMemberID: w.newID(), RequireKnownMemberID: true, SkipsAssignment: true, ClientID: w.padding,
+		SessionTimeout: session.Milliseconds(), RebalanceTimeout: rebalance.Milliseconds(), ProtocolType: "consumer",
+		ClientHost: w.padding, Protocols: []classicgroup.Protocol{{Name: "sim", Metadata: sub.AppendTo(nil)}},
+	}
+	call(c, func(t fsm.Token) { j.Token = t; w.m.Join(w.now(), name, j) }, func(r classicgroup.JoinReply) {
+		switch r.Code {
+		case kerr.MemberIDRequired:
+			c.id = r.MemberID
+			c.join()
+		case kerr.None:
+			c.id, c.epoch = r.MemberID, r.Generation
+			c.sync(&r)
+		default:
+			c.refused(r.Code)
+		}
+	})
+}
+
+func (c *client) sync(joined *classicgroup.JoinReply) {
+	w := c.w
+	s := classicgroup.Sync{MemberID: c.id, InstanceID: c.instance, Generation: c.epoch}
+	switch c.divided = 0; {
+	case joined.SkipAssignment:
+		c.divided = -1 // it does not know, and will divide them anew
+	case joined.Leader == c.id:
+		s.Assignments = c.divide(joined.Members)
+	}
+	call(c, func(t fsm.Token) { s.Token = t; w.m.Sync(w.now(), name, s) }, func(r classicgroup.SyncReply) {
+		if r.Code != kerr.None {
+			c.refused(r.Code)
+			return
+		}
+		var a kmsg.ConsumerMemberAssignment
+		if err := a.ReadFrom(r.Assignment); err != nil {
+			w.failf("the assignment of %s: %v", c.id, err)
+		}
+		c.assigned, c.rejoin = nil, false
+		for _, t := range a.Topics {
+			c.assigned = t.Partitions
+		}
+		c.confirmed()
+		c.pause()
+	})
+}
+
+// divide deals the partitions out. One that another member still has is left for the next round (KIP-429).
+func (c *client) divide(members []classicgroup.JoinedMember) (out []classicgroup.Assignment) {
+	c.divided = c.w.topic.partitions
+	owned := make([][]int32, len(members))
+	for i, m := range members {
+		var sub kmsg.ConsumerMemberMetadata
+		if err := sub.ReadFrom(m.Metadata); err != nil {
+			c.w.failf("the subscription of %s: %v", m.MemberID, err)
+			return nil
+		}
+		owned[i] = sub.OwnedPartitions[0].Partitions
+	}
+	taken := slices.Concat(owned...)
+	for i, m := range members {
+		t := kmsg.ConsumerMemberAssignmentTopic{Topic: name}
+		for p := int32(i); p < c.w.topic.partitions; p += int32(len(members)) {
+			if slices.Contains(owned[i], p) || !slices.Contains(taken, p) {
+				t.Partitions = append(t.Partitions, p)
+			} else {
+				c.divided = -1
+			}
+		}
+		a := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{t}}
+		out = append(out, classicgroup.Assignment{MemberID: m.MemberID, Data: a.AppendTo(nil)})
+	}
+	return out
+}

@@ -1,0 +1,289 @@
+package mqsim
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// The faults of this file leave a directory with its id and without its records: an older copy takes its place, or a
+// synced tail is lost. One broker is damaged at a time.
+
+// damage is what the checker knows about such faults in one partition.
+type damage struct {
+	damaged   map[int32]bool // replicas that have not caught up or led since their fault
+	givenUp   map[int64]rec  // records that were committed, and that a leader lacked
+	everShort bool           // a tail has been cut in this run
+}
+
+// clone copies a directory as a snapshot of its volume would: what is not synced is missing.
+func (d *disk) clone() *disk {
+	c := &disk{dir: d.dir, logs: map[int32]*modelLog{}, hw: maps.Clone(d.hw), repairs: maps.Clone(d.repairs)}
+	for n, l := range d.logs {
+		copied := &modelLog{start: l.start, recs: slices.Clone(l.recs), compaction: l.compaction}
+		copied.gone = maps.Clone(l.gone)
+		copied.lose(l.synced)
+		c.logs[n] = copied
+	}
+	return c
+}
+
+// backUpLater copies a broker's directory now and then, while there are faults.
+func (c *cluster) backUpLater(r *rand.Rand) {
+	c.e.After(sim.Exp(r, time.Second), func() {
+		if b := c.brokers[r.IntN(len(c.brokers))]; c.e.Now() < chaos {
+			b.backup = b.disk.clone()
+			c.backUpLater(r)
+		}
+	})
+}
+
+// restore replaces the directory of a broker that is down with its backup.
+func (b *broker) restore(*rand.Rand) {
+	if b.backup != nil && b.backup.dir == b.disk.dir {
+		b.disk = b.backup.clone()
+	}
+}
+
+// cutTail takes synced records from the logs of a broker that is down.
+func (b *broker) cutTail(r *rand.Rand) {
+	for _, n := range b.c.nums {
+		if l := b.disk.logs[n]; l != nil {
+			l.lose(max(l.start, l.end()-1-r.Int64N(40)))
+			l.compaction.cut(l.end())
+			b.c.check.truth[n].everShort = true
+		}
+	}
+}
+
+// mayDamage reports whether a broker's damage leaves a minority damaged, and another replica with all that is
+// committed.
+func (c *cluster) mayDamage(b *broker) bool {
+	for n, t := range c.check.truth {
+		whole := func(m int32) bool {
+			return m != b.id && !t.tainted[m] && !t.stale[m] && c.check.kept(m, int32(n)) == int64(len(t.committed))
+		}
+		if !t.known || t.human || len(t.damaged) > 0 || len(t.stale) > 0 || !slices.ContainsFunc(t.replicas, whole) {
+			return false
+		}
+	}
+	return true
+}
+
+// spoil damages a broker that is down, if the fault model allows it.
+func (c *cluster) spoil(b *broker, r *rand.Rand, how func(*broker, *rand.Rand)) {
+	if b.up || !c.mayDamage(b) {
+		return
+	}
+	how(b, r)
+	for n, t := range c.check.truth {
+		t.damaged[b.id], t.observed[b.id], t.verified[b.id] = true, 0, 0
+		if c.check.kept(b.id, int32(n)) < int64(len(t.committed)) {
+			c.e.Mark("damage.lost.committed")
+		}
+		if l := b.disk.logs[int32(n)]; l != nil && t.lossy && !l.agrees(t.committed) {
+			t.stale[b.id] = true
+		}
+	}
+}
+
+func (c *cluster) damageFaults() []sim.Fault {
+	return []sim.Fault{
+		c.damageFault("restore", (*broker).restore), c.damageFault("cut", (*broker).cutTail),
+		c.outageFault("outage.restore", (*broker).restore), c.outageFault("outage.cut", (*broker).cutTail),
+	}
+}
+
+// damageFault damages one broker while the others run.
+func (c *cluster) damageFault(name string, how func(*broker, *rand.Rand)) sim.Fault {
+	return sim.Fault{Name: name, Mean: 6 * time.Second, Do: func(r *rand.Rand) bool {
+		b := c.pick(r, up)
+		if b == nil || !c.mayDamage(b) {
+			return false
+		}
+		b.crash(false)
+		c.spoil(b, r, how)
+		c.later(b, r, time.Duration(sim.LogUniform(r, 1e6, 2e9)))
+		return true
+	}}
+}
+
+// outageFault ends all brokers, at once or gracefully one after the other, and damages the last.
+func (c *cluster) outageFault(name string, how func(*broker, *rand.Rand)) sim.Fault {
+	return sim.Fault{Name: name, Mean: 10 * time.Second, Do: func(r *rand.Rand) bool {
+		if c.e.Now() > chaos-2*time.Second || slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.life == 0 }) {
+			return false // it would outlast the faults, or start a broker twice
+		}
+		order, gap := r.Perm(len(c.brokers)), time.Duration(0)
+		if sim.Chance(r, 0.5) {
+			gap = 200 * time.Millisecond
+		}
+		for i, at := range order {
+			c.e.After(time.Duration(i)*gap, func() {
+				if b := c.brokers[at]; b.up && gap == 0 {
+					b.crash(sim.Chance(r, 0.5))
+				} else if b.up {
+					b.stop()
+				}
+			})
+		}
+		c.e.After(time.Duration(len(order))*gap+time.Millisecond, func() {
+			last, away := c.brokers[order[len(order)-1]], time.Duration(sim.LogUniform(r, 2e8, 8e9))
+			c.spoil(last, r, how)
+			c.later(last, r, 200*time.Millisecond)
+			for _, b := range c.brokers {
+				c.e.After(sim.Exp(r, away), func() { // often later than a comparison waits
+					if !b.up && c.e.Now() < chaos {
+						b.start()
+					}
+				})
+			}
+		})
+		return true
+	}}
+}
+
+// lowerWatermark saves a high watermark that has become lower.
+func (b *broker) lowerWatermark(p *partition) { b.disk.hw[p.n] = min(b.disk.hw[p.n], p.r.Checkpoint()) }
+
+// assignmentCheck is the check of a write that chooses the ISR. Without all members assigned it is one that fails.
+func (b *broker) assignmentCheck(n int32, isr []int32) zklayout.Op {
+	node := b.image[zklayout.TopicPath(topicName)]
+	t, _ := zklayout.DecodeTopic(node.data)
+	if check, ok := replicastate.AssignmentCheck(topicName, t.Replicas[n], node.version, isr); ok {
+		return check
+	}
+	return zklayout.Check("/absent", zklayout.AnyVersion)
+}
+
+// prepareCut does what precedes a follower's Truncate or Reset, and checks that no record which was ever committed is
+// deleted for a leader that lacks it.
+func (b *broker) prepareCut(p *partition, act replicastate.Action, leaderStart int64) {
+	b.lowerWatermark(p)
+	t := b.c.check.truth[p.n]
+	for o := max(p.log.start, act.Offset, leaderStart); o < p.log.end(); o++ {
+		if was, ok := t.givenUp[o]; !ok || was != p.log.at(o) || t.damaged[b.id] {
+			continue
+		}
+		if !act.SetAside || o < act.AsideFrom {
+			b.c.check.failf("R17: partition %d: broker %d deletes %v at %d, which was committed", p.n, b.id, p.log.at(o), o)
+		}
+		b.c.e.Mark("set.aside.committed")
+		return
+	}
+}
+
+// kept returns up to where a replica has the committed records, or has deleted them.
+func (k *checker) kept(b, n int32) int64 {
+	committed, l := k.truth[n].committed, k.c.broker(b).disk.logs[n]
+	if l == nil {
+		return 0
+	}
+	o := min(l.start, int64(len(committed)))
+	for o < min(l.end(), int64(len(committed))) && o >= l.start && l.at(o) == committed[o] {
+		o++
+	}
+	return o
+}
+
+// evidence returns a starting replica's saved high watermark if its log ends below it. That must not happen without a
+// loss.
+func (k *checker) evidence(b *broker, n int32) int64 {
+	t, hw := k.truth[n], b.disk.hw[n]
+	if hw <= b.disk.logs[n].end() {
+		return 0
+	}
+	k.c.e.Mark("damage.evidence")
+	if !t.everShort && !k.c.relaxed {
+		k.failf("partition %d: broker %d has saved the high watermark %d beyond its log, and lost nothing", n, b.id, hw)
+	}
+	return hw
+}
+
+// observeDamage notes that a damaged replica is whole again.
+func (k *checker) observeDamage(b *broker, p *partition) {
+	t := k.truth[p.n]
+	if p.r.Role().Kind != replicastate.Follower || !p.r.Verified() {
+		return
+	}
+	p.evidence = 0
+	if t.damaged[b.id] && slices.Contains(t.state.ISR, b.id) && k.held(b.id, p.n) >= int64(len(t.committed)) {
+		delete(t.damaged, b.id)
+	}
+}
+
+// electedAfterDamage checks a damaged replica that leads without all committed records; false if the leader is another.
+// It must have no evidence, must have waited, and every replica that has more must know that it was overruled.
+func (k *checker) electedAfterDamage(b *broker, p *partition, role replicastate.Role) bool {
+	t := k.truth[p.n]
+	kept, s := k.kept(b.id, p.n), stateOf(p)
+	if p.evidence > p.log.end() {
+		k.failf("R17: partition %d: broker %d leads with %d records, and knows of %d", p.n, b.id, p.log.end(), p.evidence)
+	}
+	if len(t.damaged) == 0 || kept == int64(len(t.committed)) {
+		if role.Epoch >= t.state.LeaderEpoch {
+			delete(t.damaged, b.id)
+		}
+		return false
+	}
+	for _, other := range t.replicas {
+		if k.kept(other, p.n) > kept && !slices.Contains(s.Overruled, other) && role.Epoch >= t.state.LeaderEpoch {
+			k.failf("R17: partition %d: broker %d leads with %d committed records; broker %d has %d", p.n, b.id, kept, other, k.kept(other, p.n))
+		}
+	}
+	if role.Epoch >= t.state.LeaderEpoch {
+		k.c.e.Mark("damage.loss")
+		k.forgive(t, p)
+		clear(t.damaged)
+	}
+	return true
+}
+
+// overrules reports whether s is the write with which an elected replica goes on without absent ones.
+func overrules(old, s zklayout.PartitionState) bool {
+	return s.Leader == old.Leader && s.LeaderIncarnation == old.LeaderIncarnation && (s.Pending == old.Pending || s.Pending == "") &&
+		slices.ContainsFunc(s.Overruled, func(b int32) bool { return !slices.Contains(old.Overruled, b) })
+}
+
+// regain notes that records which were given up are committed again: nothing took their place, and a replica that has
+// them below its high watermark has won a later comparison.
+func (k *checker) regain(b *broker, p *partition) {
+	t := k.truth[p.n]
+	if !t.stale[b.id] || t.human || !p.log.agrees(t.committed) {
+		return
+	}
+	delete(t.stale, b.id)
+	for hw, _ := p.r.HighWatermark(); int64(len(t.committed)) < hw; {
+		was, ok := t.givenUp[int64(len(t.committed))]
+		if !ok {
+			k.failf("partition %d: broker %d leads with high watermark %d, beyond all that was ever committed", p.n, b.id, hw)
+			return
+		}
+		k.c.e.Mark("regained")
+		t.committed = append(t.committed, was)
+	}
+}
+
+func stateOf(p *partition) zklayout.PartitionState {
+	s, _ := p.r.State()
+	return s
+}
+
+// bestOfLive checks the leader that an unclean election has made: no replica that runs has a better log.
+func (k *checker) bestOfLive(b *broker, p *partition) {
+	own := p.r.Position()
+	for _, id := range k.truth[p.n].replicas {
+		other := k.c.broker(id).parts[p.n]
+		if other == nil || !k.c.broker(id).up || k.kept(id, p.n) <= k.kept(b.id, p.n) {
+			continue
+		}
+		if at := other.r.Position(); at.Epoch > own.Epoch || at.Epoch == own.Epoch && at.End > own.End {
+			k.failf("R17: partition %d: an unclean election took broker %d at %v, and not %d at %v", p.n, b.id, own, id, at)
+		}
+	}
+}

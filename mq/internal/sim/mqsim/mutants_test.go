@@ -1,0 +1,15 @@
+package mqsim
+
+import (
+	"testing"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+)
+
+// TestMutants puts known bugs back into the cores and demands that the simulator finds them. Without the flag it only
+// checks that they still apply.
+//
+//	go test ./mq/internal/sim/mqsim -run TestMutants -v -mutants all
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: "../..", Tests: "TestLongDead|TestRejected|TestScripts|TestSharedStall|TestSickness", Seeds: "1-2000"}.Test(t)
+}

@@ -1,0 +1,84 @@
+package queuesim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// delayMax bounds how long a message has waited before it reaches the queue's log.
+const delayMax = 1500
+
+// dated returns a new record's timestamp, which may be from a wrong clock, and when it was sent.
+func (q *queue) dated(headers []string) (timestamp, sent int64, _ []string) {
+	switch now := q.now(); q.r.IntN(4) {
+	case 0:
+		q.e.Mark("skewed")
+		return now + (1-2*q.r.Int64N(2))*(1000+q.r.Int64N(60_000)), now, headers
+	case 1:
+		waited := 1 + q.r.Int64N(delayMax)
+		return now, now - waited, append(headers, share.HeaderDelayed, fmt.Sprint(waited))
+	default:
+		return now, now, headers
+	}
+}
+
+// stampLast does to the last record what a leader does when it appends it.
+func (q *queue) stampLast() {
+	last := &q.log[len(q.log)-1]
+	b, err := share.Stamp(q.now(), &batch.Header{BaseTimestamp: last.Timestamp, Count: 1}, last.Raw)
+	if q.want(err == nil, "a record cannot be stamped"); b != nil {
+		h, whole, _, _ := batch.Cut(b.Build(batch.Spec{BaseOffset: last.Offset}))
+		r := batch.NewReader(h, batch.Section(whole))
+		r.Next()
+		last.Record, last.Raw = r.Record(), batch.Section(whole)
+	}
+}
+
+// repeats reports whether a copy of an id is a duplicate, and notes it.
+func (q *queue) repeats(id string, sent int64) bool {
+	duplicate := slices.ContainsFunc(q.sent[id], func(other int64) bool { return max(sent-other, other-sent) < q.set.DuplicateWindow })
+	if duplicate {
+		q.e.Mark("duplicate")
+	}
+	if !duplicate || !q.set.FixedWindow {
+		q.sent[id] = append(q.sent[id], sent)
+	} else {
+		q.e.Mark("window not extended")
+	}
+	return duplicate
+}
+
+// sweep does what the leader's sweeper does, and checks what that would delete.
+func (q *queue) sweep() {
+	q.store.m.EachNeed("", func(_ share.Part, floor int64) {
+		for offset, f := range q.facts[:floor] {
+			q.want(f.finished || !f.wanted, "%d would be deleted, and is not finished", offset)
+		}
+	})
+	p := q.leaders[0].p
+	if p == nil {
+		return
+	}
+	p.Forget(int64(len(q.log)), q.now()-delayMax)
+	var due []int64
+	state := p.State()
+	q.want(q.set.EntriesMax == 0 || state.Pending() <= int64(q.set.EntriesMax), "the leader has %d entries", state.Pending())
+	for offset := state.Start(); offset < int64(len(q.log)); offset = state.Unfinished(offset + 1) {
+		if q.now() > q.combined.ExpiresAt(group, p.Topic, &q.log[offset]) {
+			due = append(due, offset)
+		}
+	}
+	if len(due) == 0 || sim.Chance(q.r, 0.5) { // fetches must find expired records too
+		return
+	}
+	end := due[len(due)-1] + 1
+	for from, ok := p.Behind(end); ok; from, ok = p.Behind(end) {
+		p.ReadAhead(q.now(), q.log.page(q.r, from), end)
+	}
+	p.Expire(due)
+	q.e.Mark("swept")
+}

@@ -1,0 +1,202 @@
+package queuesim
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// purges is a queue that keeps order, and is purged while its members work.
+type purges struct {
+	*world
+	set    share.Settings
+	store  *store
+	log    topic
+	facts  []purgeFact
+	leader *leader
+}
+
+type purgeFact struct {
+	accepted bool
+	// doomed is set when a purge has found the record unlocked, and purged when that purge was saved.
+	doomed, purged bool
+}
+
+func newPurges(w *world) *purges {
+	u := &purges{world: w, store: &store{world: w, m: share.NewStore()}, leader: &leader{}}
+	u.set = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, Backlogs: true, EntriesMax: 14 + w.r.IntN(60)}
+	w.every(20*time.Millisecond, func() {
+		if !w.calm {
+			u.log.add(w.now(), fmt.Append(nil, w.r.IntN(6)), nil)
+			u.facts = append(u.facts, purgeFact{})
+		}
+	})
+	w.every(5*time.Millisecond, u.keep)
+	w.every(30*time.Millisecond, u.fetch)
+	w.every(400*time.Millisecond, u.purge)
+	return u
+}
+
+func (u *purges) elect() { u.leader = &leader{epoch: u.leader.epoch + 1} }
+
+// keep claims the state, or saves it.
+func (u *purges) keep() {
+	l := u.leader
+	if l.p != nil {
+		if l.p.Tick(u.now()); l.p.Unsaved() {
+			change, number := l.p.Change()
+			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
+		}
+	}
+	if u.now() < l.askAt {
+		return
+	}
+	if l.askAt = u.now() + 50; l.p == nil {
+		owner := u.r.Uint64()
+		l.owner = owner
+		u.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(u.log))}, func(a share.Response) {
+			if a.Code == kerr.None && l.owner == owner && l.p == nil {
+				l.p, l.locks, l.saved = share.NewPartition(u.now(), group, &u.set, a.State), map[int64]*held{}, map[int64][]func(){}
+			}
+		})
+	} else if c := l.change; c != nil {
+		u.store.call(*c, func(a share.Response) {
+			switch {
+			case l.change != c || l != u.leader:
+			case a.Code == kerr.FencedStateEpoch:
+				u.elect()
+			case a.Code == kerr.None:
+				l.change = nil
+				l.p.Saved(u.now())
+				for _, then := range l.saved[c.Number] {
+					then()
+				}
+			}
+		})
+	}
+}
+
+func (u *purges) fetch() {
+	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.r.IntN(4), Bytes: 1 << 20, Strict: true}
+	for l.p != nil {
+		from, ok := l.p.Wants(&f)
+		g := u.log.page(u.r, from)
+		if !ok || g == nil {
+			return
+		}
+		l.p.Acquire(u.now(), &f, g)
+		for _, d := range f.Got {
+			u.want(!u.facts[d.Offset].purged, "offset %d is delivered after its purge", d.Offset)
+			for offset := range l.locks {
+				u.want(string(u.log[offset].Key) != string(d.Key), "key %s is held twice after a purge", d.Key)
+			}
+			l.locks[d.Offset] = &held{}
+			u.e.After(sim.Exp(u.r, 100*time.Millisecond), func() { u.judge(l, d.Offset) })
+		}
+	}
+}
+
+func (u *purges) judge(l *leader, offset int64) {
+	ack := share.Ack{First: offset, Last: offset, Verdicts: []int8{share.Accept}}
+	if u.mishap(0.4) {
+		ack.Verdicts[0], ack.Wait = share.Release, u.r.Int64N(2)*500
+	}
+	_, code, why := l.p.Acknowledge(u.now(), 1, []share.Ack{ack})
+	u.want(code == kerr.None, "the verdict on offset %d is refused: %s", offset, why)
+	delete(l.locks, offset)
+	if ack.Verdicts[0] == share.Accept {
+		u.facts[offset].accepted = true
+	}
+}
+
+func (u *purges) purge() {
+	l := u.leader
+	if l.p == nil || u.calm {
+		return
+	}
+	var doomed []int
+	for offset := range u.facts {
+		if l.locks[int64(offset)] != nil {
+			u.e.Mark("purge spared")
+		} else {
+			u.facts[offset].doomed, doomed = true, append(doomed, offset)
+		}
+	}
+	before := l.p.Tally(u.now(), 0)
+	n, unread := l.p.Purge(int64(len(u.log)))
+	n -= before.Ready + before.Retrying + before.Blocked
+	u.want(unread == before.Next && n >= 0 && n <= before.Locked-int64(len(l.locks)), "a purge counts %d more than %+v", n, before)
+	confirm := func(then func()) {
+		change := l.p.Confirm()
+		l.saved[change] = append(l.saved[change], then)
+	}
+	confirm(func() {
+		confirm(func() {
+			u.e.Mark("purged")
+			for _, offset := range doomed {
+				u.facts[offset].purged = true
+			}
+		})
+	})
+}
+
+func (u *purges) final() {
+	for offset, f := range u.facts {
+		u.want(f.accepted || f.doomed, "offset %d was neither handled nor purged", offset)
+	}
+}
+
+// strike now and then cancels or hides messages. It asks for any in the log, as an administrator with an old list does.
+func (d *delays) strike() {
+	if !d.mishap(0.05) || len(d.log) == 0 {
+		return
+	}
+	var asked []delay.Entry
+	for _, r := range d.log[max(len(d.log)-d.r.IntN(40), 0):] {
+		if e, _, ok := delay.EntryOf(&r.Record); ok && sim.Chance(d.r, 0.2) {
+			asked = append(asked, e)
+		}
+	}
+	strike := d.s.Prepare(&d.staging, []string{"", group}[d.r.IntN(2)], asked)
+	key, value := strike.Encode()
+	d.log.add(d.clock(), key, value)
+	d.s.Strike(strike)
+	for _, offset := range strike.Offsets {
+		m := d.messages[string(d.log[offset].Key)]
+		d.want(m.arrivals == 0, "message %s is struck after it has arrived", d.log[offset].Key)
+		if m.hidden = m.hidden || strike.Queue != ""; strike.Queue == "" {
+			m.cancelled = true
+			d.e.Mark("cancelled")
+		}
+	}
+}
+
+// skipHeaders returns the headers that hide a leaving message: those that it has, and those that it gains.
+func (d *delays) skipHeaders(r *share.Record) (headers []string) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == share.HeaderSkip {
+			headers = append(headers, string(k), string(v))
+		}
+	}
+	for _, h := range d.s.Strikes.Headers(r.Offset, []byte(topicName)) {
+		headers = append(headers, h.Key, string(h.Value))
+	}
+	return headers
+}
+
+// checkStruck checks a message that arrives in its topic.
+func (d *delays) checkStruck(m *delayed, r *share.Record) {
+	var arrived topic
+	var all share.Settings
+	arrived.add(0, nil, nil, d.skipHeaders(r)...)
+	d.want(!m.cancelled, "message %s arrives, and was cancelled", r.Key)
+	d.want(all.Takes(group, topicName, &arrived[0]) != m.hidden, "message %s is hidden: %v", r.Key, m.hidden)
+	d.want(all.Takes("another", topicName, &arrived[0]), "message %s is hidden from others", r.Key)
+	if m.hidden {
+		d.e.Mark("hidden")
+	}
+}

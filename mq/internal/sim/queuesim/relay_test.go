@@ -1,0 +1,176 @@
+package queuesim
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// relays is a relay.Hub whose clients request, reply, stall and lose connections. Each may have two subscriptions.
+type relays struct {
+	*world
+	hub       *relay.Hub
+	room      int64
+	clients   [4]client
+	questions []*question
+}
+
+const (
+	watcher = iota // wants the subject eu
+	worker         // wants all, in a group
+
+	relayRoom = 600
+)
+
+type client struct {
+	member     *relay.Member
+	subscribed [2]bool
+	stalled    int64 // until then
+	woken      bool
+	asked      []int // over this connection, by the id less 1
+	owed       []int // to the watcher
+}
+
+type question struct {
+	calm            bool
+	workers         bool // there were some
+	watchers        int
+	worked, answers int
+	unheard         bool
+}
+
+var allRights = &relay.Rights{Subscribe: func(string) kerr.Code { return kerr.None }}
+
+func newRelays(w *world) *relays {
+	h := &relays{world: w, room: relayRoom}
+	h.move()
+	w.every(10*time.Millisecond, func() { h.act(&h.clients[w.r.IntN(len(h.clients))]) })
+	return h
+}
+
+// move is a new leader.
+func (h *relays) move() {
+	last := h.hub
+	h.hub = relay.NewHub(relay.Limits{BytesFree: 200, BytesMax: 500, Reserve: func(bytes int64) bool {
+		if bytes > h.room {
+			return false
+		}
+		h.room -= bytes
+		return true
+	}})
+	for i := range h.clients {
+		h.reconnect(last, &h.clients[i])
+	}
+}
+
+func (h *relays) disconnect() { h.reconnect(h.hub, &h.clients[h.r.IntN(len(h.clients))]) }
+
+func (h *relays) reconnect(from *relay.Hub, c *client) {
+	if from != nil {
+		h.room += from.Leave(c.member)
+	}
+	*c = client{member: h.hub.Join(h.r.Uint64())}
+}
+
+func (h *relays) act(c *client) {
+	switch id := h.r.IntN(2); {
+	case h.now() < c.stalled || h.e.Now() > chaos+5*time.Second:
+	case h.mishap(0.02):
+		c.stalled = h.now() + h.r.Int64N(1000)
+	case !c.subscribed[id] && sim.Chance(h.r, 0.3):
+		c.subscribed[id] = true
+		h.request(c, []relay.Op{{ID: watcher, Body: []byte(`{"subjects":["eu"]}`)}, {ID: worker, Meta: []byte("shop")}}[id])
+	case h.mishap(0.1):
+		c.subscribed[id] = false
+		h.request(c, relay.Op{Kind: relay.Unsubscribe, ID: uint64(id)})
+	default:
+		h.ask(c, []string{"eu", "us"}[id])
+	}
+}
+
+func (h *relays) ask(c *client, subject string) {
+	n, q := len(h.questions), &question{calm: h.e.Now() > chaos+2*time.Second}
+	for i := range h.clients {
+		other := &h.clients[i]
+		if q.workers = q.workers || other.subscribed[worker]; other.subscribed[watcher] && subject == "eu" {
+			other.owed, q.watchers = append(other.owed, n), q.watchers+1
+		}
+	}
+	h.questions, c.asked = append(h.questions, q), append(c.asked, n)
+	body := relay.Encode(new(batch.Builder), nil, binary.AppendUvarint(nil, uint64(n)), []batch.RecordHeader{{Key: share.HeaderSubject, Value: []byte(subject)}})
+	h.request(c, relay.Op{Kind: relay.Publish, ID: uint64(len(c.asked)), Body: body})
+	h.want(q.unheard == (!q.workers && q.watchers == 0), "question %d: %+v", n, q)
+}
+
+// request sends an operation. As on a broker, other clients get their mail only if the hub has named them.
+func (h *relays) request(c *client, op relay.Op) {
+	var ops relay.Ops
+	ops.Add(op)
+	woken := h.hub.Apply(c.member, ops, allRights)
+	for i := range h.clients {
+		other := &h.clients[i]
+		if other.woken = other.woken || slices.Contains(woken, other.member); other == c || other.woken && h.now() >= other.stalled {
+			h.read(other)
+		}
+		h.want(other.woken || !other.member.HasMail(), "a client is not woken")
+	}
+}
+
+func (h *relays) read(c *client) {
+	mail, reserved := h.hub.Take(c.member)
+	h.want(len(mail) <= 550, "%d bytes wait for a client", len(mail))
+	h.room, c.woken, mail = h.room+reserved, false, slices.Clone(mail)
+	for op, ok := mail.Next(); ok; op, ok = mail.Next() {
+		n, _ := binary.Uvarint(relay.Decode(op.Body).Value)
+		switch op.Kind {
+		case relay.Deliver:
+			for _, id := range op.Meta {
+				h.answer(c, id, int(n), op)
+			}
+		case relay.Reply:
+			h.want(op.ID <= uint64(len(c.asked)) && c.asked[op.ID-1] == int(n), "the answer to question %d reaches another asker", n)
+			h.questions[n].answers++
+			h.e.Mark("answered")
+		case relay.Unheard:
+			h.questions[c.asked[op.ID-1]].unheard = true
+			h.e.Mark("unheard")
+		case relay.Lost:
+			c.owed = nil
+			h.e.Mark("dropped")
+		}
+	}
+	h.want(len(c.owed) == 0, "a subscriber misses %v, and is not told", c.owed)
+}
+
+func (h *relays) answer(c *client, subscription byte, n int, op relay.Op) {
+	if q := h.questions[n]; subscription == worker {
+		q.worked++
+		h.want(q.workers && q.worked == 1, "question %d: %+v", n, q)
+	} else if h.want(slices.Index(c.owed, n) == 0, "a subscriber gets %d, not %v", n, c.owed); len(c.owed) > 0 {
+		c.owed = c.owed[1:]
+	}
+	hub := h.hub
+	h.e.After(sim.Exp(h.r, 5*time.Millisecond), func() {
+		if h.request(c, relay.Op{Kind: relay.Reply, ID: op.ID, Peer: op.Peer, Body: op.Body}); hub != h.hub {
+			h.e.Mark("late answer")
+		}
+	})
+}
+
+func (h *relays) final() {
+	for n, q := range h.questions {
+		want := q.watchers
+		if q.workers {
+			want++
+		}
+		h.want(q.answers == want || q.answers < want && !q.calm, "question %d: %+v", n, q)
+	}
+	h.want(h.room == relayRoom, "%d bytes stay reserved", relayRoom-h.room)
+	h.e.Count("questions", uint64(len(h.questions)))
+}

@@ -1,0 +1,144 @@
+package queuesim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// grace is the period of grace. The roster's clock runs speed times as fast as the world's.
+const (
+	grace = 60_000
+	speed = 100
+)
+
+// roster is a coordinator, and receivers that come and go. Receiver 0 is plain: it overwrites the keys before it joins.
+type roster struct {
+	*world
+	set       share.Settings
+	receivers []*receiver
+	lookedAt  int64
+}
+
+type receiver struct {
+	wish           share.Wish
+	running, heard bool
+	joined         bool  // it has a wish that the roster has to keep
+	since          int64 // when this coordinator first heard of it
+	missed         int64 // for how long others have run without it
+}
+
+func newRoster(w *world) *roster {
+	r := &roster{world: w, set: share.Settings{Grace: grace}}
+	for _, subject := range []string{"old", "mail", "sms", "fax"} {
+		r.receivers = append(r.receivers, &receiver{wish: share.Wish{
+			Topic: "orders", Filter: share.Filter{Subjects: []string{subject}},
+			Guarantees: share.Guarantees{Ordered: sim.Chance(w.r, 0.4), DurableLocks: sim.Chance(w.r, 0.4), DuplicateWindow: w.r.Int64N(3)},
+		}})
+	}
+	r.toggle(1)
+	w.every(500*time.Millisecond, func() {
+		if i := w.r.IntN(len(r.receivers)); !w.calm || r.receivers[i].running != (i == 1) {
+			r.toggle(i)
+		}
+	})
+	w.every(30*time.Millisecond, func() {
+		if i := w.r.IntN(len(r.receivers)); r.receivers[i].running {
+			r.heartbeat(i)
+		}
+	})
+	return r
+}
+
+// move gives the group to a new coordinator, which knows the members but not their wishes.
+func (r *roster) move() {
+	for _, m := range r.receivers {
+		m.heard = false
+	}
+}
+
+func (r *roster) setKeys(keys share.Wish) {
+	r.set.Filter, r.set.Ordered, r.set.DurableLocks, r.set.DuplicateWindow = keys.Filter, keys.Ordered, keys.DurableLocks, keys.DuplicateWindow
+}
+
+// elapse returns the time, and counts it against the receivers that are missing while others run.
+func (r *roster) elapse() int64 {
+	now := r.now() * speed
+	busy := slices.ContainsFunc(r.receivers, func(m *receiver) bool { return m.running })
+	for _, m := range r.receivers {
+		if m.running {
+			m.missed = 0
+		} else if busy {
+			m.missed += now - r.lookedAt
+		}
+	}
+	r.lookedAt = now
+	return now
+}
+
+func (r *roster) toggle(i int) {
+	r.elapse()
+	m := r.receivers[i]
+	if m.running, m.heard, m.joined = !m.running, false, true; i == 0 && m.running {
+		r.setKeys(m.wish)
+	}
+	r.heartbeat(i)
+}
+
+func (r *roster) heartbeat(i int) {
+	now, m := r.elapse(), r.receivers[i]
+	if !m.heard {
+		m.heard, m.since = true, now
+	}
+	a := share.Attendance{Since: m.since}
+	for j, other := range r.receivers {
+		switch {
+		case !other.running:
+		case !other.heard:
+			a.Unknown = true
+		case j == 0:
+			a.Plain = true
+		default:
+			a.Wishes = append(a.Wishes, other.wish.ID())
+		}
+	}
+	var own *share.Wish
+	if i > 0 && m.running {
+		own = &m.wish
+	}
+	wasPlain := r.set.Roster != nil && r.set.Roster.Plain
+	next, keys, lapsed := r.set.Update(now, own, a)
+	var err error
+	r.set.Roster, err = share.ParseRoster(share.JSON(next))
+	r.want(err == nil, "a roster cannot be read: %v", err)
+	if r.setKeys(keys); len(lapsed) > 0 {
+		r.e.Mark("wish lapsed")
+	}
+	if wasPlain && !next.Plain {
+		r.e.Mark("keys restored")
+	}
+	r.check()
+}
+
+func (r *roster) check() {
+	set := r.set.For("orders")
+	for i, m := range r.receivers {
+		subject := m.wish.Filter.Subjects[0]
+		kept := r.set.Roster.Plain && slices.Contains(r.set.Filter.Subjects, subject) ||
+			slices.ContainsFunc(r.set.Roster.Wishes, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
+		r.want(kept || !m.joined || !m.running && m.missed >= grace, "the filter of receiver %d has ended after %d ms", i, m.missed)
+		if !m.running && kept {
+			r.e.Mark("wish waits")
+		}
+		holds := (set.Ordered || !m.wish.Ordered) && (set.DurableLocks || !m.wish.DurableLocks) && set.DuplicateWindow >= m.wish.DuplicateWindow
+		r.want(holds || !m.running, "a guarantee of receiver %d does not hold", i)
+	}
+}
+
+// final finds the queue as its last receiver asks.
+func (r *roster) final() {
+	keys := r.set.Keys()
+	r.want(len(r.set.Roster.Wishes) == 1 && keys.Selects(&r.receivers[1].wish), "the roster ends as %s", share.JSON(r.set.Roster))
+}

@@ -1,0 +1,200 @@
+package queuesim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// These tests set up directly what random histories cannot tell: that something is not paid for, or does not wait.
+
+// bench is one leader without faults.
+type bench struct {
+	p   *share.Partition
+	log topic
+	r   *rand.Rand
+}
+
+func newBench(set share.Settings, s share.State) *bench {
+	set.DeliveriesMax, set.LockDuration, set.LocksMax = 5, lock, 100
+	return &bench{p: share.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
+}
+
+func (b *bench) add(n int, key string, headers ...string) {
+	for range n {
+		b.log.add(0, []byte(key), nil, headers...)
+	}
+}
+
+func (b *bench) fetch(mode share.Mode, records int) (offsets []int64, change int64) {
+	f := share.Fetch{Holder: 1, Mode: mode, Records: records, Bytes: 1 << 20, Strict: true}
+	for from, ok := b.p.Wants(&f); ok && from < int64(len(b.log)); from, ok = b.p.Wants(&f) {
+		b.p.Acquire(0, &f, b.log.page(b.r, from))
+		for _, d := range f.Got {
+			offsets = append(offsets, d.Offset)
+		}
+	}
+	return offsets, f.Change
+}
+
+// accept accepts records, and returns the change that saves it.
+func (b *bench) accept(offsets ...int64) share.State {
+	for _, offset := range offsets {
+		b.p.Acknowledge(0, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Accept}}})
+	}
+	change, _ := b.p.Change()
+	b.p.Saved(0)
+	return change
+}
+
+func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{})
+	b.add(400, "")
+	for i := range 50 {
+		got, change := b.fetch(share.Careful, 8)
+		require.Equal(t, i == 0, change > 0)
+		require.Less(t, b.accept(got...).Window, int64(16))
+	}
+	b.add(30, "")
+	_, change := b.fetch(share.Careful, 30)
+	require.Positive(t, change, "a fetch beyond the window")
+}
+
+func TestRuleANewLeadersWindowIgnoresFinishedRecords(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{Next: 300, Recall: 300})
+	b.add(400, "")
+	got, change := b.fetch(share.Careful, 8)
+	require.Positive(t, change)
+	require.Less(t, b.accept(got...).Window, int64(16))
+}
+
+func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
+	s := share.State{Next: 100, Recall: 100, Window: 4, Runs: []share.Run{{First: 0, Last: 99, Count: 1}}}
+	b, alone := newBench(share.Settings{}, s), []int64(nil)
+	b.add(200, "")
+	b.p.Recover(s, 102)
+	for got, _ := b.fetch(share.Alone, 8); len(got) > 0; got, _ = b.fetch(share.Alone, 8) {
+		alone = append(alone, got...)
+		b.accept(got...)
+	}
+	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, alone)
+}
+
+func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
+	s := share.State{Window: 4}
+	first := newBench(share.Settings{}, s)
+	first.p.Recover(s, 10)
+	second := newBench(share.Settings{}, first.accept())
+	second.add(10, "")
+	got, _ := second.fetch(share.Beside, 2)
+	require.Equal(t, []int64{4, 5}, got)
+}
+
+func TestRuleBusyKeysHoldUpNoOther(t *testing.T) {
+	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 40}, share.State{})
+	for range 100 {
+		b.add(1, "hot")
+		b.add(1, "warm")
+	}
+	b.add(1, "cold")
+	got, _ := b.fetch(share.Careful, 8)
+	require.Equal(t, []int64{0, 1, 200}, got)
+	for next := int64(2); next < 200; next += 2 {
+		b.accept(got...)
+		got, _ = b.fetch(share.Careful, 8)
+		require.Equal(t, []int64{next, next + 1}, got)
+	}
+	require.Zero(t, b.accept(got...).Backlogged)
+}
+
+func TestRuleRecordsExpireWithoutAFetch(t *testing.T) {
+	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Count: 1}}})
+	b.add(2, "", share.HeaderTTL, "5")
+	b.p.ReadAhead(10, b.log.page(b.r, 1), 2)
+	b.p.Expire([]int64{0})
+	b.accept()
+	letters, _ := b.p.Letters(3)
+	require.Len(t, letters, 2)
+}
+
+func TestRuleLossesAreCounted(t *testing.T) {
+	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 10}, share.State{})
+	b.add(30, "hot")
+	b.fetch(share.Careful, 2)
+	require.EqualValues(t, 39, b.p.Removed(40), "all but the locked one")
+}
+
+func TestRuleSlowHandlersFetchNothingAhead(t *testing.T) {
+	for micros, ahead := range map[int64]int{100_000: 0, 5000: 10} {
+		p := share.Pace{Handlers: 1}
+		p.Busy(0, 1)
+		for i := range int64(20) {
+			p.Done++
+			p.Update((i + 1) * micros)
+		}
+		require.Equal(t, ahead, p.Ahead())
+	}
+}
+
+func TestRuleAFullRosterHonorsEveryWish(t *testing.T) {
+	set, a, log := share.Settings{Grace: grace}, share.Attendance{}, topic{}
+	var wishes []*share.Wish
+	for i := range 24 {
+		w := &share.Wish{Topic: fmt.Sprint("t", i%8), Filter: share.Filter{Subjects: []string{fmt.Sprint("s", i), strings.Repeat("x", 2000)}}}
+		w.Ordered, wishes = i == 20, append(wishes, w)
+		a.Wishes = append(a.Wishes, w.ID())
+		log.add(0, nil, nil, share.HeaderSubject, w.Filter.Subjects[0])
+		next, keys, _ := set.Update(1000, w, a)
+		var err error
+		set.Roster, err = share.ParseRoster(share.JSON(next))
+		require.NoError(t, err)
+		set.Filter, set.Ordered = keys.Filter, keys.Ordered
+	}
+	for i, w := range wishes {
+		of := set.For(w.Topic)
+		require.True(t, set.Honors(w) && of.Takes(group, w.Topic, &log[i]) && (of.Ordered || !w.Ordered), i)
+	}
+}
+
+func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
+	claim := share.Call{Op: share.Claim, Owner: 1, End: 100}
+	save := func(n int64) share.Call {
+		return share.Call{Op: share.Save, Owner: 1, Number: n, State: share.State{Next: 10 * n}}
+	}
+	for name, between := range map[string]share.Call{
+		"same owner": save(2), "next owner": {Op: share.Claim, Owner: 2, End: 100}, "reset": {Op: share.Reset, State: share.State{Next: 20}},
+	} {
+		for _, moves := range []bool{false, true} {
+			m, log := share.NewStore(), []fsm.Record(nil)
+			serve := func(c share.Call) share.Response {
+				m.Serve(0, 1, &c)
+				rd, _ := m.Ready()
+				for _, w := range rd.Writes {
+					log = append(log, w.Records...)
+					m.Written(w.ID, 0, kerr.None)
+					rd, _ = m.Ready()
+				}
+				return rd.Replies[0].Value.(share.Response)
+			}
+			for _, c := range []share.Call{claim, save(1), save(2), between} {
+				require.Zero(t, serve(c).Code, name)
+			}
+			if moves {
+				m = share.NewStore()
+				for _, r := range log {
+					require.NoError(t, m.Load(0, r.Key, r.Value))
+				}
+			}
+			serve(claim)
+			require.Equal(t, kerr.FencedStateEpoch, serve(save(1)).Code, name)
+			require.EqualValues(t, 20, serve(share.Call{Op: share.Read}).State.Next, name)
+		}
+	}
+}

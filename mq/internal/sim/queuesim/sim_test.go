@@ -1,0 +1,187 @@
+package queuesim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+const (
+	chaos = 10 * time.Second
+	heal  = 30 * time.Second
+)
+
+// TestSim runs seeds; see package sim for the flag -seeds.
+func TestSim(t *testing.T) {
+	seeds := "1-40"
+	if testing.Short() {
+		seeds = "1-10"
+	}
+	sim.Batch{
+		Package: "./mq/internal/sim/queuesim", Name: "TestSim", Seeds: seeds, RequiredSeeds: 40, Run: run,
+		Required: []string{
+			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
+			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
+			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
+			"purged", "purge spared", "cancelled", "hidden",
+			"alone", "alone after a leader", "retired", "backlog",
+			"for one member", "wish waits", "wish lapsed", "keys restored", "skewed", "window not extended", "swept",
+		},
+	}.Test(t)
+}
+
+// TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still
+// apply.
+//
+//	go test ./mq/internal/sim/queuesim -run TestMutants -v -mutants all
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: "../..", Tests: "TestRule.*", Seeds: "1-200"}.Test(t)
+}
+
+type world struct {
+	e      *sim.Engine
+	r      *rand.Rand
+	calm   bool
+	queues []*queue
+	err    error
+}
+
+func run(e *sim.Engine) error {
+	w := &world{e: e, r: e.Rand("world")}
+	fault := func(name string, mean time.Duration, do func()) sim.Fault {
+		return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}
+	}
+	var faults []sim.Fault
+	var finals []func()
+	if sim.Chance(w.r, 0.2) { // these take longer, and have fewer ways to go wrong
+		p, h := newPriorities(w), newRelays(w)
+		u := newPurges(w)
+		finals, faults = []func(){p.final, h.final, u.final}, []sim.Fault{
+			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.move),
+			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
+		}
+	} else {
+		q, d, r := newQueue(w, nil), newDelays(w), newRoster(w)
+		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
+			fault("coordinator", 3*time.Second, r.move),
+			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
+			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.jump),
+		}
+	}
+	nemesis := sim.NewNemesis(e, chaos, 60, faults)
+	check := func() error { return w.err }
+	if err := e.RunUntil(chaos, check); err != nil {
+		return err
+	}
+	nemesis.Stop()
+	w.calm = true
+	// Suspects run one at a time, so a slow receiver can need several periods for its backlog.
+	for end := chaos + heal; end == chaos+heal || end <= chaos+5*heal && slices.ContainsFunc(w.queues, (*queue).busy); end += heal {
+		if err := e.RunUntil(end, check); err != nil {
+			return err
+		}
+	}
+	for _, final := range finals {
+		final()
+	}
+	return w.err
+}
+
+func (w *world) now() int64 { return 1e9 + w.e.Now().Milliseconds() }
+
+func (w *world) want(ok bool, format string, args ...any) {
+	if !ok && w.err == nil {
+		w.err = fmt.Errorf(format, args...)
+	}
+}
+
+// mishap is true now and then, until the world is calm.
+func (w *world) mishap(p float64) bool { return !w.calm && sim.Chance(w.r, p) }
+
+func (w *world) every(mean time.Duration, fn func()) {
+	w.e.After(sim.Exp(w.r, mean), func() {
+		fn()
+		w.every(mean, fn)
+	})
+}
+
+// travel runs fn soon, late, twice or never.
+func (w *world) travel(fn func()) {
+	if !w.mishap(0.03) {
+		w.e.After(sim.Exp(w.r, 2*time.Millisecond), fn)
+	}
+	if w.mishap(0.03) {
+		w.e.After(sim.Exp(w.r, 500*time.Millisecond), fn)
+	}
+}
+
+// topic is a partition's log by offset. An offset without Raw has no record.
+type topic []share.Record
+
+func (t *topic) add(timestamp int64, key, value []byte, headers ...string) {
+	var list []batch.RecordHeader
+	for i := 0; i < len(headers); i += 2 {
+		list = append(list, batch.RecordHeader{Key: headers[i], Value: []byte(headers[i+1])})
+	}
+	var b batch.Builder
+	_ = b.Append(timestamp, key, value, list)
+	h, whole, _, _ := batch.Cut(b.Build(batch.Spec{BaseOffset: int64(len(*t))}))
+	r := batch.NewReader(h, batch.Section(whole))
+	r.Next()
+	*t = append(*t, share.Record{Record: r.Record(), Raw: batch.Section(whole), Batch: len(*t) / 4})
+}
+
+// page is of any length; nil at the end.
+func (t topic) page(r *rand.Rand, from int64) *share.Page {
+	if from >= int64(len(t)) {
+		return nil
+	}
+	g := &share.Page{From: from, To: min(from+1+r.Int64N(12), int64(len(t)))}
+	for _, rec := range t[from:g.To] {
+		if rec.Raw != nil {
+			g.Records = append(g.Records, rec)
+		}
+	}
+	return g
+}
+
+// producers is what a partition remembers of idempotent producers that send one batch in each epoch.
+type producers map[int64]lastBatch
+
+type lastBatch struct {
+	epoch   int16
+	records int
+}
+
+// send offers the partition a batch, and calls appended if it is new there. The batch or its response may be lost or
+// late.
+func (p producers) send(w *world, spec batch.Spec, records int, appended func()) delay.Outcome {
+	arrive := func() delay.Outcome {
+		switch last, known := p[spec.ProducerID]; {
+		case !known || last.epoch < spec.ProducerEpoch:
+			p[spec.ProducerID] = lastBatch{spec.ProducerEpoch, records}
+			appended()
+		case last.epoch > spec.ProducerEpoch:
+			w.e.Mark("ticket fenced")
+			return delay.Fenced
+		default:
+			w.want(last.records == records, "a ticket has %d records, and then %d", last.records, records)
+			w.e.Mark("ticket repeated")
+		}
+		return delay.Arrived
+	}
+	if !w.mishap(0.05) {
+		return arrive()
+	}
+	if w.mishap(0.6) {
+		w.travel(func() { arrive() })
+	}
+	return delay.Unknown
+}

@@ -1,0 +1,122 @@
+package bulkio
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// FS is vfs.OS for the files below one directory. Directory syncs, and the first sync of a new file or of one that the
+// last process wrote, are coalesced when many wait. Other syncs are a log's steady work, and wait for nothing else.
+//
+// What is synced through an FS must have been changed through it, or before it was opened.
+type FS struct {
+	vfs.FS
+	above  map[string]bool // the directories above the root
+	volume volume
+	rounds *rounds
+}
+
+// Open returns the FS for a directory that is durable, as are its ancestors.
+func Open(root string) *FS {
+	f := &FS{FS: vfs.OS, above: map[string]bool{}}
+	for dir := filepath.Clean(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		f.above[filepath.Dir(dir)] = true
+	}
+	f.rounds = newRounds(f.volume.open(root))
+	return f
+}
+
+// Close must be called after the last sync.
+func (f *FS) Close() { f.volume.close() }
+
+// Boot implements vfs.Booter.
+func (f *FS) Boot() string { return vfs.Boot(f.FS) }
+
+// SyncDir implements vfs.FS.
+func (f *FS) SyncDir(name string) error {
+	if f.above[name] {
+		return nil
+	}
+	return f.rounds.sync(func() error { return f.FS.SyncDir(name) }, func() bool { return f.volume.holds(os.Stat(name)) })
+}
+
+// SyncAll is for a caller that needs several syncs below a directory, in any order. If enough others wait too, it syncs
+// the file system and returns true. Otherwise the caller does its syncs itself, and learns of their failures.
+func (f *FS) SyncAll(dir string, syncs int) bool {
+	return f.volume.holds(os.Stat(dir)) && f.rounds.join(syncs)
+}
+
+// OpenFile implements vfs.FS.
+func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+	fresh := flag&(os.O_CREATE|os.O_TRUNC) != 0
+	if fresh {
+		defer f.rounds.changed()
+	}
+	opened, err := f.FS.OpenFile(name, flag, perm)
+	if err != nil {
+		return nil, err
+	}
+	return &file{osFile: opened.(osFile), fs: f, fresh: fresh}, nil
+}
+
+// Rename implements vfs.FS.
+func (f *FS) Rename(oldName, newName string) error {
+	defer f.rounds.changed()
+	return f.FS.Rename(oldName, newName)
+}
+
+// Remove implements vfs.FS.
+func (f *FS) Remove(name string) error {
+	defer f.rounds.changed()
+	return f.FS.Remove(name)
+}
+
+// MkdirAll implements vfs.FS.
+func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
+	defer f.rounds.changed()
+	return f.FS.MkdirAll(name, perm)
+}
+
+// osFile is a file of vfs.OS.
+type osFile interface {
+	vfs.File
+	vfs.CacheDropper
+	vfs.Reserver
+	sendfile.Source
+	Stat() (fs.FileInfo, error)
+}
+
+type file struct {
+	osFile
+	fs     *FS
+	fresh  bool        // it was opened to be created or emptied
+	steady atomic.Bool // it syncs by itself from now on
+}
+
+// WriteAt implements vfs.File.
+func (f *file) WriteAt(p []byte, off int64) (int, error) {
+	defer f.fs.rounds.changed()
+	if !f.fresh {
+		f.steady.Store(true) // a flusher has only a few workers, and each would wait for a round
+	}
+	return f.osFile.WriteAt(p, off)
+}
+
+// Truncate implements vfs.File.
+func (f *file) Truncate(size int64) error {
+	defer f.fs.rounds.changed()
+	return f.osFile.Truncate(size)
+}
+
+// Sync implements vfs.File.
+func (f *file) Sync() error {
+	if f.steady.Swap(true) {
+		return f.osFile.Sync()
+	}
+	return f.fs.rounds.sync(f.osFile.Sync, func() bool { return f.fs.volume.holds(f.Stat()) })
+}

@@ -1,0 +1,66 @@
+package bulkio
+
+import (
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+)
+
+// inline is how many functions a Group runs on the caller's goroutine before it starts workers.
+const inline = 4
+
+// Group runs I/O-bound functions concurrently for one goroutine. The zero value allocates nothing until a worker
+// starts.
+type Group struct {
+	calls   int
+	workers *workers
+}
+
+type workers struct {
+	work chan func()
+	left int // workers that may still be started
+	wg   sync.WaitGroup
+}
+
+// Expect says that Go is about to be called up to n times. If those are many, the first functions run concurrently too:
+// alone, each of their syncs would wait for a round of its own.
+func (g *Group) Expect(n int) {
+	if n > inline {
+		g.calls += inline
+	}
+}
+
+// Go runs fn, and blocks while too many are running.
+func (g *Group) Go(fn func()) {
+	if g.calls++; g.calls <= inline {
+		fn()
+		return
+	}
+	if g.workers == nil {
+		g.workers = &workers{work: make(chan func()), left: descriptors.Burst()}
+	}
+	w := g.workers
+	select {
+	case w.work <- fn:
+		return
+	default:
+	}
+	if w.left > 0 {
+		w.left--
+		w.wg.Go(func() {
+			for ok := true; ok; fn, ok = <-w.work {
+				fn()
+			}
+		})
+		return
+	}
+	w.work <- fn
+}
+
+// Wait waits for all functions and ends the group.
+func (g *Group) Wait() {
+	if g.workers != nil {
+		close(g.workers.work)
+		g.workers.wg.Wait()
+	}
+}

@@ -1,0 +1,148 @@
+package dircheck
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// This file finds what keeps a broker from serving although its logs are whole: its identity and the ensemble's
+// znodes disagree with them. Only a start can write znodes, so the repair leaves it a logdir.Consent.
+
+// refuseMode returns an error if the process cannot be repaired in this mode.
+func (p process) refuseMode(mode Mode) error {
+	if mode == RecoverTopics && len(p.brokers) > 1 {
+		return errSeveralBrokers(len(p.brokers))
+	}
+	return nil
+}
+
+func errSeveralBrokers(n int) error {
+	return fmt.Errorf("forgotten topics can be recovered only in a cluster of one broker, and this one has %d", n)
+}
+
+// planConsent decides what the next start has to be allowed. stored are the partitions that have or had files.
+func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) error {
+	owner, damage := logdir.ReadOwner(r.disk, r.root)
+	z := r.process.readZnodes(owner.Cluster)
+	if _, ofSystem := errors.AsType[*fs.PathError](damage); ofSystem && !errors.Is(damage, fs.ErrNotExist) && !partition.IsDamage(damage) {
+		r.Left = append(r.Left, damage.Error())
+		return nil
+	}
+	if damage != nil {
+		r.allow(&r.consent.Trust, r.given.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
+	}
+	if z == nil {
+		if r.mode == RecoverTopics {
+			r.allow(&r.consent.RecoverTopics, r.given.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
+			r.consent.Trust = true
+		}
+		return nil
+	}
+
+	broker, _ := memberID(brokerPrefix, absolute(r.root))
+	registered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
+	if owner.Cluster != "" && owner.Cluster != z.clusterID {
+		if len(z.directories) > 0 && !registered {
+			r.Left = append(r.Left, fmt.Sprintf("%s belongs to cluster %s, and ZooKeeper's files beside it to cluster %s: put the right ones back",
+				r.root, owner.Cluster, z.clusterID))
+			return nil
+		}
+		r.allow(&r.consent.NewCluster, r.given.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
+	}
+	if !r.given.Trust {
+		r.planTrust(z, broker, registered, stored)
+	}
+	return r.planForgotten(z, stored)
+}
+
+// allow sets a field of the consent, and reports the damage that needs it, unless an earlier repair has given it.
+func (r *repair) allow(field *bool, given bool, damage string) {
+	*field = true
+	if !given {
+		r.Damage = append(r.Damage, damage)
+	}
+}
+
+// planTrust reports, by topic, the partitions that the broker would not serve although no other one has them in sync.
+func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[logdir.Key]partition.SalvageConfig) {
+	for _, name := range slices.Sorted(maps.Keys(z.topics)) {
+		var unserved, absent, suspect []string
+		for i := range int32(len(z.topics[name].Replicas)) {
+			key, state := logdir.Key{Topic: z.topics[name].ID, Index: i}, z.states[zklayout.StatePath(name, i)]
+			isSuspect := slices.Contains(state.Suspect, broker)
+			_, hasFiles := stored[key]
+			_, listed := r.watermarks[key]
+			salvaged := r.own[key] != nil && len(r.own[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
+			if !slices.Equal(state.ISR, []int32{broker}) || (registered && !isSuspect) || salvaged {
+				continue // in the last case the salvage reports the loss, and its mark lets the partition serve
+			}
+			index := strconv.Itoa(int(i))
+			unserved = append(unserved, index)
+			switch {
+			case !hasFiles && (isSuspect || !listed):
+				absent = append(absent, index)
+			case isSuspect:
+				suspect = append(suspect, index)
+			}
+		}
+		if len(unserved) > 0 {
+			r.allow(&r.consent.Trust, false, partitionsLabel(name, unserved)+": the cluster does not trust the last replica in sync")
+		}
+		if len(absent) > 0 {
+			r.Lost = append(r.Lost, partitionsLabel(name, absent)+": all records, if there were any and no other broker has them")
+		}
+		if len(suspect) > 0 {
+			r.Lost = append(r.Lost, partitionsLabel(name, suspect)+": the records behind the end of the files, if there were any")
+		}
+	}
+}
+
+func partitionsLabel(topic string, indexes []string) string {
+	if len(indexes) == 1 {
+		return fmt.Sprintf("topic %s partition %s", topic, indexes[0])
+	}
+	return fmt.Sprintf("topic %s partitions %s", topic, strings.Join(indexes, ", "))
+}
+
+// planForgotten names the topics that have files here, and that the ensemble does not know.
+func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.SalvageConfig) error {
+	brokers := max(len(z.directories), len(r.process.brokers))
+	if r.mode == RecoverTopics && brokers > 1 {
+		return errSeveralBrokers(brokers)
+	}
+	if r.given.RecoverTopics {
+		return nil
+	}
+
+	taken := map[string]bool{}
+	for name := range z.topics {
+		taken[name] = true
+	}
+	for _, f := range logdir.FindForgotten(maps.Keys(stored), maps.Keys(r.watermarks), r.names, z.knownPartitions) {
+		found := f.String() + ": ZooKeeper has forgotten it, and its records are on the disk"
+		switch {
+		case brokers > 1:
+			r.Lost = append(r.Lost, found+", in "+r.path(topicsDir, f.ID.String()))
+		case r.mode != RecoverTopics:
+			r.Left = append(r.Left, found+"; to bring it back, run "+logdir.RecoverAdvice(r.root))
+		case f.Known > 0:
+			r.allow(&r.consent.RecoverTopics, false, found+"; the next start brings it back")
+		default:
+			name := f.RecoveredName(func(name string) bool { return taken[name] })
+			taken[name] = true
+			r.allow(&r.consent.RecoverTopics, false, found+"; the next start brings it back as "+name)
+			r.Lost = append(r.Lost, f.String()+": its settings and ACLs; it gets unlimited retention, and an authorizer admits only super users")
+		}
+	}
+	r.consent.Trust = r.consent.Trust || r.consent.RecoverTopics // the ensemble may have forgotten the directory too
+	return nil
+}

@@ -1,0 +1,97 @@
+package dircheck
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Replica is mq.StoredReplica.
+type Replica struct {
+	Topic     string
+	Partition int32
+	Path      string
+	Bytes     int64
+	Packed    bool
+}
+
+// List returns the replicas that have files in a stopped broker's data directory, by topic and partition.
+func List(disk vfs.FS, dir string) (all []Replica, err error) {
+	if lock, err := vfs.LockShared(disk, filepath.Join(dir, lockFile)); err == nil {
+		defer lock.Close()
+	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
+		return nil, fmt.Errorf("%s: the broker must not run: %w", dir, err)
+	}
+	names, topics, logs := logdir.TopicNames(disk, dir), filepath.Join(dir, topicsDir), disk
+	if _, err := disk.ReadDir(filepath.Join(topics, packfs.JournalDir)); err == nil {
+		packed := packfs.Open(packfs.Config{Disk: disk, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
+		defer packed.Close()
+		if err := packed.Err(); err != nil {
+			return nil, err
+		}
+		logs = packed
+	}
+	ids, err := logs.ReadDir(topics)
+	if err != nil {
+		return nil, err
+	}
+	for _, text := range ids {
+		id, err := zklayout.ParseID(text)
+		if err != nil {
+			continue
+		}
+		numbers, err := logs.ReadDir(filepath.Join(topics, text))
+		if err != nil {
+			return nil, err
+		}
+		for _, number := range numbers {
+			n, err := strconv.ParseUint(number, 10, 31)
+			if err != nil {
+				continue
+			}
+			r := Replica{Topic: names[id], Partition: int32(n), Path: filepath.Join(topics, text, number)}
+			if r.Bytes, err = treeBytes(logs, r.Path); err != nil {
+				return nil, err
+			}
+			_, err = disk.ReadDir(r.Path)
+			r.Packed = err != nil
+			all = append(all, r)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Replica) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(filepath.Dir(a.Path), filepath.Dir(b.Path)), cmp.Compare(a.Partition, b.Partition))
+	})
+	return all, nil
+}
+
+// treeBytes returns the size of a file, or of all files below a directory.
+func treeBytes(disk vfs.FS, path string) (total int64, _ error) {
+	names, err := disk.ReadDir(path)
+	if err != nil {
+		f, err := disk.OpenFile(path, os.O_RDONLY, 0)
+		if err != nil {
+			return 0, err
+		}
+		defer f.Close()
+		return f.Size()
+	}
+	for _, name := range names {
+		n, err := treeBytes(disk, filepath.Join(path, name))
+		if err != nil {
+			return 0, err
+		}
+		total += n
+	}
+	return total, nil
+}

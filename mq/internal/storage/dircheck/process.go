@@ -1,0 +1,145 @@
+package dircheck
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Mode says how far a repair goes.
+type Mode int
+
+// The modes. Each includes those before it.
+const (
+	Plan Mode = iota
+	Apply
+	RecoverTopics
+)
+
+// The names of the directories of brokers and servers begin so, and end in their ids.
+const brokerPrefix, serverPrefix = "mq-", "zk-"
+
+// process is the directory of a cluster or a node, on the operating system's disk.
+type process struct {
+	brokers, servers []string // paths; those of brokers may be gone
+	// listed says that a cluster has saved its members here. So the ensemble has no other files, and no other servers.
+	listed bool
+}
+
+// memberID returns the id in the name of a broker's or a server's directory.
+func memberID(prefix, dir string) (int32, bool) {
+	digits, ok := strings.CutPrefix(filepath.Base(dir), prefix)
+	id, err := strconv.ParseUint(digits, 10, 31)
+	return int32(id), ok && err == nil
+}
+
+// findProcess lists the members in a directory, and in its subdirectories mq and zk, which an earlier release has used.
+func findProcess(root string) (p process) {
+	for _, dir := range []string{root, filepath.Join(root, "mq"), filepath.Join(root, "zk")} {
+		entries, _ := os.ReadDir(dir) // it need not exist
+		for _, e := range entries {
+			path := filepath.Join(dir, e.Name())
+			if _, ok := memberID(brokerPrefix, path); ok {
+				p.brokers = append(p.brokers, path)
+			} else if _, ok := memberID(serverPrefix, path); ok {
+				p.servers = append(p.servers, path)
+			}
+		}
+	}
+	for _, name := range logdir.Members(vfs.OS, root) {
+		path := filepath.Join(root, filepath.Base(name))
+		if _, ok := memberID(serverPrefix, path); ok {
+			p.listed = true
+		} else if _, ok := memberID(brokerPrefix, path); ok && !slices.Contains(p.brokers, path) {
+			p.brokers = append(p.brokers, path)
+		}
+	}
+	return p
+}
+
+// absolute returns the absolute form of a path, or the path itself without a working directory.
+func absolute(path string) string {
+	full, _ := filepath.Abs(path)
+	return cmp.Or(full, path)
+}
+
+// processAround returns the process that a broker's directory belongs to. It is zero for a broker on its own.
+func processAround(dir string) process {
+	dir = absolute(dir)
+	if _, ok := memberID(brokerPrefix, dir); !ok {
+		return process{}
+	}
+	root := filepath.Dir(dir)
+	if filepath.Base(root) == "mq" && exists(filepath.Join(root, "..", "zk")) {
+		root = filepath.Dir(root)
+	}
+	return findProcess(root)
+}
+
+// RepairAll is Repair on the operating system's disk, for the directory of a broker, a node or a cluster. It compares
+// a broker's files with the znodes of the servers beside it.
+func RepairAll(ctx context.Context, dir string, mode Mode) (all Report, _ error) {
+	p := findProcess(dir)
+	if len(p.brokers) == 0 || exists(filepath.Join(dir, identityFile)) {
+		return repairBroker(ctx, vfs.OS, dir, mode, processAround(dir))
+	}
+	if err := p.refuseMode(mode); err != nil {
+		return all, err
+	}
+	for _, server := range p.servers {
+		report, err := p.repairServer(server, mode)
+		all.add(report)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return all, err
+		}
+	}
+	for _, broker := range p.brokers {
+		report, err := repairBroker(ctx, vfs.OS, broker, mode, p)
+		all.add(report)
+		if err != nil {
+			return all, err
+		}
+	}
+	return all, nil
+}
+
+func (r *Report) add(other Report) {
+	r.Damage = append(r.Damage, other.Damage...)
+	r.Lost = append(r.Lost, other.Lost...)
+	r.Left = append(r.Left, other.Left...)
+	r.Aside = cmp.Or(r.Aside, other.Aside)
+}
+
+// mayHaveLogDir reports whether a server's damage may be only that its log is in a dataLogDir.
+func (p process) mayHaveLogDir(server string, found zk.DataDirRepair) bool {
+	return len(found.Damage) > 0 && !p.listed && !exists(filepath.Join(server, "log"))
+}
+
+func (p process) repairServer(dir string, mode Mode) (report Report, _ error) {
+	found, err := zk.RepairDataDir(dir, "", false)
+	if err != nil || len(found.Damage) == 0 {
+		return report, err
+	}
+	if p.mayHaveLogDir(dir, found) {
+		report.Left = []string{dir + " has no log: call zk.RepairDataDir, with the server's DataLogDir if it has one"}
+		return report, nil
+	}
+
+	report.Damage = found.Damage
+	for _, line := range found.Lost {
+		report.Lost = append(report.Lost, dir+": "+line)
+	}
+	if mode == Plan {
+		return report, nil
+	}
+	_, err = zk.RepairDataDir(dir, "", true)
+	return report, err
+}

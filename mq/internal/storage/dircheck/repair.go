@@ -1,0 +1,327 @@
+package dircheck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/owner"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// reportFile, beside the files that a repair has set aside, has its Damage and Lost.
+const reportFile = "report.txt"
+
+// Report is mq.DataDirRepair.
+type Report struct {
+	Damage []string
+	Lost   []string
+	Left   []string
+	Aside  string
+}
+
+// repair is one call of Repair.
+type repair struct {
+	Report
+	ctx     context.Context
+	disk    vfs.FS
+	root    string
+	mode    Mode
+	process process
+	// given is the consent of an earlier repair, and consent the one that this repair leaves.
+	given, consent logdir.Consent
+	clean          bool // the broker ended gracefully
+	// mayHaveMoved says that the saved high watermarks may name a partition that has moved to another directory since.
+	mayHaveMoved bool
+	names        map[zklayout.ID]string
+	watermarks   map[logdir.Key]int64
+	journal      *packfs.Salvaged // nil if there is none
+	own          map[logdir.Key]*partition.Salvage
+	packed       []*partition.Salvage
+	discard      []string // damaged files that the broker can do without, relative to root
+}
+
+// Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is whole.
+func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (Report, error) {
+	mode := Plan
+	if apply {
+		mode = Apply
+	}
+	return repairBroker(ctx, disk, dir, mode, process{})
+}
+
+// repairBroker is Repair for a broker of a process, which is zero if the broker is on its own.
+func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p process) (_ Report, err error) {
+	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), mode: mode, process: p, own: map[logdir.Key]*partition.Salvage{}}
+	if err := p.refuseMode(mode); err != nil {
+		return Report{}, err
+	}
+	names, err := disk.ReadDir(dir)
+	expected := p.listed && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
+	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
+	switch {
+	case expected && errors.Is(err, fs.ErrNotExist):
+		if mode != Plan {
+			if err := remake(disk, r.root); err != nil {
+				return Report{}, err
+			}
+		}
+	case err != nil:
+		return Report{}, err
+	case !used && !expected:
+		return Report{}, fmt.Errorf("%s is no data directory of a broker", dir)
+	}
+
+	apply := mode != Plan
+	takeLock := vfs.LockShared
+	if apply {
+		give := owner.Keep(disk, dir)
+		defer func() { err = errors.Join(err, give()) }()
+		takeLock = vfs.Lock
+	}
+	if lock, err := takeLock(disk, r.path(lockFile)); err == nil {
+		defer lock.Close()
+	} else if errors.Is(err, vfs.ErrLocked) {
+		return Report{}, fmt.Errorf("%s is in use: stop its broker first: %w", dir, err)
+	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
+		return Report{}, err
+	}
+	r.clean, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
+	r.given = logdir.ReadConsent(disk, dir)
+	r.consent = r.given
+	r.mayHaveMoved = !r.clean && slices.Contains(names, stagesFile)
+	if err := r.plan(); err != nil || !apply || len(r.Damage) == 0 {
+		return r.Report, err
+	}
+	err = r.apply()
+	return r.Report, err
+}
+
+// remake creates a broker's directory that is gone, for the owner of the directory above it.
+func remake(disk vfs.FS, dir string) error {
+	give := owner.Keep(disk, dir)
+	return errors.Join(vfs.MakeDir(disk, filepath.Join(dir, topicsDir)), give())
+}
+
+func (r *repair) path(names ...string) string { return filepath.Join(r.root, path.Join(names...)) }
+
+func partitionName(key logdir.Key) string {
+	return path.Join(key.Topic.String(), strconv.Itoa(int(key.Index)))
+}
+
+// parsePartitionName is the inverse of partitionName.
+func parsePartitionName(name string) (logdir.Key, bool) {
+	topic, index, _ := strings.Cut(name, "/")
+	id, badID := zklayout.ParseID(topic)
+	i, badIndex := strconv.ParseUint(index, 10, 31)
+	return logdir.Key{Topic: id, Index: int32(i)}, badID == nil && badIndex == nil
+}
+
+func (r *repair) plan() error {
+	if err := r.planOwnFiles(); err != nil {
+		return err
+	}
+	found, err := r.findPartitions()
+	if err != nil {
+		return err
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(found), logdir.Key.Compare) {
+		cfg := found[key]
+		cfg.Dir, cfg.TopicID, cfg.Replicated = r.path(topicsDir, partitionName(key)), key.Topic, r.watermarks[key]
+		if err := r.ctx.Err(); err != nil {
+			return err
+		}
+		s, err := partition.PlanSalvage(cfg)
+		switch {
+		case err != nil: // the other partitions can still be repaired
+			r.Left = append(r.Left, fmt.Sprintf("%s: %v", r.label(key), err))
+			continue
+		case len(s.Damage) == 0:
+			continue
+		case cfg.FS == r.disk:
+			r.own[key] = s
+		default:
+			r.packed = append(r.packed, s)
+		}
+		r.describe(key, s)
+	}
+	return r.planConsent(found)
+}
+
+// planOwnFiles reads the files that belong to no partition.
+func (r *repair) planOwnFiles() error {
+	r.watermarks = map[logdir.Key]int64{}
+	offsets, err := partition.LoadOffsets(r.disk, r.path(offsetsFile))
+	if partition.IsDamage(err) {
+		r.discardFile(offsetsFile, err)
+	} else if err != nil {
+		return err
+	}
+	for _, o := range offsets {
+		r.watermarks[logdir.Key{Topic: o.TopicID, Index: o.Partition}] = o.Offset
+	}
+	for _, err := range logdir.CheckOwnFiles(r.disk, r.root) {
+		r.Left = append(r.Left, fmt.Sprintf("%v; only the broker can mend this file, with the cluster's help: start it", err))
+	}
+	names, err := r.disk.ReadDir(r.path(setAsideDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range names {
+		if name := path.Join(setAsideDir, name); strings.HasSuffix(name, ".log") {
+			_, err := checkBatches(r.disk, r.path(name))
+			if _, ofSystem := errors.AsType[*fs.PathError](err); ofSystem && !partition.IsDamage(err) {
+				r.Left = append(r.Left, err.Error())
+			} else if err != nil {
+				r.discardFile(name, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (r *repair) discardFile(name string, damage error) {
+	r.Damage, r.discard = append(r.Damage, fmt.Sprintf("%s: %v", r.path(name), damage)), append(r.discard, name)
+}
+
+// findPartitions returns the partitions on the disk, those in the journal, and those that are missing.
+func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error) {
+	found, replaced := map[logdir.Key]partition.SalvageConfig{}, map[logdir.Key]bool{}
+	topics, err := r.disk.ReadDir(r.path(topicsDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, topic := range topics {
+		if _, err := zklayout.ParseID(topic); err != nil {
+			continue
+		}
+		names, err := r.disk.ReadDir(r.path(topicsDir, topic))
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			index, copying := strings.CutSuffix(name, ".damaged") // the broker is copying it anew
+			if key, ok := parsePartitionName(path.Join(topic, index)); ok && copying {
+				replaced[key] = true
+				r.Left = append(r.Left, fmt.Sprintf("%s: %s has the damaged files of an unfinished repair, and may have records that the replica lacks; "+
+					"the broker goes on with it: start it, and delete nothing", r.label(key), r.path(topicsDir, topic, name)))
+			} else if strings.Contains(name, logdir.KeptInfix) {
+				r.Left = append(r.Left, r.path(topicsDir, topic, name)+" was kept by a repair, and may be the last copy of some records; move it away once you have read it")
+			} else if ok && isPartition(r.disk, r.path(topicsDir, topic, name)) {
+				found[key] = partition.SalvageConfig{FS: r.disk}
+			}
+		}
+	}
+	if slices.Contains(topics, packfs.JournalDir) {
+		if r.journal, err = packfs.Salvage(packfs.Config{Disk: r.disk, Root: r.path(topicsDir), MarkerFile: partition.MarkerFile}); err != nil {
+			return nil, err
+		}
+		r.Damage = append(r.Damage, r.journal.Damage...)
+		for _, d := range r.journal.Dirs {
+			if key, ok := parsePartitionName(d.Name); ok && isPartition(r.journal.Files, r.path(topicsDir, d.Name)) {
+				found[key] = partition.SalvageConfig{FS: r.journal.Files, Suspect: d.Suspect, SuspectTail: d.SuspectTail && !r.clean}
+			}
+		}
+	}
+	gaps := r.journal != nil && r.journal.Incomplete
+	for key, watermark := range r.watermarks {
+		if _, ok := found[key]; !ok && watermark > 0 && !replaced[key] && (!r.mayHaveMoved || gaps) {
+			found[key] = partition.SalvageConfig{FS: r.disk, SuspectTail: !r.clean}
+		}
+	}
+	if gaps && !r.clean {
+		r.Lost = append(r.Lost, "partitions that got their first records within seconds of the broker's end may be lost without a trace")
+	}
+	return found, nil
+}
+
+// label names a partition for people.
+func (r *repair) label(key logdir.Key) string {
+	if name := r.names[key.Topic]; name != "" {
+		return fmt.Sprintf("topic %s partition %d", name, key.Index)
+	}
+	return fmt.Sprintf("topic with id %s partition %d", key.Topic, key.Index)
+}
+
+func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
+	label, lines := r.label(key), len(r.Lost)
+	for _, line := range s.Damage {
+		r.Damage = append(r.Damage, label+": "+line)
+	}
+	for _, lost := range s.Lost {
+		r.Lost = append(r.Lost, fmt.Sprintf("%s: offsets %d-%d", label, lost.From, lost.End-1))
+	}
+	if s.Unbounded {
+		r.Lost = append(r.Lost, fmt.Sprintf("%s: any offsets from %d on; the log's end is not known, and new records take these offsets", label, s.End))
+	}
+	for _, txn := range s.Aborted {
+		r.Lost = append(r.Lost, fmt.Sprintf("%s: the outcome of transactions within offsets %d-%d; they count as aborted", label, txn.From, txn.End-1))
+	}
+	if consequence := consequences[r.names[key.Topic]]; consequence != "" && len(r.Lost) > lines {
+		r.Lost = append(r.Lost, label+": "+consequence)
+	}
+}
+
+// consequences say what the loss of an internal topic's records means.
+var consequences = map[string]string{
+	"__consumer_offsets":  "some groups may be back at earlier offsets, or have none",
+	"__share_group_state": "some queues may deliver messages again",
+	"__transaction_state": "the coordinator may have forgotten open transactions; vivarium transactions find-hanging lists them, and abort ends them",
+}
+
+// apply writes the report first, so that a kill cannot keep the losses from being named. The journal comes after the
+// partitions that only its damage shows to be missing.
+func (r *repair) apply() error {
+	r.Aside = r.path(setAsideDir, "repair-"+time.Now().UTC().Format("20060102-150405.000000"))
+	if err := vfs.MakeDir(r.disk, r.Aside); err != nil {
+		return err
+	}
+	report := strings.Join(slices.Concat([]string{"Damage:"}, r.Damage, []string{"", "Lost:"}, r.Lost, []string{""}), "\n")
+	if err := vfs.WriteFile(r.disk, filepath.Join(r.Aside, reportFile), []byte(report)); err != nil {
+		return err
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(r.own), logdir.Key.Compare) {
+		if err := errors.Join(r.own[key].Apply(r.aside(partitionName(key))), r.ctx.Err()); err != nil {
+			return fmt.Errorf("%s: %w", r.label(key), err)
+		}
+	}
+	for _, s := range r.packed {
+		if err := s.Apply(nil); err != nil { // in memory; the journal's files are the originals
+			return err
+		}
+	}
+	if r.journal != nil && len(r.journal.Damage)+len(r.packed) > 0 {
+		if err := r.journal.Commit(r.aside(packfs.JournalDir)); err != nil {
+			return err
+		}
+	}
+	for _, name := range r.discard {
+		if err := vfs.Rename(r.disk, r.path(name), r.aside("")(name)); err != nil {
+			return err
+		}
+	}
+	if r.consent == r.given {
+		return nil
+	}
+	return logdir.WriteConsent(r.disk, r.root, r.consent)
+}
+
+// aside returns the function that names the copies of a directory's files. The names are flat and have a suffix, so
+// that no check takes the copies for a log.
+func (r *repair) aside(dir string) func(name string) string {
+	return func(name string) string {
+		return filepath.Join(r.Aside, strings.ReplaceAll(path.Join(dir, name), "/", ".")+".orig")
+	}
+}

@@ -1,0 +1,187 @@
+package logdir
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// bulkBytes is from how many unsynced bytes on a sync may take long on a healthy disk.
+const bulkBytes = 32 << 20
+
+// calls finds out for how long calls have been outstanding, without reading a clock for each. A call counts itself in
+// one of two rounds, and tick starts the next round only when the previous one has drained.
+type calls struct {
+	round atomic.Uint32
+	open  [2]atomic.Int32
+	age   int // ticks since the round began; tick owns it
+}
+
+// begin counts a call. The caller passes the result to end.
+func (c *calls) begin() *atomic.Int32 {
+	n := &c.open[c.round.Load()%2]
+	n.Add(1)
+	return n
+}
+
+func end(n *atomic.Int32) { n.Add(-1) }
+
+// tick returns for how many ticks some call has been outstanding at least. A process that is paused does not tick, and
+// so does not take the pause for a slow call.
+func (c *calls) tick() int {
+	if c.age++; c.open[(c.round.Load()+1)%2].Load() == 0 {
+		c.round.Add(1)
+		c.age = 0
+	}
+	return c.age
+}
+
+// watchedDisk counts the calls of a disk. The vital ones are those that appends, reads and test writes wait for. The
+// others prove no stall by themselves: they concern the directory's own small files, or move or free so many bytes that
+// they may take long on a healthy disk.
+type watchedDisk struct {
+	disk      vfs.FS
+	condition *condition
+	// shared says that the disk is a bulkio.FS. Its syncs of directories, and the first one of a file, may wait for all
+	// that any process has written to the volume, and so are not vital.
+	shared bool
+}
+
+// kind returns where the calls about a name count, unless they concern many bytes.
+func (d watchedDisk) kind(name string) *calls {
+	c := d.condition
+	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
+	if inside && !strings.HasPrefix(rest, topicsDir) && !strings.HasPrefix(rest, probeFile) {
+		return &c.other
+	}
+	return &c.vital
+}
+
+// Unwrap lets vfs.InMemory see the disk.
+func (d watchedDisk) Unwrap() vfs.FS { return d.disk }
+
+func (d watchedDisk) Boot() string { return vfs.Boot(d.disk) }
+
+func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+	defer end(d.kind(name).begin())
+	if d.condition.fenced.Load() {
+		return nil, ErrOffline
+	}
+	f, err := d.disk.OpenFile(name, flag, perm)
+	if err != nil {
+		return nil, err
+	}
+	watched := &watchedFile{file: f, kind: d.kind(name), other: &d.condition.other}
+	if d.shared {
+		watched.unsynced.Store(bulkBytes)
+	}
+	return watched, nil
+}
+
+func (d watchedDisk) Rename(oldName, newName string) error {
+	defer end(d.kind(newName).begin())
+	if d.condition.fenced.Load() {
+		return ErrOffline
+	}
+	return d.disk.Rename(oldName, newName)
+}
+
+func (d watchedDisk) Remove(name string) error {
+	defer end(d.condition.other.begin())
+	if d.condition.fenced.Load() {
+		return ErrOffline
+	}
+	return d.disk.Remove(name)
+}
+
+func (d watchedDisk) ReadDir(name string) ([]string, error) {
+	defer end(d.kind(name).begin())
+	return d.disk.ReadDir(name)
+}
+
+func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
+	defer end(d.kind(name).begin())
+	if d.condition.fenced.Load() {
+		return ErrOffline
+	}
+	return d.disk.MkdirAll(name, perm)
+}
+
+func (d watchedDisk) SyncDir(name string) error {
+	kind := d.kind(name)
+	if d.shared {
+		kind = &d.condition.other
+	}
+	defer end(kind.begin())
+	if d.condition.fenced.Load() {
+		return ErrOffline
+	}
+	return d.disk.SyncDir(name)
+}
+
+// watchedFile is a file of a watchedDisk.
+type watchedFile struct {
+	file        vfs.File
+	kind, other *calls
+	unsynced    atomic.Int64 // bytes that the next sync may have to write
+}
+
+func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
+	defer end(f.kind.begin())
+	return f.file.ReadAt(p, off)
+}
+
+func (f *watchedFile) WriteAt(p []byte, off int64) (int, error) {
+	defer end(f.kind.begin())
+	f.unsynced.Add(int64(len(p)))
+	return f.file.WriteAt(p, off)
+}
+
+func (f *watchedFile) Sync() error {
+	kind := f.kind
+	if f.unsynced.Swap(0) >= bulkBytes {
+		kind = f.other
+	}
+	defer end(kind.begin())
+	return f.file.Sync()
+}
+
+func (f *watchedFile) Truncate(size int64) error {
+	defer end(f.other.begin())
+	return f.file.Truncate(size)
+}
+
+func (f *watchedFile) Size() (int64, error) {
+	defer end(f.kind.begin())
+	return f.file.Size()
+}
+
+func (f *watchedFile) Close() error {
+	defer end(f.other.begin())
+	return f.file.Close()
+}
+
+// SendfileSource implements sendfile.Source.
+func (f *watchedFile) SendfileSource() *os.File { return sendfile.Of(f.file) }
+
+func (f *watchedFile) DropCache() error {
+	if d, ok := f.file.(vfs.CacheDropper); ok {
+		defer end(f.other.begin())
+		return d.DropCache()
+	}
+	return errors.ErrUnsupported
+}
+
+func (f *watchedFile) Reserve(n int64) error {
+	if r, ok := f.file.(vfs.Reserver); ok {
+		defer end(f.other.begin())
+		return r.Reserve(n)
+	}
+	return errors.ErrUnsupported
+}

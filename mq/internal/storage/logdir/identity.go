@@ -1,0 +1,183 @@
+package logdir
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// identityBytesMax bounds the identity file when it is read.
+const identityBytesMax = 64 << 10
+
+// ErrIdentityDamaged marks an identity file that is not as a broker wrote it.
+var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
+
+// identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
+type identity struct {
+	Version   float64     `json:"version"`
+	Broker    int32       `json:"broker"`
+	Directory zklayout.ID `json:"directory"`
+	Cluster   string      `json:"cluster,omitempty"`
+	// Checksum covers the fields above. Earlier releases ignore it, and write none.
+	Checksum uint32 `json:"checksum,omitempty"`
+}
+
+func (id identity) checksum() uint32 {
+	return crc32.ChecksumIEEE(fmt.Appendf(nil, "%v %d %s %s", id.Version, id.Broker, id.Directory, id.Cluster))
+}
+
+// decodeIdentity returns ErrIdentityDamaged for anything but a complete identity.
+func decodeIdentity(data []byte) (identity, error) {
+	id, err := decodeOwner(data)
+	if err == nil && id.Directory.IsZero() {
+		return identity{}, fmt.Errorf("%w: it has no directory id", ErrIdentityDamaged)
+	}
+	return id, err
+}
+
+// decodeOwner is decodeIdentity for a caller that needs only the broker's id.
+func decodeOwner(data []byte) (id identity, err error) {
+	id.Broker = -1
+	switch err := json.Unmarshal(data, &id); {
+	case err != nil:
+		return identity{}, fmt.Errorf("%w: %v", ErrIdentityDamaged, err)
+	case id.Checksum != 0 && id.Checksum != id.checksum():
+		return identity{}, fmt.Errorf("%w: its checksum is wrong", ErrIdentityDamaged)
+	case id.Broker < 0:
+		return identity{}, fmt.Errorf("%w: it names no broker", ErrIdentityDamaged)
+	}
+	return id, nil
+}
+
+// lostIdentity is an identity file that the start found damaged.
+type lostIdentity struct {
+	cause error
+	text  []byte
+}
+
+// loadIdentity reads the identity file. A directory without one takes the identity fresh, and reports that it is new.
+// One whose file is damaged takes it in memory only, until MendIdentities has asked the cluster.
+func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
+	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
+	if err == nil {
+		d.id, err = decodeIdentity(data)
+	}
+	if _, none := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir)); err != nil && none == nil {
+		fresh.Version = packedVersion
+	}
+	switch {
+	case err != nil && fresh.Directory.IsZero():
+		return false, err
+	case errors.Is(err, fs.ErrNotExist):
+		d.id = fresh
+		return true, d.saveIdentity()
+	case errors.Is(err, ErrIdentityDamaged) || partition.IsDamage(err):
+		d.id = fresh
+		d.lostID.Store(&lostIdentity{err, data})
+	case err != nil:
+		return false, err
+	case d.id.Version > packedVersion:
+		return false, fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, d.id.Version, packedVersion)
+	case d.id.Broker != fresh.Broker:
+		return false, fmt.Errorf("%w %d, not %d", errForeign, d.id.Broker, fresh.Broker)
+	}
+	return false, nil
+}
+
+// saveIdentity writes the identity file, unless that is damaged and not yet mended.
+func (d *Dir) saveIdentity() error {
+	if d.lostID.Load() != nil {
+		return nil
+	}
+	return d.writeIdentity()
+}
+
+func (d *Dir) writeIdentity() error {
+	id := d.id
+	id.Checksum = id.checksum()
+	data, err := json.Marshal(id)
+	if err != nil {
+		return err
+	}
+	return vfs.WriteFile(d.fs, d.name(identityFile), data)
+}
+
+// MendIdentities replaces the identity files that the start found damaged, as far as the cluster can tell that this is
+// safe. former are the directories of the broker's last registration.
+//
+// A directory whose file still shows the random id of one of them is that one. Any other becomes a new directory, whose
+// contents are not trusted, unless needed names a partition that no other broker has in sync. That takes a Consent.
+func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string) error {
+	for _, d := range set.Online() {
+		lost := d.lostID.Load()
+		if lost == nil {
+			if d.id.Checksum == 0 && d.among(former) {
+				_ = d.writeIdentity() // the file of an earlier release gets its checksum, now or at the next start
+			}
+			continue
+		}
+		absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
+		known := slices.IndexFunc(absent, func(f zklayout.Directory) bool { return bytes.Contains(lost.text, []byte(f.ID.String())) })
+		outcome, doubt := "the directory counts as a new one, and its replicas catch up", ""
+		switch {
+		case known >= 0:
+			d.id.Directory, outcome = absent[known].ID, "the cluster knows the directory by its id"
+		case d.consent.Trust:
+			outcome = "a repair has vouched for the directory"
+		case len(absent) == 0:
+			doubt = "this cluster misses no directory of this broker"
+		case needed() != "":
+			doubt = "no other broker has " + needed() + " in sync"
+		}
+		if doubt != "" {
+			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, doubt, d.RepairAdvice())
+			if len(set.Online()) == 1 {
+				return err
+			}
+			d.offline.Store(&err)
+			d.log.Error(OfflineMessage, "err", err)
+			continue
+		}
+		if err := d.writeIdentity(); err != nil {
+			return err
+		}
+		d.lostID.Store(nil)
+		d.log.Warn("a damaged identity is written anew: "+outcome, "dir", d.dir, "err", lost.cause)
+	}
+	return nil
+}
+
+// CheckIdentity returns ErrVanished if the path no longer leads to this directory. Writes to open files would not
+// notice that. If only the identity file is damaged or gone, it writes that anew.
+func (d *Dir) CheckIdentity() error {
+	if d.lostID.Load() != nil {
+		return nil
+	}
+	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
+	var now identity
+	if err == nil {
+		now, err = decodeIdentity(data)
+	}
+	switch {
+	case err == nil && now.Directory != d.id.Directory:
+		return ErrVanished
+	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrIdentityDamaged):
+		return err
+	}
+	if names, _ := d.fs.ReadDir(d.dir); !slices.Contains(names, lockFile) || !slices.Contains(names, topicsDir) {
+		return ErrVanished
+	}
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", err)
+	return d.writeIdentity()
+}

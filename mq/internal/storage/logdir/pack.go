@@ -1,0 +1,85 @@
+package logdir
+
+import (
+	"path/filepath"
+
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// packedVersion is the version of a data directory with packed partitions, which earlier releases would take for empty
+// ones. Those releases ignore the version's value, but refuse a version that is not an integer.
+const packedVersion = 1.1
+
+// openPack layers the packed partitions over the disk.
+func (d *Dir) openPack(cfg *brokercfg.Config) {
+	size := cfg.LogPackPartitionBytes
+	d.packs.Store(d.id.Version == packedVersion)
+	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.LogPackMinReplicas > 0 {
+		return
+	}
+	d.pack = packfs.Open(packfs.Config{
+		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size, SyncAll: d.syncAll,
+		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
+	})
+	d.fs = d.pack
+	if err := d.pack.Err(); d.JournalDamaged() {
+		cfg.Logger.Error("the journal of small partitions is damaged: they are copied anew from the other replicas", "err", err,
+			"for those without another replica in sync", d.RepairAdvice())
+	} else if err != nil {
+		cfg.Logger.Error("small partitions are offline here: mend the cause, and restart the broker", "err", err)
+	}
+}
+
+// syncAll is packfs.Config.SyncAll. It counts as a call of the disk, like the syncs that it replaces.
+func (d *Dir) syncAll(dir string, syncs int) bool {
+	defer end(d.condition.other.begin())
+	return d.shared != nil && d.shared.SyncAll(dir, syncs)
+}
+
+// Journal returns the journal of packed partitions, or nil if the directory cannot have one.
+func (d *Dir) Journal() *packfs.FS { return d.pack }
+
+// markPacked durably sets the directory's version to packedVersion, and reports whether that worked.
+func (d *Dir) markPacked() bool {
+	if d.packs.Load() {
+		return true
+	}
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	if !d.packs.Load() {
+		d.id.Version = packedVersion
+		d.packs.Store(d.saveIdentity() == nil)
+	}
+	return d.packs.Load()
+}
+
+// logs returns the file system that partitions use.
+func (d *Dir) logs() vfs.FS {
+	if d.shared == nil {
+		return d.fs
+	}
+	return belowTopics{d.fs, filepath.Clean(d.dir)}
+}
+
+// belowTopics spares each new partition a sync of the data directory, in which topicsDir is durable already.
+type belowTopics struct {
+	vfs.FS
+	dir string
+}
+
+func (b belowTopics) SyncDir(name string) error {
+	if name == b.dir {
+		return nil
+	}
+	return b.FS.SyncDir(name)
+}
+
+// PackWhen sets the condition under which new partitions are packed. It must be called before a log is opened.
+func (set *Set) PackWhen(crowded func() bool) {
+	for _, d := range set.All() {
+		d.crowded = crowded
+	}
+}

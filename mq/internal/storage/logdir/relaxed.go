@@ -1,0 +1,180 @@
+package logdir
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// relaxedBytesMax bounds the list of relaxed topics when it is read.
+const relaxedBytesMax = 64 << 20
+
+// relaxedTopics is the file relaxed, with one id a line: the topics whose acknowledged records may be only in the page
+// cache. A topic is added before its first unsynced record is acknowledged, and removed once all its records are synced
+// and new ones are synced first. After a power failure this list decides, not the topic's current configuration.
+//
+// The goroutine that starts the broker changes it, and later the one that applies images. Others may read it.
+type relaxedTopics struct {
+	fs   vfs.FS
+	name string
+	ids  atomic.Pointer[idSet] // replaced with each change
+	lock chan struct{}         // held while the file is written
+	lost error                 // why the start could not read it
+}
+
+// idSet is a set of topics in the order of the file. Every new relaxed topic copies and writes it, which must be cheap.
+type idSet []zklayout.ID
+
+func compareIDs(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
+
+func (s idSet) has(id zklayout.ID) bool {
+	_, ok := slices.BinarySearchFunc(s, id, compareIDs)
+	return ok
+}
+
+// with returns a new set that also has ids.
+func (s idSet) with(ids []zklayout.ID) idSet {
+	next := make(idSet, 0, len(s)+len(ids))
+	for _, id := range slices.Compact(slices.SortedFunc(slices.Values(ids), compareIDs)) {
+		at, listed := slices.BinarySearchFunc(s, id, compareIDs)
+		if next, s = append(next, s[:at]...), s[at:]; !listed {
+			next = append(next, id)
+		}
+	}
+	return append(next, s...)
+}
+
+func (s idSet) encode() []byte {
+	text := make([]byte, 0, len(s)*len(zklayout.ID{}.String()+"\n"))
+	for _, id := range s {
+		text = append(id.AppendTo(text), '\n')
+	}
+	return text
+}
+
+// load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
+func (r *relaxedTopics) load(clean bool) error {
+	r.ids.Store(new(idSet))
+	r.lock = make(chan struct{}, 1)
+	if clean {
+		return r.remove()
+	}
+	data, err := vfs.ReadFile(r.fs, r.name, relaxedBytesMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if partition.IsDamage(err) {
+		r.lost = err
+	} else if err != nil {
+		return err
+	}
+	var ids []zklayout.ID
+	for line := range strings.Lines(string(data)) {
+		id, err := zklayout.ParseID(strings.TrimSuffix(line, "\n"))
+		if err != nil {
+			r.lost = err
+			break
+		}
+		ids = append(ids, id)
+	}
+	r.ids.Store(new(idSet{}.with(ids)))
+	return nil
+}
+
+// assumeRelaxed replaces a damaged list by one of all topics that have files here.
+func (d *Dir) assumeRelaxed() error {
+	if d.relaxed.lost == nil {
+		return nil
+	}
+	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.lost)
+	var found []zklayout.ID
+	for key := range d.found {
+		found = append(found, key.Topic)
+	}
+	all := d.relaxed.ids.Load().with(found)
+	d.relaxed.ids.Store(&all)
+	return vfs.WriteFile(d.fs, d.relaxed.name, all.encode())
+}
+
+// mendRelaxed writes the file anew if it differs from the list in memory.
+func (d *Dir) mendRelaxed() error {
+	d.relaxed.lock <- struct{}{}
+	defer func() { <-d.relaxed.lock }()
+	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), nil)
+}
+
+// remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
+// leave their ISRs and catch up.
+func (r *relaxedTopics) remove() error {
+	if err := r.fs.Remove(r.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// add and forget change the list durably, or not at all.
+func (r *relaxedTopics) add(topics []zklayout.ID) error { return r.write(r.ids.Load().with(topics)) }
+
+func (r *relaxedTopics) forget(topics []zklayout.ID) error {
+	return r.write(slices.DeleteFunc(slices.Clone(*r.ids.Load()), idSet{}.with(topics).has))
+}
+
+func (r *relaxedTopics) write(next idSet) error {
+	if slices.Equal(next, *r.ids.Load()) {
+		return nil
+	}
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	if err := vfs.WriteFile(r.fs, r.name, next.encode()); err != nil {
+		return err
+	}
+	r.ids.Store(&next)
+	return nil
+}
+
+// Relaxes reports whether the directory has noted that the topic relaxes flush.
+func (d *Dir) Relaxes(topic zklayout.ID) bool { return d.relaxed.ids.Load().has(topic) }
+
+// Relaxes reports whether every online directory has noted that a topic relaxes flush.
+func (set *Set) Relaxes(topic zklayout.ID) bool {
+	return !slices.ContainsFunc(set.All(), func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
+}
+
+// RelaxedTopics returns the topics that any online directory has noted as relaxed.
+func (set *Set) RelaxedTopics() map[zklayout.ID]bool {
+	noted := map[zklayout.ID]bool{}
+	for _, d := range set.Online() {
+		for _, id := range *d.relaxed.ids.Load() {
+			noted[id] = true
+		}
+	}
+	return noted
+}
+
+// NoteRelaxed notes durably, in every online directory, that the topics relax flush.
+func (set *Set) NoteRelaxed(topics []zklayout.ID) error {
+	return set.Each(func(d *Dir) error { return d.relaxed.add(topics) })
+}
+
+// ForgetRelaxed undoes NoteRelaxed. The caller has synced the topics' logs.
+func (set *Set) ForgetRelaxed(topics []zklayout.ID) error {
+	return set.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
+}
+
+// ForgetLostRelaxed clears the notes of the directories that have not survived. The caller has taken the replicas of
+// those topics out of their ISRs.
+func (set *Set) ForgetLostRelaxed() error {
+	return set.Each(func(d *Dir) error {
+		if d.survived {
+			return nil
+		}
+		return d.relaxed.write(nil)
+	})
+}

@@ -1,0 +1,97 @@
+package logdir
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	// ReserveBytes is how much of the disk a directory holds back.
+	ReserveBytes = 8 << 20
+	// A disk stops being full when the reserve is whole and spareBytes more are free, at two checks in a row. They are
+	// spacePeriod apart, in which a server of the ensemble on the same disk takes what its own reserve lacks.
+	spareBytes  = 1 << 20
+	spacePeriod = 500 * time.Millisecond
+)
+
+// ErrFull rejects records on a full disk. Clients get KAFKA_STORAGE_ERROR, and retry.
+var ErrFull = errors.New("the disk is full")
+
+// dirReserve holds back some disk space. A log needs free space even to shrink, for its manifest, and is poisoned
+// without it. Once an operation has found the disk full, the broker rejects clients' records, which would use up the
+// reserve, until the reserve is whole again.
+type dirReserve struct {
+	*reserve.Reserve
+	log    *slog.Logger
+	full   atomic.Bool
+	filled chan struct{} // capacity 1: full has become true
+}
+
+// openReserve creates or refills the reserve's file, as far as there is space.
+func openReserve(disk vfs.FS, name string, log *slog.Logger) *dirReserve {
+	r := &dirReserve{log: log, filled: make(chan struct{}, 1)}
+	r.Reserve = reserve.Open(disk, name, r.noteFull)
+	if err := r.Grow(ReserveBytes); reserve.NoSpace(err) {
+		r.noteFull(err)
+	}
+	return r
+}
+
+func (r *dirReserve) noteFull(err error) {
+	if !r.full.Swap(true) {
+		r.log.Error("the disk is full: records are refused until there is room", "err", err)
+		wake.Up(r.filled)
+	}
+}
+
+// WatchSpace notices when a full disk has free space again, and calls freeSpace until it has. It returns when ctx
+// ends.
+func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
+	for r := d.reserve; ; {
+		select {
+		case <-r.filled:
+		case <-ctx.Done():
+			return
+		}
+		for passed := 0; passed < 2; {
+			if retry.Sleep(ctx, beat.Next(spacePeriod/2, spacePeriod)) != nil {
+				return
+			}
+			freeSpace()
+			if passed++; reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
+				passed = 0
+			}
+			r.Shrink(ReserveBytes)
+		}
+		r.full.Store(false)
+		r.log.Info("the disk has room again")
+	}
+}
+
+// guard returns a view of the reserve's disk whose operations draw on it.
+func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, keptFrom) }
+
+// keptFrom is the reserve's policy. Small writes to segments may use half of it. Commits and markers are small, so
+// groups can keep reading from a full disk.
+func keptFrom(name string, bytes int) int64 {
+	switch {
+	case bytes == 0 || !reserve.IsSegment(name):
+		return 0
+	case bytes >= reserve.Step:
+		return reserve.All
+	case filepath.Base(filepath.Dir(name)) == packfs.JournalDir: // it holds the manifests of packed partitions too
+		return ReserveBytes / 4
+	}
+	return ReserveBytes / 2
+}

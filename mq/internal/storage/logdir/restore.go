@@ -1,0 +1,104 @@
+package logdir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// restoringFile marks a directory that a restore has not finished. No broker starts on it.
+const restoringFile = "restoring"
+
+// refuseUnfinished returns an error if a directory has the mark of a restore.
+func refuseUnfinished(disk vfs.FS, dir string) error {
+	if names, _ := disk.ReadDir(dir); slices.Contains(names, restoringFile) {
+		return fmt.Errorf("%s is of a restore that has not finished: empty the directory above it, and restore again", dir)
+	}
+	return nil
+}
+
+// Restoring is a data directory that a restore fills.
+type Restoring struct{ d *Dir }
+
+// BeginRestore creates a directory, or takes an empty one, and marks it until Commit or Discard.
+func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, error) {
+	d := newDir(disk, dir)
+	d.flusher = flusher
+	if err := vfs.MakeDir(disk, dir); err != nil {
+		return nil, err
+	}
+	if names, err := disk.ReadDir(dir); err != nil || len(names) > 0 {
+		return nil, errors.Join(err, fmt.Errorf("%s is not empty", dir))
+	}
+	mark, err := disk.OpenFile(d.name(restoringFile), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	r := &Restoring{d}
+	if err := errors.Join(mark.Sync(), mark.Close(), vfs.SyncDir(disk, dir)); err != nil {
+		return nil, errors.Join(err, r.Discard())
+	}
+	return r, nil
+}
+
+// LogConfig is Dir.LogConfig.
+func (r *Restoring) LogConfig(key Key) partition.Config { return r.d.LogConfig(key) }
+
+// RemoveLogs removes all partitions, whose logs are closed.
+func (r *Restoring) RemoveLogs() error { return RemoveAll(r.d.fs, r.d.name(topicsDir)) }
+
+// Finish writes the files that a broker leaves beside its logs when it ends gracefully.
+func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []partition.Offset, names map[zklayout.ID]string) error {
+	d := r.d
+	d.id = identity{Version: 1, Broker: broker, Directory: id, Cluster: cluster}
+	d.SaveTopicNames(names)
+	return errors.Join(
+		d.SaveWatermarks(func() []partition.Offset { return ends }, func() {}),
+		vfs.WriteFile(d.fs, d.name(cleanFile), nil),
+		d.writeIdentity(),
+	)
+}
+
+// Commit removes the mark.
+func (r *Restoring) Commit() error { return vfs.Remove(r.d.fs, r.d.name(restoringFile)) }
+
+// Discard removes the directory, and the mark only when all else is durably gone.
+func (r *Restoring) Discard() error {
+	d := r.d
+	names, err := d.fs.ReadDir(d.dir)
+	for _, name := range names {
+		if name != restoringFile {
+			err = errors.Join(err, RemoveAll(d.fs, d.name(name)))
+		}
+	}
+	if err = errors.Join(err, vfs.SyncDir(d.fs, d.dir)); err != nil {
+		return err
+	}
+	return RemoveAll(d.fs, d.dir)
+}
+
+// RemoveAll removes a file, or a directory with all that is in it. A missing one is no error.
+func RemoveAll(disk vfs.FS, name string) error {
+	err := disk.Remove(name)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	names, unlisted := disk.ReadDir(name)
+	if unlisted != nil {
+		return err
+	}
+	for _, child := range names {
+		if err := RemoveAll(disk, path.Join(name, child)); err != nil {
+			return err
+		}
+	}
+	return disk.Remove(name)
+}

@@ -1,0 +1,205 @@
+package logdir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// A Dir that has gone offline stays so. When its disk works again, a new Dir takes its place in the Set, opened as a
+// start would. The broker's registration stays as it is, so only a directory that it lists can return.
+
+// ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
+var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
+
+// errBusy says that a call from before the failure has not returned yet.
+var errBusy = errors.New("a call of its disk still hangs")
+
+// Fence makes all later calls by path fail, also those with which a log closes. They must not reach what is at an
+// offline directory's path now: another directory, or the files of its successor.
+func (d *Dir) Fence() { d.condition.fenced.Store(true) }
+
+// Retire closes a directory whose logs are closed, so that its disk can be unmounted.
+func (d *Dir) Retire() {
+	if d.lock != nil {
+		_ = d.close(false) // the failure is known
+		d.lock = nil
+	}
+}
+
+// Return is a directory that was offline and is open again, but not yet in use. Its user takes the replicas that Judge
+// distrusts out of their ISRs and calls Commit, or else calls Abort.
+type Return struct {
+	// Dir is the successor of the offline directory.
+	Dir *Dir
+
+	set *Set
+	old *Dir
+	// These are as in Scan, and concern only the replicas that the start has not found.
+	trusted, absent, waiting bool
+}
+
+// Reopen opens the path of a retired directory again, if that leads to the same directory and takes writes (R9).
+func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
+	if !old.condition.idle() {
+		return nil, errBusy
+	}
+	disk, _ := set.cfg.Storage()
+	d := newDir(disk, old.configured)
+	id, err := set.recognize(old, disk)
+	if err != nil {
+		return nil, err
+	}
+	d.crowded = old.crowded
+	if err := d.open(set.cfg, zklayout.ID{}); err != nil {
+		return nil, err
+	}
+	r := &Return{Dir: d, set: set, old: old}
+	switch {
+	case d.id.Directory != id:
+		err = ErrUnknown
+	case d.stages.lost:
+		err = errors.New("its list of moves is damaged: restart the broker to use it")
+	case d.pack.Err() != nil && !d.JournalDamaged():
+		err = d.pack.Err()
+	default:
+		err = errors.Join(append(slices.Collect(maps.Values(d.unlisted)), d.joinCluster(cluster))...)
+	}
+	if err != nil {
+		r.Abort()
+		return nil, err
+	}
+	r.compare()
+	return r, nil
+}
+
+// recognize returns the id of the directory at an offline one's path, if that is the missing one and takes a write. It
+// writes to no other.
+func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
+	name, data, err := findIdentity(disk, old.configured)
+	var id identity
+	if err == nil {
+		id, err = decodeIdentity(data)
+	} else if errors.Is(err, fs.ErrNotExist) {
+		err = errors.New("it has no " + identityFile + ": it is empty, or not mounted")
+	}
+	if err != nil {
+		return zklayout.ID{}, err
+	}
+	same := func(d zklayout.Directory) bool { return d.ID == id.Directory }
+	set.mu.Lock()
+	owner := slices.IndexFunc(set.All(), func(d *Dir) bool { return d.scanned && d.id.Directory == id.Directory })
+	known := slices.ContainsFunc(set.mu.registered, same) && (owner < 0 && !old.scanned || owner >= 0 && set.All()[owner] == old)
+	set.mu.Unlock()
+	if !known {
+		return zklayout.ID{}, ErrUnknown
+	}
+	if err := vfs.WriteFile(disk, path.Join(path.Dir(name), probeFile), []byte("probe\n")); err != nil && !vfs.Exhausted(err) {
+		return zklayout.ID{}, err
+	}
+	return id.Directory, nil
+}
+
+// compare holds the directory against the registration, and against what this process knows of it.
+func (r *Return) compare() {
+	d, set := r.Dir, r.set
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	absent := slices.DeleteFunc(slices.Clone(set.mu.registered), func(a zklayout.Directory) bool {
+		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.scanned && o.is(a) })
+	})
+	self := set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)]
+	r.trusted = !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(self) })
+	r.absent = len(absent) > 0
+	r.waiting = r.absent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
+	if r.old.scanned { // the disk may have dropped writes, and the note of that too
+		d.survived, d.noted = false, false
+	}
+	r.old.kept.Lock()
+	defer r.old.kept.Unlock()
+	maps.Copy(d.kept.watermarks, r.old.kept.watermarks) // the evidence against an older copy (R17)
+}
+
+// Judge is Scan.Judge for the replicas that come back with the directory. It says nothing against any other.
+func (r *Return) Judge(key Key) (found *Dir, missing string) {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	takes, missing := r.judgeLocked(key)
+	if takes && missing == "" && r.Dir.found[key] {
+		return r.Dir, ""
+	}
+	return nil, missing
+}
+
+// judgeLocked reports whether the directory becomes a replica's home, and what the replica may have lost.
+func (r *Return) judgeLocked(key Key) (takes bool, missing string) {
+	d, set := r.Dir, r.set
+	own := set.mu.homes[key] == r.old
+	if !own && !errors.Is(set.mu.refused[key], ErrOffline) {
+		return false, ""
+	}
+	_, named := d.watermarks[key]
+	written := func(o *Dir) bool { return o.scanned && !own && o.watermarks[key] > 0 }
+	moved := func(o *Dir) bool { return o.Staged()[key] == StageReady }
+	switch {
+	case d.found[key] && !own && !r.trusted:
+		return true, "what was written while the broker ran without the data directory " + d.dir
+	case d.found[key]:
+		return true, ""
+	case !own && (moved(d) || slices.ContainsFunc(set.Online(), moved)): // only a start adopts the copy of a move
+		return false, ""
+	case !own && r.waiting && !(named && r.trusted):
+		return false, ""
+	case d.JournalDamaged():
+		return true, ""
+	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(set.Online(), written):
+		return true, "everything: its files are gone from the data directory"
+	case !own && !named && r.absent:
+		return true, "everything: the data directory is not the one that the broker had"
+	}
+	return true, ""
+}
+
+// Abort closes the directory again.
+func (r *Return) Abort() { r.Dir.Retire() }
+
+// Commit puts the directory in the place of the offline one. It returns the topics that were deleted meanwhile, whose
+// files the caller removes, and names the replicas of which the broker has another copy in use.
+func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
+	d, set := r.Dir, r.set
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(set.mu.homes)), slices.Collect(maps.Keys(set.mu.refused))) {
+		if takes, _ := r.judgeLocked(key); !takes {
+			continue
+		}
+		if why := set.mu.refused[key]; errors.Is(why, ErrOffline) || InJournal(why) {
+			delete(set.mu.refused, key)
+		}
+		if set.setHomeLocked(key, d); d.JournalDamaged() && !d.found[key] && set.mu.refused[key] == nil {
+			set.mu.refused[key] = d.pack.Err()
+		}
+	}
+	for key := range d.found {
+		switch home := set.mu.homes[key]; {
+		case r.old.deleted[key.Topic]:
+		case home == nil:
+			set.setHomeLocked(key, d)
+		case home != d:
+			twice = errors.Join(twice, fmt.Errorf("%s is in use, and %s is not", home.PartitionDir(key), d.PartitionDir(key)))
+		}
+	}
+	delete(set.mu.load, r.old)
+	set.mu.registered = slices.Clone(set.mu.registered)
+	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0
+	all := slices.Clone(set.All())
+	all[slices.Index(all, r.old)], d.scanned = d, true
+	set.all.Store(&all)
+	return slices.Collect(maps.Keys(r.old.deleted)), twice
+}

@@ -1,0 +1,63 @@
+package logdir
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// scrubFile holds the position of a scrub pass that is under way, in the format of the high watermarks.
+const scrubFile = "scrub"
+
+const mendedMessage = "a damaged file of a data directory is written anew"
+
+// ScrubPosition returns the replica and the offset that an unfinished scrub pass had reached. False: none is known.
+func (d *Dir) ScrubPosition() (key Key, offset int64, ok bool) {
+	saved, _ := partition.LoadOffsets(d.fs, d.name(scrubFile)) // without the file, the pass begins anew
+	if len(saved) != 1 {
+		return Key{}, 0, false
+	}
+	return Key{Topic: saved[0].TopicID, Index: saved[0].Partition}, saved[0].Offset, true
+}
+
+// SaveScrubPosition records how far the scrub pass has come.
+func (d *Dir) SaveScrubPosition(key Key, offset int64) error {
+	return partition.SaveOffsets(d.fs, d.name(scrubFile), []partition.Offset{{TopicID: key.Topic, Partition: key.Index, Offset: offset}})
+}
+
+// EndScrub records that no pass is under way.
+func (d *Dir) EndScrub() error {
+	if err := d.fs.Remove(d.name(scrubFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// MendFiles checks the small files beside the topics, and writes those anew from memory that are damaged. It reports
+// whether the high watermarks have to be saved again.
+func (d *Dir) MendFiles() (saveWatermarks bool, err error) {
+	if err := d.CheckIdentity(); err != nil {
+		return false, err
+	}
+	_, damage := partition.LoadOffsets(d.fs, d.name(offsetsFile))
+	if saveWatermarks = partition.IsDamage(damage); saveWatermarks {
+		d.log.Warn(mendedMessage, "file", d.name(offsetsFile), "err", damage)
+	}
+	return saveWatermarks, errors.Join(d.mendRelaxed(), d.mendStages())
+}
+
+// mendFile makes a file hold want. A missing file is as good as one that holds empty.
+func (d *Dir) mendFile(base string, want, empty []byte) error {
+	has, err := vfs.ReadFile(d.fs, d.name(base), stagesBytesMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		has, err = empty, nil
+	}
+	if err == nil && bytes.Equal(has, want) || err != nil && !partition.IsDamage(err) {
+		return err
+	}
+	d.log.Warn(mendedMessage, "file", d.name(base))
+	return vfs.WriteFile(d.fs, d.name(base), want)
+}

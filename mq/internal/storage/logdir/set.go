@@ -1,0 +1,287 @@
+package logdir
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// preferredMax bounds the entries that Prefer remembers.
+const preferredMax = 10_000
+
+// topicIndex names a partition by its topic's name.
+type topicIndex struct {
+	topic string
+	index int32
+}
+
+// ErrOffline is why a replica whose data directory has failed is not opened.
+var ErrOffline = errors.New("its data directory is offline")
+
+// Set is a broker's data directories. It knows each replica's home: the directory that the replica lives in.
+type Set struct {
+	cfg *brokercfg.Config
+	all atomic.Pointer[[]*Dir] // see All; replaced when a directory returns
+
+	mu struct {
+		sync.Mutex
+		// homes keeps replicas that were reassigned elsewhere too: the directory's files may still name one when it
+		// comes back.
+		homes      map[Key]*Dir
+		load       map[*Dir]int        // the number of replicas in each directory
+		refused    map[Key]error       // replicas that get no home while this process runs
+		preferred  map[topicIndex]*Dir // for replicas that the broker does not have yet
+		registered []zklayout.Directory
+	}
+}
+
+// Open opens the data directories. A directory that fails is offline, as long as another one works. A directory that is
+// locked or belongs to another broker is an error.
+func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
+	set := &Set{cfg: cfg}
+	set.mu.homes, set.mu.load, set.mu.refused = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
+	disk, dirs := cfg.Storage()
+	var all, used, empty []*Dir
+	for _, dir := range dirs {
+		d := newDir(disk, dir)
+		all = append(all, d)
+		if _, _, err := findIdentity(disk, dir); err == nil {
+			used = append(used, d)
+		} else {
+			empty = append(empty, d)
+		}
+	}
+	set.all.Store(&all)
+	var failures []error
+	for _, d := range slices.Concat(used, empty) { // a start under a wrong id must not claim the empty ones
+		err := d.open(cfg, zklayout.NewID(rng))
+		if errors.Is(err, vfs.ErrLocked) || errors.Is(err, errForeign) || vfs.OutOfFiles(err) {
+			return nil, errors.Join(err, set.Close(false))
+		}
+		if err != nil {
+			d.offline.Store(&err)
+			failures = append(failures, err)
+		} else if i := slices.IndexFunc(used, func(o *Dir) bool { return o != d && o.id.Directory == d.id.Directory }); i >= 0 {
+			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), set.Close(false))
+		}
+	}
+	if len(failures) == len(dirs) {
+		return nil, errors.Join(failures...)
+	}
+	for _, err := range failures {
+		cfg.Logger.Error(OfflineMessage, "err", err)
+	}
+	return set, nil
+}
+
+// OfflineMessage is logged when a directory goes offline.
+const OfflineMessage = "a data directory is offline with its replicas, until it works again: to replace or remove it, restart the broker"
+
+// Several reports whether the broker can go on without one of its directories.
+func (set *Set) Several() bool { return len(set.All()) > 1 }
+
+// Online returns the directories that have not failed.
+func (set *Set) Online() []*Dir {
+	return slices.DeleteFunc(slices.Clone(set.All()), func(d *Dir) bool { return d.Failure() != nil })
+}
+
+// Fault names a directory that is offline, if there is one.
+func (set *Set) Fault() string {
+	for _, d := range set.All() {
+		if d.Failure() != nil {
+			return "its data directory " + d.label + " is offline"
+		}
+	}
+	return ""
+}
+
+// Each calls do for every directory that is online.
+func (set *Set) Each(do func(*Dir) error) (err error) {
+	for _, d := range set.Online() {
+		err = errors.Join(err, do(d))
+	}
+	return err
+}
+
+// Among reports whether one of the directories belongs to a registration.
+func (set *Set) Among(all []zklayout.Directory) bool {
+	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.among(all) })
+}
+
+// JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it (R12).
+func (set *Set) JoinCluster(id string) error {
+	if err := set.changeCluster(id); err != nil {
+		return err
+	}
+	disks := set.Online()
+	slices.SortStableFunc(disks, func(a, b *Dir) int { return strings.Compare(b.id.Cluster, a.id.Cluster) })
+	for _, d := range disks {
+		if err := d.joinCluster(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Home returns the directory of a replica. A new replica gets the directory with the fewest replicas, of those that are
+// healthy.
+func (set *Set) Home(key Key) (*Dir, error) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if err := set.mu.refused[key]; err != nil {
+		return nil, err
+	}
+	if set.mu.homes[key] == nil {
+		set.placeLocked(key, set.Online())
+	}
+	if d := set.mu.homes[key]; d != nil && d.Failure() == nil {
+		return d, nil
+	}
+	return nil, ErrOffline
+}
+
+func (set *Set) placeLocked(key Key, among []*Dir) {
+	if healthy := slices.DeleteFunc(slices.Clone(among), func(d *Dir) bool { return d.Condition() != "" }); len(healthy) > 0 {
+		among = healthy
+	}
+	if len(among) > 0 {
+		set.setHomeLocked(key, slices.MinFunc(among, func(a, b *Dir) int { return cmp.Compare(set.mu.load[a], set.mu.load[b]) }))
+	}
+}
+
+// setHomeLocked sets a replica's home; nil removes it.
+func (set *Set) setHomeLocked(key Key, d *Dir) {
+	if old := set.mu.homes[key]; old != nil {
+		set.mu.load[old]--
+		delete(set.mu.homes, key)
+	}
+	if d != nil {
+		set.mu.load[d]++
+		set.mu.homes[key] = d
+	}
+}
+
+// Rehome notes that a replica has moved.
+func (set *Set) Rehome(key Key, d *Dir) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.setHomeLocked(key, d)
+}
+
+// Refuse makes Home fail for a replica until the process ends.
+func (set *Set) Refuse(key Key, why error) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.mu.refused[key] = why
+}
+
+// IsRefused reports whether the replica is refused a home.
+func (set *Set) IsRefused(key Key) bool {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return set.mu.refused[key] != nil
+}
+
+// Prefer records where a replica is to go if the broker gets it.
+func (set *Set) Prefer(topic string, index int32, d *Dir) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if set.mu.preferred == nil || len(set.mu.preferred) >= preferredMax {
+		set.mu.preferred = map[topicIndex]*Dir{}
+	}
+	set.mu.preferred[topicIndex{strings.Clone(topic), index}] = d
+}
+
+// PlacePreferred gives a new replica the home that Prefer recorded, if any.
+func (set *Set) PlacePreferred(topic string, key Key) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	name := topicIndex{topic, key.Index}
+	if d := set.mu.preferred[name]; d != nil && d.Failure() == nil && set.mu.homes[key] == nil {
+		set.setHomeLocked(key, d)
+	}
+	delete(set.mu.preferred, name)
+}
+
+// Forget forgets the replicas of a deleted topic. An offline directory remembers it for its return.
+func (set *Set) Forget(topic zklayout.ID, partitions int) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for _, d := range set.All() {
+		if d.Failure() != nil {
+			d.deleted[topic] = true
+		}
+	}
+	for i := range int32(partitions) {
+		set.setHomeLocked(Key{Topic: topic, Index: i}, nil)
+		delete(set.mu.refused, Key{Topic: topic, Index: i})
+	}
+}
+
+// Registration returns the directories as the broker registers them.
+func (set *Set) Registration() []zklayout.Directory {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return set.mu.registered
+}
+
+// Close unlocks the directories. An offline one is not marked clean, and its errors, already logged, are dropped.
+func (set *Set) Close(clean bool) (err error) {
+	for _, d := range set.All() {
+		switch {
+		case d.lock == nil:
+		case d.Failure() != nil:
+			_ = d.close(false)
+		default:
+			err = errors.Join(err, d.close(clean))
+		}
+	}
+	return err
+}
+
+// All returns the directories in the order of the configuration, the offline ones too. The caller must not change it.
+func (set *Set) All() []*Dir { return *set.all.Load() }
+
+// SurvivedAmong is Among for the directories that have survived.
+func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
+	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
+}
+
+// Lock returns a name for the locks that the broker holds. While it does, no process with the same name lives, whereas
+// one on a copy of the directories has another. The name covers all directories, since a live broker unlocks one that
+// has failed. It is empty while one is offline, and where the system does not tell.
+func (set *Set) Lock() string {
+	var locks []string
+	for _, d := range set.All() {
+		if d.Failure() != nil || d.lockID == "" || vfs.Boot(d.fs) == "" {
+			return ""
+		}
+		locks = append(locks, fmt.Sprintln(vfs.Boot(d.fs), d.lockID, d.id.Directory))
+	}
+	slices.Sort(locks)
+	sum := sha256.Sum256([]byte(strings.Join(locks, "")))
+	return hex.EncodeToString(sum[:16])
+}
+
+// IdleAmong reports whether a directory is one of the registered ones, and no broker runs on it.
+func IdleAmong(disk vfs.FS, dir string, registered []zklayout.Directory) bool {
+	name, data, _ := findIdentity(disk, dir) // without data there is no identity
+	id, err := decodeIdentity(data)
+	if err != nil || !slices.ContainsFunc(registered, func(d zklayout.Directory) bool { return d.ID == id.Directory }) {
+		return false
+	}
+	lock, err := vfs.Lock(disk, path.Join(path.Dir(name), lockFile))
+	return err == nil && lock.Close() == nil
+}

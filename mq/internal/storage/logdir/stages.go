@@ -1,0 +1,171 @@
+package logdir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// stagesFile lists the partitions whose files in this directory are not the replica, because of a move between
+// directories.
+const (
+	stagesFile     = "moves"
+	stagesBytesMax = 64 << 20
+)
+
+// Stage is what a partition's files in one data directory are. A move has these steps, each durable before the next:
+//
+//	source    target
+//	current   future    the copy grows
+//	current   ready     it is complete, and appends wait
+//	obsolete  ready     from here on a start takes the target
+//	obsolete  current   appends go on, and the source is deleted
+type Stage string
+
+// The stages.
+const (
+	StageCurrent  Stage = ""
+	StageFuture   Stage = "future"
+	StageReady    Stage = "ready"
+	StageObsolete Stage = "obsolete"
+)
+
+type stages struct {
+	lock chan struct{}                 // held while they change
+	all  atomic.Pointer[map[Key]Stage] // replaced with each change
+	// ready are the copies that were in StageReady at the start.
+	ready []Key
+	// lost says that the start found the file damaged.
+	lost bool
+}
+
+type stageJSON struct {
+	Topic     zklayout.ID `json:"topic"`
+	Partition int32       `json:"partition"`
+	Stage     Stage       `json:"stage"`
+}
+
+// loadStages reads the file, and removes the partitions that it lists from those that were found.
+func (d *Dir) loadStages() error {
+	all := map[Key]Stage{}
+	d.stages.all.Store(&all)
+	d.stages.lock = make(chan struct{}, 1)
+	data, err := vfs.ReadFile(d.fs, d.name(stagesFile), stagesBytesMax)
+	var entries []stageJSON
+	if err == nil {
+		entries, err = decodeStages(data)
+	}
+	if d.stages.lost = partition.IsDamage(err); d.stages.lost {
+		d.log.Warn("the list of moves is damaged: the other data directories tell which copies count", "file", d.name(stagesFile), "err", err)
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", stagesFile, err)
+	}
+	for _, e := range entries {
+		key := Key{Topic: e.Topic, Index: e.Partition}
+		if all[key] = e.Stage; e.Stage == StageReady && d.found[key] {
+			d.stages.ready = append(d.stages.ready, key)
+		}
+		delete(d.found, key)
+		delete(d.watermarks, key)
+	}
+	return nil
+}
+
+func decodeStages(data []byte) (entries []stageJSON, err error) {
+	if err := json.Unmarshal(data, &entries); err != nil {
+		return nil, fmt.Errorf("%w: %v", partition.ErrCorrupt, err)
+	}
+	for _, e := range entries {
+		if e.Topic.IsZero() || e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete {
+			return nil, fmt.Errorf("%w: the stage %q of topic %s", partition.ErrCorrupt, e.Stage, e.Topic)
+		}
+	}
+	return entries, nil
+}
+
+func encodeStages(all map[Key]Stage) []byte {
+	entries := []stageJSON{}
+	for _, key := range slices.SortedFunc(maps.Keys(all), Key.Compare) {
+		entries = append(entries, stageJSON{key.Topic, key.Index, all[key]})
+	}
+	data, _ := json.Marshal(entries) // these types always encode
+	return data
+}
+
+// mendStages writes the file anew if it differs from the stages in memory.
+func (d *Dir) mendStages() error {
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
+	return d.mendFile(stagesFile, encodeStages(d.Staged()), encodeStages(nil))
+}
+
+// Staged returns the partitions that are not in StageCurrent. The caller must not change the map.
+func (d *Dir) Staged() map[Key]Stage { return *d.stages.all.Load() }
+
+// adopted reports whether the start has taken a ready copy as the replica, which is not open yet.
+func (d *Dir) adopted(key Key) bool {
+	return d.Staged()[key] == StageReady && d.found[key]
+}
+
+// SetStage changes a stage durably. After an error the file may have the old stage or the new one.
+func (d *Dir) SetStage(key Key, s Stage) error {
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
+	return d.writeStage(key, s)
+}
+
+func (d *Dir) writeStage(key Key, s Stage) error {
+	next := maps.Clone(d.Staged())
+	if next[key] = s; s == StageCurrent {
+		delete(next, key)
+	}
+	if err := vfs.WriteFile(d.fs, d.name(stagesFile), encodeStages(next)); err != nil {
+		d.ProbeSoon()
+		return err
+	}
+	d.stages.all.Store(&next)
+	return nil
+}
+
+// Unstage ends a partition's stage. Its files are deleted, unless they were adopted.
+func (d *Dir) Unstage(key Key) error {
+	if d.Staged()[key] == StageCurrent {
+		return nil
+	}
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
+	if d.Staged()[key] != StageCurrent && !d.adopted(key) {
+		if err := d.RemovePartition(key); err != nil {
+			return err
+		}
+	}
+	return d.writeStage(key, StageCurrent)
+}
+
+// RemovePartition deletes a partition's files, if there are any, and those that are set aside.
+func (d *Dir) RemovePartition(key Key) error {
+	if err := d.removeFiles(key); err != nil {
+		return err
+	}
+	return d.RemoveDamaged(key)
+}
+
+// removeFiles deletes a partition's directory. What a damaged journal has of it goes with the journal.
+func (d *Dir) removeFiles(key Key) error {
+	fsys := d.fs
+	if d.JournalDamaged() {
+		fsys = d.disk
+	}
+	if err := partition.Remove(fsys, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

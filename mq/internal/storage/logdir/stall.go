@@ -1,0 +1,103 @@
+package logdir
+
+import (
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// The pauses between two test writes, in ticks: while a fault is suspected or present, and for Dir.TestSoon.
+const (
+	testTicks     = 3
+	idleTestTicks = 50
+)
+
+// condition finds out whether a directory stalls or fails.
+//
+// It stalls when a vital call has been outstanding for the limit. Another slow call only causes a test write, whose own
+// calls are vital. The stall ends with a test write during which no call took half the limit, so a disk that is slow
+// does not recover merely because it has lost its work.
+type condition struct {
+	root         string // the directory's path, with slashes and one at the end
+	vital, other calls
+
+	slow, hung, stalled, failing atomic.Bool
+	suspect, wanted              atomic.Bool // a test write is due: after an error, or for TestSoon
+	testing                      atomic.Bool
+	fenced                       atomic.Bool // see Dir.Fence
+
+	// Tick owns the rest.
+	sinceTest int  // ticks since the last test write began
+	calm      bool // no call has been slow since then
+}
+
+// idle reports whether no call is outstanding.
+func (c *condition) idle() bool {
+	return c.vital.open[0].Load()+c.vital.open[1].Load()+c.other.open[0].Load()+c.other.open[1].Load() == 0
+}
+
+// watch returns a view of a disk whose calls count for the condition.
+func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk: disk, condition: c} }
+
+// watchShared is watch for a bulkio.FS.
+func (c *condition) watchShared(disk vfs.FS) vfs.FS {
+	return watchedDisk{disk: disk, condition: c, shared: true}
+}
+
+// Tick advances the directory's clock. limit is after how many ticks a call counts as hung. If Tick returns true, the
+// caller must call Test on another goroutine. Tick never waits for the disk, and is for one goroutine. An
+// offline directory is not tested, but needs its ticks for Hung.
+func (d *Dir) Tick(limit int) (test bool) {
+	c := &d.condition
+	age, otherAge, slow := c.vital.tick(), c.other.tick(), (limit+1)/2
+	c.sinceTest++
+	c.calm = c.calm && age < slow
+	c.slow.Store(age >= slow)
+	if c.hung.Store(age >= limit); age >= limit {
+		c.stalled.Store(true)
+	}
+	if c.testing.Load() || d.Failure() != nil {
+		return false
+	}
+	if c.calm {
+		c.stalled.Store(false)
+	}
+	urgent := c.stalled.Load() || c.failing.Load() || c.suspect.Load() || otherAge >= slow
+	if urgent && c.sinceTest >= testTicks || c.wanted.Load() && c.sinceTest >= idleTestTicks {
+		c.suspect.Store(false)
+		c.wanted.Store(false)
+		c.testing.Store(true)
+		c.sinceTest, c.calm = 0, true
+		return true
+	}
+	return false
+}
+
+// Test makes the test write that Tick has asked for.
+func (d *Dir) Test() {
+	d.condition.failing.Store(d.probe() != nil)
+	d.condition.testing.Store(false)
+}
+
+// TestSoon has the directory tested within some seconds. Without it, a disk that nobody uses can hang unnoticed.
+func (d *Dir) TestSoon() { d.condition.wanted.Store(true) }
+
+// Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
+func (d *Dir) Hung() bool { return d.condition.hung.Load() }
+
+// Slow reports whether a call of the disk is half way to being overdue.
+func (d *Dir) Slow() bool { return d.condition.slow.Load() }
+
+// Condition returns why the directory takes no records, or "". It does not wait for the disk.
+func (d *Dir) Condition() zklayout.DiskFault {
+	switch {
+	case d.condition.stalled.Load():
+		return zklayout.DiskStalled
+	case d.condition.failing.Load():
+		return zklayout.DiskFailing
+	case d.Full():
+		return zklayout.DiskFull
+	}
+	return ""
+}

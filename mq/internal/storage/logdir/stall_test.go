@@ -1,0 +1,117 @@
+package logdir
+
+import (
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const stallTicks = 20
+
+// slowDir is a directory whose syncs of files with a suffix take a minute.
+type slowDir struct {
+	*Dir
+	suffix atomic.Pointer[string]
+	log    vfs.File
+	plain  vfs.FS
+}
+
+func withSlowDir(t *testing.T, suffix string, fn func(t *testing.T, d *slowDir)) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &slowDir{}
+		d.suffix.Store(new("none"))
+		cfg := brokercfg.Config{DataDir: "data", FS: vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync && strings.HasSuffix(op.Name, *d.suffix.Load()) {
+				time.Sleep(time.Minute) // virtual
+			}
+			return nil
+		})}.WithDefaults()
+		set, err := Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		require.NoError(t, err)
+		d.Dir, d.plain = set.All()[0], cfg.FS
+		require.NoError(t, vfs.MakeDir(d.fs, d.name(topicsDir)))
+		d.log, err = d.fs.OpenFile(d.name(topicsDir, "log"), os.O_RDWR|os.O_CREATE, 0o600)
+		require.NoError(t, err)
+		d.suffix.Store(&suffix)
+		fn(t, d)
+		time.Sleep(2 * time.Minute) // virtual
+		require.NoError(t, set.Close(false))
+	})
+}
+
+// run ticks, and returns the condition afterwards.
+func (d *slowDir) run(ticks int) zklayout.DiskFault {
+	for range ticks {
+		time.Sleep(100 * time.Millisecond) // virtual
+		if d.Tick(stallTicks) {
+			go d.Test()
+		}
+	}
+	return d.Condition()
+}
+
+func (d *slowDir) sync() { _ = d.log.Sync() }
+
+func TestStallEndsWithAQuickTestWrite(t *testing.T) {
+	withSlowDir(t, "", func(t *testing.T, d *slowDir) {
+		go d.sync()
+		require.Empty(t, d.run(stallTicks))
+		require.Equal(t, zklayout.DiskStalled, d.run(2))
+		for range 1000 {
+			require.Equal(t, zklayout.DiskStalled, d.run(1), "the disk has no work, and is as slow as before")
+		}
+		d.suffix.Store(new("none"))
+		require.Empty(t, d.run(600))
+	})
+}
+
+func TestPauseOfTheProcessIsNoStall(t *testing.T) {
+	withSlowDir(t, "log", func(t *testing.T, d *slowDir) {
+		go d.sync()
+		d.run(2)
+		time.Sleep(time.Minute - time.Second) // virtual, and without ticks
+		for range 2 * stallTicks {
+			require.Empty(t, d.run(1))
+		}
+	})
+}
+
+// On a bulkio.FS the first sync of a file may wait for what other processes have written to the volume.
+func TestLongFirstSyncIsJudgedByATestWrite(t *testing.T) {
+	for suffix, want := range map[string]zklayout.DiskFault{"new": "", "": zklayout.DiskStalled} {
+		withSlowDir(t, suffix, func(t *testing.T, d *slowDir) {
+			shared := d.condition.watchShared(d.plain)
+			f, err := shared.OpenFile(d.name(topicsDir, "new"), os.O_RDWR|os.O_CREATE, 0o600)
+			require.NoError(t, err)
+			go func() { _ = f.Sync() }()
+			require.Equal(t, want, d.run(3*stallTicks))
+			d.run(600)
+			go func() { _ = f.Sync() }()
+			require.Equal(t, zklayout.DiskStalled, d.run(stallTicks+2), "later syncs are the file's own")
+		})
+	}
+}
+
+func TestLongSyncOfManyBytesIsJudgedByATestWrite(t *testing.T) {
+	for suffix, want := range map[string]zklayout.DiskFault{"log": "", "": zklayout.DiskStalled} {
+		withSlowDir(t, suffix, func(t *testing.T, d *slowDir) {
+			piece := make([]byte, bulkBytes/32)
+			for range 32 {
+				_, err := d.log.WriteAt(piece, 0)
+				require.NoError(t, err)
+			}
+			go d.sync()
+			require.Equal(t, want, d.run(3*stallTicks))
+		})
+	}
+}

@@ -1,0 +1,145 @@
+package packfs
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// scrubPieceBytes is how much Scrub verifies between two calls of Budget.Pace.
+const scrubPieceBytes = 256 << 10
+
+// IsDamage reports whether an error says that a log or the journal is corrupt, or that the disk cannot read a file.
+// What a later release has written is no damage.
+func IsDamage(err error) bool {
+	if failed, ok := errors.AsType[*JournalError](err); ok {
+		return failed.damage
+	}
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false
+	}
+	op, ok := errors.AsType[*fs.PathError](err)
+	return errors.Is(err, wal.ErrCorrupt) || ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO)
+}
+
+// JournalError says why the journal cannot be read. It does not wrap its cause: a missing file of the journal must not
+// look like a directory that never existed.
+type JournalError struct {
+	text   string
+	damage bool
+}
+
+func (e *JournalError) Error() string { return e.text }
+
+// Scrub verifies the journal's files. If they are damaged, it writes the journal anew from memory, which holds every
+// packed directory, and returns the damage that it has mended. f may be nil.
+func (f *FS) Scrub(budget Budget) (mended, err error) {
+	if f == nil || f.Err() != nil {
+		return nil, nil
+	}
+	j := &f.journal
+	for key, last := uint64(0), j.last.Load(); err == nil; {
+		var read int64
+		if key > last {
+			key = wal.KeyMax // what was appended meanwhile waits for the next time
+		}
+		if key, read, err = j.log.Load().Scrub(key, scrubPieceBytes); err == nil {
+			err = budget.Pace(int(read))
+		}
+	}
+	switch {
+	case errors.Is(err, io.EOF):
+		return nil, nil
+	case !IsDamage(err):
+		return nil, err
+	}
+	f.stale.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
+	return err, f.Erase(budget)
+}
+
+// Discard deletes a journal that cannot be read, and begins an empty one. The caller has made sure that every directory
+// which it needs is on the disk.
+func (f *FS) Discard() error {
+	dir := f.path(JournalDir)
+	names, err := f.disk.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range names { // the manifest sorts last, so a crash leaves a journal that is damaged or empty
+		if err := vfs.Remove(f.disk, filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	log, err := f.openJournal()
+	if err == nil {
+		f.journal.log.Store(log)
+		f.err.Store(nil)
+	}
+	return err
+}
+
+// Revive lets a journal go on whose write or sync has failed. It opens the journal anew and appends every directory as
+// a whole, since the failure may have lost records that memory still has. It does nothing to a journal that works. f
+// may be nil.
+func (f *FS) Revive() error {
+	if f == nil || f.Err() != nil || f.journal.log.Load().Sync() == nil {
+		return nil
+	}
+	if f.trimming.Swap(true) {
+		return errors.New("the journal is being rewritten")
+	}
+	defer f.trimming.Store(false)
+	f.mu.Lock()
+	dirs := slices.Collect(maps.Values(f.mu.dirs))
+	f.mu.Unlock()
+	for _, d := range dirs { // every other caller takes one turn at a time
+		d.turn.take()
+		defer d.turn.end()
+	}
+	j := &f.journal
+	j.turn.take()
+	defer j.turn.end()
+	_ = j.log.Load().Close() // it repeats the failure
+	log, err := f.openJournal()
+	if err != nil {
+		return err
+	}
+	first := max(j.last.Load()+1, log.Next())
+	last, err := f.restateAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.gone.Load() }))
+	if err != nil {
+		return errors.Join(err, log.Close())
+	}
+	j.log.Store(log) // only now: a sync of the new log vouches for all earlier records
+	j.last.Store(last)
+	j.size.Store(log.Size())
+	return nil
+}
+
+// restateAll makes the directories the only content of a log, durably, from a key on. It returns the last key. The
+// caller has all turns.
+func (f *FS) restateAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, err error) {
+	if err = log.Roll(); err == nil {
+		err = log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: drop})})
+	}
+	for last = first; err == nil && len(dirs) > 0; dirs = dirs[1:] {
+		last++
+		err = log.Append(wal.Record{Key: last, Payload: appendRecord(nil, dirs[0].name, dirs[0].tree.whole()...)})
+		f.mu.Lock()
+		dirs[0].first = first
+		f.mu.Unlock()
+	}
+	if err == nil {
+		err = log.Sync()
+	}
+	if err == nil {
+		err = log.TruncateBefore(first)
+	}
+	return last, err
+}

@@ -1,0 +1,158 @@
+package packfs
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"sync/atomic"
+)
+
+// Dir is a directory that is packed, or was.
+type Dir struct {
+	fs    *FS
+	name  string // below the root
+	bytes atomic.Int64
+	last  atomic.Uint64 // the key of its newest record
+	gone  atomic.Bool   // unpacked or removed
+
+	turn turn
+	// remains says that the disk may hold a copy, from an Unpack that failed. It goes before the next change, which it
+	// would undo after a crash.
+	remains bool
+
+	// Changed with both turn and FS.mu.
+	tree  tree
+	first uint64 // the key of the record that has it whole
+
+	open []*file // guarded by FS.mu
+}
+
+// Find returns the directory of a name if it is packed. f may be nil.
+func (f *FS) Find(name string) *Dir {
+	if f == nil {
+		return nil
+	}
+	return f.locate(name).dir
+}
+
+// Add creates a packed directory to which size bytes are about to be written. It returns nil, and leaves the directory
+// to the caller, if that is on the disk already or should be. One caller at a time for each name; f may be nil.
+func (f *FS) Add(name string, size int) (*Dir, error) {
+	if f == nil || f.Err() != nil {
+		return nil, nil
+	}
+	at := f.locate(name)
+	if at.dir != nil || at.depth != 2 || !f.fits(0, size) || !f.cfg.Wanted() {
+		return at.dir, nil
+	}
+	if _, err := f.disk.ReadDir(name); !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if len(f.packedIn(path.Dir(at.name), 1)) == 0 {
+		if err := f.MkdirAll(f.path(path.Dir(at.name)), 0o700); err != nil {
+			return nil, err
+		}
+	}
+	f.mu.Lock()
+	d := f.insertLocked(at.name)
+	d.turn.take() // it is free: no other goroutine knows d
+	f.mu.Unlock()
+	defer d.turn.end()
+	if err := d.change(change{kind: begin}); err != nil {
+		d.apply(0, change{kind: drop})
+		return nil, err
+	}
+	return d, nil
+}
+
+func (f *FS) fits(has int64, more int) bool {
+	return has+int64(more) <= f.cfg.DirBytes && f.bytes.Load()+int64(more) <= f.cfg.TotalBytes
+}
+
+// Outgrows reports whether the directory is to be unpacked before it takes size bytes more. d may be nil.
+func (d *Dir) Outgrows(size int) bool {
+	return d != nil && size > 0 && !d.gone.Load() && !d.fs.fits(d.bytes.Load(), size)
+}
+
+func (f *FS) insertLocked(name string) *Dir {
+	d := &Dir{fs: f, name: name, turn: make(turn, 1)}
+	f.mu.dirs[name] = d
+	f.parentLocked(path.Dir(name)).packed[path.Base(name)] = struct{}{}
+	return d
+}
+
+func (d *Dir) path(name string) string { return d.fs.path(d.name, name) }
+
+// enter takes the turn and reports true, unless the directory is not packed.
+func (d *Dir) enter() bool {
+	if d == nil {
+		return false
+	}
+	d.turn.take()
+	if d.gone.Load() {
+		d.turn.end()
+		return false
+	}
+	return true
+}
+
+// leave ends the turn.
+func (d *Dir) leave() {
+	d.turn.end()
+	d.fs.trim()
+}
+
+// change makes a change, first in the journal. The caller has the turn.
+func (d *Dir) change(c change) error {
+	if err := d.tree.check(c); err != nil {
+		return err
+	}
+	if err := d.removeRemains(); err != nil {
+		return err
+	}
+	key, err := d.fs.journal.append(d.name, c)
+	if err == nil {
+		d.apply(key, c)
+	}
+	return err
+}
+
+// apply makes a change in memory.
+func (d *Dir) apply(key uint64, c change) {
+	f := d.fs
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if d.tree.discards(c) {
+		f.stale.Store(true)
+	}
+	d.tree.apply(c)
+	d.last.Store(key)
+	size := d.tree.bytes()
+	switch c.kind {
+	case begin:
+		d.first = key
+		raise(&f.parentLocked(path.Dir(d.name)).last, key)
+	case drop:
+		size = 0
+		d.gone.Store(true)
+		p := f.parentLocked(path.Dir(d.name))
+		raise(&p.last, key)
+		delete(p.packed, path.Base(d.name))
+		delete(f.mu.dirs, d.name)
+	}
+	f.bytes.Add(size - d.bytes.Swap(size))
+}
+
+// restate appends the directory as a whole. The caller has the turn.
+func (d *Dir) restate() error {
+	key, err := d.fs.journal.append(d.name, d.tree.whole()...)
+	if err == nil {
+		d.fs.mu.Lock()
+		d.first = key
+		d.fs.mu.Unlock()
+	}
+	return err
+}
+
+// sync makes the directory's changes durable.
+func (d *Dir) sync() error { return d.fs.journal.sync(d.last.Load()) }

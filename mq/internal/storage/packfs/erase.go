@@ -1,0 +1,68 @@
+package packfs
+
+import "cmp"
+
+// Budget bounds the work of an erasure. An error from either method ends it.
+type Budget interface {
+	// Reserve is asked before about this many bytes are written.
+	Reserve(bytes int64) error
+	// Pace is told of the bytes handled since the last call, and may block.
+	Pace(bytes int) error
+}
+
+// noDir is a valid name that no directory has.
+const noDir = "-/-"
+
+// discards reports whether a change that has passed check takes data out of the tree. A file that is replaced by a
+// rename does not count: those are the small files that describe a log, and they hold no records.
+func (t tree) discards(c change) bool {
+	switch c.kind {
+	case drop:
+		return true
+	case write, truncate, remove:
+		return c.offset < int64(len(t.find(c.name).data))
+	}
+	return false
+}
+
+// Erase takes the data that no packed file has any more out of the journal's files. If there is some, it appends every
+// directory anew and deletes all earlier segments. Changes go on meanwhile, and a crash loses nothing. f may be nil.
+func (f *FS) Erase(budget Budget) error {
+	if f == nil || f.Err() != nil {
+		return nil
+	}
+	var err error
+	if f.stale.Load() && !f.trimming.Swap(true) {
+		f.stale.Store(false) // first, so that what is discarded from now on sets it again
+		if err = f.renew(budget); err != nil {
+			f.stale.Store(true)
+		}
+		f.trimming.Store(false)
+	}
+	_, failed := f.journal.log.Load().Purge(0)
+	return cmp.Or(err, failed)
+}
+
+// renew rewrites the journal into new segments. The caller has set trimming.
+func (f *FS) renew(budget Budget) error {
+	if err := budget.Reserve(f.bytes.Load()); err != nil {
+		return err
+	}
+	first, err := f.journal.roll()
+	if err != nil {
+		return err
+	}
+	return f.rewrite(first, budget.Pace)
+}
+
+// roll begins a segment, and returns its first key. It writes a record without effect there, because a log never
+// deletes its last segment, and there may be no directory to append.
+func (j *journal) roll() (uint64, error) {
+	j.turn.take()
+	defer j.turn.end()
+	err := j.log.Load().Roll()
+	if err == nil {
+		err = j.write(noDir, change{kind: drop})
+	}
+	return j.last.Load(), err
+}

@@ -1,0 +1,183 @@
+package packfs
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// file is a file that was opened while its directory was packed.
+type file struct {
+	dir    *Dir
+	node   *node
+	access int                      // O_RDONLY or O_RDWR
+	onDisk atomic.Pointer[vfs.File] // set by Unpack, with Dir.turn and FS.mu
+}
+
+// openFile is FS.OpenFile. The caller has the turn.
+func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
+	var err error
+	switch n := d.tree.find(name); {
+	case flag&os.O_CREATE != 0 && (n == nil || flag&os.O_EXCL != 0):
+		err = d.change(change{kind: create, name: name})
+	case flag&os.O_TRUNC != 0:
+		err = d.change(change{kind: truncate, name: name})
+	default:
+		err = d.tree.check(change{kind: write, name: name})
+	}
+	if err != nil {
+		return nil, err
+	}
+	h := &file{dir: d, node: d.tree.find(name), access: flag & os.O_RDWR}
+	d.fs.mu.Lock()
+	defer d.fs.mu.Unlock()
+	d.open = append(d.open, h)
+	return h, nil
+}
+
+// unpacked returns the file on the disk, nil if there is none.
+func (h *file) unpacked() vfs.File {
+	if f := h.onDisk.Load(); f != nil {
+		return *f
+	}
+	return nil
+}
+
+// look returns the file on the disk, or else calls packed, which may read the node.
+func (h *file) look(packed func()) vfs.File {
+	if f := h.unpacked(); f != nil {
+		return f
+	}
+	h.dir.fs.mu.Lock()
+	defer h.dir.fs.mu.Unlock()
+	f := h.unpacked()
+	if f == nil {
+		packed()
+	}
+	return f
+}
+
+// change returns the file on the disk, or else makes a change to the node.
+func (h *file) change(c change) (vfs.File, error) {
+	if f := h.unpacked(); f != nil {
+		return f, nil
+	}
+	d, n := h.dir, h.node
+	d.turn.take()
+	defer d.leave()
+	if f := h.unpacked(); f != nil {
+		return f, nil
+	}
+	if c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data) {
+		c = change{kind: truncate, offset: max(n.size, c.offset+int64(len(c.data)))}
+	}
+	c.name = n.name
+	switch {
+	case h.access == os.O_RDONLY:
+		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
+	case n.name != "":
+		// A log cuts its zeros off when it takes an append back, which must work on a full disk. A crash may bring them
+		// back.
+		if err := d.change(c); !vfs.Exhausted(err) || c.kind != truncate || c.offset < int64(len(n.data)) || c.offset > n.size {
+			return nil, err
+		}
+	}
+	d.fs.mu.Lock()
+	defer d.fs.mu.Unlock()
+	n.apply(c)
+	return nil, nil
+}
+
+// ReadAt implements vfs.File.
+func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
+	f := h.look(func() {
+		data := h.node.data
+		n = int(max(0, min(int64(len(p)), h.node.size-off)))
+		clear(p[copy(p, data[min(off, int64(len(data))):]):n])
+	})
+	switch {
+	case f != nil:
+		return f.ReadAt(p, off)
+	case n < len(p):
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+// Size implements vfs.File.
+func (h *file) Size() (size int64, err error) {
+	if f := h.look(func() { size = h.node.size }); f != nil {
+		return f.Size()
+	}
+	return size, nil
+}
+
+// WriteAt implements vfs.File.
+func (h *file) WriteAt(p []byte, off int64) (int, error) {
+	switch f, err := h.change(change{kind: write, offset: off, data: p}); {
+	case f != nil:
+		return f.WriteAt(p, off)
+	case err != nil:
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Truncate implements vfs.File.
+func (h *file) Truncate(size int64) error {
+	f, err := h.change(change{kind: truncate, offset: size})
+	if f != nil {
+		return f.Truncate(size)
+	}
+	return err
+}
+
+// Sync implements vfs.File.
+func (h *file) Sync() error {
+	if f := h.unpacked(); f != nil {
+		return f.Sync()
+	}
+	return h.dir.sync()
+}
+
+// SyncLater implements descriptors.LateSyncer.
+func (h *file) SyncLater() func() error {
+	if h.unpacked() != nil {
+		return nil
+	}
+	return h.dir.sync
+}
+
+// Close implements vfs.File.
+func (h *file) Close() error {
+	d := h.dir
+	if f := h.look(func() { d.open = slices.DeleteFunc(d.open, func(other *file) bool { return other == h }) }); f != nil {
+		return f.Close()
+	}
+	return nil
+}
+
+// DropCache implements vfs.CacheDropper. A packed file was read from the journal, whose cache was dropped for that.
+func (h *file) DropCache() error {
+	switch f := h.unpacked().(type) {
+	case nil:
+		return nil
+	case vfs.CacheDropper:
+		return f.DropCache()
+	}
+	return errors.ErrUnsupported
+}
+
+// Reserve implements vfs.Reserver.
+func (h *file) Reserve(n int64) error {
+	if f, ok := h.unpacked().(vfs.Reserver); ok {
+		return f.Reserve(n)
+	}
+	return errors.ErrUnsupported
+}

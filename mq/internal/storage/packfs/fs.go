@@ -1,0 +1,207 @@
+package packfs
+
+import (
+	"errors"
+	"io/fs"
+	"math"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// FS overlays the packed directories on a disk. Everything below its root must be changed through it.
+type FS struct {
+	cfg     Config
+	disk    vfs.FS
+	root    string // with slashes
+	err     atomic.Pointer[JournalError]
+	flusher *wal.Flusher
+	journal journal
+
+	bytes     atomic.Int64 // of all packed directories
+	trimming  atomic.Bool
+	stale     atomic.Bool  // the journal may hold data that no file has any more
+	trimAgain atomic.Int64 // after a failed trim: the journal size at which to retry
+
+	mu struct {
+		sync.Mutex
+		dirs    map[string]*Dir
+		parents map[string]*parent // the root is "."
+	}
+}
+
+// place is a resolved name.
+type place struct {
+	name   string // below the root, with slashes
+	depth  int    // the root's is 0; -1: not below it
+	dir    *Dir   // the packed directory that it is or lies in
+	inside string // from depth 2 on: its name in the directory
+}
+
+func (f *FS) locate(name string) place {
+	below, ok := strings.CutPrefix(filepath.ToSlash(filepath.Clean(name)), f.root)
+	switch {
+	case ok && below == "":
+		return place{name: "."}
+	case !ok || below[0] != '/':
+		return place{depth: -1}
+	}
+	at := place{name: below[1:], depth: strings.Count(below, "/"), inside: "."}
+	dir := at.name
+	if at.depth > 2 {
+		_, rest, _ := strings.Cut(dir, "/")
+		_, at.inside, _ = strings.Cut(rest, "/")
+		dir = dir[:len(dir)-len(at.inside)-1]
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	at.dir = f.mu.dirs[dir]
+	return at
+}
+
+func (f *FS) path(names ...string) string { return filepath.Join(f.root, path.Join(names...)) }
+
+func pathError(op, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &fs.PathError{Op: op, Path: name, Err: err}
+}
+
+// explainMissing returns the journal's read error, if any, in place of a missing directory or marker file.
+func (f *FS) explainMissing(at place, err error) error {
+	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
+		return failed
+	}
+	return err
+}
+
+// Boot implements vfs.Booter.
+func (f *FS) Boot() string { return vfs.Boot(f.disk) }
+
+// OpenFile implements vfs.FS.
+func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+	at := f.locate(name)
+	if !at.dir.enter() {
+		defer f.changed(at)
+		opened, err := f.disk.OpenFile(name, flag, perm)
+		return opened, f.explainMissing(at, err)
+	}
+	defer at.dir.leave()
+	opened, err := at.dir.openFile(at.inside, flag)
+	return opened, pathError("open", name, err)
+}
+
+// Rename implements vfs.FS.
+func (f *FS) Rename(oldName, newName string) error {
+	from, to := f.locate(oldName), f.locate(newName)
+	if from.dir.enter() {
+		defer from.dir.leave()
+		if from.dir != to.dir {
+			return pathError("rename", oldName, fs.ErrInvalid)
+		}
+		return pathError("rename", oldName, from.dir.change(change{kind: rename, name: from.inside, data: []byte(to.inside)}))
+	}
+	if err := f.letGo(from); err != nil {
+		return err
+	}
+	defer f.changed(from)
+	return f.disk.Rename(oldName, newName)
+}
+
+// Remove implements vfs.FS.
+func (f *FS) Remove(name string) error {
+	at := f.locate(name)
+	if d := at.dir; d.enter() {
+		defer d.leave()
+		switch {
+		case at.depth > 2:
+			return pathError("remove", name, d.change(change{kind: remove, name: at.inside}))
+		case len(d.tree) > 0:
+			return pathError("remove", name, syscall.ENOTEMPTY)
+		}
+		return pathError("remove", name, d.change(change{kind: drop}))
+	}
+	if at.depth == 1 && len(f.packedIn(at.name, 1)) > 0 {
+		return pathError("remove", name, syscall.ENOTEMPTY)
+	}
+	if err := f.letGo(at); err != nil {
+		return err
+	}
+	defer f.changed(at)
+	return f.disk.Remove(name)
+}
+
+// letGo precedes a removal on the disk. Without its parent or marker file, a directory whose drop is not durable would
+// come back.
+func (f *FS) letGo(at place) error {
+	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
+		return f.journal.settle()
+	}
+	return nil
+}
+
+// ReadDir implements vfs.FS. It does not show the journal.
+func (f *FS) ReadDir(name string) ([]string, error) {
+	at := f.locate(name)
+	if d := at.dir; d.enter() {
+		defer d.leave()
+		if !d.tree.isDir(at.inside) {
+			return nil, pathError("readdir", name, fs.ErrNotExist)
+		}
+		return d.tree.list(at.inside), nil
+	}
+	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
+	names, err := f.disk.ReadDir(name)
+	if f.cfg.ReadOnly && len(packed) > 0 && errors.Is(err, fs.ErrNotExist) { // a parent that Open would have created
+		err = nil
+	}
+	if err != nil {
+		return nil, f.explainMissing(at, err)
+	}
+	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == JournalDir })
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
+// MkdirAll implements vfs.FS.
+func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
+	at := f.locate(name)
+	if at.dir.enter() {
+		defer at.dir.leave()
+		return pathError("mkdir", name, at.dir.mkdirAll(at.inside))
+	}
+	err := f.disk.MkdirAll(name, perm)
+	for ; at.depth > 0; at.name, at.depth = path.Dir(at.name), at.depth-1 {
+		f.changed(at)
+	}
+	return err
+}
+
+func (d *Dir) mkdirAll(name string) error {
+	if d.tree.isDir(name) {
+		return nil
+	}
+	if err := d.mkdirAll(path.Dir(name)); err != nil {
+		return err
+	}
+	return d.change(change{kind: mkdir, name: name})
+}
+
+// SyncDir implements vfs.FS.
+func (f *FS) SyncDir(name string) error {
+	switch at := f.locate(name); {
+	case at.dir != nil:
+		return at.dir.sync()
+	case at.depth == 0 || at.depth == 1:
+		return f.syncParent(at.name)
+	}
+	return f.disk.SyncDir(name)
+}

@@ -1,0 +1,139 @@
+package packfs
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// recordBytes is about what package wal adds to a record.
+const recordBytes = 28
+
+// turn is a lock that may be held across I/O, also under testing/synctest.
+type turn chan struct{}
+
+func (t turn) take() { t <- struct{}{} }
+func (t turn) end()  { <-t }
+
+// journal appends records and syncs them. Keys begin at 1.
+type journal struct {
+	log          atomic.Pointer[wal.Log] // nil while it cannot be read
+	last, synced atomic.Uint64
+	size         atomic.Int64
+
+	turn turn
+	buf  []byte
+	// owed are unpacked directories that the journal has yet to drop. That precedes its next record, which may create
+	// one of them anew.
+	owed []string
+}
+
+// append returns the key of a new record. The record outlives the process, as a write to a file does.
+func (j *journal) append(dir string, changes ...change) (uint64, error) {
+	j.turn.take()
+	defer j.turn.end()
+	err := j.pay()
+	if err == nil {
+		err = j.write(dir, changes...)
+	}
+	return j.last.Load(), err
+}
+
+func (j *journal) write(dir string, changes ...change) error {
+	j.buf = appendRecord(j.buf[:0], dir, changes...)
+	if err := j.log.Load().Append(wal.Record{Key: j.last.Load() + 1, Payload: j.buf}); err != nil {
+		return err
+	}
+	j.last.Add(1)
+	j.size.Add(int64(recordBytes + len(j.buf)))
+	if !j.log.Load().Kept() {
+		return j.log.Load().Sync()
+	}
+	return nil
+}
+
+func (j *journal) pay() error {
+	for ; len(j.owed) > 0; j.owed = j.owed[1:] {
+		if err := j.write(j.owed[0], change{kind: drop}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// forget drops an unpacked directory, now or before the next record.
+func (j *journal) forget(dir string) {
+	j.turn.take()
+	defer j.turn.end()
+	j.owed = append(j.owed, dir)
+	_ = j.pay() // the next record reports it
+}
+
+// settle makes everything durable, the drops that are owed too.
+func (j *journal) settle() error {
+	j.turn.take()
+	err := j.pay()
+	j.turn.end()
+	return cmp.Or(err, j.sync(j.last.Load()))
+}
+
+// sync makes the records up to a key durable.
+func (j *journal) sync(key uint64) error {
+	if key <= j.synced.Load() {
+		return nil
+	}
+	last := j.last.Load()
+	if err := j.log.Load().Sync(); err != nil {
+		return err
+	}
+	raise(&j.synced, last)
+	return nil
+}
+
+func raise(v *atomic.Uint64, to uint64) {
+	for old := v.Load(); old < to && !v.CompareAndSwap(old, to); old = v.Load() {
+	}
+}
+
+// trim keeps the journal in proportion to its directories. The caller has no turn. On a full disk it frees the segments
+// that it can, the oldest directories being first, and tries again a segment later.
+func (f *FS) trim() {
+	j := &f.journal
+	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.trimAgain.Load()) || f.trimming.Swap(true) {
+		return
+	}
+	defer f.trimming.Store(false)
+	_ = f.rewrite(j.last.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
+}
+
+// rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
+// appended, the segments that it and the later ones need stay. The caller has set trimming.
+func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
+	j, again := &f.journal, int64(0)
+	f.mu.Lock()
+	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.first, b.first) })
+	f.mu.Unlock()
+	for _, d := range dirs {
+		d.turn.take()
+		if !d.gone.Load() && err == nil {
+			err = d.restate()
+		}
+		if !d.gone.Load() && err != nil {
+			keep, again = min(keep, d.first), j.size.Load()+f.cfg.SegmentBytes
+		}
+		d.turn.end()
+		if err == nil {
+			err = pace(int(d.bytes.Load()))
+		}
+	}
+	failed := j.log.Load().Sync()
+	if failed == nil {
+		failed = j.log.Load().TruncateBefore(keep)
+	}
+	j.size.Store(j.log.Load().Size())
+	f.trimAgain.Store(again)
+	return cmp.Or(err, failed)
+}

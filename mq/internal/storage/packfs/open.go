@@ -1,0 +1,189 @@
+package packfs
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// JournalDir is the journal's name below the root.
+const JournalDir = "packed"
+
+// Config says where directories are packed, and how many.
+type Config struct {
+	Disk       vfs.FS
+	Root       string // the caller holds a lock on it
+	MarkerFile string // the commit marker file: every unpacked directory has it, and Unpack writes it last
+	Logger     *slog.Logger
+	// Wanted is asked before a directory is added.
+	Wanted func() bool
+	// SyncAll may replace so many syncs in and above a directory of Disk by one of its whole file system. It reports
+	// whether it has. nil: it never does.
+	SyncAll func(dir string, syncs int) bool
+	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
+	DirBytes, TotalBytes int64
+	// SegmentBytes is the journal's segment size; 0: 2 MiB.
+	SegmentBytes int64
+	// ReadOnly is for inspection: Open changes nothing, and no packed directory can be changed.
+	ReadOnly bool
+}
+
+// Open reads the journal, which is created only when a directory is added. If it is unreadable, Err says why, and so
+// does every use of a directory that is not on the disk, since it may be in the journal.
+func Open(cfg Config) *FS {
+	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
+	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
+	f.flusher.SetOpenFilesMax(2)
+	f.journal.turn = make(turn, 1)
+	f.mu.dirs, f.mu.parents = map[string]*Dir{}, map[string]*parent{}
+	err := f.replay()
+	if err == nil {
+		err = f.compare()
+	}
+	if err != nil {
+		f.giveUp(err)
+	}
+	return f
+}
+
+// giveUp forgets what Open has read of a journal that it cannot read to the end.
+func (f *FS) giveUp(cause error) {
+	text := fmt.Sprintf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), cause)
+	f.err.Store(&JournalError{text, IsDamage(cause)})
+	clear(f.mu.dirs)
+	clear(f.mu.parents)
+	f.bytes.Store(0)
+	if f.journal.log.Load() != nil {
+		_ = f.journal.log.Load().Close() // nothing depends on it
+	}
+	f.journal = journal{turn: f.journal.turn}
+}
+
+// Err returns why the journal could not be read. f may be nil.
+func (f *FS) Err() error {
+	if f == nil {
+		return nil
+	}
+	if err := f.err.Load(); err != nil {
+		return err
+	}
+	return nil
+}
+
+// Close syncs and closes the journal. f may be nil.
+func (f *FS) Close() (err error) {
+	if f == nil {
+		return nil
+	}
+	if f.journal.log.Load() != nil {
+		err = f.journal.log.Load().Close()
+	}
+	return errors.Join(err, f.flusher.Close())
+}
+
+func (f *FS) openJournal() (*wal.Log, error) {
+	return wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true, ReadOnly: f.cfg.ReadOnly})
+}
+
+func (f *FS) replay() error {
+	j := &f.journal
+	log, err := f.openJournal()
+	if err != nil {
+		return err
+	}
+	j.log.Store(log)
+	first, _ := j.log.Load().First()
+	last, _ := j.log.Load().Last()
+	j.last.Store(last)
+	j.synced.Store(last)
+	j.size.Store(j.log.Load().Size())
+	r := j.log.Load().NewReader(first)
+	defer r.Close()
+	for {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := f.redo(rec); err != nil {
+			return fmt.Errorf("record %d: %w", rec.Key, err)
+		}
+	}
+}
+
+// redo applies a record of the journal.
+func (f *FS) redo(rec wal.Record) error {
+	name, changes, err := parseRecord(rec.Payload, nil)
+	if err != nil {
+		return err
+	}
+	for _, c := range changes {
+		d := f.mu.dirs[name]
+		if d == nil && c.kind != begin {
+			if len(c.data) > 0 {
+				f.stale.Store(true)
+			}
+			continue
+		}
+		if d == nil {
+			d = f.insertLocked(name)
+		}
+		if err := d.tree.check(c); err != nil {
+			return fmt.Errorf("%s/%s: %w", name, c.name, err)
+		}
+		d.apply(rec.Key, c)
+	}
+	return nil
+}
+
+// compare finishes what the last process left half done: unsynced parents, and directories being unpacked.
+func (f *FS) compare() error {
+	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
+	for name := range f.mu.parents {
+		onDisk, err := f.disk.ReadDir(f.path(name))
+		if errors.Is(err, fs.ErrNotExist) && f.cfg.ReadOnly {
+			continue
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			err = f.disk.MkdirAll(f.path(name), 0o700)
+		}
+		for _, base := range onDisk {
+			if d := f.mu.dirs[path.Join(name, base)]; d != nil && err == nil {
+				err = d.compare()
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *Dir) compare() error {
+	f := d.fs
+	names, err := f.disk.ReadDir(d.path("."))
+	if err != nil || !slices.Contains(names, f.cfg.MarkerFile) {
+		d.remains = true
+		return err
+	}
+	if !f.cfg.ReadOnly {
+		if err := vfs.SyncName(f.disk, d.path(f.cfg.MarkerFile)); err != nil {
+			return err
+		}
+		f.journal.forget(d.name)
+	}
+	d.apply(0, change{kind: drop})
+	return nil
+}

@@ -1,0 +1,69 @@
+package packfs
+
+import (
+	"path"
+	"sync/atomic"
+)
+
+// parent is the root or a directory in it. It is on the disk, and some of its names may be in the journal.
+type parent struct {
+	packed map[string]struct{} // guarded by FS.mu
+	last   atomic.Uint64       // the key of the record that changed packed last
+	// changes counts those of its names on the disk, and synced the durable ones: every new directory syncs all above
+	// it.
+	changes, synced atomic.Uint64
+}
+
+func (f *FS) parentLocked(name string) *parent {
+	p := f.mu.parents[name]
+	if p == nil {
+		p = &parent{packed: map[string]struct{}{}}
+		p.changes.Store(1) // by the last process
+		f.mu.parents[name] = p
+	}
+	return p
+}
+
+// packedIn returns some names of packed directories in a parent.
+func (f *FS) packedIn(name string, most int) (names []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if p := f.mu.parents[name]; p != nil {
+		for base := range p.packed {
+			if names = append(names, base); len(names) == most {
+				break
+			}
+		}
+	}
+	return names
+}
+
+// changed notes that a name on the disk may have come or gone.
+func (f *FS) changed(at place) {
+	if at.depth != 1 && at.depth != 2 {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if p := f.mu.parents[path.Dir(at.name)]; p != nil {
+		p.changes.Add(1)
+	}
+	if p := f.mu.parents[at.name]; p != nil && len(p.packed) == 0 && p.last.Load() <= f.journal.synced.Load() {
+		delete(f.mu.parents, at.name)
+	}
+}
+
+func (f *FS) syncParent(name string) error {
+	f.mu.Lock()
+	p := f.parentLocked(name)
+	f.mu.Unlock()
+	changes := p.changes.Load()
+	if err := f.journal.sync(p.last.Load()); err != nil || p.synced.Load() >= changes {
+		return err
+	}
+	err := f.disk.SyncDir(f.path(name))
+	if err == nil {
+		raise(&p.synced, changes)
+	}
+	return err
+}

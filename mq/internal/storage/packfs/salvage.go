@@ -1,0 +1,211 @@
+package packfs
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Salvaged is what a journal still holds of its directories, however damaged it is.
+type Salvaged struct {
+	// Files has each directory under the path that an FS gives it. Its files are as the journal has them: their own
+	// checksums tell which parts are whole. The caller may change them before Commit.
+	Files *vfs.Mem
+	// Dirs are the directories, by name. Those that have been unpacked are left out.
+	Dirs []SalvagedDir
+	// Damage has a line for each finding about the journal itself.
+	Damage []string
+	// Incomplete says that records are lost without a trace, and with them perhaps whole directories.
+	Incomplete bool
+
+	cfg  Config
+	next uint64
+}
+
+// SalvagedDir is a directory of a salvaged journal.
+type SalvagedDir struct {
+	// Name is its name below the root, with slashes.
+	Name string
+	// Suspect says that changes to it may be damaged or lost, and SuspectTail that its last writes may be among them.
+	Suspect, SuspectTail bool
+}
+
+// salvagedTree is a directory while the journal is read.
+type salvagedTree struct {
+	tree
+	SalvagedDir
+}
+
+// Salvage reads the journal below cfg.Root, and changes nothing. Of cfg it uses Disk, Root and MarkerFile. Without a
+// journal the error is fs.ErrNotExist.
+func Salvage(cfg Config) (*Salvaged, error) {
+	s, trees := &Salvaged{Files: vfs.NewMem(), cfg: cfg}, map[string]*salvagedTree{}
+	gap := func() {
+		s.Incomplete = true
+		for _, t := range trees {
+			t.Suspect, t.SuspectTail = true, true
+		}
+	}
+	found, err := wal.Salvage(cfg.Disk, s.path(JournalDir), func(rec wal.Record) error {
+		name, changes, err := parseRecord(rec.Payload, nil)
+		if err != nil {
+			return fmt.Errorf("record %d: %w", rec.Key, err)
+		}
+		s.redo(trees, name, changes, false)
+		return nil
+	}, func(l wal.Loss) error {
+		if name, changes, ok := parseDamaged(l); ok {
+			s.redo(trees, name, changes, true)
+		} else {
+			gap()
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if s.next = found.Next; found.Guessed {
+		gap()
+	}
+	for _, f := range found.Findings {
+		if f.Severity == wal.Corrupt || strings.HasSuffix(f.File, ".idx") {
+			s.Damage = append(s.Damage, fmt.Sprintf("%s: at position %d: %s", s.path(JournalDir, f.File), f.Offset, f.Text))
+		}
+	}
+	torn := !slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
+	if torn && s.Incomplete || torn && slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect) {
+		return s, s.takeAsOpened()
+	}
+	for _, name := range slices.Sorted(maps.Keys(trees)) {
+		if err := s.add(trees[name]); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
+}
+
+func (t *salvagedTree) suspect() bool { return t.Suspect }
+
+func (s *Salvaged) path(names ...string) string {
+	return filepath.Join(s.cfg.Root, path.Join(names...))
+}
+
+// takeAsOpened takes the directories of a journal whose tail a crash has torn as a broker would: without that tail.
+func (s *Salvaged) takeAsOpened() error {
+	cfg := s.cfg
+	cfg.ReadOnly, s.Incomplete = true, false
+	f := Open(cfg)
+	err := f.Err()
+	for _, name := range slices.Sorted(maps.Keys(f.mu.dirs)) {
+		err = errors.Join(err, s.add(&salvagedTree{f.mu.dirs[name].tree, SalvagedDir{Name: name}}))
+	}
+	return errors.Join(err, f.Close())
+}
+
+// parseDamaged returns the changes of a record with one wrong byte. Names and offsets are the corrected ones. The data
+// that it writes stays as it was found, so that no guess is taken for a file's content.
+func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
+	dir, changes, err := parseRecord(l.Likely, nil)
+	if err != nil {
+		return "", nil, false
+	}
+	for i, c := range changes {
+		if c.kind == write {
+			at := cap(l.Likely) - cap(c.data)
+			changes[i].data = l.Payload[at : at+len(c.data)]
+		}
+	}
+	return dir, changes, true
+}
+
+// redo applies a record as far as it can. It supplies the directories and files whose creation is lost.
+func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []change, damaged bool) {
+	for _, c := range changes {
+		if c.kind == drop {
+			delete(trees, name)
+			continue
+		}
+		t := trees[name]
+		if t == nil || c.kind == begin {
+			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, Suspect: c.kind != begin, SuspectTail: c.kind != begin}}
+			trees[name] = t
+		}
+		var steps []change
+		if t.Suspect && c.kind != begin {
+			steps = []change{{kind: mkdir, name: path.Dir(c.name)}}
+			switch c.kind {
+			case create:
+				steps = append(steps, change{kind: remove, name: c.name})
+			case write, truncate:
+				steps = append(steps, change{kind: create, name: c.name})
+			}
+		}
+		for _, step := range append(steps, c) {
+			if t.check(step) == nil {
+				t.apply(step)
+			}
+		}
+		t.Suspect = t.Suspect || damaged
+		t.SuspectTail = t.SuspectTail && !(c.kind == write && strings.HasSuffix(c.name, ".seg") && len(c.data) > 0)
+	}
+}
+
+// add writes a directory to Files, unless the disk has it.
+func (s *Salvaged) add(t *salvagedTree) error {
+	onDisk, err := s.cfg.Disk.ReadDir(s.path(t.Name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) || slices.Contains(onDisk, s.cfg.MarkerFile) {
+		return err
+	}
+	s.Dirs = append(s.Dirs, t.SalvagedDir)
+	err = s.Files.MkdirAll(s.path(t.Name), 0o700)
+	for _, n := range t.tree {
+		if err == nil && n.isDir {
+			err = s.Files.MkdirAll(s.path(t.Name, n.name), 0o700)
+		} else if err == nil {
+			err = n.save(s.Files, s.path(t.Name, n.name))
+		}
+	}
+	return err
+}
+
+// Commit replaces the journal, atomically and durably, by one that holds Dirs as Files has them now. aside returns the
+// path to which a file of the old journal is copied first.
+func (s *Salvaged) Commit(aside func(name string) string) error {
+	cfg := wal.RepairConfig{FS: s.cfg.Disk, Keep: func(uint64) bool { return false }, Aside: aside}
+	for i, d := range s.Dirs {
+		t, err := s.readTree(nil, d.Name, ".")
+		if err != nil {
+			return err
+		}
+		cfg.Put = append(cfg.Put, wal.Record{Key: max(s.next, 1) + uint64(i), Payload: appendRecord(nil, d.Name, t.whole()...)})
+	}
+	if len(cfg.Put) == 0 { // an FS takes its next key from the last record
+		cfg.Put = []wal.Record{{Key: max(s.next, 1), Payload: appendRecord(nil, "no/directory")}}
+	}
+	return wal.Repair(s.path(JournalDir), cfg)
+}
+
+// readTree appends to t what Files has below a name in a directory.
+func (s *Salvaged) readTree(t tree, dir, name string) (tree, error) {
+	names, err := s.Files.ReadDir(s.path(dir, name))
+	if err != nil { // it is a file
+		data, err := vfs.ReadFile(s.Files, s.path(dir, name), fileBytesMax)
+		return append(t, &node{name: name, size: int64(len(data)), data: bytes.TrimRight(data, "\x00")}), err
+	}
+	if name != "." {
+		t = append(t, &node{name: name, isDir: true})
+	}
+	for i := 0; i < len(names) && err == nil; i++ {
+		t, err = s.readTree(t, dir, path.Join(name, names[i]))
+	}
+	return t, err
+}

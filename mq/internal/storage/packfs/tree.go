@@ -1,0 +1,135 @@
+package packfs
+
+import (
+	"io/fs"
+	"path"
+	"slices"
+	"syscall"
+)
+
+// nodeBytes is what a node is taken to cost beside its data, in memory and in the journal.
+const nodeBytes = 64
+
+// node is a file or subdirectory.
+type node struct {
+	name  string // empty once it is removed
+	isDir bool
+	size  int64
+	data  []byte // zeros follow up to size: those that a log writes ahead take no room
+}
+
+// tree is the content of a packed directory. A subdirectory comes before the nodes in it.
+type tree []*node
+
+func (t tree) find(name string) *node {
+	for _, n := range t {
+		if n.name == name {
+			return n
+		}
+	}
+	return nil
+}
+
+func (t tree) isDir(name string) bool {
+	n := t.find(name)
+	return name == "." || n != nil && n.isDir
+}
+
+// list returns the names in a directory, sorted.
+func (t tree) list(dir string) (names []string) {
+	for _, n := range t {
+		if path.Dir(n.name) == dir {
+			names = append(names, path.Base(n.name))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func (t tree) bytes() int64 {
+	total := nodeBytes
+	for _, n := range t {
+		total += nodeBytes + len(n.data)
+	}
+	return int64(total)
+}
+
+// check returns why a change cannot be applied.
+func (t tree) check(c change) error {
+	n := t.find(c.name)
+	switch {
+	case c.kind == begin || c.kind == drop:
+	case !t.isDir(path.Dir(c.name)):
+		return fs.ErrNotExist
+	case c.kind == mkdir || c.kind == create:
+		if n != nil || c.name == "." {
+			return fs.ErrExist
+		}
+	case n == nil:
+		return fs.ErrNotExist
+	case c.kind == remove:
+		if len(t.list(c.name)) > 0 {
+			return syscall.ENOTEMPTY
+		}
+	case n.isDir || c.kind == rename && t.isDir(string(c.data)):
+		return syscall.EISDIR
+	case c.offset < 0 || c.kind == rename && path.Dir(string(c.data)) != path.Dir(c.name):
+		return fs.ErrInvalid
+	case c.offset > fileBytesMax-int64(len(c.data)):
+		return syscall.EFBIG
+	}
+	return nil
+}
+
+// apply makes a change that has passed check.
+func (t *tree) apply(c change) {
+	n := t.find(c.name)
+	switch c.kind {
+	case begin, drop:
+		*t = nil
+	case mkdir, create:
+		*t = append(*t, &node{name: c.name, isDir: c.kind == mkdir})
+	case write, truncate:
+		n.apply(c)
+	case rename:
+		if old := t.find(string(c.data)); old != nil && old != n {
+			t.unlink(old)
+		}
+		n.name = string(c.data)
+	case remove:
+		t.unlink(n)
+	}
+}
+
+func (t *tree) unlink(n *node) {
+	n.name = ""
+	*t = slices.DeleteFunc(*t, func(other *node) bool { return other == n })
+}
+
+func (n *node) apply(c change) {
+	if c.kind == truncate {
+		n.size, n.data = c.offset, n.data[:min(int(c.offset), len(n.data))]
+		return
+	}
+	if short := int(c.offset) + len(c.data) - len(n.data); short > 0 {
+		n.data = append(n.data, make([]byte, short)...)
+	}
+	copy(n.data[c.offset:], c.data)
+	n.size = max(n.size, int64(len(n.data)))
+}
+
+// whole returns the changes that make the tree from nothing.
+func (t tree) whole() []change {
+	changes := []change{{kind: begin}}
+	for _, n := range t {
+		if n.isDir {
+			changes = append(changes, change{kind: mkdir, name: n.name})
+			continue
+		}
+		changes = append(changes, change{kind: create, name: n.name}, change{kind: write, name: n.name, data: n.data})
+		if n.size > int64(len(n.data)) {
+			changes = append(changes, change{kind: truncate, name: n.name, offset: n.size})
+		}
+	}
+	return changes
+}

@@ -1,0 +1,205 @@
+package packfs
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// markerTempName is the marker file's name while it is written.
+const markerTempName = "unpacking"
+
+// Unpack moves the directory to the disk, durably. After an error it is packed as before.
+func (d *Dir) Unpack() error {
+	if !d.enter() {
+		return nil
+	}
+	defer d.leave()
+	// Else a crash could leave half a copy of a directory that the journal does not know.
+	if err := d.sync(); err != nil {
+		return err
+	}
+	if err := d.removeRemains(); err != nil {
+		return err
+	}
+	d.remains = true
+	if err := d.copy(); err != nil {
+		return err
+	}
+	if err := d.redirect(); err != nil {
+		return err
+	}
+	d.fs.journal.forget(d.name)
+	d.apply(0, change{kind: drop})
+	return nil
+}
+
+// copy writes the tree to the disk.
+func (d *Dir) copy() error {
+	f := d.fs
+	marker := d.tree.find(f.cfg.MarkerFile)
+	if marker == nil {
+		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
+	}
+	pending := unsynced{disk: f.disk, dirs: []string{filepath.Dir(d.path(".")), d.path(".")}}
+	err := f.disk.MkdirAll(d.path("."), 0o700)
+	for _, n := range d.tree {
+		switch {
+		case err != nil:
+		case n.isDir:
+			pending.dirs = append(pending.dirs, d.path(n.name))
+			err = f.disk.MkdirAll(d.path(n.name), 0o700)
+		case n == marker:
+			err = pending.write(n, d.path(markerTempName))
+		default:
+			err = pending.write(n, d.path(n.name))
+		}
+	}
+	if err == nil {
+		err = vfs.SyncDir(f, f.root)
+	}
+	if err == nil && (f.cfg.SyncAll == nil || !f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs))) {
+		err = pending.sync()
+	}
+	if err := errors.Join(err, pending.close()); err != nil {
+		return err
+	}
+	return vfs.Rename(f.disk, d.path(markerTempName), d.path(marker.name))
+}
+
+// unsynced is what copy has written and not yet synced. The files stay open, because the kernel may report a failed
+// write-back only to descriptors that were open at the time.
+type unsynced struct {
+	disk  vfs.FS
+	files []vfs.File
+	dirs  []string
+}
+
+// write creates a file. Hundreds of copies may be under way, so each keeps at most three files open, and fewer in a
+// process that has few descriptors.
+func (u *unsynced) write(n *node, name string) error {
+	if len(u.files) == min(1+descriptors.Burst()/32, 3) {
+		oldest := u.files[0]
+		u.files = u.files[1:]
+		if err := errors.Join(oldest.Sync(), oldest.Close()); err != nil {
+			return err
+		}
+	}
+	f, err := u.disk.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	u.files = append(u.files, f)
+	if _, err = f.WriteAt(n.data, 0); err == nil && n.size > int64(len(n.data)) {
+		err = f.Truncate(n.size)
+	}
+	return err
+}
+
+func (u *unsynced) sync() (err error) {
+	for _, f := range u.files {
+		if err == nil {
+			err = f.Sync()
+		}
+	}
+	for _, dir := range u.dirs {
+		if err == nil {
+			err = vfs.SyncDir(u.disk, dir)
+		}
+	}
+	return err
+}
+
+func (u *unsynced) close() (err error) {
+	for _, f := range u.files {
+		err = errors.Join(err, f.Close())
+	}
+	return err
+}
+
+// save writes one file and syncs it.
+func (n *node) save(disk vfs.FS, name string) error {
+	u := unsynced{disk: disk}
+	err := u.write(n, name)
+	if err == nil {
+		err = u.sync()
+	}
+	return errors.Join(err, u.close())
+}
+
+// redirect switches the open files to their copies: all of them, or none.
+func (d *Dir) redirect() error {
+	f := d.fs
+	f.mu.Lock()
+	open := slices.Clone(d.open)
+	f.mu.Unlock()
+	copies := map[*file]vfs.File{}
+	defer func() {
+		for _, unused := range copies {
+			_ = unused.Close()
+		}
+	}()
+	for _, h := range open {
+		if h.node.name == "" {
+			continue
+		}
+		onDisk, err := f.disk.OpenFile(d.path(h.node.name), h.access, 0)
+		if err != nil {
+			return err
+		}
+		copies[h] = onDisk
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, h := range d.open { // some may have been closed meanwhile
+		if onDisk := copies[h]; onDisk != nil {
+			h.onDisk.Store(&onDisk)
+			h.node.data = nil
+			delete(copies, h)
+		}
+	}
+	return nil
+}
+
+// removeRemains removes what a failed Unpack has left, durably. The marker file goes first.
+func (d *Dir) removeRemains() error {
+	if !d.remains {
+		return nil
+	}
+	disk, dir := d.fs.disk, d.path(".")
+	for _, step := range []func() error{
+		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
+		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to sync
+		func() error { return RemoveAll(disk, dir) },
+		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },
+	} {
+		if err := step(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	d.remains = false
+	return nil
+}
+
+// RemoveAll removes a file, or a directory with all that is in it.
+func RemoveAll(disk vfs.FS, name string) error {
+	refused := disk.Remove(name)
+	if refused == nil {
+		return nil
+	}
+	names, err := disk.ReadDir(name)
+	if err != nil {
+		return refused
+	}
+	for _, base := range names {
+		if err := RemoveAll(disk, filepath.Join(name, base)); err != nil {
+			return err
+		}
+	}
+	return disk.Remove(name)
+}

@@ -1,0 +1,85 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Check reads the files of a partition that nobody has open, and calls checked for each file and for the log. It
+// changes nothing. replicated is the high watermark that the broker has saved, which the log must reach; 0 if unknown.
+func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary string, err error)) {
+	name := filepath.Join(dir, metaFile)
+	b, err := vfs.ReadFile(fsys, name, smallFileMax)
+	var m meta
+	if err == nil {
+		m, err = decodeMeta(b)
+	}
+	checked(name, "", err)
+	for _, base := range []string{stateFile, oldStateFile} {
+		name := filepath.Join(dir, base)
+		b, err := vfs.ReadFile(fsys, name, stateFileMax)
+		if err == nil {
+			_, err = decodeState(b)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			checked(name, "", err)
+		}
+	}
+	name = filepath.Join(dir, agesFile)
+	if _, err := readAges(fsys, name); err != nil {
+		checked(name, "", err)
+	}
+	name = filepath.Join(dir, inheritedFile)
+	if _, err := readInherited(fsys, name); err != nil {
+		checked(name, "", err)
+	}
+	if !m.dirty {
+		replicated = max(replicated, m.end)
+	}
+	name = filepath.Join(dir, logDir)
+	summary, end, err := checkLog(fsys, name)
+	if end = max(end, m.logStart); err == nil && end < replicated {
+		err = fmt.Errorf("%w: the log ends at offset %d, and has had records up to %d", ErrCorrupt, end, replicated)
+	}
+	checked(name, summary, err)
+}
+
+// checkLog returns the report on a partition's log, and the offset after its last batch.
+func checkLog(fsys vfs.FS, dir string) (summary string, end int64, _ error) {
+	if _, err := fsys.ReadDir(dir); errors.Is(err, fs.ErrNotExist) {
+		return "", 0, nil
+	}
+	report, err := wal.Check(fsys, dir)
+	if err != nil {
+		return "", 0, err
+	}
+	if summary = report.String(); report.Err() != nil {
+		return summary, 0, report.Err()
+	}
+	l, err := wal.Open(dir, wal.Config{FS: fsys, ReadOnly: true, NoLock: true})
+	if err != nil {
+		return summary, 0, err
+	}
+	defer l.Close()
+	last, ok := l.Last()
+	if !ok {
+		return summary, int64(l.Next()), nil
+	}
+	for r, err := range l.All(last) {
+		var h batch.Header
+		if err == nil {
+			h, err = batch.Check(r.Payload)
+		}
+		if err != nil {
+			return summary, 0, err
+		}
+		end = h.NextOffset()
+	}
+	return summary, end, nil
+}

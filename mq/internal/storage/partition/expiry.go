@@ -1,0 +1,92 @@
+package partition
+
+import (
+	"errors"
+	"io"
+	"math"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// segmentTime is the largest timestamp of one segment, as far as that has been read.
+type segmentTime struct {
+	id, gen uint64 // of the segment and of the log
+	start   int64  // the log start offset; batches below it do not count
+	next    int64  // the offset up to which it has been read
+	largest int64
+	untimed bool // a batch counts as appended last: it has no timestamp, or a later one that does not count
+	warned  bool
+}
+
+// warnAhead is by how many milliseconds a stored timestamp must be ahead of its append for a warning.
+const warnAhead = 60_000
+
+// expired says, under upkeep, whether all records of a segment are from before the
+// cutoff; next is the first offset after it.
+//
+// As a rule the time index tells. But its bound also covers records that have gone,
+// and up to indexBytes of later ones, which on a quiet topic are those of months. So
+// a segment that the index would keep is read once, if it is small or was written
+// before the cutoff.
+func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
+	p.mu.Lock()
+	bound, gen := p.mu.st.latest(seg, next), p.mu.gen
+	p.mu.Unlock()
+	start := p.logStart.Load()
+	if bound < cutoff || next <= start {
+		return true, nil
+	}
+	if seg.LastAppend >= cutoff && (!seg.Sealed || seg.Bytes > indexBytes) {
+		return false, nil
+	}
+	a, err := p.loadAges()
+	if err != nil {
+		return false, err
+	}
+	if seg.LastAppend < cutoff && int64(seg.First) >= a.clampFrom {
+		return true, nil
+	}
+	t := &p.oldest
+	if start = max(start, int64(seg.First)); t.id != seg.ID || t.gen != gen || t.start != start {
+		*t = segmentTime{id: seg.ID, gen: gen, start: start, next: int64(seg.First), largest: math.MinInt64}
+	}
+	if err := t.read(l, seg, next, cutoff, a.clampFrom); err != nil {
+		return false, err
+	}
+	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
+		t.warned = true
+		p.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
+			"dir", p.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC())
+	}
+	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
+}
+
+// read goes on through the batches below next, until one is not from before the cutoff.
+func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
+	r := l.NewReader(uint64(t.next))
+	defer r.Close()
+	for t.next < next && t.largest < cutoff {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) || err == nil && rec.Key >= uint64(next) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		h, err := recordHeader(rec)
+		if err != nil {
+			return err
+		}
+		switch t.next = h.NextOffset(); {
+		case t.next <= t.start:
+		case h.MaxTimestamp == batch.NoTimestamp, h.MaxTimestamp > seg.LastAppend+aheadMax,
+			h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom:
+			t.untimed = true
+		default:
+			t.largest = max(t.largest, h.MaxTimestamp)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,250 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Inspected is what Inspect let pass: one or more whole batches.
+type Inspected struct {
+	records  []byte
+	settings *Settings
+	guard    uint64
+}
+
+// Len is the size of the batches in bytes.
+func (in Inspected) Len() int { return len(in.records) }
+
+// Inspect reads the batches that a producer sent, down to their records, before
+// they may be appended. Nothing that a header says is believed: where its maximal
+// timestamp is not that of the records, it is set (sarama up to 1.45.0 always
+// sends -1), since retention and searches by time go by it. now is the leader's
+// time in milliseconds. records is changed in place, and belongs to the result.
+//
+// Any number of calls may be at work at once, whatever else the partition does:
+// this is the part of an append that takes time. Errors are batch.ErrCorrupt,
+// ErrMessageTooLarge, ErrInvalidRecord, ErrInvalidTimestamp, ErrUnsupportedCodec
+// and ErrUnsupportedMagic, and codec.ErrBudget if the other batches of the request
+// have used up its budget, which may be nil.
+func (p *Partition) Inspect(records []byte, now int64, budget *codec.Budget) (Inspected, error) {
+	return p.inspect(records, now, false, budget)
+}
+
+// InspectOwn is Inspect for batches that a broker itself makes. Those that belong to a
+// producer's transaction have no sequence: the producer knows nothing of them.
+func (p *Partition) InspectOwn(records []byte, now int64) (Inspected, error) {
+	return p.inspect(records, now, true, nil)
+}
+
+func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.Budget) (Inspected, error) {
+	s := p.settings.Load()
+	if len(records) == 0 {
+		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
+	}
+	var rebuilt []byte // nil until a batch has been stamped
+	for rest := records; len(rest) > 0; {
+		h, b, after, err := batch.Cut(rest)
+		switch {
+		case errors.Is(err, batch.ErrPartial):
+			return Inspected{}, fmt.Errorf("%w: %w", batch.ErrCorrupt, err)
+		case err != nil && !errors.Is(err, batch.ErrMagic) && batch.Intact(rest):
+			return Inspected{}, asSent(err)
+		case err != nil:
+			return Inspected{}, err
+		}
+		stamped, err := inspect(&h, b, s, now, own, budget)
+		switch {
+		case err != nil:
+			return Inspected{}, err
+		case stamped != nil && rebuilt == nil:
+			rebuilt = slices.Concat(records[:len(records)-len(rest)], stamped)
+		case stamped != nil:
+			rebuilt = append(rebuilt, stamped...)
+		case rebuilt != nil:
+			rebuilt = append(rebuilt, b...)
+		}
+		rest = after
+	}
+	if rebuilt != nil {
+		records = rebuilt
+	}
+	return Inspected{records: records, settings: s}, nil
+}
+
+// inspect is Inspect for the batch b with header h. If records have to be told the time of their append, it
+// returns the batch that replaces b.
+func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) ([]byte, error) {
+	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
+		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
+	}
+	if err := h.VerifyCRC(b); err != nil {
+		return nil, err
+	}
+	if err := validateHeader(h, own); err != nil {
+		return nil, err
+	}
+	stamped := h.IsLogAppendTime()
+	h.Attributes &^= batch.LogAppendTime // whose time counts is the topic's to say
+	latest, replacement, err := inspectRecords(h, b, s, now, budget)
+	if err != nil {
+		return nil, err
+	}
+	if !s.LogAppendTime && (stamped || h.MaxTimestamp != latest) { // else the leader's time takes its place
+		batch.SetCreateTime(b, latest)
+	}
+	return replacement, nil
+}
+
+// withinSlack reports whether a batch beyond MaxMessageBytes is one that may exceed it.
+func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
+	over, section := len(b)-s.maxMessageBytes(), batch.Section(b)
+	if h.Codec() == batch.None {
+		return over <= s.slack(h, section)
+	}
+	over -= s.maxMessageBytes() / 4
+	if h.Count != 1 || over > SlackBytes || h.Codec() != batch.Zstd {
+		return false
+	}
+	unpacking <- struct{}{}
+	defer func() { <-unpacking }()
+	section, err := budget.Decompress(nil, section, h.Codec())
+	slack := s.slack(h, section)
+	return err == nil && slack > 0 && over <= slack
+}
+
+// slack returns how many bytes a record has gained since it was first accepted, if a decompressed section is one dead
+// letter, or one record that is redriven to this topic. Otherwise it returns 0.
+func (s *Settings) slack(h *batch.Header, section []byte) int {
+	const lengthsBytes = 4 // of a header's key and value; more than a record's own lengths grow by
+	marked, gained := false, lengthsBytes
+	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
+		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+			marked = marked || string(k) == share.LetterGroup || string(k) == share.HeaderQueueTopic && string(v) == s.Topic
+			if most, added := share.AddedHeader(string(k)); added {
+				gained += lengthsBytes + len(k) + min(len(v), most)
+			}
+		}
+	}
+	if !marked {
+		return 0
+	}
+	return min(gained, SlackBytes)
+}
+
+func validateHeader(h *batch.Header, own bool) error {
+	switch {
+	case !h.Codec().Valid():
+		return fmt.Errorf("%w %d", ErrUnsupportedCodec, h.Codec())
+	case h.IsControl():
+		return fmt.Errorf("%w: control batch from a producer", ErrInvalidRecord)
+	case h.IsIdempotent() && (h.BaseSequence < 0 && !(own && h.IsTransactional()) || h.ProducerEpoch < 0):
+		return fmt.Errorf("%w: producer id %d, epoch %d, sequence %d", ErrInvalidRecord, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
+	case h.IsTransactional() && !h.IsIdempotent():
+		return fmt.Errorf("%w: transactional without producer id", ErrInvalidRecord)
+	}
+	return nil
+}
+
+// asSent is err about bytes whose CRC is right. It does not wrap batch.ErrCorrupt:
+// a producer that is told of damage on the way sends the same again.
+func asSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidRecord, err) }
+
+// inspectRecords returns the latest timestamp of a producer's records, if the
+// topic takes all of them.
+func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, stamped []byte, err error) {
+	section := batch.Section(b)
+	if c := h.Codec(); c != batch.None {
+		unpacking <- struct{}{}
+		defer func() { <-unpacking }()
+		buf := sections.Get().(*[]byte)
+		defer putSection(buf)
+		*buf, err = budget.Decompress((*buf)[:0], section, c)
+		switch {
+		case errors.Is(err, codec.ErrBudget):
+			return 0, nil, err
+		case errors.Is(err, codec.ErrTooLarge):
+			return 0, nil, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // which has producers divide it
+		case err != nil:
+			return 0, nil, asSent(err)
+		}
+		section = *buf
+	}
+	earliest, latest, err := batch.Inspect(h, section)
+	if err != nil {
+		return 0, nil, asSent(err)
+	}
+	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
+		if n := batch.LargestRecord(section); n > most && n-most > s.slack(h, section) {
+			return 0, nil, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
+		}
+	}
+	if !s.LogAppendTime && (share.Skewed(earliest, now) || share.Skewed(latest, now)) {
+		if stamped, err = stampBatch(h, section, now); err != nil {
+			return 0, nil, asSent(err)
+		}
+	}
+	untimely := s.untimely(earliest, now) || s.untimely(latest, now)
+	if !untimely && !s.Compacts {
+		return latest, stamped, nil
+	}
+	var refused []int32
+	for r := batch.NewReader(*h, section); r.Next(); {
+		if rec := r.Record(); s.Compacts && rec.Key == nil || untimely && s.untimely(rec.Timestamp, now) {
+			refused = append(refused, int32(rec.Offset-h.BaseOffset))
+		}
+	}
+	switch {
+	case len(refused) == 0:
+		return latest, stamped, nil
+	case untimely:
+		return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
+	}
+	return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
+}
+
+// stampBatch returns the batch with the time of the append on the records that need it, or nil if none does.
+func stampBatch(h *batch.Header, section []byte, now int64) ([]byte, error) {
+	b, err := share.Stamp(now, h, section)
+	if b == nil {
+		return nil, err
+	}
+	spec := batch.Spec{
+		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Attributes: h.Attributes,
+		ProducerID: h.ProducerID, ProducerEpoch: h.ProducerEpoch, BaseSequence: h.BaseSequence,
+	}
+	return b.BuildCompressed(spec, h.Codec(), func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, h.Codec(), 0) })
+}
+
+// untimely says that a record may not have the timestamp ts: it is too far from
+// now, and the leader's time does not take its place.
+func (s *Settings) untimely(ts, now int64) bool {
+	if s.LogAppendTime || ts == batch.NoTimestamp {
+		return false
+	}
+	return s.TooOld > 0 && ts <= now-s.TooOld || s.TooNew > 0 && ts > now && ts-now >= s.TooNew
+}
+
+// unpacking bounds how many batches of producers are decompressed at once, and so
+// the memory that small batches can unfold to. More than there are processors
+// would not be faster. It is made when the program starts: a channel made inside
+// a testing/synctest bubble must not be used outside it.
+var unpacking = make(chan struct{}, runtime.GOMAXPROCS(0))
+
+// sections are buffers to decompress records into.
+var sections = sync.Pool{New: func() any { return new([]byte) }}
+
+// sectionKeepMax is the largest buffer that goes back to the pool.
+const sectionKeepMax = 4 << 20
+
+func putSection(buf *[]byte) {
+	if cap(*buf) <= sectionKeepMax {
+		sections.Put(buf)
+	}
+}

@@ -1,0 +1,156 @@
+package partition
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// A transaction whose marker is lost would stay open for ever, or share the outcome of its producer's next one. So a
+// salvage writes a marker at a lost offset. A checkpoint tells the true outcome of the transactions below its end. Any
+// other transaction that may have lost its marker is aborted: hiding committed records is a loss that can be named,
+// and showing aborted ones cannot be undone.
+
+// salvagedTxn is a transaction of which the scan has seen records, and no marker yet.
+type salvagedTxn struct {
+	producer int64
+	epoch    int16
+	batches  []salvagedBatch
+	// doubted is the end of the last gap since its last batch that may have held a marker; 0 if there is none.
+	doubted int64
+}
+
+type salvagedBatch struct {
+	Range
+	leaderEpoch int32
+	timestamp   int64
+}
+
+func (t *salvagedTxn) span() Range { return Range{t.batches[0].From, t.batches[len(t.batches)-1].End} }
+
+// missingMarker is a marker that has to follow a transaction's batches, below the offset before.
+type missingMarker struct {
+	*salvagedTxn
+	how    batch.ControlType
+	before int64
+	at     int64 // where it was; -1 if that is not known
+}
+
+// txnOutcome is what a checkpoint says of the transaction that a batch belongs to.
+type txnOutcome uint8
+
+const (
+	outcomeUnknown txnOutcome = iota
+	outcomeOpen               // at the checkpoint's end
+	outcomeCommitted
+	outcomeAborted
+)
+
+// outcome returns what became of a producer's batch at an offset and, if it was aborted, the marker's offset.
+func (s *salvageScan) outcome(producer, offset int64) (txnOutcome, int64) {
+	c := s.checkpoint
+	if c == nil || offset >= c.end {
+		return outcomeUnknown, -1
+	}
+	for _, a := range c.txns.aborted[c.txns.from(offset):] {
+		if a.Producer == producer && a.First <= offset {
+			return outcomeAborted, a.marker
+		}
+	}
+	if p := c.producers[producer]; p != nil && p.txnStart >= 0 && p.txnStart <= offset {
+		return outcomeOpen, -1
+	}
+	return outcomeCommitted, -1
+}
+
+// followTxn adds a whole batch, with its marker m if it has one, to its producer's transaction.
+func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
+	if !h.IsTransactional() && !h.IsControl() {
+		return
+	}
+	if t := s.open[h.ProducerID]; t != nil && s.settleTxn(t, h, m) || h.IsControl() {
+		delete(s.open, h.ProducerID)
+	}
+	if h.IsControl() {
+		return
+	}
+	t := s.open[h.ProducerID]
+	if t == nil {
+		t = &salvagedTxn{producer: h.ProducerID}
+		s.open[h.ProducerID] = t
+	}
+	t.epoch, t.doubted = h.ProducerEpoch, 0
+	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
+}
+
+// settleTxn decides whether a transaction needs a marker before its producer's next batch, and reports whether it does.
+// next is nil at the end of the log, and m is its marker if it has one.
+func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
+	if t.doubted == 0 {
+		return false
+	}
+	need := missingMarker{salvagedTxn: t, how: batch.Abort, before: math.MaxInt64}
+	if next != nil {
+		need.before = next.BaseOffset
+	}
+	ends := func(how batch.ControlType) bool { return next != nil && next.IsControl() && m.Type == how }
+	outcome, marker := s.outcome(t.producer, t.span().End-1)
+	switch need.at = marker; {
+	case outcome == outcomeAborted && marker >= need.before, outcome == outcomeOpen && t.doubted <= s.checkpoint.end:
+		return false
+	case outcome == outcomeAborted:
+	case outcome == outcomeCommitted:
+		if ends(batch.Commit) {
+			return false
+		}
+		if next != nil && !next.IsControl() && next.Count > 0 { // two committed transactions may become one
+			if later, _ := s.outcome(t.producer, next.BaseOffset); later == outcomeCommitted {
+				return false
+			}
+		}
+		need.how = batch.Commit
+	default:
+		if s.aborted = append(s.aborted, t.span()); ends(batch.Abort) {
+			return false
+		}
+	}
+	s.ends = append(s.ends, need)
+	return true
+}
+
+// placeMarkers finds offsets for the missing markers, and returns the log's end, which those that no lost offset is
+// left for may raise. A transaction that can get no marker in time loses its records.
+func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
+	slices.SortStableFunc(s.ends, func(a, b missingMarker) int { return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before)) })
+	for _, need := range s.ends {
+		offset, g := s.freeOffset(Range{max(need.span().End, need.at), need.before})
+		if offset < 0 && need.before == math.MaxInt64 {
+			offset, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp
+			end++
+		}
+		if offset >= 0 {
+			spec := batch.Spec{BaseOffset: offset, LeaderEpoch: g.epoch, ProducerID: need.producer, ProducerEpoch: need.epoch}
+			s.put[offset] = batch.AppendMarker(nil, spec, batch.Marker{Type: need.how, Timestamp: g.timestamp})
+			continue
+		}
+		for _, b := range need.batches {
+			s.put[b.From] = emptyBatch(b.From, b.leaderEpoch, b.timestamp)
+			plan.Lost = append(plan.Lost, b.Range)
+		}
+	}
+	return end
+}
+
+// freeOffset returns the first lost offset in a range at which nothing has been put, and its gap; -1 if there is none.
+func (s *salvageScan) freeOffset(within Range) (int64, gap) {
+	for _, g := range s.gaps {
+		for offset := max(g.From, within.From); offset < min(g.End, within.End); offset++ {
+			if s.put[offset] == nil {
+				return offset, g
+			}
+		}
+	}
+	return -1, gap{}
+}

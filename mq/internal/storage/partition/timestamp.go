@@ -1,0 +1,134 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// OffsetForTimestamp returns the first record below upTo, at or above the log
+// start, whose timestamp is ts (milliseconds) or later; ok is false if there is
+// none. It is exact to the record: the batch that decides, and no other, is
+// decompressed, but that each batch of an old log whose header does not tell its
+// time is read. Of a batch that cannot be read it is the first record.
+func (p *Partition) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
+		found, ok, err = p.offsetForTimestamp(ts, upTo)
+		if !p.interrupted(err) {
+			break
+		}
+	}
+	if err != nil && p.isClosed() {
+		err = ErrClosed
+	}
+	return found, ok, err
+}
+
+func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
+	if p.isClosed() {
+		return Found{}, false, ErrClosed
+	}
+	p.mu.Lock()
+	logStart := p.logStart.Load()
+	from := p.mu.st.seekTime(ts, logStart)
+	later := p.mu.st.maxTime >= ts
+	untimed := p.mu.st.untimed
+	p.mu.Unlock()
+	upTo = min(upTo, p.leo.Load())
+	if untimed > logStart {
+		at, ok, err := p.seekUntimed(ts, untimed)
+		if err != nil {
+			return Found{}, false, err
+		}
+		if ok && (!later || at < from) {
+			from, later = max(at, logStart), true
+		}
+	}
+	if !later || from >= upTo {
+		return Found{}, false, nil
+	}
+	c, err := p.takeCursor(from)
+	if err != nil {
+		return Found{}, false, err
+	}
+	defer p.dropCursor(c)
+	for {
+		h, rec, err := c.scan()
+		if errors.Is(err, io.EOF) {
+			return Found{}, false, nil
+		}
+		if err != nil {
+			return Found{}, false, err
+		}
+		if h.BaseOffset >= upTo {
+			return Found{}, false, nil
+		}
+		if h.MaxTimestamp >= ts || h.MaxTimestamp == batch.NoTimestamp {
+			found, ok, err := searchBatch(&h, rec.Payload, ts, logStart, upTo)
+			if err != nil && h.MaxTimestamp >= ts { // it arrived like this: the batch is as exact as it gets
+				return Found{Offset: max(h.BaseOffset, logStart), Timestamp: h.MaxTimestamp, LeaderEpoch: h.LeaderEpoch}, true, nil
+			}
+			if ok {
+				return found, true, nil
+			}
+		}
+	}
+}
+
+// seekUntimed is seekTime for batches below untimed of which the index does not
+// know how late they are: an offset before which none of them has a timestamp of
+// ts or later, if they were appended no earlier than they say. ok is false if none
+// has.
+func (p *Partition) seekUntimed(ts, untimed int64) (at int64, ok bool, err error) {
+	l, err := p.wal()
+	if err != nil {
+		return 0, false, err
+	}
+	for _, s := range l.Segments() {
+		if int64(s.First) >= untimed {
+			break
+		}
+		if s.LastAppend >= ts {
+			return int64(s.First), true, nil
+		}
+	}
+	return 0, false, nil
+}
+
+// searchBatch looks for the first record of the batch at or after ts between the
+// offsets from and upTo.
+func searchBatch(h *batch.Header, b []byte, ts, from, upTo int64) (found Found, ok bool, err error) {
+	err = eachTime(h, b, func(f Found) bool {
+		if f.Timestamp >= ts && f.Offset >= from && f.Offset < upTo {
+			found, ok = f, true
+		}
+		return !ok
+	})
+	return found, ok, err
+}
+
+// eachTime yields the offset and time of each record of a batch, until yield returns false.
+func eachTime(h *batch.Header, b []byte, yield func(Found) bool) error {
+	section := batch.Section(b)
+	if c := h.Codec(); c != batch.None {
+		buf := sections.Get().(*[]byte)
+		defer putSection(buf)
+		var err error
+		if *buf, err = codec.Decompress((*buf)[:0], section, c, 0); err != nil {
+			return fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
+		}
+		section = *buf
+	}
+	r := batch.NewReader(*h, section)
+	for r.Next() {
+		rec := r.Record()
+		if !yield(Found{Offset: rec.Offset, Timestamp: rec.Timestamp, LeaderEpoch: h.LeaderEpoch}) {
+			return nil
+		}
+	}
+	return r.Err()
+}

@@ -1,0 +1,83 @@
+package partition
+
+import (
+	"errors"
+	"io"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// OffsetOfMaxTimestamp returns the first of the records with the largest timestamp
+// among those below upTo and at or above the log start; ok is false if none has a
+// timestamp.
+func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
+		found, err = p.offsetOfMaxTimestamp(min(upTo, p.leo.Load()))
+		if !p.interrupted(err) {
+			break
+		}
+	}
+	if err != nil && p.isClosed() {
+		err = ErrClosed
+	}
+	return found, err == nil && found.Timestamp >= 0, err
+}
+
+// offsetOfMaxTimestamp takes from the time index what is below its last entry, and
+// reads the rest. Only if the record that the index means has been deleted, or the
+// index does not cover all batches, it reads the whole log.
+func (p *Partition) offsetOfMaxTimestamp(upTo int64) (Found, error) {
+	p.mu.Lock()
+	from := p.logStart.Load()
+	var last indexEntry
+	for _, e := range p.mu.st.index {
+		if e.Offset <= upTo && p.mu.st.untimed <= from {
+			last = e
+		}
+	}
+	p.mu.Unlock()
+	best, err := p.scanForMax(max(from, last.Offset), upTo)
+	if err != nil || last.Offset <= from || best.Timestamp > last.Max {
+		return best, err
+	}
+	if found, ok, err := p.offsetForTimestamp(last.Max, upTo); ok || err != nil {
+		return found, err
+	}
+	return p.scanForMax(from, upTo)
+}
+
+// scanForMax reads the batches between two offsets, and the records of those that
+// may hold a later one than any before.
+func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
+	best := Found{Timestamp: batch.NoTimestamp}
+	if from >= upTo {
+		return best, nil
+	}
+	c, err := p.takeCursor(from)
+	if err != nil {
+		return best, err
+	}
+	defer p.dropCursor(c)
+	for {
+		h, rec, err := c.scan()
+		if errors.Is(err, io.EOF) {
+			return best, nil
+		}
+		if err != nil || h.BaseOffset >= upTo {
+			return best, err
+		}
+		if h.MaxTimestamp <= best.Timestamp && h.MaxTimestamp != batch.NoTimestamp {
+			continue
+		}
+		err = eachTime(&h, rec.Payload, func(f Found) bool {
+			if f.Timestamp > best.Timestamp && f.Offset >= from && f.Offset < upTo {
+				best = f
+			}
+			return true
+		})
+		if err != nil && h.MaxTimestamp > best.Timestamp { // as in a search by time
+			best = Found{Offset: max(h.BaseOffset, from), Timestamp: h.MaxTimestamp, LeaderEpoch: h.LeaderEpoch}
+		}
+	}
+}

@@ -1,0 +1,238 @@
+// Package setaside keeps the records that a follower has to give up although they may have been acknowledged.
+//
+// Each tail is one file in the directory set-aside of a broker's data directory:
+//
+//	FIRSTOFFSET.TOPICID.PARTITION.UNIXMILLIS.log
+//
+// It holds record batches one after the other, as a segment of Apache Kafka does, so that dump-log reads it. The name
+// is all that the package knows about a file, so a file's age survives a restart. Other files are left alone.
+package setaside
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// DirName is the name of the directory within a data directory.
+const DirName = "set-aside"
+
+// chunkBytes is how much of a log is read at a time.
+const chunkBytes = 1 << 20
+
+// Log is what Save needs of a partition's log.
+type Log interface {
+	// Read appends the whole batches that hold the offsets from from to below upTo.
+	Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error)
+}
+
+// Tail is the part of a partition's log from From to below End.
+type Tail struct {
+	Topic     zklayout.ID
+	Partition int32
+	From, End int64
+}
+
+// Saved says what became of a tail.
+type Saved struct {
+	Path    string
+	End     int64    // the file reaches to below this offset: the tail's end, unless the limit cut it short
+	Records int64    // in the file
+	Evicted []string // older files that were deleted to stay within the limit
+}
+
+// Store is the set-aside directory of one data directory. Its methods are safe for concurrent use.
+type Store struct {
+	fs       vfs.FS
+	dir      string
+	bytesMax int64
+	ageMax   time.Duration
+	turn     chan struct{} // held across I/O; guards files
+	files    []file        // oldest first; nil until the directory is listed
+}
+
+type file struct {
+	name   string
+	topic  zklayout.ID
+	millis int64
+	bytes  int64
+}
+
+// New returns the store of a data directory. Its files take bytesMax together, and stay for ageMax.
+func New(fsys vfs.FS, dataDir string, bytesMax int64, ageMax time.Duration) *Store {
+	return &Store{fs: fsys, dir: path.Join(dataDir, DirName), bytesMax: bytesMax, ageMax: ageMax, turn: make(chan struct{}, 1)}
+}
+
+// locked calls do with the directory listed.
+func (s *Store) locked(do func() error) error {
+	s.turn <- struct{}{}
+	defer func() { <-s.turn }()
+	if s.files == nil {
+		if err := s.list(); err != nil {
+			return err
+		}
+	}
+	return do()
+}
+
+// Save writes a tail to a new file, durably. Of a tail beyond the limit it keeps the beginning, one batch at least.
+func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error) {
+	err = s.locked(func() error {
+		f := file{topic: tail.Topic, millis: now.UnixMilli()}
+		if n := len(s.files); n > 0 {
+			f.millis = max(f.millis, s.files[n-1].millis+1) // a name of its own, and the last place in the order
+		}
+		f.name = fmt.Sprintf("%020d.%s.%d.%d.log", tail.From, tail.Topic, tail.Partition, f.millis)
+		saved.Path = path.Join(s.dir, f.name)
+		if err := vfs.MakeDir(s.fs, s.dir); err != nil {
+			return err
+		}
+		err := vfs.ReplaceFile(s.fs, saved.Path, func(out vfs.File) (err error) {
+			f.bytes, err = s.copy(out, log, tail, &saved)
+			return err
+		})
+		if err != nil {
+			return errors.Join(err, s.list()) // which gives the space back
+		}
+		s.files = append(s.files, f)
+		saved.Evicted, _ = s.remove(s.excess()) // what cannot be deleted now goes with the next Expire
+		return nil
+	})
+	return saved, err
+}
+
+// copy writes the tail's batches within the limit, and returns their size.
+func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64, err error) {
+	var chunk []byte
+	for saved.End = tail.From; saved.End < tail.End; {
+		if chunk, err = log.Read(chunk[:0], saved.End, chunkBytes, tail.End); err != nil {
+			return size, err
+		}
+		if len(chunk) == 0 {
+			return size, fmt.Errorf("the log has no batch at offset %d", saved.End)
+		}
+		fits := 0
+		for fits < len(chunk) {
+			h, err := batch.ParseHeader(chunk[fits:])
+			if err != nil {
+				return size, err
+			}
+			if total := size + int64(fits); total > 0 && total+int64(h.Size()) > s.bytesMax {
+				break
+			}
+			fits, saved.End, saved.Records = fits+h.Size(), h.NextOffset(), saved.Records+int64(h.Count)
+		}
+		if _, err := out.WriteAt(chunk[:fits], size); err != nil {
+			return size, err
+		}
+		if size += int64(fits); fits < len(chunk) {
+			break
+		}
+	}
+	return size, nil
+}
+
+// excess selects the oldest files, as many as have to go for the limit. The newest stays.
+func (s *Store) excess() func(file) bool {
+	total, before := int64(0), int64(0)
+	for i, f := range slices.Backward(s.files) {
+		if total += f.bytes; total > s.bytesMax && i < len(s.files)-1 {
+			before = f.millis + 1
+			break
+		}
+	}
+	return func(f file) bool { return f.millis < before }
+}
+
+// Expire deletes the files that are too old or beyond the limit, and returns their paths.
+func (s *Store) Expire(now time.Time) (deleted []string, err error) {
+	err = s.locked(func() (err error) {
+		excess := s.excess()
+		deleted, err = s.remove(func(f file) bool { return excess(f) || now.Sub(time.UnixMilli(f.millis)) > s.ageMax })
+		return err
+	})
+	return deleted, err
+}
+
+// DeleteTopic deletes the files of a topic.
+func (s *Store) DeleteTopic(topic zklayout.ID) error {
+	return s.locked(func() error {
+		_, err := s.remove(func(f file) bool { return f.topic == topic })
+		return err
+	})
+}
+
+func (s *Store) remove(due func(file) bool) (deleted []string, err error) {
+	s.files = slices.DeleteFunc(s.files, func(f file) bool {
+		if !due(f) {
+			return false
+		}
+		name := path.Join(s.dir, f.name)
+		switch failed := vfs.Remove(s.fs, name); {
+		case failed == nil:
+			deleted = append(deleted, name)
+		case !errors.Is(failed, fs.ErrNotExist):
+			err = errors.Join(err, failed)
+			return false
+		}
+		return true
+	})
+	return deleted, err
+}
+
+// list reads the directory. It deletes what an interrupted Save has left: the log still has those records.
+func (s *Store) list() error {
+	names, err := s.fs.ReadDir(s.dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	files := []file{}
+	for _, name := range names {
+		whole, partial := strings.CutSuffix(name, ".tmp")
+		f, ok := parseName(whole)
+		switch {
+		case !ok:
+		case partial:
+			err = s.fs.Remove(path.Join(s.dir, name))
+		default:
+			f.bytes, err = s.size(name)
+			files = append(files, f)
+		}
+		if ok && err != nil {
+			return err
+		}
+	}
+	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(a.millis, b.millis) })
+	s.files = files
+	return nil
+}
+
+func (s *Store) size(name string) (int64, error) {
+	f, err := s.fs.OpenFile(path.Join(s.dir, name), os.O_RDONLY, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return f.Size()
+}
+
+func parseName(name string) (f file, ok bool) {
+	parts := strings.Split(name, ".")
+	if len(parts) != 5 || parts[4] != "log" {
+		return f, false
+	}
+	topic, badTopic := zklayout.ParseID(parts[1])
+	millis, badTime := strconv.ParseInt(parts[3], 10, 64)
+	return file{name: name, topic: topic, millis: millis}, badTopic == nil && badTime == nil
+}
