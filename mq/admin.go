@@ -77,7 +77,8 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	var deleted []string
 	err := c.controllerChange(ctx, "delete topics", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.DeleteTopicsResponse).Topics {
-			if errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage); t.ErrorCode == 0 {
+			errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage)
+			if t.ErrorCode == 0 {
 				deleted = append(deleted, deref(t.Topic))
 			}
 		}

@@ -33,12 +33,14 @@ func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 		}
 		req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
 		resp, err := c.cluster.Request(ctx, others[turn%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
-		if r, _ := resp.(*kmsg.RemoveRaftVoterResponse); err == nil {
+		r, _ := resp.(*kmsg.RemoveRaftVoterResponse)
+		if err == nil {
 			failure.Detail, err = deref(r.ErrorMessage), changeError(r.ErrorCode)
 		} else {
 			c.cluster.RefreshSoon()
 		}
-		switch turn++; {
+		turn++
+		switch {
 		case err == nil:
 			_ = c.cluster.Refresh(ctx) // to forget the node now, if that works
 			return nil

@@ -173,7 +173,8 @@ func reassignInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	for r, err := range consumer.Records(ctx) {
 		require.NoError(t, err)
 		require.Equal(t, strconv.Itoa(read), string(r.Value))
-		if read++; read == sent {
+		read++
+		if read == sent {
 			break
 		}
 	}

@@ -220,7 +220,8 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 			for _, m := range r.MatchingACLs {
 				a := aclOf(acl.Resource{Type: m.ResourceType, Pattern: m.ResourcePatternType, Name: m.ResourceName},
 					acl.Entry{Principal: m.Principal, Host: m.Host, Operation: m.Operation, Permission: m.PermissionType})
-				if errs = appendChangeError(errs, "delete ACL", a.String(), m.ErrorCode, m.ErrorMessage); m.ErrorCode == 0 {
+				errs = appendChangeError(errs, "delete ACL", a.String(), m.ErrorCode, m.ErrorMessage)
+				if m.ErrorCode == 0 {
 					deleted = append(deleted, a)
 				}
 			}
@@ -432,7 +433,8 @@ func (c *Client) AlterQuotas(ctx context.Context, entity QuotaEntity, changes ..
 		if *name == "" {
 			continue
 		}
-		if names = append(names, kind+" "+*name); *name == QuotaDefault {
+		names = append(names, kind+" "+*name)
+		if *name == QuotaDefault {
 			name = nil
 		}
 		entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: name})

@@ -68,7 +68,8 @@ func TestCloseWithinCallback(t *testing.T) {
 					closes.what = func() error { <-created; return end() }
 					c, err := client.NewConsumer(cfg)
 					require.NoError(t, err)
-					if end = c.Close; whole {
+					end = c.Close
+					if whole {
 						end = client.Close
 					}
 					close(created)

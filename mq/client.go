@@ -129,7 +129,8 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
 	c := &Client{cfg: cfg, end: newEnding(), stopLog: stopLog}
-	if c.alerts.Logger, c.alerts.unasked = cfg.Logger, unlogged; unlogged {
+	c.alerts.Logger, c.alerts.unasked = cfg.Logger, unlogged
+	if unlogged {
 		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
 	}
 	c.warnOfUnits(reflect.ValueOf(cfg))

@@ -131,7 +131,8 @@ func BenchmarkConsume(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			if got++; got == n {
+			got++
+			if got == n {
 				break
 			}
 		}

@@ -111,7 +111,8 @@ func (f *fakeCluster) start(id int32) {
 				return
 			}
 			f.with(func() {
-				if f.conns[id][conn] = true; f.alive[id] != l { // it was killed meanwhile
+				f.conns[id][conn] = true
+				if f.alive[id] != l { // it was killed meanwhile
 					conn.Close()
 				}
 			})
@@ -567,7 +568,8 @@ func (f *fakeCluster) groupAnswer(req kmsg.Request, resp kmsg.Response, code Err
 		f.member = ""
 	case *kmsg.DeleteGroupsRequest:
 		g := kmsg.NewDeleteGroupsResponseGroup()
-		if g.Group = r.Groups[0]; len(f.committed) == 0 {
+		g.Group = r.Groups[0]
+		if len(f.committed) == 0 {
 			g.ErrorCode = ErrGroupIDNotFound.Code()
 		}
 		clear(f.committed)

@@ -135,7 +135,8 @@ func TestCoordinatorsHaveLimits(t *testing.T) {
 		receive := func(name string) error {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
-			if err := firstMessage(ctx, client, QueueConfig{Name: name, Topic: "t"}); ctx.Err() == nil {
+			err := firstMessage(ctx, client, QueueConfig{Name: name, Topic: "t"})
+			if ctx.Err() == nil {
 				return err
 			}
 			return nil

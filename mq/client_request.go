@@ -241,7 +241,8 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 	if err == nil {
 		err = c.retry(ctx, func() error {
 			sent, err := c.produceBatch(ctx, tp, records)
-			if maybe = maybe || sent; errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknown, newTopicTime) {
+			maybe = maybe || sent
+			if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknown, newTopicTime) {
 				return final(err)
 			}
 			if err != nil && transport.Temporary(err) {

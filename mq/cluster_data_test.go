@@ -135,7 +135,8 @@ func TestGroupWorksAtOnceAfterAKill(t *testing.T) {
 						require.NoError(m, surely(c.NewProducer(ProducerConfig{})).SendSync(m.ctx, &Record{Topic: "t"}))
 						k := surely(c.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"t"}, GroupProtocol: protocol}))
 						for r, err := range k.Records(m.ctx) {
-							if require.NoError(m, err); r.Offset == int64(run) {
+							require.NoError(m, err)
+							if r.Offset == int64(run) {
 								break
 							}
 						}

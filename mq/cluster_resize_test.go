@@ -63,7 +63,8 @@ func pipelineLoad(ctx context.Context, t *testing.T, client *Client) (check func
 		for r, err := range out.Records(ctx) {
 			require.NoError(t, err)
 			require.Equal(t, strconv.Itoa(read), string(r.Value))
-			if read++; read == sent {
+			read++
+			if read == sent {
 				break
 			}
 		}
@@ -97,7 +98,8 @@ func TestAdministrationUnderLoad(t *testing.T) {
 					emptyFirstDir(ctx, t, client, id)
 					_, err := c.AddBroker(ctx)
 					require.NoError(t, err)
-					if amidRound(); id == 3 {
+					amidRound()
+					if id == 3 {
 						require.NoError(t, c.Stop(ctx, id))
 					}
 					require.NoError(t, c.RemoveBroker(ctx, id))

@@ -104,7 +104,8 @@ func (f *FileConfig) KRaft() bool { return f.read.KRaft() }
 func (f *FileConfig) BrokerConfig() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
-	if read.RefuseKRaft(); read.KRaft() {
+	read.RefuseKRaft()
+	if read.KRaft() {
 		return Config{}, configErrors(&read)
 	}
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}

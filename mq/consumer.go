@@ -265,7 +265,7 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	if pp == nil || pp.revoked.Load() {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
 	}
-	if pp.position.Load() <= max(pp.origin, 0) || offset >= 0 && offset < pp.origin {
+	if pp.position.Load() <= max(pp.origin, 0) || (offset >= 0 && offset < pp.origin) {
 		pp.origin = offset
 	}
 	c.seekLocked(pp, offset, -1)
@@ -396,7 +396,8 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 			if err != nil {
 				at = from[tp]
 			}
-			if lag[tp] = 0; at != OffsetLatest {
+			lag[tp] = 0
+			if at != OffsetLatest {
 				lag[tp] = max(end.Offset-max(at, starts[index].Offset), 0)
 			}
 		}

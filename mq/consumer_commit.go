@@ -245,7 +245,8 @@ func (r *renewal) lapsed(retention time.Duration) bool {
 // renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
 func (c *Consumer) renew(r *renewal) {
 	coordinator := &c.group.coordinator
-	if r.due = nil; len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
+	r.due = nil
+	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.c.cfg.RequestTimeout)
@@ -256,11 +257,13 @@ func (c *Consumer) renew(r *renewal) {
 		r.succeeded = began
 	}
 	wait := renewalPeriod(coordinator.offsetRetention())
-	if r.seen = seen; err == nil || rebalanced(err) || c.running.Err() != nil {
+	r.seen = seen
+	if err == nil || rebalanced(err) || c.running.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
 		return
 	}
-	if r.failures++; r.failures == 1 {
+	r.failures++
+	if r.failures == 1 {
 		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
 	}
 	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {

@@ -167,7 +167,7 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	err = k.c.retry(ctx, func() error {
 		err := k.once(attempt, 0, req, check)
 		code, responded := errors.AsType[Error](err)
-		lost = err != nil && (lost || !responded && transport.WasSent(err))
+		lost = err != nil && (lost || (!responded && transport.WasSent(err)))
 		if code != last {
 			last, since = code, time.Now()
 		}

@@ -335,7 +335,8 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	resp, err := f.request(req, c.cfg.FetchWaitMax)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if f.fetching = false; err != nil {
+	f.fetching = false
+	if err != nil {
 		return err
 	}
 	r := resp.(*kmsg.FetchResponse)
@@ -490,7 +491,7 @@ func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
 	}
 	pp.origin = min(pp.origin, end)
 	c.seekLocked(pp, end, -1)
-	if pp.covered.Load() > end || c.mu.left == pp && c.mu.leftNext > end {
+	if pp.covered.Load() > end || (c.mu.left == pp && c.mu.leftNext > end) {
 		c.coverLocked(pp, end) // the new records at these offsets have not been consumed
 	}
 }

@@ -233,7 +233,8 @@ func TestCommit(t *testing.T) {
 		f.with(func() {
 			f.hook = func(_ int32, req kmsg.Request) fakeAction {
 				if _, ok := req.(*kmsg.OffsetCommitRequest); ok {
-					if n++; n < 4 {
+					n++
+					if n < 4 {
 						return fakeAction{code: []Error{ErrNotCoordinator, ErrCoordinatorLoadInProgress, ErrCoordinatorNotAvailable}[n-1]}
 					}
 				}

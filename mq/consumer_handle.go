@@ -101,7 +101,8 @@ func (h *recordHandler) run(ctx context.Context) (failure error) {
 func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	f, again := h.failing[tp]
-	if delete(h.failing, tp); !again || f.offset != r.Offset {
+	delete(h.failing, tp)
+	if !again || f.offset != r.Offset {
 		f = failingRecord{offset: r.Offset}
 	} else if time.Now().Before(f.due) { // a new leader or a rebalance has ended the pause
 		h.retry(tp, f)
@@ -116,7 +117,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	uncounted := postponed(failure) || ctx.Err() != nil
 	f.deliveries += btoi(!uncounted)
 	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
-	if uncounted || !reject && (h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)) {
+	if uncounted || (!reject && (h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5))) {
 		f.due = time.Now().Add(wait)
 		h.retry(tp, f)
 		return nil

@@ -110,7 +110,7 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	code, _ := errors.AsType[Error](err)
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
-		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err)):
+		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))):
 		m.quitting = err
 		m.lose(ctx)
 	case code == ErrInconsistentGroupProtocol:
@@ -180,7 +180,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
 		return codeError(r.ErrorCode)
 	})
-	m.informed, m.known = err == nil, m.known || err == nil || transport.WasSent(err) && transport.Temporary(err)
+	m.informed, m.known = err == nil, m.known || err == nil || (transport.WasSent(err) && transport.Temporary(err))
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
 		m.renewed = sent
 	}

@@ -173,7 +173,7 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 			if c.mu.left == pp {
 				c.mu.left = nil
 			}
-			c.txn.lost = c.txn.lost || c.txn.on && pp.consumed()
+			c.txn.lost = c.txn.lost || (c.txn.on && pp.consumed())
 			if pp.start.Offset >= 0 {
 				c.mu.former[tp] = pp
 			}
@@ -233,7 +233,7 @@ type topicBegin struct {
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
-		if tv == nil || tv.ErrorCode != 0 && (old || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition) {
+		if tv == nil || (tv.ErrorCode != 0 && (old || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition)) {
 			continue
 		}
 		was, known := c.mu.topics[topic]
@@ -480,7 +480,8 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 	if !pp.replica.chosen {
 		return
 	}
-	if pp.replica = (readReplica{}); failed {
+	pp.replica = (readReplica{})
+	if failed {
 		pp.replica.until = time.Now().Add(followerLease)
 	}
 	c.refetchLocked(pp)

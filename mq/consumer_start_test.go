@@ -144,7 +144,8 @@ func TestStartAndCoordinator(t *testing.T) {
 		f.fill("t", 0, 10)
 		n := 0
 		f.onCommit(func(*kmsg.OffsetCommitRequest) fakeAction {
-			switch n++; {
+			n++
+			switch {
 			case n < 3:
 				return fakeAction{code: ErrNotCoordinator}
 			case n < 6:

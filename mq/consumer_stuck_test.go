@@ -58,7 +58,8 @@ func TestGroupDeletedTopic(t *testing.T) {
 				require.ErrorIs(t, err, ErrUnknownTopicOrPartition)
 				continue
 			}
-			if seen++; seen == 2 {
+			seen++
+			if seen == 2 {
 				f.with(func() { delete(f.topics, "gone") })
 				c.c.cluster.RefreshSoon()
 			}
@@ -107,7 +108,8 @@ func TestConsumerWaitsForACommit(t *testing.T) {
 			if _, ok := req.(*kmsg.OffsetFetchRequest); !ok {
 				return fakeAction{}
 			}
-			if asked++; asked < 5 {
+			asked++
+			if asked < 5 {
 				return fakeAction{code: ErrUnstableOffsetCommit}
 			}
 			f.committed[TopicPartition{"t", 0}] = 4
@@ -135,7 +137,8 @@ func TestConsumerRewindsForEver(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, r.Offset)
 			require.NoError(t, c.Rewind(r))
-			if rewinds++; rewinds > 1000 {
+			rewinds++
+			if rewinds > 1000 {
 				break
 			}
 		}

@@ -128,7 +128,8 @@ func TestConsumerFaults(t *testing.T) {
 					if _, ok := req.(*kmsg.FetchRequest); !ok {
 						return fakeAction{}
 					}
-					if n++; n%3 == 0 && n < 12 {
+					n++
+					if n%3 == 0 && n < 12 {
 						return act
 					}
 					return fakeAction{}
@@ -342,7 +343,8 @@ func TestConsumerSeekBetweenRecords(t *testing.T) {
 				require.Equal(t, wantValues(1), take(t, c, 1))
 				asked, sought := 0, false
 				ctx := meddler{context.Background(), func() {
-					if asked++; asked == moment {
+					asked++
+					if asked == moment {
 						require.NoError(t, c.Seek(TopicPartition{"t", 0}, offset))
 						sought = true
 					}
@@ -485,7 +487,8 @@ func TestConsumerPrefetch(t *testing.T) {
 			c.mu.Lock()
 			require.LessOrEqual(t, c.mu.buffered, 4000+3000)
 			c.mu.Unlock()
-			if got++; got == 1200 {
+			got++
+			if got == 1200 {
 				break
 			}
 		}
@@ -681,7 +684,8 @@ func TestTopicsInAnyOrder(t *testing.T) {
 		for r, err := range k.Records(ctx) {
 			require.NoError(t, err)
 			got[TopicPartition{r.Topic, r.Partition}]++
-			if total--; total == 0 {
+			total--
+			if total == 0 {
 				break
 			}
 		}

@@ -55,7 +55,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	generation, member := c.group.membership() // before the offsets, as in commit
 	c.mu.Lock()
 	c.txn.committing = true
-	if c.txn.lost || generation < 0 && len(c.cfg.Partitions) == 0 {
+	if c.txn.lost || (generation < 0 && len(c.cfg.Partitions) == 0) {
 		c.mu.Unlock()
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
@@ -187,7 +187,8 @@ func (c *Consumer) reloadOffsetsLocked() {
 			continue
 		}
 		c.coverLocked(pp, -1)
-		if pp.inDoubt = true; !pp.revoked.Load() && !c.mu.closed {
+		pp.inDoubt = true
+		if !pp.revoked.Load() && !c.mu.closed {
 			c.seekLocked(pp, pp.origin, -1)
 			pp.held = true
 			versions[pp] = pp.version

@@ -44,7 +44,8 @@ func ExampleQueue_Purge() {
 	check(err)
 	check(jobs.Send(ctx, &mq.Message{}, &mq.Message{ID: "reminder", Delay: time.Hour}, &mq.Message{ID: "invoice", Delay: time.Hour}))
 	for m, err := range jobs.Delayed(ctx) {
-		if check(err); m.ID == "reminder" {
+		check(err)
+		if m.ID == "reminder" {
 			_, err = jobs.CancelDelayed(ctx, m.Ref)
 			check(err)
 		}
@@ -260,7 +261,8 @@ func ExampleConsumer_Handle() {
 	check(err)
 	retries := mq.HandleConfig{DeliveriesMax: 2, RetryBackoff: time.Millisecond, DeadLetters: "orders.dead"}
 	check(consumer.Handle(ctx, retries, func(_ context.Context, r *mq.Record) error {
-		if fmt.Printf("%s\n", r.Value); string(r.Value) != "tea" {
+		fmt.Printf("%s\n", r.Value)
+		if string(r.Value) != "tea" {
 			return errors.New("not on the menu")
 		}
 		done()

@@ -39,7 +39,8 @@ func TestFormat1(t *testing.T) {
 				require.Equal(t, fmt.Sprint("v", n), string(r.Value))
 				require.Equal(t, []mq.Header{{Key: "n", Value: fmt.Append(nil, n)}}, r.Headers)
 				require.EqualValues(t, 1_000_000+n, r.Timestamp.UnixMilli())
-				if seen[string(r.Key)] = true; len(seen) == 60 {
+				seen[string(r.Key)] = true
+				if len(seen) == 60 {
 					break
 				}
 			}

@@ -94,7 +94,8 @@ func (d *fullDisk) read(t *testing.T, group string) {
 	n := 0
 	for _, err := range c.Records(ctx) {
 		require.NoError(t, err)
-		if n++; n == storedRecords {
+		n++
+		if n == storedRecords {
 			break
 		}
 	}

@@ -161,7 +161,8 @@ func (q *Queue) beginSends(ctx context.Context, messages []*Message) ([]*Message
 func (p *Producer) sendHooked(ctx context.Context, r *Record, done func(*Record, error)) error {
 	h := p.c.beginSend(ctx, r.operation())
 	err := p.send(ctx, r, h.op.Headers, producerEntry{record: r, done: func(r *Record, err error) {
-		if h.endSend(r, err); done != nil {
+		h.endSend(r, err)
+		if done != nil {
 			done(r, err)
 		}
 	}})
@@ -228,7 +229,7 @@ func (c *Client) handling(ctx context.Context, kind OperationKind, group string,
 	if c.cfg.OnHandle == nil {
 		return nil
 	}
-	if m.replyTo != "" || m.relayed != nil && m.relayed.requestID != 0 {
+	if m.replyTo != "" || (m.relayed != nil && m.relayed.requestID != 0) {
 		kind = OperationRequest
 	}
 	op := m.operation(kind, m.Topic)

@@ -41,7 +41,8 @@ func (tr *tracer) begin(path string, op *Operation) func(error) {
 	return func(err error) {
 		tr.mu.Lock()
 		defer tr.mu.Unlock()
-		if path = fmt.Sprintf("%s %s@%d", path, op.Topic, op.Offset); err != nil {
+		path = fmt.Sprintf("%s %s@%d", path, op.Topic, op.Offset)
+		if err != nil {
 			path += " failed"
 		}
 		tr.open, tr.ended = tr.open-1, append(tr.ended, path)

@@ -281,7 +281,8 @@ func TestClosingRunningBrokers(t *testing.T) {
 				Listeners: []Listener{{Address: securedHosts[i] + ":9092"}}, Authorizer: &AuthorizerConfig{AllowEveryoneIfNoACLFound: true},
 				Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
 			}
-			if cfg.Zookeeper.Chroot = "/kafka"; closed {
+			cfg.Zookeeper.Chroot = "/kafka"
+			if closed {
 				cfg.Zookeeper.Auth = []zk.Auth{zk.DigestAuth("kafka", "k")}
 			}
 			if brokers[i] != nil {

@@ -26,7 +26,7 @@ func (m *machines) cutOff(id int32) {
 		c := m.through(other)
 		testwait.Until(m.T, "the node is still listed", func() bool {
 			resp, err := c.RoundTrip(m.ctx, other, &kmsg.MetadataRequest{Version: 1})
-			return err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) == 2 || len(c.cluster.View().Brokers) == 2
+			return (err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) == 2) || len(c.cluster.View().Brokers) == 2
 		})
 	}
 }

@@ -158,7 +158,8 @@ func (l *nodeLoad) finish() {
 	for r, err := range k.Records(l.m.ctx) {
 		require.NoError(l.m, err)
 		require.False(l.m, seen[string(r.Key)], "%s twice", r.Key)
-		if seen[string(r.Key)] = true; len(seen) == int(l.sent.Load()) {
+		seen[string(r.Key)] = true
+		if len(seen) == int(l.sent.Load()) {
 			return
 		}
 	}

@@ -168,7 +168,7 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 	tv := pp.p.c.cluster.View().Topics.Get(pp.topic.name)
 	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
 	aboutTarget := pp.topic.name == delay.Topic && r.message != "" // the broker names a delayed message's own topic
-	if pp.unknown.IsZero() || exists && !aboutTarget {
+	if pp.unknown.IsZero() || (exists && !aboutTarget) {
 		pp.unknown = time.Now()
 	}
 	return time.Since(pp.unknown) > pp.p.cfg.UnknownTopicTimeout

@@ -95,7 +95,8 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	}
 	if fresh {
 		pp.queue = append(pp.queue, b)
-		if pp.p.expireLater(); pp.sink == nil {
+		pp.p.expireLater()
+		if pp.sink == nil {
 			pp.p.c.cluster.RefreshSoon(pp.topic.name)
 		}
 		if pp.p.txns != nil {
@@ -183,7 +184,8 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	pp.queue[0] = nil
 	pp.queue = pp.queue[1:]
 	b.sealed, b.busy = true, true
-	if b.pid = -1; !pp.p.cfg.DisableIdempotence {
+	b.pid = -1
+	if !pp.p.cfg.DisableIdempotence {
 		pp.sequenceLocked(b, pid, epoch)
 	}
 	pp.attempts++
@@ -281,7 +283,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	switch {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0
-		pp.known = pp.known || pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid
+		pp.known = pp.known || (pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid)
 		pp.finishLocked(i, r.base, r.appendTime, nil)
 	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
@@ -520,11 +522,11 @@ func (pp *producerPartition) expire(now time.Time) {
 		}
 		pp.inFlight, pp.recovering = 0, false
 	}
-	if len(pp.queue) > 0 && late(pp.queue[0]) || raise {
+	if (len(pp.queue) > 0 && late(pp.queue[0])) || raise {
 		sequencedLate := raise
 		pp.failQueueLocked(func(b *producerBatch) error {
-			sequencedLate = sequencedLate || b.sequenced && late(b)
-			if late(b) || sequencedLate && b.sequenced {
+			sequencedLate = sequencedLate || (b.sequenced && late(b))
+			if late(b) || (sequencedLate && b.sequenced) {
 				return pp.lateError()
 			}
 			return nil

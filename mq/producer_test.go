@@ -394,7 +394,8 @@ func TestProducerCallbackEnds(t *testing.T) {
 		for round := range 2 {
 			for i := range 3 {
 				require.NoError(t, p.Send(ctx, &Record{Topic: "t"}, func(*Record, error) {
-					if called = append(called, 3*round+i); i == 1 {
+					called = append(called, 3*round+i)
+					if i == 1 {
 						runtime.Goexit()
 					}
 				}))

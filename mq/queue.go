@@ -376,7 +376,8 @@ func (q *Queue) settings(configs configsByName) []queueSetting {
 		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
 		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that
 		// has no list does not get one afterwards: its receivers may lack the right to set it.
-		if own, list := strings.Join(q.topics, ","), configs[share.KeyLettersFrom].Value; configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
+		own, list := strings.Join(q.topics, ","), configs[share.KeyLettersFrom].Value
+		if configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
 			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
 		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {
 			out = append(out, queueSetting{share.KeyLettersFrom, joined, ""})
@@ -489,7 +490,8 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 		if all[i] == nil {
 			continue
 		}
-		if configs = all[i]; len(lacks[i]) > 0 {
+		configs = all[i]
+		if len(lacks[i]) > 0 {
 			missing = lacks[i]
 		}
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""

@@ -16,7 +16,8 @@ func TestLeaseContextIsWithCancelCause(t *testing.T) {
 		want, cancel := context.WithCancelCause(parent)
 		got := &leaseContext{Context: parent}
 		for range r.IntN(4) {
-			switch cause := []error{nil, ErrLockLost}[r.IntN(2)]; r.IntN(3) {
+			cause := []error{nil, ErrLockLost}[r.IntN(2)]
+			switch r.IntN(3) {
 			case 0:
 				stop(errors.ErrUnsupported)
 			case 1:
@@ -48,7 +49,8 @@ func TestQueueAllocatesByFetchNotByMessage(t *testing.T) {
 			defer done()
 			left := n
 			require.NoError(t, q.Receive(ctx, func(ctx context.Context, _ *Message) error {
-				if left--; left == 0 {
+				left--
+				if left == 0 {
 					defer done()
 				}
 				return ctx.Err()

@@ -84,7 +84,8 @@ func (p *crashingProgram) live(t *testing.T, first func(t *queueTest)) (dead []s
 				}
 			})
 		}
-		if wg.Wait(); p.disk == disk {
+		wg.Wait()
+		if p.disk == disk {
 			for _, r := range t.records("dead") {
 				dead = append(dead, string(r.Value)+": "+headerText(r, share.LetterReason))
 			}
@@ -227,7 +228,8 @@ func TestStuckReceiverHoldsUpNoOtherQueuesSuspects(t *testing.T) {
 				break
 			}
 			got = append(got, string(m.Value))
-			if require.NoError(t, m.Settle(t.ctx, nil)); len(got) == 1 { // the loop's body goes on, within the isolation
+			require.NoError(t, m.Settle(t.ctx, nil))
+			if len(got) == 1 { // the loop's body goes on, within the isolation
 				require.Equal(t, []string{"suspect/1"}, t.receive(other, companyWaitMax+2*time.Second, nil))
 			}
 		}

@@ -88,7 +88,7 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 			}
 			return nil
 		})
-		if isFinal(err) || err == nil && behind == nil {
+		if isFinal(err) || (err == nil && behind == nil) {
 			return err
 		}
 		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, change), err, behind)
@@ -206,18 +206,20 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
 	q, last, heard := r.q, r.agreed, time.Now()
-	if complete = true; !told {
+	complete = true
+	if !told {
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
 		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
 		r.noteDeliveriesMax(byName(entries).deliveriesMax())
 	}
-	if a.Levels = min(a.Levels, share.PrioritiesMax); a.Differences != "" && a.Differences != last.Differences {
+	a.Levels = min(a.Levels, share.PrioritiesMax)
+	if a.Differences != "" && a.Differences != last.Differences {
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
 	r.agreed = a
-	undone := a.Unset && !last.Unset || q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
-	if told && (a.Limits != last.Limits || a.Plain != last.Plain || undone) || a.Levels > max(last.Levels, len(q.topics)) {
+	undone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
+	if (told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)) || a.Levels > max(last.Levels, len(q.topics)) {
 		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels), nil); {
 		case err == nil:
 			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
@@ -280,7 +282,7 @@ func (q *Queue) countLevels(ctx context.Context, known int) int {
 // has not asked for and may not read, only the member stops fetching.
 func (m *shareMember) failLocked(err error) {
 	q := m.r.q
-	if m.level < len(q.topics) || !errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached) {
+	if m.level < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
 		m.r.failLocked(err)
 	} else if !m.refused {
 		q.c.cfg.Logger.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)

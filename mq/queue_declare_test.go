@@ -64,7 +64,8 @@ func (t *queueTest) start(cfg QueueConfig, handle func(*Message) error) *backgro
 	b := &background{stop: func() { cancel(); require.NoError(t, <-done) }}
 	go func() {
 		done <- q.Receive(ctx, func(_ context.Context, m *Message) error {
-			if _, _ = b.Write(m.Value); handle == nil {
+			_, _ = b.Write(m.Value)
+			if handle == nil {
 				return nil
 			}
 			return handle(m)

@@ -97,7 +97,8 @@ func (l *lease) beginLocked() bool {
 		l.judgeLocked(v)
 	default:
 		l.setLocked(leaseHanded)
-		if l.ctx.Context = l.s.r.ctx; l.s.r.q.cfg.HandlerTimeout > 0 {
+		l.ctx.Context = l.s.r.ctx
+		if l.s.r.q.cfg.HandlerTimeout > 0 {
 			l.limitTime()
 		}
 		return true
@@ -182,7 +183,7 @@ func (l *lease) verdictOf(failure error) verdict {
 	}
 	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
 	// The stop may have caused the failure, whatever its type. Reject counts unless it names the stop.
-	if postponed(failure) || !reject && (r.interrupted() || r.stopped()) || r.interrupted() && r.namesStop(failure) {
+	if postponed(failure) || (!reject && (r.interrupted() || r.stopped())) || (r.interrupted() && r.namesStop(failure)) {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
 		}
@@ -205,12 +206,13 @@ func (r *receiver) namesStop(failure error) bool {
 
 func (l *lease) givenUp(v *verdict) bool {
 	most := int(l.s.r.deliveriesMax.Load())
-	return v.kind == share.Reject || !v.Untouched && most > 0 && l.deliveries >= most
+	return v.kind == share.Reject || (!v.Untouched && most > 0 && l.deliveries >= most)
 }
 
 // reportLocked logs a message that a confirmed verdict has given up. The response has told the limit that applied.
 func (l *lease) reportLocked(v *verdict) {
-	if q := l.s.r.q; l.givenUp(v) {
+	q := l.s.r.q
+	if l.givenUp(v) {
 		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
 	}
 }
@@ -227,10 +229,11 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		r.failLocked(unsupported("Postpone"))
 		l.judgeLocked(verdict{kind: share.Release})
 	case l.givenUp(&v):
-		if l.judgeLocked(v); !l.s.notices { // this broker does not say if the letter finds no topic
+		l.judgeLocked(v)
+		if !l.s.notices { // this broker does not say if the letter finds no topic
 			r.declareLettersAgain()
 		}
-	case v.Wait > 0 && (!r.vivarium || v.Untouched && !l.s.notices):
+	case v.Wait > 0 && (!r.vivarium || (v.Untouched && !l.s.notices)):
 		l.setLocked(leaseBackoff)
 		l.retryAt = time.Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
 		l.unattended, l.uncounted = false, v.Untouched
@@ -257,13 +260,15 @@ func (l *lease) judgeLocked(v verdict) {
 	} else {
 		l.s.verdicts = append(l.s.verdicts, v)
 	}
-	if l.endLocked(leaseJudged); v.result == nil {
+	l.endLocked(leaseJudged)
+	if v.result == nil {
 		l.ctx.end(nil)
 	}
 }
 
 func (l *lease) loseLocked() {
-	if r := l.s.r; l.state == leaseHanded && l.unattended {
+	r := l.s.r
+	if l.state == leaseHanded && l.unattended {
 		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.changed.Signal()
 	}
@@ -273,7 +278,8 @@ func (l *lease) loseLocked() {
 
 func (l *lease) endLocked(state leaseState) {
 	l.setLocked(state)
-	if delete(l.s.held, l.leaseKey); len(l.s.held) == 0 {
+	delete(l.s.held, l.leaseKey)
+	if len(l.s.held) == 0 {
 		l.s.endGatheringLocked()
 	}
 }
@@ -289,7 +295,8 @@ func (l *lease) setLocked(state leaseState) {
 }
 
 func (l *lease) countLocked(n int) {
-	switch s := l.s; l.state {
+	s := l.s
+	switch l.state {
 	case leaseFetched:
 		s.fetched += n
 		s.m.fetched += n
@@ -306,7 +313,8 @@ func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.overdue(now):
 		forgotten, left := l.state == leaseHanded && l.unattended, l.s.lock-now.Sub(l.locked)
-		if l.loseLocked(); forgotten && l.s.notices && left > 0 { // a lock that runs out would pass for a crash, and not count
+		l.loseLocked()
+		if forgotten && l.s.notices && left > 0 { // a lock that runs out would pass for a crash, and not count
 			remark := share.Remark{Wait: millisUp(left), Reason: errUnsettled.Error()}
 			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
 		}

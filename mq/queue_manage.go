@@ -114,10 +114,12 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 				Retrying: in.Retrying, Blocked: in.Blocked, Delayed: in.Delayed, Dying: in.Dying, Dead: in.Dead,
 				Oldest: time.Duration(in.OldestMillis) * time.Millisecond, Estimated: in.Estimated, Err: manageError(what, in.Error),
 			}
-			if info.Topics, info.Priorities = in.Bases(); info.Err == nil && !in.Exists && len(in.Topics) == 0 {
+			info.Topics, info.Priorities = in.Bases()
+			if info.Err == nil && !in.Exists && len(in.Topics) == 0 {
 				info.Err = ErrGroupIDNotFound
 			}
-			if infos = append(infos, info); info.Err != nil && (err == nil || !transport.Temporary(err)) {
+			infos = append(infos, info)
+			if info.Err != nil && (err == nil || !transport.Temporary(err)) {
 				err = fmt.Errorf("queue %s: %w", info.Name, info.Err)
 			}
 		}

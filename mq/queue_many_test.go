@@ -50,7 +50,8 @@ func (c *watchedConn) Write(b []byte) (int, error) {
 	if len(b) >= 6 && kmsg.Key(binary.BigEndian.Uint16(b[4:])) == kmsg.Metadata {
 		c.n.metadata.Add(int64(len(b)))
 	}
-	if c.n.bytes.Add(int64(len(b))); c.n.frozen.Load() {
+	c.n.bytes.Add(int64(len(b)))
+	if c.n.frozen.Load() {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
@@ -89,7 +90,8 @@ func (t *queueTest) listenOn(cfg QueueConfig) *listener {
 	l := &listener{t.queue(cfg), make(chan string, 100), make(chan error, 1)}
 	go func() {
 		l.done <- l.Receive(t.ctx, func(ctx context.Context, m *Message) error {
-			if l.got <- fmt.Sprintf("%s/%d", m.Value, m.Deliveries); string(m.Value) == "block" {
+			l.got <- fmt.Sprintf("%s/%d", m.Value, m.Deliveries)
+			if string(m.Value) == "block" {
 				<-ctx.Done()
 			}
 			return ctx.Err()

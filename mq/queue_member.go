@@ -76,8 +76,11 @@ func (m *shareMember) run() {
 		}
 		if why := cmp.Or(err, m.unserved()); why != nil {
 			r.reportLasting(&trouble, why)
-		} else if trouble = (retry.Lasting{}); m.stamp != 0 && r.q.c.renewals.add(m, interval) {
-			return
+		} else {
+			trouble = (retry.Lasting{})
+			if m.stamp != 0 && r.q.c.renewals.add(m, interval) {
+				return
+			}
 		}
 		if err != nil {
 			failures++
@@ -125,7 +128,8 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 		}
 		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
 		a, told := agreementOf(resp)
-		if m.stamp = a.Stamp; m.level == 0 && m.epoch > 0 && !m.r.agree(a, told) {
+		m.stamp = a.Stamp
+		if m.level == 0 && m.epoch > 0 && !m.r.agree(a, told) {
 			m.stamp = 0
 		}
 		m.r.mu.Lock()
@@ -173,7 +177,8 @@ func (m *shareMember) routeLocked() {
 			m.r.q.c.cluster.RefreshSoon(m.topic)
 			continue
 		}
-		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {
+		wanted[leader] = append(wanted[leader], p)
+		if m.sessions[leader] == nil {
 			m.sessions[leader] = newShareSession(m, leader)
 			m.r.sessions++
 			m.r.wg.Go(m.sessions[leader].run)

@@ -229,7 +229,8 @@ func (m *Message) allHeaders() ([]Header, error) {
 func (m *Message) read(r *batch.Record) (queue []byte) {
 	m.Key, m.Value, m.Offset, m.Timestamp = r.Key, r.Value, r.Offset, time.UnixMilli(r.Timestamp)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		switch m.readHeader(string(k), v); string(k) {
+		m.readHeader(string(k), v)
+		switch string(k) {
 		case share.HeaderQueue:
 			queue = v
 		case share.HeaderQueueTopic:

@@ -107,7 +107,8 @@ func TestQueueDurableLocks(t *testing.T) {
 		got := t.receive(q, 20*time.Second, func(ctx context.Context, m *Message) error {
 			require.True(t, working.TryLock(), "two handlers have the message")
 			id := t.cluster.Leader("orders", 0)
-			if t.pass(testLock / 2); m.Deliveries == 2 {
+			t.pass(testLock / 2)
+			if m.Deliveries == 2 {
 				m.lease.s.breakConnection()
 			} else {
 				require.NoError(t, t.cluster.Kill(id))

@@ -55,7 +55,8 @@ func (q *Queue) Grant(total int64) error {
 	q.mu.Unlock()
 	for _, r := range receivers {
 		r.mu.Lock()
-		if r.changed.Broadcast(); lowered {
+		r.changed.Broadcast()
+		if lowered {
 			r.routeLocked() // wakes the sessions, which end their fetches
 		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
 			r.expectLocked()
@@ -215,7 +216,7 @@ func (s *shareSession) unwantedFetchLocked() bool {
 	if s.fetch.cut || !s.r.vivarium || s.r.alone.asked == s {
 		return false
 	}
-	return s.r.stopped() || s.r.alone.on || s.turn < s.r.poll.from || s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0
+	return s.r.stopped() || s.r.alone.on || s.turn < s.r.poll.from || (s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0)
 }
 
 // giveBackLocked runs at each tick. It releases the newest messages that no handler will take soon, once they have
@@ -297,7 +298,7 @@ func (m *shareMember) emptyLocked() bool {
 			return false
 		}
 	}
-	return m.refused || len(m.ready) == 0 && len(m.assigned) > 0 && m.unrouted == nil
+	return m.refused || (len(m.ready) == 0 && len(m.assigned) > 0 && m.unrouted == nil)
 }
 
 // polledLocked reports whether a poll waits for this session.
@@ -347,7 +348,7 @@ func (r *receiver) isolateLocked() {
 		return
 	}
 	next := r.suspiciousLocked()
-	if a.stuck = a.stuck || a.on && now.Sub(a.able) >= companyWaitMax; a.stuck {
+	if a.stuck = a.stuck || (a.on && now.Sub(a.able) >= companyWaitMax); a.stuck {
 		next = nil
 	}
 	switch {
@@ -398,7 +399,7 @@ func (s *shareSession) asksAloneLocked() bool {
 	r, a := s.r, &s.r.alone
 	waited := time.Since(a.since)
 	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
-	quiet := r.idle == r.pace.Handlers && r.handed == 0 && !others || r.idle > 0 && waited >= companyWaitMax
+	quiet := (r.idle == r.pace.Handlers && r.handed == 0 && !others) || (r.idle > 0 && waited >= companyWaitMax)
 	return quiet && a.lease == nil && a.asked == nil && s.conn != nil && s.fetch == nil && !s.paused && !r.stopped() && r.suspiciousLocked() == s
 }
 
@@ -420,7 +421,8 @@ func (s *shareSession) modeLocked() share.Mode {
 func (s *shareSession) fetchedAloneLocked(h *fetchResult) {
 	a := &s.r.alone
 	if a.asked == s {
-		if a.asked, s.suspects = nil, len(h.leases)+len(h.passed) > 0; len(h.leases) > 0 {
+		a.asked, s.suspects = nil, len(h.leases)+len(h.passed) > 0
+		if len(h.leases) > 0 {
 			a.lease = &h.leases[0]
 		}
 		if l := a.lease; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {

@@ -69,12 +69,14 @@ func TestQueueFetchesAheadByThePaceOfItsHandlers(t *testing.T) {
 		require.NoError(t, q.Send(t.ctx, numbered(3000)...))
 		n, most := 0, 0
 		t.receive(q, 3*time.Second, func(ctx context.Context, m *Message) error {
-			if n++; n > 2000 {
+			n++
+			if n > 2000 {
 				_ = t.c.sleep(ctx, 400*time.Millisecond)
 			}
 			m.lease.s.r.mu.Lock()
 			defer m.lease.s.r.mu.Unlock()
-			if most = max(most, m.lease.s.fetched); n > 2000 && ctx.Err() == nil {
+			most = max(most, m.lease.s.fetched)
+			if n > 2000 && ctx.Err() == nil {
 				require.Zero(t, m.lease.s.fetched, "a handler that has turned slow keeps nothing")
 			}
 			return nil
@@ -185,7 +187,8 @@ func TestQueueMessagesBoundsWhatIsUnsettled(t *testing.T) {
 		n := 0
 		for m, err := range q.Messages(ctx) {
 			require.NoError(t, err)
-			if n++; n == 1 {
+			n++
+			if n == 1 {
 				time.AfterFunc(time.Second, func() { _ = m.Settle(ctx, nil) })
 			}
 		}

@@ -93,7 +93,8 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 func (r *receiver) yield(yield func(*Message, error) bool) bool {
 	for done := false; ; {
 		l, err := r.next(done)
-		switch done = l != nil; {
+		done = l != nil
+		switch {
 		case err != nil:
 			if !yield(nil, err) {
 				return false
@@ -179,7 +180,8 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	}
 	unhookDrain := context.AfterFunc(q.open, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)
-	if unhookDrain(); err != nil {
+	unhookDrain()
+	if err != nil {
 		r.fail(q.nameField(err))
 		return nil, r.stop()
 	}
@@ -218,7 +220,8 @@ func (r *receiver) watch() {
 	for {
 		r.mu.Lock()
 		r.wakeIdleLocked()
-		if r.changed.Broadcast(); r.handed == 0 && !r.settlingLocked() {
+		r.changed.Broadcast()
+		if r.handed == 0 && !r.settlingLocked() {
 			r.failLocked(ErrClosed)
 		}
 		r.mu.Unlock()
@@ -232,7 +235,7 @@ func (r *receiver) watch() {
 func (r *receiver) settlingLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			if awaited(s.verdicts) || s.fetch != nil && awaited(s.fetch.verdicts) || s.ack != nil && awaited(s.ack.verdicts) {
+			if awaited(s.verdicts) || (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts)) {
 				return true
 			}
 		}
@@ -285,7 +288,8 @@ func (r *receiver) end() error {
 	}
 	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
 	r.wg.Wait()
-	if r.cancelNet(); r.alone.on {
+	r.cancelNet()
+	if r.alone.on {
 		r.q.c.isolating.Store(nil)
 	}
 	for _, m := range r.members {
@@ -363,7 +367,8 @@ func (r *receiver) waitLocked() {
 	r.paceLocked()
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			if s.lazy = false; s.fetch == nil {
+			s.lazy = false
+			if s.fetch == nil {
 				s.sendLocked()
 			}
 		}

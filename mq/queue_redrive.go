@@ -179,11 +179,13 @@ func (d *redriver) save(caller context.Context) error {
 	})()
 	q, tp := d.q, d.tp
 	offset, metadata := d.done.Encode()
-	if d.marksBytesMax = metadataBytesMax; d.vivarium {
+	d.marksBytesMax = metadataBytesMax
+	if d.vivarium {
 		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
 			Name: queueadmin.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]queueadmin.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
 		})
-		if d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax); !errors.Is(err, errors.ErrUnsupported) {
+		d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax)
+		if !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
 	}
@@ -335,7 +337,8 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 		if !d.done.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name {
 			letters = append(letters, letter)
 		}
-		if size += recordSizeBound(letter); size >= redriveBytes || len(letters) == most || letter.Offset == d.end-1 {
+		size += recordSizeBound(letter)
+		if size >= redriveBytes || len(letters) == most || letter.Offset == d.end-1 {
 			break
 		}
 	}
@@ -465,7 +468,7 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	}
 	defer c.Close()
 	for r, err := range c.Records(ctx) {
-		if errors.Is(err, ErrNoOffset) || err == nil && (r.Offset != at || letter.Value != nil && !bytes.Equal(r.Value, letter.Value)) {
+		if errors.Is(err, ErrNoOffset) || (err == nil && (r.Offset != at || (letter.Value != nil && !bytes.Equal(r.Value, letter.Value)))) {
 			return letter, nil
 		}
 		return r, err

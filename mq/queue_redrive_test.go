@@ -188,7 +188,8 @@ func TestQueueDeclaresDeadLettersAgain(t *testing.T) {
 				if m.Offset > 0 {
 					return nil
 				}
-				if require.NoError(t, t.c.DeleteTopics(t.ctx, "dead")); created {
+				require.NoError(t, t.c.DeleteTopics(t.ctx, "dead"))
+				if created {
 					require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "dead"}))
 				}
 				return Reject(nil)
@@ -223,7 +224,8 @@ func TestQueueAndRequestDeclareTheirTopicsAgain(t *testing.T) {
 		})
 		for i, topic := range []string{"orders.replies", "orders.replies", "orders", ""} {
 			_, err := t.c.Request(t.ctx, "orders", &Message{})
-			if require.NoError(t, err); topic != "" {
+			require.NoError(t, err)
+			if topic != "" {
 				require.NoError(t, t.c.DeleteTopics(t.ctx, topic))
 				t.pass(time.Duration(btoi(i != 1))*3*time.Second + time.Millisecond)
 			}

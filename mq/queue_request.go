@@ -231,7 +231,8 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 		if usable && err == nil {
 			return in, nil
 		}
-		if in.release(); err != nil {
+		in.release()
+		if err != nil {
 			return nil, err
 		}
 		if c.inboxes.CompareAndDelete(topic, in) {

@@ -63,7 +63,8 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 			if string(answer.Value) != request {
 				return fmt.Errorf("question %s got the answer to %s", request, answer.Value)
 			}
-			if shops[answer.Subject] = true; len(shops) == 2 {
+			shops[answer.Subject] = true
+			if len(shops) == 2 {
 				return nil
 			}
 		}

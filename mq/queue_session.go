@@ -111,7 +111,8 @@ func (s *shareSession) run() {
 		if retired || err == nil {
 			return
 		}
-		if c.cluster.Suspect(addr); !transport.Temporary(err) {
+		c.cluster.Suspect(addr)
+		if !transport.Temporary(err) {
 			r.fail(err)
 		}
 		if c.sleep(r.ctx, c.backoff(failures)) != nil {
@@ -134,7 +135,8 @@ func (s *shareSession) resetLocked(cause error) {
 		s.verdicts[i].finish(oneLine(ErrLockLost, cause))
 	}
 	s.verdicts, s.known, s.epoch, s.fetch, s.ack, s.expecting = nil, nil, 0, nil, nil, time.Time{}
-	if s.suspects, s.mode = false, share.Plain; s.r.alone.asked == s {
+	s.suspects, s.mode = false, share.Plain
+	if s.r.alone.asked == s {
 		s.r.alone.asked = nil
 	}
 	s.r.isolateLocked()
@@ -170,7 +172,8 @@ func (s *shareSession) serve(addr string) (result error) {
 			err = ErrClosed
 		}
 		r.mu.Lock()
-		if s.stopping = stopping == nil; err != nil {
+		s.stopping = stopping == nil
+		if err != nil {
 			s.disconnectLocked(err)
 		}
 	}
@@ -246,11 +249,13 @@ func (s *shareSession) tick() {
 		l.tickLocked(now)
 	}
 	s.r.updatePaceLocked()
-	if s.giveBackLocked(); s.suspects || s.r.alone.on {
+	s.giveBackLocked()
+	if s.suspects || s.r.alone.on {
 		s.r.isolateLocked()
 	}
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
-	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // they may have waited long enough for higher priorities
+	s.paused, s.lazy = false, false
+	if len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // they may have waited long enough for higher priorities
 		s.r.changed.Broadcast()
 	}
 }
@@ -268,7 +273,7 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
 	piggyback := fetch && !moved && (!awaited(s.verdicts) || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
 	switch {
-	case s.ack == nil && (len(s.verdicts) > 0 && !piggyback || s.fetch != nil && (moved || s.unwantedFetchLocked())):
+	case s.ack == nil && ((len(s.verdicts) > 0 && !piggyback) || (s.fetch != nil && (moved || s.unwantedFetchLocked()))):
 		return s.acknowledgeLocked(s.nextEpoch()), false
 	case fetch && (piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0): // or the fetch would overtake a release
 		return s.fetchLocked(budget, piggyback), false
@@ -287,7 +292,7 @@ func (s *shareSession) promptLocked() bool { return s.r.vivarium && !s.expecting
 // closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.held {
-		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || l.state == leaseHanded && s.r.wasStopped}
+		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || (l.state == leaseHanded && s.r.wasStopped)}
 		if l.state == leaseHanded && s.r.abandoned && s.r.q.cfg.DurableLocks { // its handler is still running
 			remark.Wait = millisUp(s.lock)
 		}
@@ -383,7 +388,7 @@ func (s *shareSession) noticeLocked(value []byte) {
 		return
 	}
 	n := share.ParseNotice(value)
-	s.notices, s.suspects = true, s.suspects || n.Suspects && !s.r.q.cfg.IgnoreSuspects
+	s.notices, s.suspects = true, s.suspects || (n.Suspects && !s.r.q.cfg.IgnoreSuspects)
 	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
 	if n.NoLetterTopic {
 		s.r.declareLettersAgain()
@@ -402,12 +407,14 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			if v.failed != nil {
 				v.failed.reportLocked(v)
 			}
-			if v.finish(nil); v.renews != nil {
+			v.finish(nil)
+			if v.renews != nil {
 				v.renews.locked, v.renews.renewing = call.sent, false
 			}
 			continue
 		}
-		if v.finish(oneLine(ErrLockLost, cause)); i == 0 || call.verdicts[i-1].Part != v.Part {
+		v.finish(oneLine(ErrLockLost, cause))
+		if i == 0 || call.verdicts[i-1].Part != v.Part {
 			s.partitionFailedLocked(v.Part, cause)
 		}
 		if v.renews != nil {
@@ -417,7 +424,8 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
 	}
-	if clear(call.verdicts); cap(s.verdicts) == 0 {
+	clear(call.verdicts)
+	if cap(s.verdicts) == 0 {
 		s.verdicts = call.verdicts[:0]
 	}
 	return err

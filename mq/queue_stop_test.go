@@ -107,7 +107,8 @@ func TestQueueAbandonsHandlerThatIgnoresItsContext(t *testing.T) {
 		for _, soft := range []bool{false, true} {
 			q := t.queue(QueueConfig{})
 			result := t.beginHandling(q, func(context.Context, *Message) error { <-never; return nil })
-			if ctx, cancel := context.WithTimeout(t.ctx, time.Second); soft {
+			ctx, cancel := context.WithTimeout(t.ctx, time.Second)
+			if soft {
 				require.ErrorIs(t, q.Shutdown(ctx), context.DeadlineExceeded)
 				cancel()
 			} else {
@@ -184,7 +185,8 @@ func TestQueueLimitsBeyondKafkas(t *testing.T) {
 			require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(btoi(c.limit != 1))...))
 			q := t.queue(QueueConfig{DeliveriesMax: c.limit, LockDuration: 6 * time.Hour})
 			require.Len(t, t.receive(q, time.Second, func(_ context.Context, m *Message) error {
-				if require.Equal(t, 6*time.Hour, m.lease.s.lock); m.Deliveries == 60 {
+				require.Equal(t, 6*time.Hour, m.lease.s.lock)
+				if m.Deliveries == 60 {
 					return nil
 				}
 				return RetryAfter(0, nil)
@@ -212,7 +214,8 @@ func TestConsumerHandlePostponesWithoutCounting(t *testing.T) {
 		require.NoError(t, err)
 		calls, failure := 0, errors.New("no line")
 		require.ErrorIs(t, c.Handle(t.ctx, HandleConfig{DeliveriesMax: 1}, func(context.Context, *Record) error {
-			if calls++; calls < 3 {
+			calls++
+			if calls < 3 {
 				return Postpone(time.Second)
 			}
 			return failure

@@ -98,7 +98,8 @@ func TestQueueVerdicts(t *testing.T) {
 		require.NoError(t, q.Send(t.ctx, numbered(5)...))
 		at := map[int64][]time.Time{}
 		got := t.receive(q, 6*time.Second, func(_ context.Context, m *Message) error {
-			if at[m.Offset] = append(at[m.Offset], time.Now()); m.Offset == 4 && m.Deliveries == 1 {
+			at[m.Offset] = append(at[m.Offset], time.Now())
+			if m.Offset == 4 && m.Deliveries == 1 {
 				panic("out of ink")
 			}
 			return []error{nil, errors.New("no line"), fmt.Errorf("sending: %w", Reject(errors.New("no address"))), RetryAfter(4*time.Second, nil), nil}[m.Offset]

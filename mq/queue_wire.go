@@ -89,11 +89,11 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
-	case s.r.alone.on || s.polledLocked() && s.r.vivarium:
+	case s.r.alone.on || (s.polledLocked() && s.r.vivarium):
 		wait = 0
 	case s.polledLocked(): // Apache Kafka needs a moment to load a partition's state
 		wait = sessionTick
-	case s.promptLocked() && (s.m.level > 0 || piggyback && awaited(s.verdicts) || s.r.sessions > 1 && s.r.aheadLocked() == 0):
+	case s.promptLocked() && (s.m.level > 0 || (piggyback && awaited(s.verdicts)) || (s.r.sessions > 1 && s.r.aheadLocked() == 0)):
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
 	case !s.expecting.IsZero() && s.epoch > 0 && s.r.sessions > 1 && s.r.aheadLocked() == 0: // likewise on Apache Kafka
@@ -119,7 +119,8 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	}
 	s.r.fetches++
 	s.turn = s.r.fetches
-	if s.fetch = (&shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0}); piggyback {
+	s.fetch = (&shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0})
+	if piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := namePartition(&req.Topics, part)
@@ -179,7 +180,8 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			p, part := &t.Partitions[i], share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
-			if h.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage)); p.ErrorCode != 0 {
+			h.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
+			if p.ErrorCode != 0 {
 				h.failed.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
 			} else if err := s.unpack(h, part, p.Records, p.AcquiredRecords); err != nil {
 				h.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
@@ -207,7 +209,8 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 // fetchedLocked applies the result of a fetch.
 func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
 	expected, backlog := s.expecting, !s.expecting.IsZero() // the fetch has not waited for messages to be sent
-	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
+	s.fetch, s.expecting = nil, (time.Time{})
+	if len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
 	s.noticeLocked(h.notice)
@@ -217,7 +220,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}
-	if s.trouble = (retry.Lasting{}); len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // it has tried every partition
+	s.trouble = (retry.Lasting{})
+	if len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // it has tried every partition
 		s.partTrouble = retry.Lasting{}
 	}
 	for part, cause := range h.failed {
@@ -226,7 +230,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
 	} else if len(h.failed) == 0 && !h.withheld && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
-		if s.emptyIn = s.turn; s.r.poll.from > 0 {
+		s.emptyIn = s.turn
+		if s.r.poll.from > 0 {
 			s.r.changed.Broadcast()
 		}
 	} else if s.r.q.cfg.StrictPriorities && s.m.level > 0 { // the level is not known to be empty, so lower ones go on waiting
@@ -253,7 +258,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if len(s.r.members) > 1 && s.expecting.IsZero() {
 		s.r.changed.Broadcast()
 	}
-	if s.r.updatePaceLocked(); s.r.aheadLocked() == 0 {
+	s.r.updatePaceLocked()
+	if s.r.aheadLocked() == 0 {
 		s.passTurnLocked()
 	} else if backlog && len(h.leases) >= call.records {
 		s.gatherLocked(time.Since(call.sent))

@@ -108,7 +108,8 @@ func (r *Relay) Flush(ctx context.Context) error {
 		defer r.requesters.forget(w)
 		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.expect(w)})
 		r.mu.Unlock()
-		if err = r.requesters.await(ctx, w, func(*Message, error) bool { confirmed = true; return false }); !confirmed {
+		err = r.requesters.await(ctx, w, func(*Message, error) bool { confirmed = true; return false })
+		if !confirmed {
 			err = cmp.Or(err, ctx.Err())
 		}
 	}
@@ -122,7 +123,8 @@ func (r *Relay) Flush(ctx context.Context) error {
 // deadline: a responder that fails does not reply. Errors: ErrNoResponders, ErrMessagesLost if the relay's connection
 // breaks meanwhile, and those of Publish.
 func (r *Relay) Request(ctx context.Context, request *Message) (reply *Message, err error) {
-	if err = r.request(ctx, request, func(m *Message, _ error) bool { reply = m; return false }); reply == nil {
+	err = r.request(ctx, request, func(m *Message, _ error) bool { reply = m; return false })
+	if reply == nil {
 		err = cmp.Or(err, ctx.Err())
 	}
 	return reply, r.failed("request from", err)
@@ -230,7 +232,7 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 			return err
 		}
 		r.mu.Lock()
-		if r.mu.producer != nil || r.mu.link != nil && len(r.mu.link.next.Ops) < relayUnsentBytes {
+		if r.mu.producer != nil || (r.mu.link != nil && len(r.mu.link.next.Ops) < relayUnsentBytes) {
 			return nil
 		}
 		if r.mu.changed == nil {
@@ -245,7 +247,8 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		case <-changed:
 		case <-r.ctx.Done():
 		case <-ctx.Done():
-			if err = ctx.Err(); why != nil {
+			err = ctx.Err()
+			if why != nil {
 				err = fmt.Errorf("%w; last error: %w", err, why)
 			}
 		}
@@ -384,7 +387,8 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 	if err == nil {
 		return s, nil
 	}
-	if _ = s.Close(); errors.Is(err, ErrPolicyViolation) {
+	_ = s.Close()
+	if errors.Is(err, ErrPolicyViolation) {
 		err = fmt.Errorf("%w: a relay has up to %d subscriptions, with %d bytes of filters and groups", err, relay.SubscriptionsMax, relay.SubscriptionBytesMax)
 	}
 	return nil, r.failed("subscribe to", err)
@@ -401,7 +405,8 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	}
 	s.ctx, s.cancel = context.WithCancel(r.ctx)
 	r.wg.Go(func() { r.handlers.run(func() { s.run(r.c.hooked(OperationRelay, s.cfg.Group, handle)) }) })
-	if r.mu.subs[s.op.ID] = s; r.mu.link != nil {
+	r.mu.subs[s.op.ID] = s
+	if r.mu.link != nil {
 		r.mu.link.addLocked(s.op)
 	} else {
 		wake.Up(r.wake)
@@ -430,7 +435,8 @@ func (s *Subscription) push(a arrival) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a.message != nil {
-		if a.bytes += messageBytes; s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax {
+		a.bytes += messageBytes
+		if s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax {
 			a = arrival{err: errHandlerBehind}
 		}
 	}
@@ -455,7 +461,8 @@ func (s *Subscription) next() (arrival, bool) {
 	a := s.mu.pending[s.mu.head]
 	s.mu.pending[s.mu.head] = arrival{}
 	s.mu.bytes -= a.bytes
-	if s.mu.head++; 2*s.mu.head >= len(s.mu.pending) {
+	s.mu.head++
+	if 2*s.mu.head >= len(s.mu.pending) {
 		s.mu.pending, s.mu.head = slices.Delete(s.mu.pending, 0, s.mu.head), 0
 	}
 	return a, true
@@ -504,7 +511,8 @@ func (s *Subscription) stop() {
 // Close ends the subscription and drops its pending messages. It waits for the handler, unless it is called from a
 // handler or another callback. It is idempotent.
 func (s *Subscription) Close() error {
-	if s.stop(); currentCallback() == nil {
+	s.stop()
+	if currentCallback() == nil {
 		<-s.done
 	}
 	return nil

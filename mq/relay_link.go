@@ -46,7 +46,8 @@ func (r *Relay) run() {
 		}
 		r.changedLocked()
 		r.mu.Unlock()
-		if c.cluster.RefreshSoon(r.topic); time.Since(began) > relayPoll {
+		c.cluster.RefreshSoon(r.topic)
+		if time.Since(began) > relayPoll {
 			failures, trouble = 1, retry.Lasting{}
 		}
 		if c.missing(r.topic) {
@@ -123,7 +124,8 @@ type relayLink struct {
 }
 
 func (l *relayLink) addLocked(op relay.Op) {
-	if l.next.Ops.Add(op); op.Kind == relay.Publish && op.ID == 0 {
+	l.next.Ops.Add(op)
+	if op.Kind == relay.Publish && op.ID == 0 {
 		l.published = l.sent + 1
 	}
 	l.sendLocked()
@@ -131,7 +133,7 @@ func (l *relayLink) addLocked(op relay.Op) {
 
 // sendLocked sends the queued operations, or a poll if no request is in flight.
 func (l *relayLink) sendLocked() {
-	if inFlight := l.sent - l.responded; l.err != nil || inFlight == relayInFlightMax || inFlight > 0 && len(l.next.Ops) == 0 {
+	if inFlight := l.sent - l.responded; l.err != nil || inFlight == relayInFlightMax || (inFlight > 0 && len(l.next.Ops) == 0) {
 		return
 	}
 	err := l.conn.SendNow(&l.next, relayPoll, l.done)
@@ -201,7 +203,8 @@ func (r *Relay) receiveLocked(op relay.Op) {
 	case relay.Deliver:
 		m := r.message(op)
 		for id, n := binary.Uvarint(op.Meta); n > 0; id, n = binary.Uvarint(op.Meta) {
-			if op.Meta = op.Meta[n:]; r.mu.subs[id] != nil {
+			op.Meta = op.Meta[n:]
+			if r.mu.subs[id] != nil {
 				r.mu.subs[id].push(arrival{message: m, bytes: len(op.Body)})
 			}
 		}
@@ -210,7 +213,8 @@ func (r *Relay) receiveLocked(op relay.Op) {
 	case relay.Unheard:
 		r.requesters.deliver(op.ID, nil, ErrNoResponders)
 	case relay.Done:
-		if err := codeError(int16(op.Peer)); r.mu.subs[op.ID] != nil {
+		err := codeError(int16(op.Peer))
+		if r.mu.subs[op.ID] != nil {
 			r.mu.subs[op.ID].subscribedLocked(err)
 		} else {
 			r.requesters.deliver(op.ID, nil, err)

@@ -30,7 +30,8 @@ func TestSecuringARunningCluster(t *testing.T) {
 			open, closed := Listener{Address: securedHosts[i] + ":9092"}, Listener{Address: securedHosts[i] + ":9093", TLS: secure}
 			cfg := Config{BrokerID: int32(i), FS: disks[i], Network: ensemble.Network(), Zookeeper: ensemble.ClientConfig(), ZookeeperSetACL: true, MinInsyncReplicas: 3}
 			cfg.Zookeeper.Auth = []zk.Auth{zk.DigestAuth("kafka", "k")}
-			if cfg.Listeners = [][]Listener{{open}, {open, closed}, {closed, open}, {closed}}[step]; step == 3 {
+			cfg.Listeners = [][]Listener{{open}, {open, closed}, {closed, open}, {closed}}[step]
+			if step == 3 {
 				cfg.Authorizer = &AuthorizerConfig{SuperUsers: []string{"User:CN=broker,O=Example"}}
 			}
 			brokers[i], err = StartBroker(ctx, cfg)

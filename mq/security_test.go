@@ -118,7 +118,8 @@ func (s *secured) take(c *Consumer, n int) error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
 	for _, err := range c.Records(ctx) {
-		if n--; err != nil || n == 0 {
+		n--
+		if err != nil || n == 0 {
 			return err
 		}
 	}

@@ -88,7 +88,8 @@ func TestLongBatchesFromFiles(t *testing.T) {
 		for r, err := range c.Records(ctx) {
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(values[r.Offset*3+int64(r.Partition)], r.Value))
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				break
 			}
 		}

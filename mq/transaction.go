@@ -75,7 +75,8 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 		again, err := p.transact(ctx, func(tx *Transaction) error {
 			var failure error
 			tx.records(c, func(r *Record, err error) bool {
-				if failure = err; err == nil {
+				failure = err
+				if err == nil {
 					failure = tx.handle(c, r, func() error { return fn(tx, r) })
 				}
 				return failure == nil

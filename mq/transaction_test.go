@@ -74,7 +74,8 @@ func TestTransactionOutcome(t *testing.T) {
 				f.with(func() {
 					f.hook = func(_ int32, req kmsg.Request) (act fakeAction) {
 						if _, ok := req.(*kmsg.EndTxnRequest); ok {
-							if ends++; ends == tc.stop {
+							ends++
+							if ends == tc.stop {
 								cancel()
 							}
 							if ends <= len(tc.end) {
@@ -266,7 +267,8 @@ func TestProcessAfterAnUnknownOutcome(t *testing.T) {
 							return fakeAction{}
 						}
 						cancel()
-						if ends++; ends == 1 {
+						ends++
+						if ends == 1 {
 							return act
 						}
 						return fakeAction{drop: true}
@@ -394,7 +396,8 @@ func TestPartitionsLostDuringTheCommit(t *testing.T) {
 						commits, act.code = 2, ErrIllegalGeneration
 					}
 				case *kmsg.TxnOffsetCommitRequest:
-					if commits = max(commits, 1); assigned < 2 {
+					commits = max(commits, 1)
+					if assigned < 2 {
 						return fakeAction{code: ErrCoordinatorLoadInProgress}
 					}
 					act.edit = func(resp kmsg.Response) { resp.(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode = 0 }

@@ -97,7 +97,7 @@ func reopenDamaged(fs *vfs.Mem) ([]Record, error) {
 	if err == nil {
 		abandon(l)
 	}
-	if (report.Err() == nil) != (err == nil) || err == nil && report.Records() != len(rs) {
+	if (report.Err() == nil) != (err == nil) || (err == nil && report.Records() != len(rs)) {
 		return nil, fmt.Errorf("%w, %d records, but Check says: %s", err, len(rs), report)
 	}
 	return rs, err

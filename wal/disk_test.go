@@ -104,7 +104,7 @@ func TestKill9(t *testing.T) {
 		for i, r := range got {
 			require.Equal(t, payloadOf(r.Key, 0, int(r.Key%50)), r.Payload)
 			// Replacements leave out keys that 7 divides, and nothing else.
-			require.True(t, i == 0 || r.Key == got[i-1].Key+1 || r.Key == got[i-1].Key+2 && r.Key%7 == 1)
+			require.True(t, i == 0 || r.Key == got[i-1].Key+1 || (r.Key == got[i-1].Key+2 && r.Key%7 == 1))
 			if i > 0 && r.Key == got[i-1].Key+2 {
 				replaced++
 			}

@@ -76,7 +76,8 @@ func consume(disk vfs.FS, queue *wal.Log, jobs int) error {
 		if err != nil {
 			return err
 		}
-		if n++; n%25 == 0 {
+		n++
+		if n%25 == 0 {
 			if err := vfs.WriteFile(disk, "queue.done", strconv.AppendUint(nil, rec.Key+1, 10)); err != nil {
 				return err
 			}

@@ -60,7 +60,8 @@ func comesBack(t *testing.T, takes func(vfs.Op) bool, times int, fail func(vfs.O
 			if !takes(op) {
 				return nil
 			}
-			if count++; count > n && count <= n+times {
+			count++
+			if count > n && count <= n+times {
 				return fail(op)
 			}
 			return nil

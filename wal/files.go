@@ -180,7 +180,8 @@ func (c *fileCache) reserveLocked(h *segFile) error {
 		if evictAnywhereLocked(c) {
 			continue
 		}
-		if tries++; tries > fullPauseMax {
+		tries++
+		if tries > fullPauseMax {
 			return fmt.Errorf("open %s: all %d files that logs may have open are in use: %w", h.name, process.open, syscall.EMFILE)
 		}
 		process.Unlock()
@@ -197,7 +198,8 @@ func (c *fileCache) countLocked(h *segFile, n int) {
 		return
 	}
 	process.open += n
-	if process.caches[c] += n; process.caches[c] == 0 {
+	process.caches[c] += n
+	if process.caches[c] == 0 {
 		delete(process.caches, c)
 	}
 }
@@ -330,7 +332,8 @@ func (c *fileCache) settle(h *segFile) bool {
 	defer process.Unlock()
 	if h.hold.CompareAndSwap(holdResting, holdNone) {
 		h.unlink()
-		if h.pins--; h.pins == 0 {
+		h.pins--
+		if h.pins == 0 {
 			h.link(&c.idle)
 		}
 	}

@@ -255,7 +255,7 @@ func (m *manifest) check() error {
 		switch {
 		case files[e.file]:
 			return fmt.Errorf("manifest names file %s twice", segName(e.file))
-		case e.first > e.last || e.last > KeyMax || i > 0 && e.first <= m.entries[i-1].last:
+		case e.first > e.last || e.last > KeyMax || (i > 0 && e.first <= m.entries[i-1].last):
 			return fmt.Errorf("manifest: keys of segment %d are out of order", i)
 		case e.end < segHeaderBytes+recHeaderBytes || e.end%recAlign != 0 || e.end > 1<<35:
 			return fmt.Errorf("manifest: segment %d cannot end at %d", i, e.end)

@@ -34,7 +34,8 @@ func (x *sparseIndex) goOn(off int64) {
 // before takes over what a file knows of the part of the segment before from.
 func (x *sparseIndex) before(file sparseIndex) {
 	end := file.covered
-	if file.cut(x.from); end >= x.from {
+	file.cut(x.from)
+	if end >= x.from {
 		x.from = 0
 	}
 	x.entries = append(file.entries, x.entries...)

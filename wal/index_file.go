@@ -101,7 +101,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	s.indexTried = true
-	if !l.indexFiles[s.num] || s.index.from == 0 && s.index.covered == s.end {
+	if !l.indexFiles[s.num] || (s.index.from == 0 && s.index.covered == s.end) {
 		return
 	}
 	s.users++
@@ -217,7 +217,8 @@ func writeIndex(fsys vfs.FS, name string, b []byte) error {
 		return err
 	}
 	_, err = f.WriteAt(b, 0)
-	if cerr := f.Close(); err == nil {
+	cerr := f.Close()
+	if err == nil {
 		err = cerr
 	}
 	return err

@@ -355,7 +355,8 @@ func (l *Log) Close() error {
 		_ = l.flusher.Close() // never fails
 	}
 	if l.lock != nil {
-		if cerr := l.lock.Close(); err == nil {
+		cerr := l.lock.Close()
+		if err == nil {
 			err = cerr
 		}
 	}

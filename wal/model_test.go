@@ -362,7 +362,7 @@ func recovered(cfg Config, fs vfs.FS) (*Log, []Record, error) {
 		abandon(l)
 		return nil, nil, err
 	}
-	if last, ok := l.Synced(); ok != (len(rs) > 0) || ok && last != rs[len(rs)-1].Key {
+	if last, ok := l.Synced(); ok != (len(rs) > 0) || (ok && last != rs[len(rs)-1].Key) {
 		return nil, nil, fmt.Errorf("Synced is %d, %v after %d records", last, ok, len(rs))
 	}
 	return l, rs, nil

@@ -243,7 +243,7 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.base, s.id, s.first))
 	}
 	s.alloc, s.remains.end = size, size
-	if s.sealed || clean && size == s.end {
+	if s.sealed || (clean && size == s.end) {
 		return nil
 	}
 	return l.recoverTail(s, f, done)
@@ -333,7 +333,8 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 	l.report(done)
 	reported := int64(0)
 	return func(n int64) {
-		if done.Bytes += n; done.Bytes-reported >= progressBytes {
+		done.Bytes += n
+		if done.Bytes-reported >= progressBytes {
 			reported = done.Bytes
 			l.report(done)
 		}

@@ -61,7 +61,8 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 // meanwhile.
 func (l *Log) purgeFilesLocked(spare bool) (err error) {
 	files := l.surplus
-	if l.surplus = nil; spare {
+	l.surplus = nil
+	if spare {
 		files, l.free = append(files, l.free), 0
 	}
 	l.outside++
@@ -76,7 +77,8 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 	})
 	l.mu.Lock()
 	l.surplus = append(l.surplus, files...)
-	if l.outside--; l.closed {
+	l.outside--
+	if l.closed {
 		l.closeCond.Broadcast()
 	}
 	return err

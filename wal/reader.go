@@ -136,7 +136,8 @@ func (r *Reader) attachLocked(seek func() error) error {
 				return err
 			}
 		default:
-			if r.revalidateLocked(); !r.gone && r.seg != nil {
+			r.revalidateLocked()
+			if !r.gone && r.seg != nil {
 				return nil
 			}
 		}
@@ -263,10 +264,11 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	s.users--
 	changed := l.closed || r.gen != l.gen.Load()
 	l.mu.Unlock()
-	switch at := r.off + int64(r.r); {
+	at := r.off + int64(r.r)
+	switch {
 	case changed:
 		return 0, false, nil
-	case err == nil || got == len(p) || err == io.EOF && got >= need:
+	case err == nil || got == len(p) || (err == io.EOF && got >= need):
 		return got, true, nil
 	case errors.Is(err, fs.ErrNotExist):
 		err = r.corrupt(at, "segment is missing")

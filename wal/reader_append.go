@@ -141,7 +141,8 @@ func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, b
 		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
 			return nil, false, err
 		}
-		if sum = crc32.Update(sum, castagnoli, piece); done == 0 {
+		sum = crc32.Update(sum, castagnoli, piece)
+		if done == 0 {
 			dst = append(dst, piece[:headBytes]...)
 		}
 	}
@@ -154,7 +155,8 @@ func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, b
 
 // pass moves behind the record at the position.
 func (r *Reader) pass(h *recHeader) {
-	if r.r += int(h.size()); r.r > r.w {
+	r.r += int(h.size())
+	if r.r > r.w {
 		r.off, r.r, r.w = r.off+int64(r.r), 0, 0
 	}
 	r.from, r.long = h.key+1, h.len >= longBytes

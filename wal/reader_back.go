@@ -183,7 +183,7 @@ func (x *sparseIndex) blockBefore(at int64) int64 {
 	for i > 0 && at-x.entries[i].off < backBytes && at-x.entries[i-1].off <= backBytes {
 		i--
 	}
-	if i < 0 || i == 0 && at <= backBytes {
+	if i < 0 || (i == 0 && at <= backBytes) {
 		return segHeaderBytes
 	}
 	return x.entries[i].off

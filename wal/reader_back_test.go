@@ -96,13 +96,15 @@ func TestBothWays(t *testing.T) {
 				var rec Record
 				var err error
 				if back {
-					if rec, err = r.Prev(); at == 0 {
+					rec, err = r.Prev()
+					if at == 0 {
 						require.ErrorIs(t, err, io.EOF)
 						break
 					}
 					at--
 				} else {
-					if rec, err = r.Next(); at == len(want) {
+					rec, err = r.Next()
+					if at == len(want) {
 						require.ErrorIs(t, err, io.EOF)
 						break
 					}
@@ -205,7 +207,7 @@ func TestBackwardWhileRecycling(t *testing.T) {
 		})
 	}
 	rng := rand.New(rand.NewPCG(5, 5))
-	for life := 0; life < 1000 || read.Load() == 0 && !t.Failed(); life++ { // readers may come late
+	for life := 0; life < 1000 || (read.Load() == 0 && !t.Failed()); life++ { // readers may come late
 		next := l.Next()
 		require.NoError(t, l.Append(recs(life, 40, next, next+1, next+2)...))
 		switch rng.IntN(12) {

@@ -57,7 +57,7 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 	}
 	p := &Replacement{l: l, size: l.segmentBytes}
 	for i, s := range l.segs {
-		if s.first < first || s.last > last || i == len(l.segs)-1 && !(tail && s.sealed) {
+		if s.first < first || s.last > last || (i == len(l.segs)-1 && !(tail && s.sealed)) {
 			continue
 		}
 		if s.synced != s.end || s.dropping {
@@ -118,7 +118,7 @@ func (p *Replacement) pos() int64 { return p.off + int64(len(p.buf)) }
 
 func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
-	if p.f == nil || p.split || p.pos()+size > p.size && p.pos() > segHeaderBytes || p.pos()+size > segmentEndMax {
+	if p.f == nil || p.split || (p.pos()+size > p.size && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax {
 		if err := p.roll(r.Key); err != nil {
 			return err
 		}
@@ -260,7 +260,7 @@ func (p *Replacement) commitLocked() error {
 	if last := p.old[n-1].info.Last; p.tail && p.next != last+1 {
 		return fmt.Errorf("%w: the replacement lacks the log's last key, %d", ErrKeyOrder, last)
 	}
-	same := i >= 0 && (i+n < len(l.segs) || p.tail && i+n == len(l.segs))
+	same := i >= 0 && (i+n < len(l.segs) || (p.tail && i+n == len(l.segs)))
 	for k := 0; same && k < n; k++ {
 		s := l.segs[i+k]
 		same = s == p.old[k].seg && s.end == p.old[k].info.Bytes && !s.dropping

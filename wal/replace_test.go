@@ -225,7 +225,7 @@ func TestReplaceWhileReading(t *testing.T) {
 				if err == io.EOF {
 					break
 				}
-				if err != nil || rec.Key <= last || rec.Key%10 != 0 && rec.Key < last {
+				if err != nil || rec.Key <= last || (rec.Key%10 != 0 && rec.Key < last) {
 					t.Errorf("key %d after %d: %v", rec.Key, last, err)
 					return
 				}

@@ -40,7 +40,7 @@ func Repair(dir string, cfg RepairConfig) error {
 
 func repair(dir string, cfg RepairConfig) error {
 	for i, r := range cfg.Put {
-		if r.Key > KeyMax || i > 0 && r.Key <= cfg.Put[i-1].Key {
+		if r.Key > KeyMax || (i > 0 && r.Key <= cfg.Put[i-1].Key) {
 			return ErrKeyOrder
 		}
 		if len(r.Payload) > RecordBytesMax {
@@ -71,7 +71,8 @@ func repair(dir string, cfg RepairConfig) error {
 			return err
 		}
 	}
-	if now := time.Now().UnixMilli(); len(put) > 0 {
+	now := time.Now().UnixMilli()
+	if len(put) > 0 {
 		if _, err := r.rewrite(part{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
 			return err
 		}
@@ -96,7 +97,7 @@ func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
 	least, findings, changed, records := r.least, len(r.report.Findings), n > 0, 0
 	seen := p
 	r.whole = func(rec Record) error {
-		changed = changed || !r.keeps(rec.Key) || records == 0 && rec.Key != p.first || len(put) > 0 && put[0].Key <= rec.Key
+		changed = changed || !r.keeps(rec.Key) || (records == 0 && rec.Key != p.first) || (len(put) > 0 && put[0].Key <= rec.Key)
 		seen.last, records = rec.Key, records+1
 		return nil
 	}

@@ -38,7 +38,8 @@ func (s *salvage) scan(p *part) error {
 		return err
 	}
 	defer f.Close()
-	if k.w = (window{f: f, end: size, buf: s.buf}); p.sealed {
+	k.w = (window{f: f, end: size, buf: s.buf})
+	if p.sealed {
 		k.w.end = min(size, p.end)
 	}
 	b, err := k.w.at(0, int(min(segHeaderBytes, k.w.end)))
@@ -150,7 +151,7 @@ func (k *partScan) record(off int64, h recHeader) error {
 	if crcfix.Mend(likely, sum, h.pcrc) {
 		loss.Likely = likely[:h.len]
 		for i := range b { // a zero may be a byte that a crash has kept from the disk
-			flipped = flipped || b[i] != likely[i] && b[i] != 0
+			flipped = flipped || (b[i] != likely[i] && b[i] != 0)
 		}
 	}
 	return errors.Join(k.note(off, flipped, "record payload checksum mismatch"), k.lose(loss))

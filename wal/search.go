@@ -151,7 +151,8 @@ func (w *window) next(seed uint32, from, to int64) (e indexEntry, ok bool, err e
 			return e, false, err
 		}
 		h, n := findHeader(b, seed, off)
-		if off += int64(n); h.len < 0 {
+		off += int64(n)
+		if h.len < 0 {
 			continue
 		}
 		if ok, err := w.isRecord(seed, off+h.size()); ok || err != nil {

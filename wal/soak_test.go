@@ -50,7 +50,8 @@ func (f *fault) hook(op vfs.Op) error {
 	if !op.Changes() {
 		return nil
 	}
-	if f.left--; f.left > 0 || f.once && f.hit {
+	f.left--
+	if f.left > 0 || (f.once && f.hit) {
 		return nil
 	}
 	err := f.err(op)

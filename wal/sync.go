@@ -86,7 +86,7 @@ func (l *Log) asyncLocked(target uint64, done func(synced uint64, err error)) {
 // a flush or an exclusive owner under way will settle, they hand over at their
 // end.
 func (l *Log) scheduleLocked() {
-	if l.scheduled || l.async.empty() && (!l.wantFlush || l.usableLocked() != nil) {
+	if l.scheduled || (l.async.empty() && (!l.wantFlush || l.usableLocked() != nil)) {
 		return
 	}
 	if (l.flushing || l.exclusive) && !l.headSettledLocked() {

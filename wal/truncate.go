@@ -17,7 +17,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 		return err
 	}
 	n := len(l.segs)
-	if key >= KeyMax || n > 0 && l.segs[n-1].last <= key || n == 0 && l.next <= key+1 {
+	if key >= KeyMax || (n > 0 && l.segs[n-1].last <= key) || (n == 0 && l.next <= key+1) {
 		return nil
 	}
 	// What stays must be durable before the manifest says where it ends.

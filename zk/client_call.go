@@ -218,7 +218,8 @@ func (c *Client) answeredLocked(r *request) {
 	r.phase = phaseAnswered
 	if w := r.context; w != nil {
 		r.context = nil
-		if w.n--; w.n == 0 {
+		w.n--
+		if w.n == 0 {
 			c.idleLocked(w)
 		}
 	}
@@ -269,7 +270,8 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 		}
 		c.mu.contexts[done] = w
 	}
-	if w.n++; c.mu.idle == w {
+	w.n++
+	if c.mu.idle == w {
 		c.mu.idle = nil
 	}
 	r.context = w

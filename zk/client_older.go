@@ -55,7 +55,8 @@ func (cn *clientConn) detectFeatures() error {
 	}
 	if level == unasked && nowait.HungUp(err) {
 		cn.keepSession()
-		if c.unanswered++; c.unanswered == unansweredMax {
+		c.unanswered++
+		if c.unanswered == unansweredMax {
 			c.servers.Store(knowsSome)
 		}
 	}

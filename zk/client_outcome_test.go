@@ -78,7 +78,8 @@ func TestErrBeforeAnswers(t *testing.T) {
 			waits := make([]func() error, 8)
 			for i := range waits {
 				waits[i] = async(func() error {
-					if err := c.Delete(t.Context(), "/a", 0); c.Err() == nil {
+					err := c.Delete(t.Context(), "/a", 0)
+					if c.Err() == nil {
 						return fmt.Errorf("%w, and the client does not know", err)
 					}
 					return nil

@@ -196,7 +196,7 @@ func (c *Client) checkOp(o Op, name string) error {
 	switch {
 	case o.kind == opInvalid:
 		return badOp(name, o.path, "an Op that no function made")
-	case o.kind == opCreate && (o.mode < 0 || o.mode.flags() > flagTTLSequential || o.mode.ttl() != 0 && !o.mode.hasTTL()):
+	case o.kind == opCreate && (o.mode < 0 || o.mode.flags() > flagTTLSequential || (o.mode.ttl() != 0 && !o.mode.hasTTL())):
 		return badOp(name, o.path, fmt.Sprintf("create mode %d", int64(o.mode)))
 	case o.kind == opCreate && o.mode.Sequential():
 		return c.checkPath(name, o.path+"1") // the name may be all digits

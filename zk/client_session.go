@@ -318,14 +318,14 @@ func (c *Client) dismiss(cn *clientConn) {
 				blamed = true
 				r.lost++
 			}
-			c.mu.closeLost = c.mu.closeLost || r.typ == jute.OpCloseSession && !endedBy(cn.err).Final()
+			c.mu.closeLost = c.mu.closeLost || (r.typ == jute.OpCloseSession && !endedBy(cn.err).Final())
 			hangsUp := c.hangsUp(r)
 			if r.again && !r.abandoned && r.lost < lostMax && !hangsUp {
 				r.phase = phaseQueued
 				again.push(r)
 				continue
 			}
-			lostWrite = lostWrite || !r.again && !r.abandoned && r.done != nil
+			lostWrite = lostWrite || (!r.again && !r.abandoned && r.done != nil)
 			c.answeredLocked(r)
 			r.err, r.unknown = ErrConnectionLoss, !r.again
 			if hangsUp {
@@ -362,7 +362,8 @@ func (c *Client) end(state State) {
 	var items []item
 	for r := c.mu.queue.pop(); r != nil; r = c.mu.queue.pop() {
 		c.answeredLocked(r)
-		if r.err = err; r.typ == jute.OpCloseSession {
+		r.err = err
+		if r.typ == jute.OpCloseSession {
 			r.err = nil // the session is closed
 		}
 		items = finished(items, r)

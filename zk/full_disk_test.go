@@ -101,7 +101,8 @@ func (e *smallEnsemble) fill(size int) (paths []string) {
 			})
 		}
 		wg.Wait()
-		if refused++; len(paths) > before {
+		refused++
+		if len(paths) > before {
 			refused = 0
 		}
 	}

@@ -232,7 +232,7 @@ func (d *driver) killBroker(ctx context.Context) error {
 	}
 	for id, ps := range led {
 		best := len(led[d.res.brokerKilled])
-		if len(ps) > best || len(ps) == best && id < d.res.brokerKilled {
+		if len(ps) > best || (len(ps) == best && id < d.res.brokerKilled) {
 			d.res.brokerKilled = id
 		}
 	}

@@ -58,7 +58,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			fmt.Fprintf(stderr, "quickstart: -console takes no files, such as %q\n", flags.Arg(0))
 			return 2
 		}
-		if err := showConsole(ctx, *data, *port, stdout); ctx.Err() == nil {
+		err := showConsole(ctx, *data, *port, stdout)
+		if ctx.Err() == nil {
 			fmt.Fprintln(stderr, "quickstart:", err)
 			return 1
 		}

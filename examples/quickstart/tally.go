@@ -80,7 +80,8 @@ func (d *driver) consume(ctx context.Context) error {
 		if err := d.res.tally.add(r); err != nil {
 			return err
 		}
-		if n++; n%commitEvery == 0 {
+		n++
+		if n%commitEvery == 0 {
 			if err := consumer.Commit(reading); err != nil && reading.Err() == nil {
 				d.p.event("a member of the group: %v", err)
 			}

@@ -66,7 +66,8 @@ func layerFaults(t *testing.T, files []*source, imports types.Importer) (faults 
 	layer := map[string]int{} // by path; 1 is the highest
 	var parsed []*ast.File
 	for _, s := range files {
-		if parsed = append(parsed, s.ast); path.Base(s.path) == "doc.go" {
+		parsed = append(parsed, s.ast)
+		if path.Base(s.path) == "doc.go" {
 			for i, line := range layerLine.FindAllString(s.text, -1) {
 				for _, name := range fileName.FindAllString(line, -1) {
 					layer[path.Join(s.dir, name)] = i + 1

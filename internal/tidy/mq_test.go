@@ -16,7 +16,7 @@ var brokerSide = []string{"mq/broker.go", "mq/broker_stats.go", "mq/cluster.go",
 
 func TestClientKnowsNoBroker(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.dir != "mq" && s.dir != "mq/internal/client/transport" || s.test || slices.Contains(brokerSide, s.path) {
+		if (s.dir != "mq" && s.dir != "mq/internal/client/transport") || s.test || slices.Contains(brokerSide, s.path) {
 			continue
 		}
 		for _, imp := range s.ast.Imports {

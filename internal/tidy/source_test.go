@@ -56,7 +56,7 @@ func sources(t *testing.T) []*source {
 		require.NoError(t, err)
 		s := parse(t, fset, path, string(data))
 		for _, n := range nested {
-			s.nested = s.nested || strings.HasPrefix(n, "internal/") && strings.HasPrefix(s.dir+"/", n+"/")
+			s.nested = s.nested || (strings.HasPrefix(n, "internal/") && strings.HasPrefix(s.dir+"/", n+"/"))
 		}
 		all = append(all, s)
 	})

@@ -92,7 +92,8 @@ func BenchmarkDeliver(b *testing.B) {
 	c.Send(&frame.Consume{Queue: "q", Consumer: "c", NoWait: true})
 	var acks frame.Writer
 	for i := range b.N {
-		if acks.Method(1, &frame.Ack{Tag: uint64(c.nextTag())}); i%10 == 9 {
+		acks.Method(1, &frame.Ack{Tag: uint64(c.nextTag())})
+		if i%10 == 9 {
 			c.Write(acks.Swap(nil))
 		}
 	}

@@ -150,7 +150,8 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		} {
 			client := s.connect()
 			client.Write(c.input)
-			if s.expectClose(client, c.code, c.text); c.code != 540 {
+			s.expectClose(client, c.code, c.text)
+			if c.code != 540 {
 				violations++
 			}
 		}

@@ -157,7 +157,7 @@ func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	switch {
 	case f.Type == frame.TypeHeartbeat && f.Channel == 0:
 		return 0, nil
-	case f.Type == frame.TypeHeartbeat || f.Channel == 0 && f.Type != frame.TypeMethod:
+	case f.Type == frame.TypeHeartbeat || (f.Channel == 0 && f.Type != frame.TypeMethod):
 		return 0, unexpectedFrame("%v", f)
 	case ch != nil && ch.closing && f.Type != frame.TypeMethod:
 		return 0, nil

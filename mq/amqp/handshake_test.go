@@ -110,7 +110,8 @@ func TestRefusedHandshakes(t *testing.T) {
 		} {
 			client := s.raw()
 			client.Write(append([]byte(frame.Protocol), wire(c.parts...)...))
-			if testamqp.Expect[*frame.Start](client); c.tunes {
+			testamqp.Expect[*frame.Start](client)
+			if c.tunes {
 				testamqp.Expect[*frame.Tune](client)
 			}
 			s.expectClose(client, c.code, c.text)

@@ -124,7 +124,7 @@ func (s *stage) expectConfirms(c *testamqp.Client, last uint64) {
 	s.Helper()
 	for done := uint64(0); done < last; {
 		ack := testamqp.Expect[*frame.Ack](c)
-		require.True(s, ack.Tag == done+1 || ack.Multiple && ack.Tag > done, "%+v follows %d", ack, done)
+		require.True(s, ack.Tag == done+1 || (ack.Multiple && ack.Tag > done), "%+v follows %d", ack, done)
 		done = ack.Tag
 	}
 }

@@ -202,7 +202,8 @@ func (o *outbox) encode(e *encoder, it *item) error {
 		e.deliver = frame.Deliver{Consumer: d.Consumer, Tag: d.Tag, Redelivered: d.Redelivered, Exchange: d.Exchange, Key: d.RoutingKey}
 		method = &e.deliver
 	}
-	if e.Method(it.channel, method); d.Message != nil {
+	e.Method(it.channel, method)
+	if d.Message != nil {
 		e.properties = d.Properties.Append(e.properties[:0])
 		e.Header(it.channel, len(d.Body), e.properties)
 		for body := d.Body; len(body) > 0; {

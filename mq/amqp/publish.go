@@ -126,7 +126,8 @@ func (c *conn) beginPublishing() {
 	}
 	fired := make(chan struct{}, 1)
 	c.blocking = blocking{fired: fired, timer: time.AfterFunc(blockedAfter, func() {
-		if c.g.blocked.Add(1); c.takesBlocked {
+		c.g.blocked.Add(1)
+		if c.takesBlocked {
 			c.out.reply(0, &frame.Blocked{Reason: "waiting for the cluster to take publications"})
 		}
 		fired <- struct{}{}
@@ -138,7 +139,8 @@ func (c *conn) endPublishing() {
 		return
 	}
 	<-c.blocking.fired
-	if c.g.blocked.Add(-1); c.takesBlocked {
+	c.g.blocked.Add(-1)
+	if c.takesBlocked {
 		c.out.reply(0, frame.Unblocked)
 	}
 }

@@ -192,7 +192,8 @@ func (a *attempt) match() ([]section, error) {
 				return nil, fmt.Errorf("%s-%d: %s", name, i, cmp.Or(s.log.Problem, "its leader has changed"))
 			}
 			s.Section = restore.Section{Topic: name, Partition: i, Start: s.log.Start, End: s.log.End}
-			if a.catalog.AddSection(&s.Section); backend.InternalTopic(name) {
+			a.catalog.AddSection(&s.Section)
+			if backend.InternalTopic(name) {
 				internal = append(internal, s)
 			} else {
 				others = append(others, s)
@@ -225,10 +226,12 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 			return err
 		}
 		free, err := a.out.Take(backupfile.KindBatches, batches)
-		if s.leader.conn.SwapBuffer(free); err != nil {
+		s.leader.conn.SwapBuffer(free)
+		if err != nil {
 			return output(err)
 		}
-		if a.catalog.Info.BatchBytes += int64(len(batches)); a.cfg.Progress != nil {
+		a.catalog.Info.BatchBytes += int64(len(batches))
+		if a.cfg.Progress != nil {
 			a.cfg.Progress(done+next-s.Start, a.catalog.Info.Offsets)
 		}
 	}

@@ -204,7 +204,8 @@ func TestBankWithAKilledBroker(t *testing.T) {
 		var stream bytes.Buffer
 		var firstCut int64
 		must(backup.Write(t.Context(), client, &stream, backup.Config{Progress: func(_, total int64) {
-			if calls++; calls == 1 {
+			calls++
+			if calls == 1 {
 				firstCut = total
 				c.Kill(c.Leader("orders", 0))
 			} else if total != firstCut {

@@ -100,7 +100,8 @@ func receive(t *testing.T, q *mq.Queue, within time.Duration) (got []string) {
 	_ = q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if got = append(got, string(m.Value)); string(m.Value) == "bad" {
+		got = append(got, string(m.Value))
+		if string(m.Value) == "bad" {
 			return errors.New("bad")
 		}
 		return nil
@@ -270,7 +271,8 @@ func TestPurgedCancelledAndStagedMessages(t *testing.T) {
 		require.EqualValues(t, 2, must(mail.Purge(ctx))(t))
 		require.NoError(t, mail.Send(ctx, later("cancelled"), later("kept")))
 		for m, err := range mail.Delayed(ctx) {
-			if require.NoError(t, err); string(m.Value) == "cancelled" {
+			require.NoError(t, err)
+			if string(m.Value) == "cancelled" {
 				require.Equal(t, 1, must(mail.CancelDelayed(ctx, m.Ref))(t))
 			}
 		}
@@ -521,7 +523,8 @@ func TestInterruptedRestore(t *testing.T) {
 		watched := vfs.Inject(disk, func(op vfs.Op) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if changes++; op.Changes() && changes%5 == 0 {
+			changes++
+			if op.Changes() && changes%5 == 0 {
 				left = append(left, disk.CrashClone(rng))
 			}
 			return nil
@@ -532,7 +535,8 @@ func TestInterruptedRestore(t *testing.T) {
 			_, err := backup.Restore(t.Context(), bytes.NewReader(stream), backup.RestoreConfig{DataDir: "data", FS: vfs.Inject(failed, func(op vfs.Op) error {
 				mu.Lock()
 				defer mu.Unlock()
-				if n++; n > failAt && op.Changes() {
+				n++
+				if n > failAt && op.Changes() {
 					return errors.New("the disk has failed")
 				}
 				return nil

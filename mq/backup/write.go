@@ -80,7 +80,8 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 			}
 			return Info(a.catalog.Info), nil
 		}
-		if failures++; a.accepted {
+		failures++
+		if a.accepted {
 			since, failures, restarts = time.Now(), 1, restarts+1
 		}
 		switch _, ends := errors.AsType[fatal](err); {

@@ -171,7 +171,8 @@ func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPa
 	measure(ctx, client, t.parts, since)
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.parts {
-		switch offsets[p.name()] = int64(p.Start); {
+		offsets[p.name()] = int64(p.Start)
+		switch {
 		case !p.measured():
 			return nil, errSilent(p)
 		case in.To == "latest":

@@ -75,7 +75,8 @@ func (l *amqpList[T]) add(item T, filter string, texts ...string) {
 	if !slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(strings.ToLower(text), filter) }) {
 		return
 	}
-	if l.Count++; len(l.Items) < listMax {
+	l.Count++
+	if len(l.Items) < listMax {
 		l.Items = append(l.Items, item)
 	}
 }
@@ -95,7 +96,8 @@ func (v *visit) amqpPage(ctx context.Context, query url.Values) (any, error) {
 		return nil, err
 	}
 	var page amqpPage
-	if err := page.read(ctx, client, strings.ToLower(query.Get("filter"))); client.Err() != nil {
+	err = page.read(ctx, client, strings.ToLower(query.Get("filter")))
+	if client.Err() != nil {
 		v.zookeeper.discard()
 		return nil, client.Err()
 	} else if err != nil {
@@ -158,7 +160,8 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 		if err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return nil, err
 		}
-		if slices.Sort(children); len(children) > amqpZnodesMax {
+		slices.Sort(children)
+		if len(children) > amqpZnodesMax {
 			p.Problems = append(p.Problems, fmt.Sprintf("The console reads only %d of the %d znodes in %s.", amqpZnodesMax, len(children), parent))
 		}
 		results, err := getChildren(ctx, client, parent, firstOf(children, amqpZnodesMax))
@@ -257,7 +260,8 @@ func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
 	}
 	infos, err := cluster.Count(ctx, asked...)
 	for _, info := range infos {
-		if q := byTopic[info.Name]; info.Error != nil {
+		q := byTopic[info.Name]
+		if info.Error != nil {
 			err = cmp.Or[error](err, info.Error)
 		} else if q != nil && info.Exists {
 			q.Ready, q.Unacknowledged = info.Ready, info.Locked

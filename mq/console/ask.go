@@ -73,7 +73,8 @@ func measure(ctx context.Context, client *mq.Client, parts []*partition, since i
 	var leaders []int32
 	led := map[int32][]*partition{}
 	for _, p := range parts {
-		if led[p.Leader] = append(led[p.Leader], p); p.Leader >= 0 && !slices.Contains(leaders, p.Leader) {
+		led[p.Leader] = append(led[p.Leader], p)
+		if p.Leader >= 0 && !slices.Contains(leaders, p.Leader) {
 			leaders = append(leaders, p.Leader)
 		}
 	}

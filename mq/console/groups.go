@@ -203,7 +203,8 @@ func (g *group) readCommits(ctx context.Context, client *mq.Client) error {
 		for _, p := range t.Partitions {
 			if p.ErrorCode == 0 && p.Offset >= 0 {
 				at := g.at(t.Topic, p.Partition)
-				if at.Offset = exact(p.Offset); p.Metadata != nil {
+				at.Offset = exact(p.Offset)
+				if p.Metadata != nil {
 					at.metadata = *p.Metadata
 				}
 			}

@@ -77,7 +77,8 @@ func numbered(topic string, n int) (records []*mq.Record) {
 // request is one of a browser on this machine: a POST if it has a body.
 func request(target, body string) *http.Request {
 	r := httptest.NewRequest(http.MethodGet, target, strings.NewReader(body))
-	if r.Host, r.RemoteAddr = "localhost:8080", "127.0.0.1:50000"; body != "" {
+	r.Host, r.RemoteAddr = "localhost:8080", "127.0.0.1:50000"
+	if body != "" {
 		r.Method = http.MethodPost
 		r.Header.Set("Content-Type", "application/json")
 	}

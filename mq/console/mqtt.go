@@ -78,7 +78,8 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	passes := func(id string) bool { return strings.Contains(strings.ToLower(id), filter) }
 	var named, hashed []string // the znode of a long id has a checksum in its name, so only its data tells the id
 	for _, child := range slices.Sorted(slices.Values(children)) {
-		if id, _ := url.QueryUnescape(child); strings.Contains(child, "=") {
+		id, _ := url.QueryUnescape(child)
+		if strings.Contains(child, "=") {
 			hashed = append(hashed, child)
 		} else if passes(id) {
 			named = append(named, child)

@@ -52,7 +52,7 @@ func number(field, text string, blank int64) (int64, error) {
 }
 
 func (q *query) matches(r *found) bool {
-	if q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key)) || q.since >= 0 && r.Timestamp < q.since {
+	if (q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key))) || (q.since >= 0 && r.Timestamp < q.since) {
 		return false
 	}
 	if bytes.Contains(r.Key, q.text) || bytes.Contains(r.Value, q.text) {

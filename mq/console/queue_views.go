@@ -63,7 +63,8 @@ func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Clust
 
 func rowOf(info *queueadmin.Info) *queueRow {
 	row := &queueRow{Name: legible(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
-	if row.Topics, row.Priorities = info.Bases(); info.Error != nil {
+	row.Topics, row.Priorities = info.Bases()
+	if info.Error != nil {
 		row.Problem = info.Error.Error()
 	}
 	return row
@@ -117,7 +118,8 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 	ctx, cancel := context.WithTimeout(ctx, listingWait)
 	defer cancel()
 	for m, err := range list(ctx) {
-		if out.Problem = explain(err); err != nil || len(out.Messages) == listedMax {
+		out.Problem = explain(err)
+		if err != nil || len(out.Messages) == listedMax {
 			break
 		}
 		out.Messages = append(out.Messages, listedRow{
@@ -143,7 +145,7 @@ func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Que
 		return nil, nil, err
 	}
 	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(nameOf(shown))})
-	if err != nil || infos[0].Error == nil && !infos[0].Exists {
+	if err != nil || (infos[0].Error == nil && !infos[0].Exists) {
 		return nil, nil, explainCount(err)
 	}
 	row := rowOf(infos[0])

@@ -117,10 +117,11 @@ func (s *sample) countDead(g *group) {
 	if progress != nil && len(progress.members) == 0 {
 		delete(s.groups, progress.Name)
 	}
-	if progress == nil && s.unlisted != nil || progress != nil && progress.err != nil {
+	if (progress == nil && s.unlisted != nil) || (progress != nil && progress.err != nil) {
 		return // the last count stands
 	}
-	if g.Queue.Dead = unknown; t == nil {
+	g.Queue.Dead = unknown
+	if t == nil {
 		return
 	}
 	for _, p := range t.parts {

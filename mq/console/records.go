@@ -38,7 +38,8 @@ func (f *found) shown(limit int) *record {
 	r.Key, r.Value, r.Clipped = newBlob(f.Key, limit), newBlob(f.Value, limit), max(len(f.Key), len(f.Value)) > limit
 	for k, v, rest, ok := f.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		r.Headers = append(r.Headers, [2]*blob{newBlob(k, limit), newBlob(v, limit)})
-		if limit -= perHeader + len(k) + len(v); limit < 0 {
+		limit -= perHeader + len(k) + len(v)
+		if limit < 0 {
 			r.Clipped = true
 			break
 		}

@@ -65,7 +65,8 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 		dir := logDir{Broker: id, Path: in.Dir, Free: exact(in.UsableBytes), Problem: explain(codeError(in.ErrorCode))}
 		for _, t := range in.Topics {
 			for _, p := range t.Partitions {
-				if dir.Bytes += exact(p.Size); !p.IsFuture {
+				dir.Bytes += exact(p.Size)
+				if !p.IsFuture {
 					st.sizes[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = exact(p.Size)
 				}
 			}

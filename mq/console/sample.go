@@ -126,9 +126,11 @@ func newTopic(info mq.TopicInfo, before *topic) *topic {
 	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
 	for i, in := range info.Partitions {
 		p := &partition{Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR, Start: unknown, End: unknown}
-		if p.endBefore = unknown; before != nil && before.id == t.id && i < len(before.parts) {
+		p.endBefore = unknown
+		if before != nil && before.id == t.id && i < len(before.parts) {
 			old := before.parts[i]
-			if p.Start, p.End = old.Start, old.End; old.measured() {
+			p.Start, p.End = old.Start, old.End
+			if old.measured() {
 				p.endBefore = old.End
 			}
 		}
@@ -268,7 +270,8 @@ func (s *sample) sum(before *sample) {
 		all.Stalled += count(g.Stall != nil)
 		all.Lag = all.Lag.plus(g.Lag)
 	}
-	if all.Lags = before.status.Lags.with(float64(all.Lag)); !before.at.IsZero() {
+	all.Lags = before.status.Lags.with(float64(all.Lag))
+	if !before.at.IsZero() {
 		all.Rates = before.status.Rates.with(math.Round(all.Rate))
 	}
 }

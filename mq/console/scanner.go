@@ -75,7 +75,7 @@ func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed
 		return nil, err
 	case resp.ErrorCode != 0:
 		return nil, mq.Error(resp.ErrorCode)
-	case len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 || resp.ThrottleMillis > 0 && len(resp.Topics[0].Partitions[0].RecordBatches) == 0:
+	case len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 || (resp.ThrottleMillis > 0 && len(resp.Topics[0].Partitions[0].RecordBatches) == 0):
 		return nil, errors.New("the leader holds the records back: the console may be over its quota")
 	}
 	got := &resp.Topics[0].Partitions[0]
@@ -99,7 +99,8 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end i
 		rest, s.budget = after, s.budget-batch.HeaderLen-len(section)
 		r, records := found{partition: got.Partition, transaction: outcome(got, &h)}, batch.NewReader(h, section)
 		for !h.IsControl() && records.Next() {
-			if r.Record = records.Record(); r.Offset < *next || r.Offset >= end {
+			r.Record = records.Record()
+			if r.Offset < *next || r.Offset >= end {
 				continue
 			}
 			if h.IsLogAppendTime() {

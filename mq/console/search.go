@@ -50,7 +50,7 @@ func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out 
 		}
 		var matches []*record
 		next, err := s.read(ctx, p, max(from, q.offset, int64(p.Start)), func(r *found) bool {
-			if len(matches) == pageRecords || len(out.Records) == pageRecords && exact(r.Timestamp) >= out.Records[pageRecords-1].Time {
+			if len(matches) == pageRecords || (len(out.Records) == pageRecords && exact(r.Timestamp) >= out.Records[pageRecords-1].Time) {
 				return false
 			}
 			if q.matches(r) {

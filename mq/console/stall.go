@@ -87,7 +87,8 @@ func (s *sample) follow(g, before *group) (still []*position) {
 
 // inherit keeps the stall timer running, unless there is progress, the owner changed, or records followed the markers.
 func (p *position) inherit(old *position, now time.Time) {
-	if p.moved = old.moved; old.Offset != p.Offset {
+	p.moved = old.moved
+	if old.Offset != p.Offset {
 		p.moved = now
 	} else if old.Lag > 0 && p.Lag >= old.Lag && (old.Owner == nil) == (p.Owner == nil) && (!old.next.none || old.End == p.End) {
 		p.since, p.next = old.since, old.next
@@ -101,7 +102,8 @@ func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 		if r.transaction == aborted {
 			return true
 		}
-		if next.open = r.transaction == undecided; r.Timestamp > 0 {
+		next.open = r.transaction == undecided
+		if r.Timestamp > 0 {
 			next.written = time.UnixMilli(r.Timestamp)
 		}
 		return false

@@ -68,7 +68,8 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 		if s.spent(ctx) {
 			break
 		}
-		if f.turn = (f.turn + 1) % len(t.parts); !p.measured() {
+		f.turn = (f.turn + 1) % len(t.parts)
+		if !p.measured() {
 			event.Problem = explain(errSilent(p))
 			continue
 		}
@@ -82,7 +83,8 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 			fresh = append(fresh, r.shown(previewBytes))
 			return true
 		})
-		if f.next[p.Partition] = next; err != nil {
+		f.next[p.Partition] = next
+		if err != nil {
 			event.Problem = explain(err)
 		}
 		all := merge(event.Records, fresh)

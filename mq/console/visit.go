@@ -161,7 +161,8 @@ func (d *onDemand[C]) get(ctx context.Context) (none C, err error) {
 
 func (d *onDemand[C]) discard() {
 	if client, open := <-d.slot; open {
-		if d.slot <- *new(C); client != *new(C) {
+		d.slot <- *new(C)
+		if client != *new(C) {
 			_ = client.Close()
 		}
 	}

@@ -150,7 +150,8 @@ func (f *feed[T]) latest() (T, <-chan struct{}) {
 // run calls look repeatedly, with a pause in between, until ctx ends.
 func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(context.Context) T) {
 	for more := true; more; more = retry.Sleep(ctx, pause) == nil {
-		if value := look(ctx); ctx.Err() == nil {
+		value := look(ctx)
+		if ctx.Err() == nil {
 			close(f.last.Swap(&issue[T]{value, make(chan struct{})}).outdated)
 		}
 	}

@@ -43,7 +43,8 @@ func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
 			return out, nil
 		}
 	case err == nil:
-		if out.Data = newBlob(data, znodeBytesMax); isSecret(path, data) {
+		out.Data = newBlob(data, znodeBytesMax)
+		if isSecret(path, data) {
 			out.Data, out.Withheld = nil, "Hidden: this znode may hold a password or a key."
 		}
 		out.Children, _, err = client.Children(ctx, path)

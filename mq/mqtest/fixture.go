@@ -141,7 +141,8 @@ func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
 		if err == nil && !maps.Equal(now, known) {
 			records, err = read(ctx, client, now)
 		}
-		if known = now; err != nil {
+		known = now
+		if err != nil {
 			known = nil
 			return err
 		}
@@ -227,7 +228,7 @@ func (c *Cluster) WaitMembers(group string, n int) mq.GroupInfo {
 		if info, err = client.DescribeGroup(ctx, group); err != nil && !errors.Is(err, mq.ErrGroupIDNotFound) {
 			return err
 		}
-		if len(info.Members) != n || n > 0 && info.State != "Stable" {
+		if len(info.Members) != n || (n > 0 && info.State != "Stable") {
 			return errors.New(describe(info))
 		}
 		return nil
@@ -310,7 +311,8 @@ func read(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span
 			if _, ok := open[tp]; ok && r.Offset < all[tp].end {
 				records = append(records, r)
 			}
-			if counts[tp]++; r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
+			counts[tp]++
+			if r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
 				delete(open, tp)
 			}
 			if len(open) == 0 {

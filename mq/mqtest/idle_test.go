@@ -170,7 +170,8 @@ func TestQueueThatIsHeldBackLetsTheClusterDoze(t *testing.T) {
 		require.NoError(t, newQueue(t, client, mq.QueueConfig{Priorities: 2}).Send(t.Context(), &mq.Message{Priority: 1}))
 		expiry, dozing := time.Now().Add(15*time.Minute), 0
 		for range 16 {
-			if time.Sleep(time.Minute); memnet.Pace(c.Network).Dozing() {
+			time.Sleep(time.Minute)
+			if memnet.Pace(c.Network).Dozing() {
 				dozing++
 			}
 		}

@@ -196,10 +196,11 @@ func (c *conn) drain(reason error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.mu.s
-	if c.mu.draining = true; s != nil {
+	c.mu.draining = true
+	if s != nil {
 		s.Held = true
 	}
-	if s == nil || len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging() {
+	if s == nil || (len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging()) {
 		c.stopLocked(reason)
 	}
 	return c.mu.stopped

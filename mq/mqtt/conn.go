@@ -200,7 +200,8 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 		case <-c.changed:
 		case <-ctx.Done():
 		}
-		if c.mu.Lock(); ctx.Err() != nil {
+		c.mu.Lock()
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}
@@ -245,7 +246,8 @@ func (c *conn) stopLocked(reason error) {
 
 // appendExplained encodes a packet with a reason string among its properties, if the client can take that.
 func appendExplained(p packet.Packet, properties *packet.Properties, text string, limits session.Limits) []byte {
-	if properties.ReasonString = text; !packet.ValidString(text) || packet.Size(limits.Version, p) > limits.PacketBytesMax {
+	properties.ReasonString = text
+	if !packet.ValidString(text) || packet.Size(limits.Version, p) > limits.PacketBytesMax {
 		properties.ReasonString = ""
 	}
 	return packet.Append(nil, limits.Version, p)
@@ -325,7 +327,7 @@ func (c *conn) write() {
 		if catchUp {
 			c.b.feed.catchUp(c)
 		}
-		broken = broken || save && c.save(c.ctx) != nil
+		broken = broken || (save && c.save(c.ctx) != nil)
 		if !broken && len(out) > 0 {
 			_, err := c.socket.Write(out)
 			if broken = err != nil; broken { // reading goes on for a moment, since a DISCONNECT may have come
@@ -430,7 +432,7 @@ func (c *conn) wantsSave(progress int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.s != nil && c.durable && !c.mu.stopped &&
-		(c.mu.changed || c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod)
+		(c.mu.changed || (c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod))
 }
 
 // save stores the session. If that fails, it stops the connection.

@@ -308,7 +308,8 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
 				return nil, err
 			}
-			if topics[s.Log] = ""; err == nil && logName(info) == s.Log {
+			topics[s.Log] = ""
+			if err == nil && logName(info) == s.Log {
 				topics[s.Log] = topic
 			}
 		}
@@ -392,7 +393,8 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 			return len(offsets) > 0 && offsets[0]-r.Offset < replaySlack
 		})
 		at, _ := consumer.Position(tp) // negative with an error
-		if pass(at); len(offsets) > 0 && at >= 0 && offsets[0]-at >= replaySlack-1 {
+		pass(at)
+		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= replaySlack-1 {
 			_ = consumer.Seek(tp, offsets[0]) // it has the partition
 		}
 	}

@@ -198,7 +198,8 @@ func TestExpiredRetainedMessagesLeaveTheirTopic(t *testing.T) {
 		c.quiet(5 * time.Second)
 		compacted := map[string]string{}
 		for _, r := range s.cluster.Records("mqtt.retained") {
-			if compacted[string(r.Key)] = string(r.Value); r.Value == nil {
+			compacted[string(r.Key)] = string(r.Value)
+			if r.Value == nil {
 				delete(compacted, string(r.Key))
 			}
 		}

@@ -45,7 +45,8 @@ func (d *device) run(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		dialing, cancel := context.WithTimeout(ctx, time.Second)
 		conn, err := d.s.cluster.Network.Host(d.id).DialContext(dialing, "tcp", fmt.Sprintf("gw-%d:1883", 1+d.random.IntN(3)))
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 			d.talk(conn, fmt.Sprint(d.id, "-", n))
 			stop()
@@ -150,10 +151,12 @@ func (d *device) handle(p packet.Packet) (reply packet.Packet) {
 		delete(d.taken, p.ID)
 		reply = &packet.Pubcomp{ID: p.ID}
 	case *packet.Publish:
-		if n, _ := strconv.Atoi(string(p.Payload)); p.QoS < 2 || !d.taken[p.ID] {
+		n, _ := strconv.Atoi(string(p.Payload))
+		if p.QoS < 2 || !d.taken[p.ID] {
 			d.got[p.Topic] = append(d.got[p.Topic], n)
 		}
-		if reply = (&packet.Puback{ID: p.ID}); p.QoS == 2 {
+		reply = (&packet.Puback{ID: p.ID})
+		if p.QoS == 2 {
 			d.taken[p.ID], reply = true, &packet.Pubrec{ID: p.ID}
 		}
 	}
@@ -233,7 +236,8 @@ func underFaults(s *stage, seed uint64) {
 func checkDevices(s *stage, devices []*device) {
 	logged, wills := map[string][]int{}, map[string]int{}
 	for _, r := range s.cluster.Records("mqtt.messages") {
-		if n, _ := strconv.Atoi(string(r.Value)); strings.HasPrefix(string(r.Key), "data/") {
+		n, _ := strconv.Atoi(string(r.Value))
+		if strings.HasPrefix(string(r.Key), "data/") {
 			logged[string(r.Key)] = append(logged[string(r.Key)], n)
 		} else {
 			wills[string(r.Value)]++

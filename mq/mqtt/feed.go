@@ -292,7 +292,8 @@ func (f *feed) moveLocked(c *conn, to *reader) {
 		c.place.floor = f.offeredLocked(c)
 		delete(from.members, c)
 	}
-	if c.place.reader = to; to != nil {
+	c.place.reader = to
+	if to != nil {
 		to.members[c] = struct{}{}
 	}
 }
@@ -303,7 +304,8 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 	for _, sub := range subs {
 		f.subscribeLocked(c, sub)
 	}
-	if c.place.floor = from; from == nil || from.Reaches(f.mu.tail.next) {
+	c.place.floor = from
+	if from == nil || from.Reaches(f.mu.tail.next) {
 		f.moveLocked(c, &f.mu.tail)
 		return
 	}
@@ -343,7 +345,8 @@ func (f *feed) subscribeLocked(c *conn, sub *session.Subscription) {
 func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 	if subscribers, _ := f.mu.filters.Get(topicFilter); subscribers[c] != nil {
 		f.mu.subs--
-		if delete(subscribers, c); len(subscribers) == 0 {
+		delete(subscribers, c)
+		if len(subscribers) == 0 {
 			f.mu.filters.Delete(topicFilter)
 		}
 	}
@@ -409,7 +412,8 @@ func (f *feed) catchUp(c *conn) {
 }
 
 func (f *feed) waitLocked(c *conn) {
-	if f.mu.waiting = append(f.mu.waiting, c); f.mu.replays < replaysMax {
+	f.mu.waiting = append(f.mu.waiting, c)
+	if f.mu.replays < replaysMax {
 		f.mu.replays++
 		f.b.wg.Go(func() {
 			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
@@ -502,7 +506,8 @@ func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool
 	if !r.behind[tp] || offset < r.next[log][tp.Partition] {
 		return false
 	}
-	if r.next[log][tp.Partition] = offset; offset >= f.mu.tail.next[log][tp.Partition] {
+	r.next[log][tp.Partition] = offset
+	if offset >= f.mu.tail.next[log][tp.Partition] {
 		delete(r.behind, tp)
 	}
 	return r.behind[tp]

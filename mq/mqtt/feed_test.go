@@ -77,7 +77,8 @@ func TestSessionResumesBesideReplacedLeader(t *testing.T) {
 				c.send(durable("c"))
 				synctest.Wait()
 				s.cluster.Heal()
-				if require.True(s, expect[*packet.Connack](c).SessionPresent); inFlight {
+				require.True(s, expect[*packet.Connack](c).SessionPresent)
+				if inFlight {
 					c.receive("t", "once")
 				}
 				publisher.publish("t", "next", 2)

@@ -96,13 +96,14 @@ func TestHooks(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{
 			Authenticate: func(_ context.Context, login *mqtt.Login) error {
-				if login.User = strings.ToLower(login.User); string(login.Password) != "secret" {
+				login.User = strings.ToLower(login.User)
+				if string(login.Password) != "secret" {
 					return errors.New("wrong password")
 				}
 				return nil
 			},
 			Authorize: func(c *mqtt.ClientInfo, _ mqtt.Action, topic string) bool {
-				return c.User == "root" || topic != "private" && topic != "wills"
+				return c.User == "root" || (topic != "private" && topic != "wills")
 			},
 		})
 		require.Equal(s, packet.NotAuthorized, g.try(clean("c")).ack.Code)

@@ -228,7 +228,8 @@ func (c *client) publishWith(p *packet.Publish) packet.ReasonCode {
 	c.s.Helper()
 	c.lastID++
 	p.ID = c.lastID
-	switch c.send(p); p.QoS {
+	c.send(p)
+	switch p.QoS {
 	case 0:
 		return packet.Success
 	case 1:

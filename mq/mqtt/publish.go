@@ -210,8 +210,11 @@ func (pub *publication) finish(err error) {
 		c.b.g.counts.refusedPublications.Add(1)
 		if refused = refusalOf(err); refused == nil {
 			failed = c.failure(err)
-		} else if c.b.log.Info("the MQTT gateway refuses a publication", "client", c.info.ID, "reason", err); pub.qos > 0 && c.limits.Version != packet.V5 {
-			failed = refused
+		} else {
+			c.b.log.Info("the MQTT gateway refuses a publication", "client", c.info.ID, "reason", err)
+			if pub.qos > 0 && c.limits.Version != packet.V5 {
+				failed = refused
+			}
 		}
 	}
 	c.mu.Lock()
@@ -228,7 +231,8 @@ func (pub *publication) finish(err error) {
 		c.stopLocked(failed)
 		return
 	}
-	if pub.done = true; refused != nil {
+	pub.done = true
+	if refused != nil {
 		pub.code = refused.Code
 	}
 	c.acknowledgeLocked()
@@ -256,7 +260,8 @@ func (c *conn) acknowledgeLocked() {
 	if len(c.mu.acks) == 0 && c.nowait != nil && !c.mu.writing && !c.mu.stopped && !c.mu.broken {
 		if replies := c.mu.s.FreeReplies(); len(replies) > 0 {
 			written, _ := c.nowait.WriteNow(replies) // the writer meets the error again
-			if c.mu.s.DropReplies(written); written == len(replies) {
+			c.mu.s.DropReplies(written)
+			if written == len(replies) {
 				return
 			}
 		}

@@ -124,11 +124,12 @@ func (t *retained) take(r *mq.Record) bool {
 	}
 	t.advanceLocked(r.Offset + 1)
 	own := t.mu.expiring[name]
-	if expires && len(r.Value) == 0 && own != key || !packet.ValidString(name) || filter.CheckName(name) != nil {
+	if (expires && len(r.Value) == 0 && own != key) || !packet.ValidString(name) || filter.CheckName(name) != nil {
 		delete(t.mu.replaced, key)
 		return true
 	}
-	if delete(t.mu.expiring, name); own != "" && own != key {
+	delete(t.mu.expiring, name)
+	if own != "" && own != key {
 		t.mu.replaced[own] = true
 	}
 	old, _ := t.mu.names.Get(name)
@@ -154,7 +155,8 @@ func (t *retained) advanceLocked(next int64) {
 	if next <= t.mu.next {
 		return
 	}
-	if t.mu.next = next; t.mu.changed != nil {
+	t.mu.next = next
+	if t.mu.changed != nil {
 		close(t.mu.changed)
 		t.mu.changed = nil
 	}

@@ -98,7 +98,8 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 			return "", err
 		}
 	}
-	if data.Start = start; !changed {
+	data.Start = start
+	if !changed {
 		return data.ID, nil
 	}
 	encoded, _ := json.Marshal(data) // cannot fail for these types
@@ -291,7 +292,7 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			}
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
-		if yielded != nil && (m.Partition == yielded.Partition && m.Offset <= yielded.Offset || time.Now().After(yieldEnd)) {
+		if yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd)) {
 			yielded = nil
 		}
 		switch name := nameOf(r); {
@@ -339,7 +340,8 @@ func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
 	for range s.mu.members {
 		s.mu.turn = (s.mu.turn + 1) % len(s.mu.members)
 		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: release}
-		if d.Add(next.sub); next.c.offerShared(d, credit) {
+		d.Add(next.sub)
+		if next.c.offerShared(d, credit) {
 			return true
 		}
 	}

@@ -40,7 +40,8 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 				owed = append(owed, sub)
 			}
 		}
-		if ack.Codes[i] = packet.ReasonCode(sub.QoS); err != nil {
+		ack.Codes[i] = packet.ReasonCode(sub.QoS)
+		if err != nil {
 			refused := refusalOf(err)
 			if refused == nil {
 				return c.failure(err)
@@ -80,7 +81,7 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	if old != nil {
 		sub.From, sub.Epochs, sub.Owed = old.From, old.Epochs, old.Owed
 	}
-	if handling == packet.SendRetained || handling == packet.SendRetainedIfNew && old == nil {
+	if handling == packet.SendRetained || (handling == packet.SendRetainedIfNew && old == nil) {
 		sub.Owed = session.Span{To: math.MaxInt64}
 	}
 	c.mu.s.Subscribe(sub)

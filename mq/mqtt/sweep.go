@@ -165,7 +165,8 @@ func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
 	if due <= now {
 		return false
 	}
-	if away := now - state.Left; state.HasTickets() {
+	away := now - state.Left
+	if state.HasTickets() {
 		if away >= ticketWait.Milliseconds() && s.b.clearTickets(s.b.ctx, state) {
 			return false
 		}

@@ -82,7 +82,8 @@ func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Ti
 		attempt, cancel := context.WithTimeout(ctx, timeout)
 		listed, trouble := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
 		waited := attempt.Err() != nil || errors.Is(trouble, mq.ErrLeaderNotAvailable)
-		if cancel(); trouble == nil || !waited || ctx.Err() != nil {
+		cancel()
+		if trouble == nil || !waited || ctx.Err() != nil {
 			return offsetList(listed), nil, trouble
 		}
 		info, err := b.kafka.DescribeTopic(ctx, topic)
@@ -206,7 +207,7 @@ func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 	if errors.Is(err, mq.ErrUnknownTopicOrPartition) && retry.Sleep(ctx, time.Second) == nil { // the broker may be behind
 		info, err = b.kafka.DescribeTopic(ctx, topic)
 	}
-	if errors.Is(err, mq.ErrUnknownTopicOrPartition) || err == nil && logName(info) != log {
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) || (err == nil && logName(info) != log) {
 		b.cancel(fmt.Errorf("topic %s was deleted", topic))
 	}
 	if err != nil {

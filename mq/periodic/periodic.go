@@ -95,7 +95,8 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	}
 	r.warnOfConfig()
 	defer r.resign()
-	if err := r.run(ctx); ctx.Err() == nil {
+	err = r.run(ctx)
+	if ctx.Err() == nil {
 		return fmt.Errorf("periodic: schedule %s: %w", cfg.Name, err)
 	}
 	return nil
@@ -125,14 +126,16 @@ func (r *runner) run(ctx context.Context) error {
 		case ctx.Err() != nil || permanent(err):
 			return err
 		case err != nil:
-			if r.resign(); !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
+			r.resign()
+			if !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
 				r.log.Warn("a periodic message is held up, and is tried again", "err", err)
 			}
 			wake, failures = time.Now().Add(jitter(standby<<failures)), min(failures+1, failuresMax)
 		case wake.IsZero():
 			return errors.New("Config.Cron has no further tick")
 		default:
-			if failures = 0; r.producer == nil {
+			failures = 0
+			if r.producer == nil {
 				wake = wake.Add(jitter(standby))
 			}
 		}
@@ -266,7 +269,8 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	}
 	r.warnOfRival(stored)
 	var ticks []time.Time
-	if through = time.Now(); stored != nil {
+	through = time.Now()
+	if stored != nil {
 		last := r.resumeAfter(stored)
 		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)
 		if through.Equal(last) && stored.Schedule == r.schedule.text { // a change is stored at once: the first tick may be missed

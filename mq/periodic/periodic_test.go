@@ -71,7 +71,8 @@ func underKills(t *testing.T, rng *rand.Rand) {
 	kills := []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
 	for round := range 12 {
 		testwait.Sleep(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + time.Duration(rng.IntN(80))*time.Millisecond)))
-		if victim := rng.IntN(3); round == 5 { // as if all ran in one process
+		victim := rng.IntN(3)
+		if round == 5 { // as if all ran in one process
 			for i := range kills {
 				c.Kill(int32(i + 1))
 			}

@@ -76,7 +76,8 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 		zone = time.UTC
 	}
 	s := &schedule{text: text + " in " + zone.String(), spec: spec}
-	if spec.Location = zone; bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 {
+	spec.Location = zone
+	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 {
 		spec.Location, s.wall = time.UTC, zone
 	}
 	if s.next(time.Now()).IsZero() {

@@ -118,6 +118,6 @@ func checkNext(t *testing.T, text string, loc *time.Location, seconds uint32) bo
 	}
 	after := time.Unix(int64(seconds), 0)
 	tick := s.next(after)
-	require.True(t, tick.IsZero() || tick.After(after) && tick.Equal(s.next(tick.Add(-time.Nanosecond))), "%q after %v: %v", text, after, tick)
+	require.True(t, tick.IsZero() || (tick.After(after) && tick.Equal(s.next(tick.Add(-time.Nanosecond)))), "%q after %v: %v", text, after, tick)
 	return true
 }

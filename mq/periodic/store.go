@@ -82,7 +82,8 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 		if err != nil {
 			return nil, 0, err
 		}
-		if st := new(state); r != nil {
+		st := new(state)
+		if r != nil {
 			if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
 				return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errState)
 			}
@@ -107,7 +108,8 @@ func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err 
 				break
 			}
 		}
-		if cancel(); err != nil || ctx.Err() != nil {
+		cancel()
+		if err != nil || ctx.Err() != nil {
 			return nil, cmp.Or(err, ctx.Err())
 		}
 		wait = min(2*wait, endPoll)

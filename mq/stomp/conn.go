@@ -291,7 +291,8 @@ func (c *conn) write() {
 		resume := c.mu.paused && !c.mu.closing
 		done, c.mu.paused, c.mu.replyBytes = c.mu.done, false, 0
 		c.mu.Unlock()
-		if wake.Up(c.written); resume && !broken {
+		wake.Up(c.written)
+		if resume && !broken {
 			c.session.Resume()
 		}
 		if beat && len(out) == 0 {
@@ -393,7 +394,8 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if id, found := last.Get("receipt"); farewell != nil {
+	id, found := last.Get("receipt")
+	if farewell != nil {
 		c.replyLocked(farewell)
 	} else if found {
 		c.receiptLocked(id)

@@ -33,13 +33,14 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 	c := newConn(g, guest.Socket)
 	var first *frame.Frame
 	from, err := guest.Origin()
-	if c.address = from.Address; err != nil {
+	c.address = from.Address
+	if err != nil {
 		g.front.Log.Info("the TLS handshake of a STOMP client has failed", "address", c.address, "err", err)
 	} else {
 		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
 		first, err = c.reader.Read()
 	}
-	if _, malformed := errors.AsType[*frame.Error](err); !guest.Finish() || err != nil && !malformed {
+	if _, malformed := errors.AsType[*frame.Error](err); !guest.Finish() || (err != nil && !malformed) {
 		gateway.HangUp(c.socket)
 		return nil
 	}

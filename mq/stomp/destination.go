@@ -53,7 +53,8 @@ func parseDestination(text string) (destination, error) {
 		name, rest, _ = strings.Cut(rest, "/")
 		d.exchange, valid = unescapeName(name), name != ""
 	}
-	if d.key = rest; d.kind != kindTemp && d.kind != kindReply {
+	d.key = rest
+	if d.kind != kindTemp && d.kind != kindReply {
 		d.key, valid = unescapeName(rest), valid && !strings.Contains(rest, "/")
 	}
 	switch {

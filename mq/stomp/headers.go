@@ -45,7 +45,8 @@ func setProperty(p *amqpfield.Properties, h frame.Header) error {
 		if text.header != h.Name {
 			continue
 		}
-		if *text.value = h.Value; h.Value == "" {
+		*text.value = h.Value
+		if h.Value == "" {
 			p.Zero |= text.flag
 		} else if len(h.Value) > amqpfield.ShortMax {
 			return refusal(invalidHeader, "header %s has more than %d bytes", h.Name, amqpfield.ShortMax)
@@ -151,12 +152,14 @@ func argumentsOf(f *frame.Frame, known map[string]amqpfield.Kind) (arguments amq
 			value = amqpfield.String(strings.TrimSpace(h.Value))
 		case amqpfield.KindInt64:
 			n, err := parseNumber(h, math.MinInt64, math.MaxInt64)
-			if value = amqpfield.Int(n); err != nil {
+			value = amqpfield.Int(n)
+			if err != nil {
 				return nil, err
 			}
 		case amqpfield.KindBool:
 			b, err := parseBool(h)
-			if value = amqpfield.Bool(b); err != nil {
+			value = amqpfield.Bool(b)
+			if err != nil {
 				return nil, err
 			}
 		default:

@@ -54,7 +54,8 @@ func (c *conn) send(f *frame.Frame) error {
 			return err
 		}
 	}
-	if c.published++; wantsReceipt {
+	c.published++
+	if wantsReceipt {
 		c.mu.Lock()
 		c.mu.receipts = append(c.mu.receipts, receipt{c.published, id})
 		c.mu.Unlock()

@@ -291,7 +291,8 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.mu.subscriptions[d.Consumer]
-	if c.mu.delivered = d.Tag; c.mu.closing && s.mode != ackAuto { // the end of the connection requeues it
+	c.mu.delivered = d.Tag
+	if c.mu.closing && s.mode != ackAuto { // the end of the connection requeues it
 		return false
 	}
 	f := frame.Frame{Command: "MESSAGE", Headers: make([]frame.Header, 0, 8), Body: d.Body}

@@ -168,7 +168,8 @@ func (r *reader) passLocked(p int32, from, next int64) {
 		return
 	}
 	r.skipped = r.skipped || from > r.next[p]
-	if r.next[p] = next; r.changed != nil {
+	r.next[p] = next
+	if r.changed != nil {
 		close(r.changed)
 		r.changed = nil
 	}
@@ -192,7 +193,8 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	}
 	ends := map[int32]int64{}
 	for p, end := range listed {
-		if ends[p] = end.Offset; int(p) >= len(before) || end.Offset < before[p] {
+		ends[p] = end.Offset
+		if int(p) >= len(before) || end.Offset < before[p] {
 			r.stop(errOutdated)
 		}
 	}
@@ -224,7 +226,8 @@ func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r.skipped = false; stable.After(r.current) {
+	r.skipped = false
+	if stable.After(r.current) {
 		r.current = stable
 	}
 	return nil

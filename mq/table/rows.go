@@ -118,7 +118,7 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			}
 		}
 		for r := range live(now, prefix) {
-			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || !was.same(r) && !yield(r) {
+			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || (!was.same(r) && !yield(r)) {
 				return
 			}
 		}

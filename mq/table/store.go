@@ -94,7 +94,8 @@ func (s *store) follow() {
 		if errors.Is(err, mq.ErrClosed) { // the client is, and no reader may be left to notice
 			s.cancel(mq.ErrClosed)
 		}
-		if s.report(r, err); err != nil {
+		s.report(r, err)
+		if err != nil {
 			_ = retry.Sleep(s.ctx, time.Second)
 		}
 	}
@@ -228,8 +229,11 @@ func (s *store) reload(ctx context.Context, old *reader) error {
 		}
 		if err = r.catchUp(ctx, s.client.ListStableOffsets); err == nil {
 			s.publish(r)
-		} else if r.stop(err); !errors.Is(err, errOutdated) {
-			return err
+		} else {
+			r.stop(err)
+			if !errors.Is(err, errOutdated) {
+				return err
+			}
 		}
 	}
 	return nil

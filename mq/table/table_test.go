@@ -78,7 +78,8 @@ func (s *stage) mirror(tb *table.Table[int]) func(want map[string]int) {
 	go func() {
 		for e := range tb.Watch(s.ctx, "") {
 			mu.Lock()
-			if seen[e.Key] = e.Value; e.Deleted {
+			seen[e.Key] = e.Value
+			if e.Deleted {
 				delete(seen, e.Key)
 			}
 			mu.Unlock()
@@ -233,7 +234,8 @@ func TestAddedPartitions(t *testing.T) {
 				if i%15 == 0 {
 					require.NoError(s, tb.Sync(s.ctx))
 				}
-				if want[key] = rng.Int(); rng.IntN(3) == 0 {
+				want[key] = rng.Int()
+				if rng.IntN(3) == 0 {
 					delete(want, key)
 					require.NoError(s, tb.Delete(s.ctx, key))
 				} else {

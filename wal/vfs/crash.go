@@ -238,7 +238,8 @@ func (n *inode) crash(outcomes []uint8) *inode {
 				return
 			}
 			img = fit(img, max(to, int64(len(img))))
-			switch piece := img[from:to]; o {
+			piece := img[from:to]
+			switch o {
 			case outcomeNew:
 				copy(piece, redo[i][from-op.off:])
 			case outcomeZero:
@@ -354,7 +355,8 @@ func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 			if n == 0 {
 				return
 			}
-			if draw(outcomes, kinds, o.Rand); !try() {
+			draw(outcomes, kinds, o.Rand)
+			if !try() {
 				return
 			}
 		}

@@ -37,7 +37,8 @@ func TestRetryBusy(t *testing.T) {
 		} {
 			calls, start := 0, time.Now()
 			err := retryBusy(busy, func() error {
-				if calls++; calls > c.failures {
+				calls++
+				if calls > c.failures {
 					return nil
 				}
 				return c.err

@@ -155,7 +155,8 @@ func ReplaceFile(fsys FS, name string, write func(f File) error) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if cerr := f.Close(); err == nil {
+	cerr := f.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err != nil {
@@ -181,7 +182,7 @@ func Rename(fsys FS, oldName, newName string) error {
 // previous process may have died in the middle of Rename.
 func SyncName(fsys FS, name string) error {
 	err := fsys.SyncDir(filepath.Dir(name))
-	if NoDirSync(err) || err == nil && !dirsSync(fsys) {
+	if NoDirSync(err) || (err == nil && !dirsSync(fsys)) {
 		err = syncFile(fsys, name)
 	}
 	return err
@@ -201,7 +202,8 @@ func syncFile(fsys FS, name string) error {
 		return err
 	}
 	err = f.Sync()
-	if cerr := f.Close(); err == nil {
+	cerr := f.Close()
+	if err == nil {
 		err = cerr
 	}
 	return err

@@ -228,7 +228,8 @@ func (f *injectFile) Size() (int64, error) {
 
 func (f *injectFile) Close() error {
 	err := f.i.fail(Op{Kind: OpClose, Name: f.name})
-	if cerr := f.f.Close(); err == nil {
+	cerr := f.f.Close()
+	if err == nil {
 		err = cerr
 	}
 	return err

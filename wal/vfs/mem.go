@@ -312,7 +312,7 @@ func (m *Mem) lock(name string, shared bool) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch n := m.locks[key]; {
-	case n < 0 || n > 0 && !shared:
+	case n < 0 || (n > 0 && !shared):
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: ErrLocked}
 	case shared:
 		m.locks[key]++
@@ -326,7 +326,8 @@ func (l *memLock) Close() error {
 	l.once.Do(func() {
 		l.m.mu.Lock()
 		defer l.m.mu.Unlock()
-		if l.m.locks[l.name]--; !l.shared || l.m.locks[l.name] == 0 {
+		l.m.locks[l.name]--
+		if !l.shared || l.m.locks[l.name] == 0 {
 			delete(l.m.locks, l.name)
 		}
 	})
@@ -371,7 +372,8 @@ func (m *Mem) Use() MemUse {
 			n.eachNode(count)
 		case *inode:
 			content, undo := n.use()
-			if use.Undo += undo; visible[n] {
+			use.Undo += undo
+			if visible[n] {
 				use.Files += content
 			} else {
 				use.Undo += content

@@ -89,7 +89,8 @@ func (m *Mem) link(node any, delta int) {
 	if n.links == 0 {
 		m.used.Add(n.size)
 	}
-	if n.links += delta; n.links == 0 {
+	n.links += delta
+	if n.links == 0 {
 		m.used.Add(-n.size)
 	}
 }

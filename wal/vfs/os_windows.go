@@ -54,7 +54,7 @@ func longPath(name string) (*uint16, error) {
 		return nil, err
 	}
 	switch share, ok := strings.CutPrefix(abs, `\\`); {
-	case len(abs) < 248 || ok && (share[0] == '?' || share[0] == '.'):
+	case len(abs) < 248 || (ok && (share[0] == '?' || share[0] == '.')):
 	case ok:
 		abs = `\\?\UNC\` + share
 	default:

@@ -264,7 +264,8 @@ func (c *chaos) produce(ctx context.Context, cl *zk.Client) error {
 		}
 		c.mu.Lock()
 		c.put[item] = err == nil
-		if c.tally["items put"]++; err != nil {
+		c.tally["items put"]++
+		if err != nil {
 			c.tally["items unknown"]++
 		}
 		c.mu.Unlock()
@@ -302,7 +303,8 @@ func (c *chaos) consume(ctx context.Context, cl *zk.Client) error {
 		if _, ok := c.put[item]; !ok {
 			c.t.Errorf("%s was not put", item)
 		}
-		if c.taken[item]++; c.taken[item] > 1 {
+		c.taken[item]++
+		if c.taken[item] > 1 {
 			c.tally["items taken again"]++
 		}
 		c.tally["items taken"]++

@@ -262,7 +262,8 @@ func ExampleMembership() {
 		for _, member := range members {
 			fmt.Printf("%s at %s\n", member.Name, member.Data)
 		}
-		if seen++; seen == 2 {
+		seen++
+		if seen == 2 {
 			break
 		}
 		fmt.Println("ann leaves")

@@ -179,7 +179,7 @@ func (g *Grant) Confirm(ctx context.Context) error {
 	if err == nil {
 		var stat zk.Stat
 		stat, err = g.c.Exists(ctx, g.path)
-		if errors.Is(err, zk.ErrNoNode) || err == nil && stat.Czxid != g.token {
+		if errors.Is(err, zk.ErrNoNode) || (err == nil && stat.Czxid != g.token) {
 			g.end(g.lost(errGone))
 		}
 	}

@@ -76,7 +76,7 @@ func (n *named) begin(path string) *trials {
 			n.paths = make(map[string]*trials)
 		}
 		n.paths[path] = t
-	case t.busy || t.grant != nil && t.grant.Err() == nil:
+	case t.busy || (t.grant != nil && t.grant.Err() == nil):
 		return nil
 	}
 	t.busy = true

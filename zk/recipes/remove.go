@@ -136,7 +136,7 @@ func cleanUp(c *zk.Client, late time.Duration, fn func(context.Context) error) <
 		for begun := time.Now(); ; {
 			tried := time.Since(begun)
 			err := fn(context.Background()) // calls end with the client
-			if err == nil && tried >= late || errors.Is(err, zk.ErrNoAuth) {
+			if (err == nil && tried >= late) || errors.Is(err, zk.ErrNoAuth) {
 				return
 			}
 			pause := retryPause

@@ -287,7 +287,8 @@ func TestDoubleBarrierPartyDiesWhenCounted(t *testing.T) {
 			if typ != opMulti {
 				return
 			}
-			if multis++; multis == 2 { // the first is its entering
+			multis++
+			if multis == 2 { // the first is its entering
 				w.Expire(dies)
 			}
 		})

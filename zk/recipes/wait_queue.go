@@ -238,7 +238,7 @@ func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error
 			return nil, errGone
 		}
 		blocker := own - 1
-		for blocker >= 0 && (q.blocks != nil && !q.blocks(es[blocker]) || slices.Contains(passed, es[blocker].name)) {
+		for blocker >= 0 && ((q.blocks != nil && !q.blocks(es[blocker])) || slices.Contains(passed, es[blocker].name)) {
 			blocker--
 		}
 		if blocker < 0 {

@@ -92,7 +92,8 @@ func disturb(e *zktest.Ensemble, rng *rand.Rand) (sum tallies) {
 	pick := func() int64 { return e.IDs()[rng.IntN(len(e.IDs()))] }
 	for start := time.Now(); time.Since(start) < chaosTime; {
 		time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
-		switch id := pick(); rng.IntN(6) {
+		id := pick()
+		switch rng.IntN(6) {
 		case 0, 1:
 			e.Kill(id)
 			sum.kills++

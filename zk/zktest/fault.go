@@ -178,8 +178,8 @@ func (f effect) matches(r *Request) bool {
 }
 
 func (f effect) picks(op Op, path string) bool {
-	return (f.op == op || f.op == AnyOp && op != Ping && op != Connect) &&
-		(f.Path == "" || strings.HasPrefix(path+"/", strings.TrimSuffix(f.Path, "/")+"/") && path != "")
+	return (f.op == op || (f.op == AnyOp && op != Ping && op != Connect)) &&
+		(f.Path == "" || (strings.HasPrefix(path+"/", strings.TrimSuffix(f.Path, "/")+"/") && path != ""))
 }
 
 // within returns the index of the first operation of a Multi that the fault selects, or -1.

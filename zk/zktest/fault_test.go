@@ -65,7 +65,8 @@ func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (struck bool)
 	const writes = 60
 	acked := int32(0)
 	for i := range writes {
-		if leader := e.Leader(); i == writes/2 { // an election, so epochs are written
+		leader := e.Leader()
+		if i == writes/2 { // an election, so epochs are written
 			for _, other := range e.IDs() {
 				e.Memory.Reset(zktest.Host(leader), zktest.Host(other))
 			}

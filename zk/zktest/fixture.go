@@ -93,7 +93,8 @@ func (e *Ensemble) WaitChildren(znode string, n int) (names []string) {
 			return err
 		}
 		names, _, err = client.Children(ctx, znode)
-		if slices.Sort(names); err == nil && len(names) != n {
+		slices.Sort(names)
+		if err == nil && len(names) != n {
 			return fmt.Errorf("it has %d: %q", len(names), names[:min(len(names), 20)])
 		}
 		return err

@@ -113,7 +113,8 @@ func (r *reporter) endTest(pkg string, e event) {
 	res := r.running[pkg]
 	output := strings.Join(res.output[e.Test], "")
 	delete(res.output, e.Test)
-	if r.ran++; e.Test == r.want {
+	r.ran++
+	if e.Test == r.want {
 		r.want = ""
 	}
 	if r.slow > 0 && e.Elapsed >= r.slow.Seconds() {

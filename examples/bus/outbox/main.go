@@ -50,12 +50,14 @@ func main() {
 	flags := flag.NewFlagSet("outbox", flag.ExitOnError)
 	database := flags.String("db", "", "PostgreSQL connection `string`")
 	dataDir := flags.String("data", "", "the broker's `directory`")
-	if _ = flags.Parse(os.Args[1:]); *database == "" || *dataDir == "" {
+	_ = flags.Parse(os.Args[1:])
+	if *database == "" || *dataDir == "" {
 		log.Fatal("usage: outbox -db STRING -data DIRECTORY [CUSTOMER...]")
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, *database, *dataDir, flags.Args())
-	if stop(); err != nil {
+	stop()
+	if err != nil {
 		log.Fatal(err)
 	}
 }

@@ -29,7 +29,8 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	reached = func(step string) {
-		if os.Stdout.WriteString("reached " + step + "\n"); step == fatal {
+		os.Stdout.WriteString("reached " + step + "\n")
+		if step == fatal {
 			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 			select {}
 		}

@@ -45,7 +45,8 @@ func (c *coder) number(width int, n uint64) uint64 {
 }
 
 func integer[T uint8 | uint16 | ID | uint32 | uint64](c *coder, width int, p *T) {
-	if n := c.number(width, uint64(*p)); c.decoding {
+	n := c.number(width, uint64(*p))
+	if c.decoding {
 		*p = T(n)
 	}
 }
@@ -63,7 +64,8 @@ func (c *coder) bits(bits ...*bool) {
 			octet |= 1 << i
 		}
 	}
-	if c.octet(&octet); c.decoding {
+	c.octet(&octet)
+	if c.decoding {
 		for i, p := range bits {
 			*p = octet&(1<<i) != 0
 		}
@@ -87,7 +89,7 @@ func (c *coder) shortStrings(texts ...*string) {
 			p = new(strings.ToValidUTF8((*p)[:math.MaxUint8], ""))
 		}
 		c.text(1, p)
-		c.notUTF8 = c.notUTF8 || c.decoding && !utf8.ValidString(*p)
+		c.notUTF8 = c.notUTF8 || (c.decoding && !utf8.ValidString(*p))
 	}
 }
 

@@ -149,7 +149,8 @@ func (r *Reader) Method(f Frame) (Method, error) {
 		}
 	}
 	r.coder = coder{b: f.Payload[4:], decoding: true}
-	if m.code(&r.coder); r.coder.truncated || len(r.coder.b) > 0 {
+	m.code(&r.coder)
+	if r.coder.truncated || len(r.coder.b) > 0 {
 		return nil, &Error{Text: "cannot decode the arguments of " + id.String(), Method: id}
 	}
 	if r.coder.notUTF8 {
@@ -215,7 +216,8 @@ func (w *Writer) Method(channel uint16, m Method) {
 func (w *Writer) Header(channel uint16, bodySize int, properties []byte) {
 	start := w.begin(TypeHeader, channel)
 	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(bodySize))
-	if w.coder.b = append(b, properties...); len(properties) == 0 {
+	w.coder.b = append(b, properties...)
+	if len(properties) == 0 {
 		w.coder.b = append(b, 0, 0)
 	}
 	w.finish(start)

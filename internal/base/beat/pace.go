@@ -131,7 +131,8 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	long := min(p.leftLocked(), limit)
-	if t.Reset(max(d, long)); long > d {
+	t.Reset(max(d, long))
+	if long > d {
 		p.stretched[t] = d
 	} else {
 		delete(p.stretched, t)

@@ -87,7 +87,8 @@ func (g *Gate) Try(c net.Conn) *Slot {
 		oldest.leaveLocked()
 		oldest.evicted = true
 	}
-	if s.trial = g.trials.PushBack(s); Counts(c) {
+	s.trial = g.trials.PushBack(s)
+	if Counts(c) {
 		s.counter = &onTrial
 		onTrial.Add(1)
 	}
@@ -143,7 +144,8 @@ func (s *Slot) Pass(rank Rank) bool {
 	} else if counts && !take(&passed, passedMax(Limit())>>(Broker-rank)) {
 		return false
 	}
-	if s.leaveLocked(); counts {
+	s.leaveLocked()
+	if counts {
 		s.counter = &passed
 	}
 	return true

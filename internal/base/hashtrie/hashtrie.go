@@ -137,7 +137,8 @@ func (n *node[K, V]) without(hash uint64, key K, shift uint) *node[K, V] {
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:])}
 	}
 	children, i := *n.children, hash>>shift%fanout
-	if children[i] = children[i].without(hash, key, shift+levelBits); children == [fanout]*node[K, V]{} {
+	children[i] = children[i].without(hash, key, shift+levelBits)
+	if children == [fanout]*node[K, V]{} {
 		return nil
 	}
 	return &node[K, V]{children: &children}

@@ -17,7 +17,8 @@ func TestVersionsAgreeWithGoMaps(t *testing.T) {
 	m, model := Map[string, int]{}, map[string]int{}
 	versions := map[Map[string, int]]map[string]int{}
 	for step := range 4000 {
-		if key := strconv.Itoa(rng.IntN(keys)); rng.IntN(4000) > step {
+		key := strconv.Itoa(rng.IntN(keys))
+		if rng.IntN(4000) > step {
 			m, model[key] = m.With(key, step), step
 		} else {
 			m = m.Without(key)

@@ -74,11 +74,12 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	line, advice := h.mix(h.scope, slog.String("", r.Message)), false
 	r.Attrs(func(a slog.Attr) bool {
 		line = h.mix(line, a)
-		advice = advice || a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix)
+		advice = advice || (a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix))
 		return true
 	})
 	pass, ended := h.admit(line, advice, h.next, snapshot(r))
-	if report(ended); !pass {
+	report(ended)
+	if !pass {
 		return nil
 	}
 	return h.next.Handle(ctx, r)
@@ -174,12 +175,14 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 		most = errorMax
 	}
 	if seen := l.lines[line]; seen < sameMax && (advice || m.passed < most) {
-		if m.passed++; seen > 0 || len(l.lines) < linesKept {
+		m.passed++
+		if seen > 0 || len(l.lines) < linesKept {
 			l.lines[line]++
 		}
 		return true, ended
 	}
-	if m.omitted++; m.omitted == 1 {
+	m.omitted++
+	if m.omitted == 1 {
 		l.owed = append(l.owed, m)
 	}
 	m.last, m.to = r, to

@@ -33,7 +33,8 @@ func (h *half) awaitRetransmissionLocked() {
 	h.retransmit = time.AfterFunc(untilRetransmission(h.heldSince, retransmitFirst), func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if h.retransmit = nil; !h.blocked {
+		h.retransmit = nil
+		if !h.blocked {
 			h.stalled, h.heldSince = false, time.Time{}
 			h.changedLocked()
 		}

@@ -207,7 +207,8 @@ func (h *half) takeLocked(p []byte) int {
 		c += copy(p[c:], h.ring[:h.n-c])
 	}
 	h.r = (h.r + c) & (len(h.ring) - 1)
-	if h.n -= c; h.n == 0 {
+	h.n -= c
+	if h.n == 0 {
 		h.r = 0 // the start of the ring is likely in the CPU cache
 	}
 	for read := h.total - int64(h.n); len(h.marks) > 0 && h.marks[0].end <= read; {

@@ -69,7 +69,8 @@ func TestWriteNow(t *testing.T) {
 			for {
 				k, err := w.WriteNow(rest)
 				require.NoError(t, err)
-				if rest = rest[k:]; k == 0 {
+				rest = rest[k:]
+				if k == 0 {
 					break // full
 				}
 			}

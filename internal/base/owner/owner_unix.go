@@ -88,7 +88,7 @@ func giveOne(owner *syscall.Stat_t, root *os.Root, name string) error {
 		return err
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || st.Uid != 0 || !info.IsDir() && (!info.Mode().IsRegular() || st.Nlink != 1) {
+	if !ok || st.Uid != 0 || (!info.IsDir() && (!info.Mode().IsRegular() || st.Nlink != 1)) {
 		return nil
 	}
 	return f.Chown(int(owner.Uid), int(owner.Gid))

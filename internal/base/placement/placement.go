@@ -39,7 +39,7 @@ func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 		for k := 0; len(replicas) < min(spec.Replicas, n); k++ {
 			broker := order[(lead+1+(shift*racks+k)%(n-1))%n]
 			rack := spec.Racks[broker]
-			if used[rack] && len(used) < racks || slices.Contains(replicas, broker) {
+			if (used[rack] && len(used) < racks) || slices.Contains(replicas, broker) {
 				continue
 			}
 			replicas, used[rack] = append(replicas, broker), true
@@ -132,7 +132,7 @@ func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []
 				to = b
 			}
 		}
-		if gain := own[from] - own[to]; gain < 1 || gain == 1 && all[from]-all[to] < 2 {
+		if gain := own[from] - own[to]; gain < 1 || (gain == 1 && all[from]-all[to] < 2) {
 			return false
 		}
 		if other := slices.Index(replicas, to); other >= 0 {

@@ -172,7 +172,7 @@ func quoted(v string) bool {
 	first, _ := utf8.DecodeRuneInString(v)
 	last, _ := utf8.DecodeLastRuneInString(v)
 	const quotes = "\"'`“”„‘’‚«»"
-	return v != "" && (strings.ContainsRune(quotes, first) || strings.ContainsRune(quotes, last) && !strings.HasSuffix(v, `\`+string(last)))
+	return v != "" && (strings.ContainsRune(quotes, first) || (strings.ContainsRune(quotes, last) && !strings.HasSuffix(v, `\`+string(last))))
 }
 
 func beginsComment(s string) bool {

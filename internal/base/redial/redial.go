@@ -55,7 +55,8 @@ func repeat(ctx context.Context, dial Func, address string) net.Conn {
 		if err != nil {
 			<-attempt.Done()
 		}
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return conn
 		}
 	}

@@ -21,7 +21,8 @@ func TestReadsAreThoseOfTheFile(t *testing.T) {
 	for _, c := range []struct{ off, n int }{{0, 64}, {4095, 2}, {4096, 4096}, {1, 19_999}, {19_990, 100}, {20_000, 1}, {5, 10_000}} {
 		p, want := make([]byte, c.n), data[c.off:min(c.off+c.n, len(data))]
 		n, err := r.ReadAt(p, int64(c.off))
-		if require.Equal(t, want, p[:n]); n < c.n {
+		require.Equal(t, want, p[:n])
+		if n < c.n {
 			require.ErrorIs(t, err, io.EOF)
 		} else {
 			require.NoError(t, err)

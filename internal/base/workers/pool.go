@@ -66,7 +66,8 @@ func (c *Pool) Join() {
 func (c *Pool) Leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.members--; c.mu.members == 0 {
+	c.mu.members--
+	if c.mu.members == 0 {
 		c.mu.wanted.Broadcast()
 	}
 }

@@ -95,7 +95,8 @@ func (c *upConsole) validate() error {
 
 // listen takes the port before anything is started.
 func (c *upConsole) listen() (err error) {
-	if c.stop = func() {}; c.address == "" {
+	c.stop = func() {}
+	if c.address == "" {
 		return nil
 	}
 	if c.listener, err = net.Listen("tcp", c.address); err != nil {

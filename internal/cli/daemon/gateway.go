@@ -39,7 +39,8 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 			return err
 		})
 		set.Func(p.name+"-config", fmt.Sprintf("a `file` with the %s of -%s", p.fileHas, p.name), func(path string) error {
-			if f.file = path; path == "" { // as from a variable that is not set, which must not open the gateway to all
+			f.file = path
+			if path == "" { // as from a variable that is not set, which must not open the gateway to all
 				return errors.New("the name is empty")
 			}
 			return nil
@@ -109,7 +110,8 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	if err := config.validate(at); err != nil {
 		return nil, fmt.Errorf("-%s: %w", p.name, err)
 	}
-	if at.allowInsecure = f.allowInsecure; config.validate(at) != nil {
+	at.allowInsecure = f.allowInsecure
+	if config.validate(at) != nil {
 		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.secured)
 	}
 	return &gateway{name: p.name, site: at, config: config}, nil

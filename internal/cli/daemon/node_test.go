@@ -123,7 +123,8 @@ func TestNodeProcesses(t *testing.T) {
 	for r, err := range consumer.Records(ctx) {
 		require.NoError(t, err)
 		require.Equal(t, fmt.Sprint(read), string(r.Value))
-		if read++; read == sent.Load() {
+		read++
+		if read == sent.Load() {
 			break
 		}
 	}

@@ -284,7 +284,8 @@ func TestSecurityManual(t *testing.T) {
 	for r, err := range consumer.Records(ctx) {
 		require.NoError(t, err)
 		require.False(t, seen[string(r.Key)], "%s twice", r.Key)
-		if seen[string(r.Key)] = true; len(seen) == int(sent) {
+		seen[string(r.Key)] = true
+		if len(seen) == int(sent) {
 			break
 		}
 	}

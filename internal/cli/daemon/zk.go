@@ -44,7 +44,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := to.check(*isNew || from != (source{})); err != nil {
 		return err
 	}
-	if from.apache != "" && from.snapshot != "" || from.survivor && (from.apache != "" || from.snapshot != "") {
+	if (from.apache != "" && from.snapshot != "") || (from.survivor && (from.apache != "" || from.snapshot != "")) {
 		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
 	}
 	if *check && (to.dir != "" || from != (source{})) {
@@ -131,8 +131,8 @@ func noStateHint(file *zk.FileConfig) string {
 func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bool, err error) {
 	_, err = os.Stat(filepath.Join(file.DataDir, initializeFile))
 	marked = err == nil
-	alone := len(file.Members) == 0 || len(file.Members) == 1 && !cfg.ReconfigEnabled
-	cfg.Bootstrap = isNew || marked || alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
+	alone := len(file.Members) == 0 || (len(file.Members) == 1 && !cfg.ReconfigEnabled)
+	cfg.Bootstrap = isNew || marked || (alone && file.DynamicConfigFile == "") // an empty dynamic file may be a lost one
 	if !isEmpty(cfg.DataDir) {
 		return marked, nil
 	}
@@ -226,5 +226,5 @@ func sameDir(a, b string) bool {
 
 func isEmpty(dir string) bool {
 	names, err := os.ReadDir(dir)
-	return errors.Is(err, fs.ErrNotExist) || err == nil && len(names) == 0
+	return errors.Is(err, fs.ErrNotExist) || (err == nil && len(names) == 0)
 }

@@ -94,7 +94,7 @@ func (e *export) flags(set *flag.FlagSet) {
 
 // check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
 func (e *export) check(other bool) error {
-	if e.dir != "" && other || e.dir == "" && e.snapshot != "" {
+	if (e.dir != "" && other) || (e.dir == "" && e.snapshot != "") {
 		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
 	}
 	return nil

@@ -67,7 +67,8 @@ func startCommand(t *testing.T, cmd *exec.Cmd) *process {
 	require.NoError(t, p.cmd.Start())
 	t.Cleanup(func() {
 		_ = p.cmd.Process.Kill()
-		if _ = p.cmd.Wait(); t.Failed() {
+		_ = p.cmd.Wait()
+		if t.Failed() {
 			t.Logf("vivarium %s:\n%s", strings.Join(cmd.Args[1:], " "), p.log)
 		}
 	})

@@ -91,7 +91,8 @@ func (f *File) loadTLS(dir string, log *slog.Logger) (*tls.Config, error) {
 			*path = filepath.Join(dir, *path)
 		}
 	}
-	if stores.Logger = log; stores.TrustStore != "" {
+	stores.Logger = log
+	if stores.TrustStore != "" {
 		stores.ClientAuth = tls.RequireAndVerifyClientCert
 	}
 	return stores.Load()

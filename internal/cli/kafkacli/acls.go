@@ -72,7 +72,8 @@ func acls(c *call) error {
 	if err != nil {
 		return err
 	}
-	if c.awaitPropagation(); c.release == kafka2 {
+	c.awaitPropagation()
+	if c.release == kafka2 {
 		return listACLs(c, store, targets)
 	}
 	return nil
@@ -147,7 +148,8 @@ func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 		defer stop()
 		c.progress(nil)
 		confirm = func(question string) (bool, error) {
-			if c.printf("Are you sure you want to %s? (y/n)\n", question); !answers.Scan() {
+			c.printf("Are you sure you want to %s? (y/n)\n", question)
+			if !answers.Scan() {
 				return false, errors.New("there is no answer; --force removes without asking")
 			}
 			return strings.EqualFold(strings.TrimSpace(answers.Text()), "y"), nil
@@ -330,7 +332,8 @@ func namedACLs(f *flags, a mq.ACL, permission string, operations []string) (all 
 	for _, principal := range f.all(permission + "-principal") {
 		for _, host := range f.allOr(permission+"-host", "*") {
 			for _, operation := range operations {
-				if a.Principal, a.Host, a.Operation = strings.TrimSpace(principal), host, mq.ACLOperation(operation); !slices.Contains(all, a) {
+				a.Principal, a.Host, a.Operation = strings.TrimSpace(principal), host, mq.ACLOperation(operation)
+				if !slices.Contains(all, a) {
 					all = append(all, a)
 				}
 			}

@@ -70,7 +70,8 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	if err != nil {
 		return nil, err
 	}
-	if *v = (aclZnode{}); len(found[0].Data) > 0 {
+	*v = (aclZnode{})
+	if len(found[0].Data) > 0 {
 		err = json.Unmarshal(found[0].Data, v)
 	}
 	for _, r := range found {
@@ -94,13 +95,14 @@ func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 	list = slices.Clone(list)
 	for line := range bytes.Lines(journal) {
 		var e aclEntry
-		if json.Unmarshal(line[1:], &e) != nil || line[0] != '+' && line[0] != '-' || line[len(line)-1] != '\n' {
+		if json.Unmarshal(line[1:], &e) != nil || (line[0] != '+' && line[0] != '-') || line[len(line)-1] != '\n' {
 			return nil, false
 		}
-		if marked = marked || e.Principal == aclJournalMark && slices.Contains(list, e); !marked {
+		if marked = marked || (e.Principal == aclJournalMark && slices.Contains(list, e)); !marked {
 			return nil, false
 		}
-		if list = slices.DeleteFunc(list, func(other aclEntry) bool { return other == e }); line[0] == '+' {
+		list = slices.DeleteFunc(list, func(other aclEntry) bool { return other == e })
+		if line[0] == '+' {
 			list = append(list, e)
 		}
 	}
@@ -180,7 +182,7 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 func selects(f mq.ACLFilter, a mq.ACL) bool {
 	named := fits(f.Name, a.Name) && fits(f.Pattern, a.Pattern)
 	if f.Pattern == mq.ACLMatch {
-		named = f.Name == a.Name || a.Pattern == mq.ACLLiteral && a.Name == "*" || a.Pattern == mq.ACLPrefixed && strings.HasPrefix(f.Name, a.Name)
+		named = f.Name == a.Name || (a.Pattern == mq.ACLLiteral && a.Name == "*") || (a.Pattern == mq.ACLPrefixed && strings.HasPrefix(f.Name, a.Name))
 	}
 	return named && fits(f.Resource, a.Resource) && fits(f.Principal, a.Principal) && fits(f.Host, a.Host) && fits(f.Operation, a.Operation) && fits(f.Permission, a.Permission)
 }

@@ -121,7 +121,8 @@ type syncingWriter struct {
 }
 
 func (w *syncingWriter) Write(b []byte) (int, error) {
-	if w.unsynced += len(b); w.unsynced > syncBytes && w.syncs.TryGo(w.file.Sync) {
+	w.unsynced += len(b)
+	if w.unsynced > syncBytes && w.syncs.TryGo(w.file.Sync) {
 		w.unsynced = 0
 	}
 	return w.file.Write(b)
@@ -135,7 +136,7 @@ func describeBackup(i backup.Info) string {
 func verifyBackup(c *call) error {
 	name := cmp.Or(c.text("verify"), c.text("file"))
 	switch {
-	case name == "" || c.text("verify") != "" && c.has("file"):
+	case name == "" || (c.text("verify") != "" && c.has("file")):
 		return usagef("name one backup, after --verify or after --file")
 	case c.has("bootstrap-server"):
 		return usagef("--verify reads an existing backup, and takes no %s", c.typed("bootstrap-server"))

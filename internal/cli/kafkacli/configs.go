@@ -79,7 +79,8 @@ func parseEntities(f *flags) (all []entity, _ error) {
 		if j < 0 {
 			return nil, usagef("--entity-type %q is not known", name)
 		}
-		if all = append(all, entity{kind: entityTypes[j]}); i < len(names) {
+		all = append(all, entity{kind: entityTypes[j]})
+		if i < len(names) {
 			all[i].named, all[i].name = true, names[i]
 		}
 	}
@@ -103,7 +104,8 @@ func parseEntities(f *flags) (all []entity, _ error) {
 		}
 		kinds = append(kinds, e.kind.name)
 	}
-	if slices.Sort(kinds); len(all) != 1 && !slices.Equal(kinds, []string{"clients", "users"}) {
+	slices.Sort(kinds)
+	if len(all) != 1 && !slices.Equal(kinds, []string{"clients", "users"}) {
 		return nil, usagef("one --entity-type is needed, or users with clients")
 	}
 	return all, nil

@@ -123,7 +123,7 @@ func describeUsers(c *call, entities []entity) error {
 		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
 	})
 	e := entities[len(entities)-1]
-	if err != nil || e.kind.name != "users" || e.named && e.name == "" {
+	if err != nil || e.kind.name != "users" || (e.named && e.name == "") {
 		return err
 	}
 	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)

@@ -67,7 +67,8 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 	names, err := c.children(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
 	for _, name := range names {
 		one := slices.Clone(entities)
-		if one[i].named = true; name != defaultZnode {
+		one[i].named = true
+		if name != defaultZnode {
 			if one[i].name, err = url.QueryUnescape(name); err != nil {
 				return fmt.Errorf("znode %s: %w", name, err)
 			}

@@ -105,7 +105,8 @@ func (p *printer) print(r *mq.Record, mayOmit bool) (omitted bool, err error) {
 		_, err = p.c.Write(p.line) // unbuffered: the record may be committed as soon as this returns
 		return false, err
 	}
-	if err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err); mayOmit {
+	err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err)
+	if mayOmit {
 		p.c.printError(err)
 		return true, nil
 	}
@@ -119,7 +120,8 @@ func (p *printer) consume(run func() error) error {
 	if err := p.connect(c.tool.name); err != nil {
 		return err
 	}
-	if c.progress(nil); c.toFile {
+	c.progress(nil)
+	if c.toFile {
 		c.progress(func() string { return fmt.Sprintf("%d records", p.done.Load()) })
 	}
 	// The scripts end with status 0 after an error of the consumer.

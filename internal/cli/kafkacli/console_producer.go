@@ -106,8 +106,9 @@ func (s *lineSender) done(r *mq.Record, err error) {
 func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
 	name, oneByOne, done := c.text("topic"), c.has("sync"), s.done
-	prompt := c.release == kafka2 || isTerminal(c.env.stdin) && isTerminal(c.env.stdout)
-	if c.progress(nil); !isTerminal(c.env.stdin) {
+	prompt := c.release == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
+	c.progress(nil)
+	if !isTerminal(c.env.stdin) {
 		c.progress(s.status)
 	}
 	lines, stop := scanLines(c.ctx, c.env.stdin)

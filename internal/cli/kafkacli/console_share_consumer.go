@@ -156,7 +156,8 @@ func (m *shareMember) receive() error {
 			m.c.warnf("WARN %v\n", err)
 			warned = true
 		}
-		if wait = shareFetchWait; m.done.Load() != before {
+		wait = shareFetchWait
+		if m.done.Load() != before {
 			wait, lastRecord = 0, time.Now()
 		} else if m.idle >= 0 && time.Since(lastRecord) >= m.idle {
 			return errIdle
@@ -184,7 +185,7 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 		}
 	}
 	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
-		if err != nil && !mayRetryShare(err) || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
+		if (err != nil && !mayRetryShare(err)) || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
 			break
 		}
 		if failed := m.fetch(broker, wait); failed != nil {
@@ -212,7 +213,8 @@ func (m *shareMember) heartbeatRequest(epoch int32) *kmsg.ShareGroupHeartbeatReq
 // heartbeat joins the group or stays in it, and takes the assignment.
 func (m *shareMember) heartbeat() error {
 	req := m.heartbeatRequest(m.epoch)
-	if req.SubscribedTopicNames = []string{m.c.text("topic")}; m.c.props.has("client.rack") {
+	req.SubscribedTopicNames = []string{m.c.text("topic")}
+	if m.c.props.has("client.rack") {
 		req.RackID = new(m.c.props.text("client.rack", ""))
 	}
 	defer func() { m.c.endStep() }()
@@ -244,7 +246,8 @@ func (m *shareMember) findLeaders() error {
 	if err != nil {
 		return err
 	}
-	if m.leaders = make(map[int32][]int32); topic.ID != m.topicID { // the topic was created anew
+	m.leaders = make(map[int32][]int32)
+	if topic.ID != m.topicID { // the topic was created anew
 		m.topicID = topic.ID
 		clear(m.sessions)
 	}
@@ -328,7 +331,8 @@ func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []
 			} else {
 				acks = append(acks, ackRange{FirstOffset: a.FirstOffset, LastOffset: end, AcknowledgeTypes: []int8{kind}})
 			}
-			if a.FirstOffset = end + 1; end == a.LastOffset {
+			a.FirstOffset = end + 1
+			if end == a.LastOffset {
 				acquired = acquired[1:]
 			}
 		}
@@ -337,7 +341,8 @@ func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []
 		return nil
 	}
 	err := eachRecord(batches, func(r *mq.Record) error {
-		if settle(r.Offset-1, ackGap); len(acquired) == 0 || r.Offset < acquired[0].FirstOffset {
+		settle(r.Offset-1, ackGap)
+		if len(acquired) == 0 || r.Offset < acquired[0].FirstOffset {
 			return nil
 		}
 		if m.done.Load() == m.limit || m.c.ctx.Err() != nil {

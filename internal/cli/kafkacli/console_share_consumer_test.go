@@ -32,7 +32,8 @@ func TestShareConsumerAcknowledgesWhatItPrints(t *testing.T) {
 		require.Equal(t, "Delivery:1\t1\n", sh.ok(counted+"--reject"))
 
 		r := sh.exec(t.Context(), shareConsume, nil, writerFunc(func(b []byte) (int, error) {
-			if time.Sleep(3 * time.Second); string(b) == "3\n" { // a slow reader is no timeout
+			time.Sleep(3 * time.Second)
+			if string(b) == "3\n" { // a slow reader is no timeout
 				return 0, syscall.EPIPE
 			}
 			return len(b), nil

@@ -37,7 +37,8 @@ func TestOnlyPrintedRecordsAreCommitted(t *testing.T) {
 		const consume = "console-consumer $B --topic a --group g --from-beginning --timeout-ms 1000"
 		failing := func(at string, err error) result {
 			return sh.exec(t.Context(), consume, nil, writerFunc(func(b []byte) (int, error) {
-				if time.Sleep(3 * time.Second); string(b) == at { // a slow reader is no timeout
+				time.Sleep(3 * time.Second)
+				if string(b) == at { // a slow reader is no timeout
 					return 0, err
 				}
 				return len(b), nil

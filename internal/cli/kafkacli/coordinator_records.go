@@ -32,7 +32,8 @@ func commitValue(r *fields, version int64) object {
 	if version >= 3 {
 		o = append(o, "leaderEpoch", r.number(4))
 	}
-	if o = append(o, "metadata", r.text(), "commitTimestamp", r.number(8)); version == 1 {
+	o = append(o, "metadata", r.text(), "commitTimestamp", r.number(8))
+	if version == 1 {
 		o = append(o, "expireTimestamp", r.number(8))
 	}
 	if id := r.tags()[0]; len(id) == 16 {
@@ -52,7 +53,8 @@ func classicGroupValue(r *fields, version int64) object {
 		if version >= 3 {
 			m = append(m, "groupInstanceId", r.text())
 		}
-		if m = append(m, "clientId", r.text(), "clientHost", r.text()); version >= 1 {
+		m = append(m, "clientId", r.text(), "clientHost", r.text())
+		if version >= 1 {
 			m = append(m, "rebalanceTimeout", r.number(4))
 		}
 		return append(m, "sessionTimeout", r.number(4), "subscription", r.bytes(), "assignment", r.bytes())
@@ -86,7 +88,8 @@ func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
 	key, value := &fields{rest: r.Key}, &fields{rest: r.Value}
 	s.kind = key.number(2)
 	if t, ok := types[s.kind]; ok {
-		if s.key = t.key(key); r.Value != nil {
+		s.key = t.key(key)
+		if r.Value != nil {
 			s.version = value.number(2)
 			value.flexible = s.version >= t.flexible
 			s.value = t.value(value, s.version)
@@ -122,7 +125,8 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 	if s.key == nil {
 		return dst, err
 	}
-	if dst = fmt.Appendf(dst, "[%v,%v,%v]::", s.key.get("group"), s.key.get("topic"), s.key.get("partition")); s.value == nil {
+	dst = fmt.Appendf(dst, "[%v,%v,%v]::", s.key.get("group"), s.key.get("topic"), s.key.get("partition"))
+	if s.value == nil {
 		return append(dst, "NULL\n"...), nil
 	}
 	optional := func(name, some, none string) string {

@@ -169,7 +169,8 @@ func (c *call) showProgress(unit string) func(done, total int64) {
 			text = fmt.Sprintf("%d %s", done, unit)
 		}
 		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
-		if c.progress(func() string { return text }); !terminal && time.Since(told) >= logProgressEvery {
+		c.progress(func() string { return text })
+		if !terminal && time.Since(told) >= logProgressEvery {
 			told = time.Now()
 			c.warnf("vivarium %s: %s\n", c.tool.name, text)
 		}

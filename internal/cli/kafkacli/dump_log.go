@@ -289,7 +289,7 @@ func (d *dump) batch(b []byte) error {
 				return fmt.Errorf("offset %d: %w", records[i].Offset, err)
 			}
 		}
-		if len(line) == 1 || bare && d.c.release < kafka4 && records[i].Key == nil {
+		if len(line) == 1 || (bare && d.c.release < kafka4 && records[i].Key == nil) {
 			line = line[1:]
 		}
 		_, _ = d.out.Write(append(line, '\n'))

@@ -84,7 +84,8 @@ func groups(c *call) error {
 	if err := checkGroupsFlags(c.flags); err != nil {
 		return err
 	}
-	if expr := c.text("validate-regex"); c.has("validate-regex") {
+	expr := c.text("validate-regex")
+	if c.has("validate-regex") {
 		verdict := "valid"
 		_, err := syntax.Parse(expr, syntax.Perl)
 		if bad, ok := errors.AsType[*syntax.Error](err); ok {
@@ -154,7 +155,8 @@ func listGroups(c *call, all []mq.GroupListing) error {
 		if !wanted("state", g.State) || !wanted("type", cmp.Or(g.Type, "classic")) {
 			continue
 		}
-		if emit(c, groupRow{Group: g.Group, State: g.State, Type: g.Type}); !c.has("state", "type") {
+		emit(c, groupRow{Group: g.Group, State: g.State, Type: g.Type})
+		if !c.has("state", "type") {
 			c.printf("%s\n", g.Group)
 		} else {
 			rows = append(rows, []string{g.Group, cmp.Or(spelled(groupTypes, g.Type), "Unknown"), cmp.Or(spelled(groupStates, g.State), "Unknown")})

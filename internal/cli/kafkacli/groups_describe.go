@@ -46,7 +46,8 @@ func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 
 // epochs describes a group of the consumer protocol (KIP-848). For other groups its epochs are -1.
 func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) {
-	if d.Epoch, d.AssignmentEpoch = -1, -1; g.Type != "consumer" {
+	d.Epoch, d.AssignmentEpoch = -1, -1
+	if g.Type != "consumer" {
 		return d, nil
 	}
 	err = request(g.c, g.coordinator.route, &kmsg.ConsumerGroupDescribeRequest{Version: 1, Groups: []string{g.Group}}, func(r *kmsg.ConsumerGroupDescribeResponse) error {
@@ -152,7 +153,7 @@ func assignmentText(c *call, partitions []mq.TopicPartition) string {
 
 func printMembers(c *call, g *group) error {
 	d, err := g.epochs()
-	if err != nil || len(g.Members) == 0 && c.release == kafka2 {
+	if err != nil || (len(g.Members) == 0 && c.release == kafka2) {
 		return err
 	}
 	var rows [][]string

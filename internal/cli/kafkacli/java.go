@@ -73,7 +73,7 @@ func javaFloat(f float64, bits int) string {
 		return "NaN"
 	case math.IsInf(f, 0):
 		return strings.TrimPrefix(fmt.Sprint(f), "+") + "inity"
-	case size == 0 || size >= 1e-3 && size < 1e7:
+	case size == 0 || (size >= 1e-3 && size < 1e7):
 		format = 'f'
 	}
 	digits, exponent, _ := strings.Cut(strconv.FormatFloat(f, format, -1, bits), "E")

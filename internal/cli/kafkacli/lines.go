@@ -77,7 +77,7 @@ func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
 		if err == nil {
 			units = append(units, order.Uint16(b))
 			firstOfPair := order.Uint16(b)&0xfc00 == 0xd800
-			if len(units) < 1024 && r.Buffered() > 0 || len(units) < 2048 && firstOfPair {
+			if (len(units) < 1024 && r.Buffered() > 0) || (len(units) < 2048 && firstOfPair) {
 				continue
 			}
 		}
@@ -143,7 +143,8 @@ func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 			return err
 		}
 	}
-	if r.Value = p.orNull(line); headers == nil {
+	r.Value = p.orNull(line)
+	if headers == nil {
 		return nil
 	}
 	pairs := p.betweenHeaders.Split(string(headers), -1)

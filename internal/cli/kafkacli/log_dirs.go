@@ -78,7 +78,8 @@ func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object 
 	wanted, found := commaList(c.text("topic-list")), make(map[mq.TopicPartition]object)
 	for _, t := range d.Topics {
 		for _, p := range t.Partitions {
-			if tp := (mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}); len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
+			tp := (mq.TopicPartition{Topic: t.Topic, Partition: p.Partition})
+			if len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
 				emit(c, replicaRow{broker, d.Dir, partitionName(tp), p.Size, p.OffsetLag, p.IsFuture})
 				found[tp] = object{"partition", dashed(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
 			}

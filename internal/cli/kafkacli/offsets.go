@@ -66,7 +66,8 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 		for name, numbers := range byTopic(partitions) {
 			listOffsetsOfTopic(c, name, numbers, at, func(n int32, offset int64, err error) {
 				tp := mq.TopicPartition{Topic: name, Partition: n}
-				if failed[tp] = err; err == nil {
+				failed[tp] = err
+				if err == nil {
 					delete(failed, tp)
 					found[tp] = offset
 				}

@@ -87,7 +87,8 @@ func (s *screen) startProgress(width int) {
 func (s *screen) progress(status func() string) {
 	s.take()
 	defer s.give()
-	if s.status, s.activity = status, ""; status == nil {
+	s.status, s.activity = status, ""
+	if status == nil {
 		s.erase()
 	}
 }

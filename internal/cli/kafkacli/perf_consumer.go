@@ -137,7 +137,8 @@ func (m *readMeter) report(now time.Time) {
 
 func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 	cfg, err := consumerConfig(c.props, "earliest")
-	if cfg.AutoOffsetReset = mq.ResetEarliest; c.has("from-latest") {
+	cfg.AutoOffsetReset = mq.ResetEarliest
+	if c.has("from-latest") {
 		cfg.AutoOffsetReset = mq.ResetLatest
 	}
 	cfg.OnRevoked = func(_ context.Context, k *mq.Consumer, partitions []mq.TopicPartition) {

@@ -49,7 +49,8 @@ func (t *tally) mean() float64 { return t.waited / float64(max(t.records, 1)) }
 func (t *tally) percentile(p float64) int {
 	below := int64(p * float64(t.records))
 	for millis, n := range t.byMillis {
-		if below -= n; below < 0 {
+		below -= n
+		if below < 0 {
 			return millis
 		}
 	}
@@ -69,7 +70,8 @@ type sendMeter struct {
 
 func newSendMeter(c *call) *sendMeter {
 	m := &sendMeter{c: c, began: time.Now(), every: milliseconds(c.number("reporting-interval", 5000)), warmup: c.number("warmup-records", 0)}
-	if m.all.since, m.window.since = m.began, m.began; m.warmup > 0 {
+	m.all.since, m.window.since = m.began, m.began
+	if m.warmup > 0 {
 		c.printf("Warmup first %d records. Steady state results will print after the complete test summary.\n", m.warmup)
 	}
 	return m
@@ -108,7 +110,8 @@ func (m *sendMeter) sumUp(failed int64) {
 		m.c.printf("%d %s sent, %f records/sec (%.2f MB/sec), %.2f ms avg latency, %.2f ms max latency, %d ms 50th, %d ms 95th, %d ms 99th, %d ms 99.9th.\n",
 			t.records, kind, perSecond(t.records, d), perSecond(t.bytes, d)/mebibyte, t.mean(), t.worst, t.percentile(0.5), t.percentile(0.95), t.percentile(0.99), t.percentile(0.999))
 	}
-	if line(&m.all, "records"); m.warmup > 0 {
+	line(&m.all, "records")
+	if m.warmup > 0 {
 		line(&m.steady, "steady state records")
 	}
 	printMetrics(m.c, "producer-metrics", perfProducerID, map[string]float64{

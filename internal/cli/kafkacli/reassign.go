@@ -371,7 +371,8 @@ func (m *mover) generate() error {
 	}
 	wanted := make(map[string]bool)
 	for _, t := range file.Topics {
-		if wanted[t.Topic] = true; m.current[mq.TopicPartition{Topic: t.Topic}] == nil {
+		wanted[t.Topic] = true
+		if m.current[mq.TopicPartition{Topic: t.Topic}] == nil {
 			return fmt.Errorf("there is no topic %q", t.Topic)
 		}
 	}

@@ -107,7 +107,8 @@ func (m *mover) verifyDirs() (moving bool) {
 	}
 	for _, r := range d.plan.sorted() {
 		name, target := dashed(r.TopicPartition), d.plan[r]
-		switch moving = moving || d.future[r] != ""; {
+		moving = moving || d.future[r] != ""
+		switch {
 		case d.current[r] == "":
 			c.printf("Partition %s is in no directory that broker %d has online.\n", name, r.broker)
 		case d.future[r] == target:

@@ -125,7 +125,8 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
-		if c.warnf("%s", t.help()); c.has("help") && !env.asScript {
+		c.warnf("%s", t.help())
+		if c.has("help") && !env.asScript {
 			return 0
 		}
 		return 1 // as the scripts

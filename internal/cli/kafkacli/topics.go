@@ -169,7 +169,8 @@ func allTopics(c *call) (all []*topic, _ error) {
 
 func listTopics(c *call, chosen []*topic) {
 	for _, t := range chosen {
-		if emit(c, topicRow{Topic: t.Name, Internal: t.Internal}); t.markedForDeletion {
+		emit(c, topicRow{Topic: t.Name, Internal: t.Internal})
+		if t.markedForDeletion {
 			c.printf("%s - marked for deletion\n", t.Name)
 		} else {
 			c.printf("%s\n", t.Name)

@@ -27,7 +27,7 @@ func describeTopics(c *call, chosen []*topic) error {
 	for i, t := range chosen {
 		c.doing("describing topic %d of %d", i+1, len(chosen))
 		err := complete(c, t)
-		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || err == nil && len(t.Partitions) == 0 {
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || (err == nil && len(t.Partitions) == 0) {
 			continue // deleted meanwhile
 		}
 		if err == nil {
@@ -168,10 +168,10 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	}
 	for _, p := range t.Partitions {
 		wanted := !c.has(troubleFlags...) ||
-			c.has("under-replicated-partitions") && len(p.ISR) < factor(p) ||
-			c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader)) ||
-			c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR) ||
-			c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR
+			(c.has("under-replicated-partitions") && len(p.ISR) < factor(p)) ||
+			(c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))) ||
+			(c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)) ||
+			(c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR)
 		if !wanted {
 			continue
 		}

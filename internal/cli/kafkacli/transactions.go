@@ -121,7 +121,7 @@ func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transact
 	for _, b := range c.cluster.Brokers {
 		req.Version = 2
 		err := request(c, toBroker(b.ID), req, func(r *kmsg.ListTransactionsResponse) error {
-			if req.DurationFilterMillis >= 0 && r.Version < 1 || req.TransactionalIDPattern != nil && r.Version < 2 {
+			if (req.DurationFilterMillis >= 0 && r.Version < 1) || (req.TransactionalIDPattern != nil && r.Version < 2) {
 				return fmt.Errorf("broker %d is too old for this filter: %w", b.ID, mq.ErrUnsupportedVersion)
 			}
 			for _, t := range r.TransactionStates {

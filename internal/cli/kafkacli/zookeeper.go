@@ -25,7 +25,7 @@ func (c *call) connectZookeeper(servers string) (err error) {
 			c.printError(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
 		}
 	}
-	c.identified = cfg.SASL != nil || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
+	c.identified = cfg.SASL != nil || (cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil))
 	c.doing("waiting for ZooKeeper at %s", servers)
 	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
 		return err
@@ -120,7 +120,7 @@ func updateZnode[V any](c *call, path string, news changeNotification, edit func
 			return err
 		}
 		keep, also, err := edit(&v)
-		if err != nil || !keep && version == absent {
+		if err != nil || (!keep && version == absent) {
 			return err
 		}
 		if err := cmp.Or(c.makeParents(path), c.makeParents(news.prefix)); err != nil {

@@ -74,7 +74,8 @@ func (l *logins) enter(address string) (places chan struct{}, leave func()) {
 	return turns.places, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if turns.logins--; turns.logins == 0 {
+		turns.logins--
+		if turns.logins == 0 {
 			delete(l.hosts, host)
 		}
 	}

@@ -61,7 +61,8 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		bounded, cancel := context.WithTimeout(ctx, progressPeriod)
 		err := c.RemoveNode(bounded, int32(*id))
 		waited := bounded.Err() != nil && ctx.Err() == nil
-		switch cancel(); {
+		cancel()
+		switch {
 		case err == nil:
 			fmt.Fprintf(stdout, "node %d is removed\n", *id)
 			return nil

@@ -151,7 +151,7 @@ func parseMixed(set *flag.FlagSet, args []string) (words []string, _ error) {
 			return nil, err
 		}
 		rest := set.Args()
-		if parsed := len(args) - len(rest); len(rest) == 0 || parsed > 0 && args[parsed-1] == "--" {
+		if parsed := len(args) - len(rest); len(rest) == 0 || (parsed > 0 && args[parsed-1] == "--") {
 			return append(words, rest...), nil
 		}
 		words, args = append(words, rest[0]), rest[1:]
@@ -191,7 +191,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if err != nil || c.verb.name == "list" {
 		return err
 	}
-	if len(c.words) == 0 || c.verb.name == "declare" && c.cfg.Topic == "" || (len(c.words) > 1) != (c.verb.words == withRefs && !c.all) {
+	if len(c.words) == 0 || (c.verb.name == "declare" && c.cfg.Topic == "") || (len(c.words) > 1) != (c.verb.words == withRefs && !c.all) {
 		return usagef("queues %s %s", c.verb.name, c.verb.words)
 	}
 	c.cfg.Name, c.words = c.words[0], c.words[1:]

@@ -292,12 +292,16 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 		} else if err = failure; err != nil {
 			break
 		}
-		if n++; c.json {
+		n++
+		if c.json {
 			text, _ := json.Marshal(messageOf(m)) // its times are printable
 			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, text)
 			separator = ","
-		} else if fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), clipped(m.ID), clipped(string(m.Key)), clipped(string(m.Value))); n%tableRowsMax == 0 {
-			err = table.Flush()
+		} else {
+			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), clipped(m.ID), clipped(string(m.Key)), clipped(string(m.Value)))
+			if n%tableRowsMax == 0 {
+				err = table.Flush()
+			}
 		}
 		if err != nil || n == c.limit {
 			break

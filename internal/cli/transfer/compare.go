@@ -36,7 +36,8 @@ func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
 // next returns nil at the end, and after an error.
 func (cur *cursor) next(ctx context.Context) *mq.Record {
 	for r := cur.peek(ctx); r != nil; r = cur.peek(ctx) {
-		if cur.records = cur.records[1:]; cur.passes == nil || !cur.passes(r) {
+		cur.records = cur.records[1:]
+		if cur.passes == nil || !cur.passes(r) {
 			return r
 		}
 	}
@@ -56,7 +57,8 @@ func (cur *cursor) at(ctx context.Context, offset int64) *mq.Record {
 
 func (cur *cursor) peek(ctx context.Context) *mq.Record {
 	for passed := int64(1); len(cur.records) == 0 && cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0; {
-		if tp, offset := cur.reader.awaited(); passed > 0 {
+		tp, offset := cur.reader.awaited()
+		if passed > 0 {
 			cur.c.begin("reading %s at offset %d of the %s", tp, offset, cur.side)
 		}
 		if cur.records, passed, cur.err = cur.reader.read(ctx); cur.err != nil {
@@ -92,7 +94,8 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	first = max(first, p.from, p.held.from)
 	before := c.done
 	c.done += max(p.end-p.from, 0)
-	if c.total = max(c.total, c.done); p.find(first) == len(p.runs) {
+	c.total = max(c.total, c.done)
+	if p.find(first) == len(p.runs) {
 		return 0, nil
 	}
 	originals := span{p.toSource(first), min(p.sourceEnd(), p.available.to)}
@@ -105,7 +108,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	defer target.close()
 	source.passes = func(r *mq.Record) bool {
 		_, planned := p.toTarget(r.Offset)
-		return !planned && (c.journal.ledger.of(p.TopicPartition).source.at[r.Offset] != nil || c.readOnly && c.keyless(r))
+		return !planned && (c.journal.ledger.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r)))
 	}
 	target.passes = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 	original, copied := source.next(ctx), target.next(ctx)
@@ -121,7 +124,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 			}
 			copied = target.next(ctx)
 		case copied == nil || copied.Offset > place || !planned:
-			if !p.compacted || !planned && original.Key != nil {
+			if !p.compacted || (!planned && original.Key != nil) {
 				return equal, fmt.Errorf("partition %d: the target lacks the record at offset %d of the source", p.Partition, original.Offset)
 			}
 			original = source.next(ctx)
@@ -129,7 +132,8 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 			if part := difference(original, copied); part != "" {
 				return equal, fmt.Errorf("partition %d: the record at offset %d of the source has %s at offset %d of the target", p.Partition, original.Offset, part, place)
 			}
-			if equal++; equal%progressEvery == 0 {
+			equal++
+			if equal%progressEvery == 0 {
 				c.Progress(before+place-p.from, c.total)
 			}
 			original, copied = source.next(ctx), target.next(ctx)

@@ -241,8 +241,9 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 			outcomes[i] = err
 		}
 	}
-	if err := producer.Flush(c.patience); c.patience.Err() != nil { // other errors are among the outcomes
-		return inTarget(cmp.Or(err, c.patience.Err()))
+	flushErr := producer.Flush(c.patience)
+	if c.patience.Err() != nil { // other errors are among the outcomes
+		return inTarget(cmp.Or(flushErr, c.patience.Err()))
 	}
 	for i, m := range messages {
 		switch h, outcome := ledger.byID[idOfMessage(m)], outcomes[i]; {
@@ -336,7 +337,7 @@ func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []
 			c.left.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
 		case m == nil || c.handoverOf(m, h.ID).Digest != h.Digest:
 			wrong[fmt.Sprintf("topic %s: delayed messages that the target lacks", h.Topic)]++
-		case m.Due.Before(due.Add(-stampSlack*time.Millisecond)) || m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack)):
+		case m.Due.Before(due.Add(-stampSlack*time.Millisecond)) || (m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack))):
 			wrong[fmt.Sprintf("topic %s: delayed messages with another due time in the target", h.Topic)]++
 		default:
 			c.sum.Delayed++

@@ -203,7 +203,8 @@ func TestDelayedMessagesThroughCrashes(t *testing.T) {
 					return nil
 				})
 				sum, err := Copy(t.Context(), cfg)
-				if handed += sum.Delayed; err != nil {
+				handed += sum.Delayed
+				if err != nil {
 					require.ErrorContains(t, err, "no power", "seed %d", seed)
 				}
 				p.FS = disk.CrashClone(rng)

@@ -242,7 +242,7 @@ func (l *ledger) align(waiting map[string]*mq.DelayedMessage) {
 // interleaves says that the target's partition may have deliveries of its own from p.sure on.
 func (l *ledger) interleaves(p *partition) bool {
 	target := &l.of(p.TopicPartition).target
-	return len(target.awaited) > 0 || len(target.at) > 0 && target.last >= p.sure
+	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.sure)
 }
 
 // cut drops the handovers whose deliveries the target has lost, from an offset on.

@@ -121,10 +121,11 @@ func (m *offsetMap) decode(target int64, b []byte) error {
 	for after := int64(0); len(b) > 0; {
 		gap, i := binary.Uvarint(b)
 		count, j := binary.Uvarint(b[max(i, 0):])
-		if i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || count > 0 && after+int64(gap) < m.sourceEnd() {
+		if i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || (count > 0 && after+int64(gap) < m.sourceEnd()) {
 			return errRuns
 		}
-		if b = b[i+j:]; count == 0 {
+		b = b[i+j:]
+		if count == 0 {
 			m.skip(int64(gap))
 			continue
 		}

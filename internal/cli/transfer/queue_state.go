@@ -24,7 +24,7 @@ func finished(s mq.ShareState) int64 {
 
 // sameState compares two states as far as both are known.
 func sameState(a, b mq.ShareState) bool {
-	return a.Start == b.Start && (!a.Detailed || !b.Detailed || a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished))
+	return a.Start == b.Start && (!a.Detailed || !b.Detailed || (a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished)))
 }
 
 // translateState returns a queue's state in the target's offsets.
@@ -44,7 +44,8 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		if h := page.source.at[r.Offset]; h != nil {
 			at, ok = h.Target, h.Target != undelivered
 		}
-		if r.Offset = at; ok {
+		r.Offset = at
+		if ok {
 			out.Unfinished = append(out.Unfinished, r)
 		}
 	}

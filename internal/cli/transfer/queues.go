@@ -74,7 +74,8 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 		}
 	}
 	begun := len(q.states) > 0
-	if maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) }); begun && len(q.states) == 0 {
+	maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) })
+	if begun && len(q.states) == 0 {
 		return nil, nil
 	}
 	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
@@ -173,7 +174,8 @@ func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareSta
 	}
 	for tp, s := range want {
 		if there, ok := has[tp]; ok && sameState(s, there) {
-			if equal++; !there.Detailed {
+			equal++
+			if !there.Detailed {
 				c.leaveDetails(q, s)
 			}
 			delete(want, tp)
@@ -216,7 +218,8 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 		return c.leaveQueue(q, len(want), partStates, "target", err)
 	}
 	for tp, s := range want {
-		if c.queued[position{q.name, tp}] = finished(s); !detailed {
+		c.queued[position{q.name, tp}] = finished(s)
+		if !detailed {
 			c.queued[position{q.name, tp}] = s.Start
 			c.leaveDetails(q, s)
 		}

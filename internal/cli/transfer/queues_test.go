@@ -25,7 +25,8 @@ func (p *pair) receive(q *mq.Queue, handle func(*mq.Message) error) (got []strin
 	require.NoError(p.t, q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if got = append(got, fmt.Sprintf("%s/%d", m.Value, m.Deliveries)); handle == nil {
+		got = append(got, fmt.Sprintf("%s/%d", m.Value, m.Deliveries))
+		if handle == nil {
 			return nil
 		}
 		return handle(m)

@@ -72,7 +72,8 @@ func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, 
 		}
 		at = min(max(at, s.from), s.to)
 		passed += at - s.from
-		if r.left[tp] = (span{at, s.to}); at == s.to {
+		r.left[tp] = (span{at, s.to})
+		if at == s.to {
 			delete(r.left, tp)
 		}
 	}

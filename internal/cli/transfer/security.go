@@ -16,7 +16,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 		all, err := client.DescribeACLs(ctx, mq.ACLFilter{})
 		return slices.DeleteFunc(all, func(a mq.ACL) bool {
 			named := a.Pattern == mq.ACLLiteral && a.Name != "*"
-			return named && (a.Resource == mq.ACLTopic && !c.Topics(a.Name) || a.Resource == mq.ACLGroup && !c.Groups(a.Name))
+			return named && ((a.Resource == mq.ACLTopic && !c.Topics(a.Name)) || (a.Resource == mq.ACLGroup && !c.Groups(a.Name)))
 		}), err
 	}
 	users := func(client *mq.Client) ([]mq.SCRAMUser, error) {

@@ -106,7 +106,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 		if !wanted && own(there) && there.Value != value {
 			after, wanted = there.Value, true
 		}
-		if wanted && after != value || !wanted && known && (there.Value != value || own(there)) { // an override is left from a run that was killed
+		if (wanted && after != value) || (!wanted && known && (there.Value != value || own(there))) { // an override is left from a run that was killed
 			during[name] = value
 			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
 		}
@@ -140,7 +140,7 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 	for err == nil {
 		t.has, err = describe(ctx, c.Target, t.Name)
 		now := t.has[change.Name]
-		if err != nil || change.Delete && !own(now) || !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value)) {
+		if err != nil || (change.Delete && !own(now)) || (!change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value))) {
 			break
 		}
 		err = retry.Sleep(ctx, retryPause)
@@ -152,7 +152,7 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 func sameValue(a, b string) bool {
 	x, errX := strconv.ParseFloat(a, 64)
 	y, errY := strconv.ParseFloat(b, 64)
-	return errX == nil && errY == nil && x == y || strings.EqualFold(strings.ReplaceAll(a, " ", ""), strings.ReplaceAll(b, " ", ""))
+	return (errX == nil && errY == nil && x == y) || strings.EqualFold(strings.ReplaceAll(a, " ", ""), strings.ReplaceAll(b, " ", ""))
 }
 
 // restoreSettings ends the lenient settings.

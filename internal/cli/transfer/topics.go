@@ -218,7 +218,7 @@ func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, erro
 		complete := true
 		for i, has := range held {
 			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			if p != nil && (has.to < p.end || p.sure < p.end && c.journal.ledger.interleaves(p)) && !replaced(p.targetID, target) {
+			if p != nil && (has.to < p.end || (p.sure < p.end && c.journal.ledger.interleaves(p))) && !replaced(p.targetID, target) {
 				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, has.to)
 			}
 		}

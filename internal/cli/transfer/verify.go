@@ -152,7 +152,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 	defer source.close()
 	newest := map[string]string{} // the source's digests, by the keys of delayed messages
 	for r := source.next(ctx); r != nil; r = source.next(ctx) {
-		if _, copied := p.toTarget(r.Offset); inBoth(page.source.at[r.Offset]) || copied && newest[string(r.Key)] != "" {
+		if _, copied := p.toTarget(r.Offset); inBoth(page.source.at[r.Offset]) || (copied && newest[string(r.Key)] != "") {
 			newest[string(r.Key)] = digestOf(r)
 		}
 	}
@@ -162,7 +162,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 	for r := target.next(ctx); r != nil; r = target.next(ctx) {
 		want := newest[string(r.Key)]
 		switch {
-		case want == "" || !p.isCopy(r.Offset) && !inBoth(page.target.at[r.Offset]):
+		case want == "" || (!p.isCopy(r.Offset) && !inBoth(page.target.at[r.Offset])):
 		case want == digestOf(r):
 			delete(differing, string(r.Key))
 		default:

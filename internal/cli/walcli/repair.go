@@ -157,7 +157,7 @@ type repairRow struct {
 
 func isBrokerDir(dir string) bool {
 	_, noTopics := os.Stat(filepath.Join(dir, "topics"))
-	return hasFile(dir, func(name string) bool { return name == "broker.json" || name == "lock" && noTopics == nil })
+	return hasFile(dir, func(name string) bool { return name == "broker.json" || (name == "lock" && noTopics == nil) })
 }
 
 // isDamagedServerDir is like isServerDir, but makes do with fewer files.

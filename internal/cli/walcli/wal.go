@@ -141,7 +141,7 @@ func (c *dataCheck) hasRead(path string) bool {
 // descend checks a directory and everything below it. owned is set below a broker's data directory that was checked.
 func (c *dataCheck) descend(dir string, owned bool) {
 	real, err := filepath.EvalSymlinks(dir)
-	if c.ctx.Err() != nil || err == nil && c.entered[real] {
+	if c.ctx.Err() != nil || (err == nil && c.entered[real]) {
 		return
 	}
 	c.entered[real] = true
@@ -181,7 +181,8 @@ func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 			unread = append(unread, e.Name())
 		}
 	}
-	if c.unread += len(unread); len(unread) > 0 {
+	c.unread += len(unread)
+	if len(unread) > 0 {
 		fmt.Fprintf(c.out, "%s: not read: %s\n", dir, strings.Join(unread, ", "))
 	}
 }
@@ -202,8 +203,8 @@ func hasFile(dir string, named func(name string) bool) bool {
 // isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only by itself.
 func isLog(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
-		hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
-			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" })
+		(hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
+			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" }))
 }
 
 // isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers.

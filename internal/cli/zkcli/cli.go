@@ -145,7 +145,8 @@ func (sh *shell) read(in io.Reader) error {
 	for {
 		select {
 		case text := <-texts:
-			if err := sh.line(text); sh.quit {
+			err := sh.line(text)
+			if sh.quit {
 				return last
 			} else {
 				last = err

@@ -26,7 +26,7 @@ func checkPath(path string) error {
 			reason = "null character not allowed"
 		case c == '/' && chars[i-1] == '/':
 			reason = "empty node name specified"
-		case c == '.' && (chars[i-1] == '/' && slashOrEnd(i+1) || i > 1 && chars[i-1] == '.' && chars[i-2] == '/' && slashOrEnd(i+1)):
+		case c == '.' && ((chars[i-1] == '/' && slashOrEnd(i+1)) || (i > 1 && chars[i-1] == '.' && chars[i-2] == '/' && slashOrEnd(i+1))):
 			reason = "relative paths not allowed"
 		case c < 0x20, c >= 0x7f && c <= 0x9f, c >= 0xd800 && c <= 0xf8ff, c >= 0xfff0 && c <= 0xffff:
 			reason = "invalid character"
@@ -51,7 +51,8 @@ func hexDump(data []byte) string {
 		line := data[at:min(at+16, len(data))]
 		text := make([]byte, len(line))
 		for i, c := range line {
-			if text[i] = c; c <= 0x1f || c >= 0x7f {
+			text[i] = c
+			if c <= 0x1f || c >= 0x7f {
 				text[i] = '.'
 			}
 		}

@@ -179,7 +179,7 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 	}
 	for _, w := range []struct{ name, hard string }{{countOf, countHardOf}, {bytesOf, bytesHardOf}} {
 		have := stats.of(w.name)
-		if soft, hard := limits.of(w.name), limits.of(w.hard); soft > -1 && soft < have || hard > -1 && hard < have {
+		if soft, hard := limits.of(w.name), limits.of(w.hard); (soft > -1 && soft < have) || (hard > -1 && hard < have) {
 			c.out.println(fmt.Sprintf("[Warning]: the %s quota you create is less than the existing %s:%d", w.name, w.name, have))
 		}
 	}

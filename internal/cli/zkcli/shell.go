@@ -174,7 +174,7 @@ func (sh *shell) command(words []string) error {
 		return nil
 	}
 	opts, rest, ok := parseOptions(words[1:], v.options)
-	if !ok || len(rest) < v.least || v.most >= 0 && len(rest) > v.most {
+	if !ok || len(rest) < v.least || (v.most >= 0 && len(rest) > v.most) {
 		return usageOf(words[0])
 	}
 	if v.kind == onPath {

@@ -72,7 +72,8 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		if err != nil && !errors.Is(err, term.ErrPasteIndicator) {
 			return err
 		}
-		if err = sh.line(line); sh.quit {
+		err = sh.line(line)
+		if sh.quit {
 			return last
 		}
 		last = err

@@ -108,7 +108,8 @@ func requireMatches(t *testing.T, seed uint64, all map[string]int, got func(func
 	}
 	require.Len(t, want, count, "seed %d: a topic came twice", seed)
 	for range got {
-		if count--; count <= len(want)/2 {
+		count--
+		if count <= len(want)/2 {
 			break // the runtime panics if the search goes on
 		}
 	}

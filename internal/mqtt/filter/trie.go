@@ -111,7 +111,8 @@ func (n *node[V]) delete(topic string, depth int) (found bool) {
 		*child = node[V]{children: child.children}
 	}
 	if child.topic == "" && child.children == nil {
-		if delete(n.children, key); len(n.children) == 0 {
+		delete(n.children, key)
+		if len(n.children) == 0 {
 			n.children = nil
 		}
 	}

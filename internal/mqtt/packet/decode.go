@@ -95,7 +95,7 @@ func (d *decoder) connect() *Connect {
 	if flags&connectPassword != 0 {
 		p.Password = d.binary("password")
 	}
-	if p.ClientID == "" && (version == V31 || version == V311 && !p.CleanStart) {
+	if p.ClientID == "" && (version == V31 || (version == V311 && !p.CleanStart)) {
 		d.fail(ClientIdentifierNotValid, "an empty client identifier needs version 5, or 3.1.1 and a clean session")
 	}
 	return p
@@ -240,7 +240,7 @@ func (d *decoder) more(n int, element string) bool {
 
 func (d *decoder) code() ReasonCode {
 	code := ReasonCode(d.byte("reason code"))
-	if !reasons[code].in.has(d.packetType) || d.version != V5 && code > UnspecifiedError {
+	if !reasons[code].in.has(d.packetType) || (d.version != V5 && code > UnspecifiedError) {
 		d.fail(ProtocolError, "reason code %#02x is not allowed", byte(code))
 	}
 	return code

@@ -16,7 +16,7 @@ func ValidString(s string) bool {
 }
 
 func isDisallowed(r rune) bool {
-	return r < 0x20 || r >= 0x7f && (r <= 0x9f || r >= 0xfdd0 && r <= 0xfdef || r&0xfffe == 0xfffe)
+	return r < 0x20 || (r >= 0x7f && (r <= 0x9f || (r >= 0xfdd0 && r <= 0xfdef) || r&0xfffe == 0xfffe))
 }
 
 // Size returns the number of bytes that [Append] writes for p. It returns SizeMax+1 if p, or one of its fields, is too
@@ -90,7 +90,8 @@ func (e *encoder) body(p Packet) (first byte) {
 		e.unsubscribe(p)
 	case *Unsuback:
 		t = TypeUnsuback
-		if e.uint16(p.ID); e.version == V5 {
+		e.uint16(p.ID)
+		if e.version == V5 {
 			e.codes(p.Codes, &p.Properties)
 		}
 	case *Pingreq:
@@ -235,7 +236,8 @@ func (e *encoder) length(n int) {
 }
 
 func (e *encoder) string(s string) {
-	if e.length(len(s)); e.counting {
+	e.length(len(s))
+	if e.counting {
 		e.size += int64(len(s))
 	} else {
 		e.buf = append(e.buf, s...)

@@ -146,7 +146,7 @@ func (d *decoder) properties(t Type, p *Properties) {
 			break
 		}
 		rule := propertyRules[id]
-		repeats := id == propUser || id == propSubscriptionID && t == TypePublish
+		repeats := id == propUser || (id == propSubscriptionID && t == TypePublish)
 		switch {
 		case !rule.in.has(t):
 			d.fail(MalformedPacket, "misplaced property: %s", rule.name)
@@ -160,7 +160,7 @@ func (d *decoder) properties(t Type, p *Properties) {
 		}
 	}
 	d.rest = after
-	if p.AuthMethod == "" && (p.AuthData != nil || t == TypeAuth && seen != 0) {
+	if p.AuthMethod == "" && (p.AuthData != nil || (t == TypeAuth && seen != 0)) {
 		d.fail(ProtocolError, "no authentication method")
 	}
 }

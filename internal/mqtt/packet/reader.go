@@ -40,7 +40,8 @@ func (r *Reader) Read() (Packet, error) {
 			return nil, err
 		}
 		if size > 0 && size <= len(data) {
-			if r.start += size; r.start == r.end {
+			r.start += size
+			if r.start == r.end {
 				r.buf, r.start, r.end = nil, 0, 0
 			}
 			return r.decode(data[0], data[header:size])
@@ -85,7 +86,7 @@ func (r *Reader) checkFirstByte(t Type, flags byte) error {
 		return violation(MalformedPacket, t, "the type is reserved")
 	case t != TypePublish && flags != t.flags():
 		return violation(MalformedPacket, t, fmt.Sprintf("the flags are %04b instead of %04b", flags, t.flags()))
-	case r.FromServer && (onlyFromClient.has(t) || t == TypeDisconnect && r.Version != V5):
+	case r.FromServer && (onlyFromClient.has(t) || (t == TypeDisconnect && r.Version != V5)):
 		return violation(ProtocolError, t, "only a client may send it")
 	case !r.FromServer && onlyFromServer.has(t):
 		return violation(ProtocolError, t, "only a server may send it")

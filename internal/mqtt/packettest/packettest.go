@@ -119,7 +119,8 @@ func (g generator) connack() *packet.Connack {
 	p := &packet.Connack{Properties: g.connection(), Code: maybe(g, one(g, packet.UnsupportedProtocolVersion,
 		packet.ClientIdentifierNotValid, packet.ServerUnavailable, packet.BadUsernameOrPassword, packet.NotAuthorized))}
 	p.SessionPresent = p.Code == packet.Success && g.version != packet.V31 && g.coin()
-	if q := &p.Properties; g.version == packet.V5 {
+	q := &p.Properties
+	if g.version == packet.V5 {
 		q.AssignedClientID, q.ResponseInfo, q.ServerReference, q.ReasonString = g.text(), g.text(), g.text(), g.text()
 		q.ServerKeepAlive = maybe(g, packet.Some(maybe(g, g.id())))
 		q.MaximumQoS, q.RetainAvailable, q.WildcardsAvailable = g.flag(), g.flag(), g.flag()

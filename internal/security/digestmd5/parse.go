@@ -57,7 +57,8 @@ func cutValue(s string) (value, rest string, ok bool) {
 			rest = s[i+1:]
 			return b.String(), rest, rest == "" || strings.IndexByte(blanks+",", rest[0]) >= 0
 		case '\\':
-			if i++; i == len(s) {
+			i++
+			if i == len(s) {
 				return "", "", false
 			}
 		}

@@ -149,7 +149,7 @@ func (s *scanner) next() {
 		s.quoted()
 	default:
 		end := strings.IndexFunc(s.rest, func(r rune) bool {
-			letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r > 0xa0
+			letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r > 0xa0
 			return !letter && !strings.ContainsRune("_-.$*", r)
 		})
 		if end < 0 {

@@ -131,7 +131,8 @@ func (r *jksReader) key(secret []byte) (Key, error) {
 	sealed := r.take(r.uint32())
 	var chain []*x509.Certificate
 	for range r.uint32() {
-		if chain = append(chain, r.certificate()); r.err != nil {
+		chain = append(chain, r.certificate())
+		if r.err != nil {
 			break
 		}
 	}

@@ -85,7 +85,7 @@ func TestRead(t *testing.T) {
 			kind, err := TypeOf(data)
 			require.NoError(t, err)
 			require.Equal(t, map[string]string{".pem": PEM, ".p12": PKCS12, ".jks": JKS}[filepath.Ext(c.file)], kind)
-			if kind == PEM && !strings.HasPrefix(c.file, "encrypted") || c.file == "plain.p12" {
+			if (kind == PEM && !strings.HasPrefix(c.file, "encrypted")) || c.file == "plain.p12" {
 				return
 			}
 			for _, wrong := range []string{"wrong horse", c.password + "\t"} {
@@ -140,7 +140,8 @@ func TestDamaged(t *testing.T) {
 			if !covered && i%step != 0 {
 				continue
 			}
-			if _, err := Read(data[:i], c.password); covered {
+			_, err := Read(data[:i], c.password)
+			if covered {
 				require.Error(t, err, "%s cut at %d", c.file, i)
 			}
 			if i%step != 0 {

@@ -189,7 +189,8 @@ func (c *contents) add(der []byte, l *lock) error {
 		if err := unmarshal(raw.FullBytes, &b); err != nil {
 			return err
 		}
-		switch key := b.Value.Bytes; {
+		key := b.Value.Bytes
+		switch {
 		case b.Type.Equal(oidShroudedBag):
 			if key, err = l.openKey(key); err != nil {
 				return err
@@ -239,7 +240,7 @@ func (c *contents) store() (*Store, error) {
 	for _, k := range c.keys {
 		var leaf *certificate
 		for _, cert := range c.certs { // if several match the key, prefer the one with its id
-			if fits(k, cert.Certificate) && (leaf == nil || !bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id)) {
+			if fits(k, cert.Certificate) && (leaf == nil || (!bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id))) {
 				leaf = cert
 			}
 		}
@@ -268,7 +269,7 @@ func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 	for last := leaf; len(chain) < longest && !bytes.Equal(last.RawIssuer, last.RawSubject); {
 		var issuer *x509.Certificate
 		for _, cert := range c.certs {
-			if bytes.Equal(cert.RawSubject, last.RawIssuer) && (issuer == nil || issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId)) {
+			if bytes.Equal(cert.RawSubject, last.RawIssuer) && (issuer == nil || (issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId))) {
 				issuer = cert.Certificate
 			}
 		}

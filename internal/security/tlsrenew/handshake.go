@@ -13,7 +13,7 @@ import (
 // Serving returns what a listener with the configuration c passes to tls.Server; nil for nil. Each handshake has c's
 // settings and the files' current content. If c requires a verified certificate, a GetConfigForClient cannot lift that.
 func Serving(c *tls.Config) *tls.Config {
-	if c == nil || c.GetConfigForClient == nil && originOf(c) == nil {
+	if c == nil || (c.GetConfigForClient == nil && originOf(c) == nil) {
 		return c
 	}
 	outer := c.Clone()

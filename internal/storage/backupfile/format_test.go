@@ -37,7 +37,8 @@ func sample(t testing.TB, rng *rand.Rand, batches []byte) (stream []byte, znodes
 func readAll(stream []byte) (znodes []Znode, batches []byte, err error) {
 	for r := NewReader(bytes.NewReader(stream)); err == nil; {
 		kind, payload, failed := r.Next(nil)
-		if err = failed; kind == KindBatches {
+		err = failed
+		if kind == KindBatches {
 			batches = payload
 		} else if kind == KindZnodes {
 			err = EachZnode(payload, func(z *Znode) error {
@@ -93,7 +94,8 @@ func TestLimitsComeBeforeAllocation(t *testing.T) {
 			chain = crc32.Update(chain, castagnoli, head)
 			stream = append(binary.BigEndian.AppendUint32(append(stream, head...), chain), stored...)
 		}
-		if add(KindHeader, 2, "{}"); kind == KindBatches {
+		add(KindHeader, 2, "{}")
+		if kind == KindBatches {
 			add(KindPartition, 2, "{}")
 		}
 		add(kind, kind.bytesMax()+1, "")
@@ -107,7 +109,8 @@ func FuzzReader(f *testing.F) {
 	f.Add(stream)
 	f.Add(znodes[0].appendTo(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, _, err := readAll(b); !bytes.Equal(b, stream) {
+		_, _, err := readAll(b)
+		if !bytes.Equal(b, stream) {
 			require.ErrorIs(t, err, ErrDamaged)
 		}
 		if err := EachZnode(b, func(*Znode) error { return nil }); err != nil {

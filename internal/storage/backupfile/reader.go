@@ -52,7 +52,8 @@ func (r *Reader) Next(buf []byte) (kind Kind, payload []byte, err error) {
 	if kind, payload, err = r.readFrame(buf[:0]); err != nil {
 		return 0, nil, err
 	}
-	switch r.last = kind; kind {
+	r.last = kind
+	switch kind {
 	case KindHeader:
 		r.Header = Header{}
 		if err := json.Unmarshal(payload, &r.Header); err != nil {

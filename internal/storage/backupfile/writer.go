@@ -68,7 +68,8 @@ func (w *Writer) run(to io.Writer) {
 		if w.err != nil {
 			return
 		}
-		if next = next[:0]; cap(f.plain) > LargeBytes {
+		next = next[:0]
+		if cap(f.plain) > LargeBytes {
 			f.plain, f.packed = nil, nil
 		}
 		w.free <- f
@@ -77,7 +78,8 @@ func (w *Writer) run(to io.Writer) {
 
 func (w *Writer) write(to io.Writer, b []byte) error {
 	n, err := to.Write(b)
-	if w.written += int64(n); err == nil && n < len(b) {
+	w.written += int64(n)
+	if err == nil && n < len(b) {
 		return io.ErrShortWrite
 	}
 	return err
@@ -102,7 +104,8 @@ func (w *Writer) Znode(z *Znode) error {
 
 func (w *Writer) flushZnodes() error {
 	payload := w.znodes
-	if w.znodes = w.znodes[:0]; len(payload) == 0 {
+	w.znodes = w.znodes[:0]
+	if len(payload) == 0 {
 		return nil
 	}
 	return w.Frame(KindZnodes, payload)
@@ -172,7 +175,8 @@ func (f *frame) pack(src []byte) bool {
 // Close completes the stream, and returns its length.
 func (w *Writer) Close() (written int64, err error) {
 	err = w.Frame(kindEnd, nil)
-	if w.Abort(); err == nil {
+	w.Abort()
+	if err == nil {
 		err = w.err
 	}
 	return w.written, err

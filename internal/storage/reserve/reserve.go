@@ -96,7 +96,8 @@ func (r *Reserve) Grow(size int64) error {
 	for r.Size() < size {
 		rand.Read(piece)
 		n, err := r.file.WriteAt(piece[:min(Step, size-r.Size())], r.Size())
-		if r.size.Add(int64(n)); err != nil {
+		r.size.Add(int64(n))
+		if err != nil {
 			return err
 		}
 	}

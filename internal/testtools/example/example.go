@@ -33,7 +33,8 @@ func Test(fn func(t *testing.T)) {
 			os.Stdout = log
 		}
 	}}})
-	if os.Stdout = stdout; !passed {
+	os.Stdout = stdout
+	if !passed {
 		_, _ = log.Seek(0, io.SeekStart)
 		_, _ = io.Copy(stdout, log)
 	}

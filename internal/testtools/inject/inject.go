@@ -133,7 +133,8 @@ func (f *Fault[R, E]) count(r R, matches bool) bool {
 		}
 		return false
 	}
-	if f.hits++; f.hits == f.Times {
+	f.hits++
+	if f.hits == f.Times {
 		f.spendLocked()
 	}
 	if len(f.requests) < RequestsMax {

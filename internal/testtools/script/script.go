@@ -56,7 +56,7 @@ type Cmd struct {
 // Has reports whether the command has name as a positional argument or as name=value.
 func (c *Cmd) Has(name string) bool {
 	return slices.ContainsFunc(c.Args, func(a Arg) bool {
-		return a.Name == name || a.Name == "" && a.Value == name
+		return a.Name == name || (a.Name == "" && a.Value == name)
 	})
 }
 

@@ -169,7 +169,7 @@ func (e *Engine) pop() event {
 }
 
 func (ev *event) before(o *event) bool {
-	return ev.at < o.at || ev.at == o.at && ev.seq < o.seq
+	return ev.at < o.at || (ev.at == o.at && ev.seq < o.seq)
 }
 
 // Exp draws from the exponential distribution with the given mean, capped at 20

@@ -86,7 +86,7 @@ func (n *Nemesis) rotate(period time.Duration) {
 func (n *Nemesis) schedule(i int) {
 	f := &n.faults[i]
 	n.e.After(Exp(n.r, f.Mean), func() {
-		if n.e.now >= n.stop || !f.Always && n.limit > 0 && n.effects >= n.limit {
+		if n.e.now >= n.stop || (!f.Always && n.limit > 0 && n.effects >= n.limit) {
 			return
 		}
 		if (n.on[i] || f.Always) && f.Do(n.r) {

@@ -36,7 +36,8 @@ func TestHeapRandom(t *testing.T) {
 	spawn = func() {
 		require.GreaterOrEqual(t, e.Now(), last)
 		last = e.Now()
-		if n++; n < 5000 {
+		n++
+		if n < 5000 {
 			for range 1 + r.IntN(2) {
 				e.After(time.Duration(r.IntN(1000)), spawn)
 			}

@@ -135,7 +135,8 @@ func (c *Client) nextFrame(want frame.Type) frame.Frame {
 	c.t.Helper()
 	for began := time.Now(); time.Since(began) < patience; {
 		f, err := c.ReadFrame()
-		if c.check(err); f.Type == want {
+		c.check(err)
+		if f.Type == want {
 			return f
 		}
 		if f.Type != frame.TypeHeartbeat {

@@ -122,7 +122,8 @@ func (c *Client) read() packet.Packet {
 	if !ok {
 		return p
 	}
-	if c.messages = append(c.messages, m.Topic+" "+string(m.Payload)); m.QoS > 0 {
+	c.messages = append(c.messages, m.Topic+" "+string(m.Payload))
+	if m.QoS > 0 {
 		c.write(&packet.Puback{ID: m.ID})
 	}
 	return nil

@@ -40,7 +40,8 @@ func Free(t testing.TB, n int) []int {
 			t.Fatal("no free ports")
 		}
 		offset := (ports.last + 1) % portBlock
-		if ports.last = offset; ports.taken[offset] {
+		ports.last = offset
+		if ports.taken[offset] {
 			continue
 		}
 		l, err := listen(ports.base + offset)

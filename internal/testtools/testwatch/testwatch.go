@@ -65,7 +65,8 @@ func Watch(t Test, strict bool) {
 	watches.m[id] = w
 	t.Cleanup(func() {
 		watches.Lock()
-		if watches.m[id] = outer; outer == nil {
+		watches.m[id] = outer
+		if outer == nil {
 			delete(watches.m, id)
 		}
 		watches.Unlock()

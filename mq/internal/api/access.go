@@ -117,7 +117,7 @@ func (a *access) can(op acl.Operation, t acl.Type, name string) bool {
 }
 
 func (a *access) grants(v acl.Verdict) bool {
-	return !a.img.ACLsHidden && (v == acl.Allowed || v == acl.NoACL && a.cl.c.s.cfg.Authorizer.AllowEveryoneIfNoACLFound)
+	return !a.img.ACLsHidden && (v == acl.Allowed || (v == acl.NoACL && a.cl.c.s.cfg.Authorizer.AllowEveryoneIfNoACLFound))
 }
 
 // need returns None if the client may do something. Otherwise it logs the denial and returns its error code.

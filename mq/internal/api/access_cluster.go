@@ -61,7 +61,8 @@ func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsReques
 	denied.Resources = removeDenied(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
 		changes := map[string]*string{} // the handler refuses a key that is named twice
 		for _, c := range r.Configs {
-			if changes[c.Name] = nil; c.Op != kmsg.IncrementalAlterConfigOpDelete {
+			changes[c.Name] = nil
+			if c.Op != kmsg.IncrementalAlterConfigOpDelete {
 				changes[c.Name] = new(text(c.Value))
 			}
 		}

@@ -47,7 +47,7 @@ func (a *access) readsOwn(topic string) bool {
 		return false
 	}
 	queue, replies := queueTopicOf(topic)
-	return queue == "" || a.img.Topics.Get(queue) == nil || a.granted(acl.Read, queue) || replies && a.granted(acl.Write, queue) ||
+	return queue == "" || a.img.Topics.Get(queue) == nil || a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue)) ||
 		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
@@ -128,7 +128,7 @@ func affectedLetterTopics(config map[string]string, changes map[string]*string) 
 	_, relisted := changes[share.KeyLettersFrom]
 	copies := strings.EqualFold(strings.TrimSpace(text(changes[share.KeyLetterCopy])), "true")
 	return share.LetterTopics(func(key string) string {
-		if v, named := changes[key]; named || !relisted && !(copies && key == share.KeyLetterTopic) {
+		if v, named := changes[key]; named || (!relisted && !(copies && key == share.KeyLetterTopic)) {
 			return text(v)
 		}
 		return config[key]

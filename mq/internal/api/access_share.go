@@ -27,7 +27,7 @@ func (a *access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denie
 // needWish authorizes a wish as the change of the group's configuration that it may be. Beside a broker of an earlier
 // release no wish is stored, and a receiver goes on when another overwrites the settings.
 func (a *access) needWish(group string, wish *share.Wish) kerr.Code {
-	if wish.Declares || a.img.Wishes() && !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish) {
+	if wish.Declares || (a.img.Wishes() && !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish)) {
 		if code := a.need(acl.AlterConfigs, acl.Group, group); code != kerr.None {
 			return code
 		}
@@ -63,7 +63,8 @@ func (a *access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, denied 
 	amend(a, func(resp *kmsg.ShareGroupDescribeResponse) {
 		for i := range resp.Groups {
 			g := &resp.Groups[i]
-			if a.narrow(&g.AuthorizedOperations, acl.Group, g.GroupID); slices.ContainsFunc(g.Members, hidden) {
+			a.narrow(&g.AuthorizedOperations, acl.Group, g.GroupID)
+			if slices.ContainsFunc(g.Members, hidden) {
 				*g = refusal(&g.GroupID, int16(kerr.TopicAuthorizationFailed))
 			}
 		}

@@ -22,7 +22,7 @@ func (a *access) needCreate(topic string) kerr.Code {
 
 // autoCreates reports whether the client's Metadata request may create a topic.
 func (a *access) autoCreates(topic string) bool {
-	return a == nil || a.canDescribe(topic) && (a.canCluster(acl.Create) || a.can(acl.Create, acl.Topic, topic))
+	return a == nil || (a.canDescribe(topic) && (a.canCluster(acl.Create) || a.can(acl.Create, acl.Topic, topic)))
 }
 
 // metadata lets the handler describe everything, and then removes what the client may not see. See also autoCreates.

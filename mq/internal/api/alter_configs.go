@@ -23,7 +23,8 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 			out := namedOnce(again[backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
 			for j := range rr.Configs {
 				c := &rr.Configs[j]
-				if changes[c.Name] = c.Value; c.Value == nil {
+				changes[c.Name] = c.Value
+				if c.Value == nil {
 					out = withoutValue(c.Name)
 				}
 			}

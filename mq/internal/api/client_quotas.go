@@ -82,7 +82,7 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 	for _, c := range req.Components {
 		part := e.Part(c.EntityType)
-		if !part.Given || c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default || c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match) {
+		if !part.Given || (c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default) || (c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match)) {
 			return false
 		}
 		*part = quota.Part{}
@@ -120,7 +120,8 @@ func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateO
 		if _, twice := changes[op.Key]; twice {
 			err = fmt.Errorf("%s is named twice", op.Key)
 		}
-		if changes[op.Key] = ""; err == nil && !op.Remove {
+		changes[op.Key] = ""
+		if err == nil && !op.Remove {
 			changes[op.Key], err = kind.Format(op.Value)
 		}
 		if err != nil {
@@ -139,7 +140,8 @@ func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateO
 // applyChanges changes a configuration; an empty value removes its key.
 func applyChanges(config, changes map[string]string) {
 	for key, value := range changes {
-		if config[key] = value; value == "" {
+		config[key] = value
+		if value == "" {
 			delete(config, key)
 		}
 	}

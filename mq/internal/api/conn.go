@@ -202,7 +202,8 @@ func (c *conn) finish(cl *call, inline bool) {
 		c.mu.Unlock()
 		return
 	}
-	if c.mu.unsent += len(*cl.buf); cl.session != nil {
+	c.mu.unsent += len(*cl.buf)
+	if cl.session != nil {
 		c.advanceLocked(cl.session)
 	}
 	if c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done {
@@ -213,7 +214,7 @@ func (c *conn) finish(cl *call, inline bool) {
 		if cl.prompt && c.now != nil && len(c.mu.queue) == 1 && c.mu.queue[0] == cl && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
-		more := len(c.mu.queue) > 0 && c.mu.queue[0].done || c.mu.draining
+		more := (len(c.mu.queue) > 0 && c.mu.queue[0].done) || c.mu.draining
 		c.mu.Unlock()
 		if more {
 			c.ready.Signal()

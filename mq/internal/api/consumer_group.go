@@ -100,7 +100,8 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		if name == "" {
 			code = kerr.InvalidGroupID
 		}
-		if g.ErrorCode = int16(code); code == kerr.GroupIDNotFound {
+		g.ErrorCode = int16(code)
+		if code == kerr.GroupIDNotFound {
 			g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
 			if classic, _ := s.backend.Groups.Describe(name); classic.State == classicgroup.Dead { // Kafka's tool prints these words
 				g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s not found.", name))
@@ -117,7 +118,8 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, optional(m.InstanceID), optional(m.Rack), m.Epoch
 			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, shownHost(m.ClientHost), m.Topics, &m.Regex
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
-			if r.MemberType = 1; m.Classic {
+			r.MemberType = 1
+			if m.Classic {
 				r.MemberType = 0
 			}
 			g.Members = append(g.Members, r)

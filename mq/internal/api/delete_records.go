@@ -27,7 +27,8 @@ func (s *Server) deleteRecords(cl *call, req *kmsg.DeleteRecordsRequest) {
 				if p != nil && code == kerr.None {
 					po.LowWatermark, code = p.DeleteRecords(rt.Partitions[j].Offset)
 				}
-				if po.ErrorCode = int16(code); code == kerr.None {
+				po.ErrorCode = int16(code)
+				if code == kerr.None {
 					waits = append(waits, func() { po.ErrorCode = int16(p.AwaitDeleted(ctx, po.LowWatermark)) })
 				}
 			}

@@ -92,7 +92,7 @@ func (s *Server) awaitSettings(ctx context.Context, of backend.Resource) {
 // brokers do not describe one another either, so clients ask the right one.
 func (s *Server) checkBrokerName(name string) string {
 	self := s.backend.Metadata.Self()
-	if id, err := strconv.ParseInt(name, 10, 32); name == "" || err == nil && int32(id) == self {
+	if id, err := strconv.ParseInt(name, 10, 32); name == "" || (err == nil && int32(id) == self) {
 		return ""
 	}
 	return fmt.Sprintf("broker %d was asked about the configuration of broker %.40q; it knows its own, and by an empty name that of all brokers", self, name)
@@ -102,7 +102,7 @@ func (s *Server) checkBrokerName(name string) string {
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, len(values))
 	for _, v := range values {
-		if _, set := own[v.Name]; v.Internal && !set || len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name) {
+		if _, set := own[v.Name]; (v.Internal && !set) || (len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name)) {
 			continue
 		}
 		shown := func(value string) *string {

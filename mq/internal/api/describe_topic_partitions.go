@@ -24,7 +24,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	names = slices.Compact(names)
 	var from kmsg.DescribeTopicPartitionsRequestCursor
 	if req.Cursor != nil {
-		if from = *req.Cursor; from.Partition < 0 || len(names) > 0 && !slices.Contains(names, from.Topic) {
+		if from = *req.Cursor; from.Partition < 0 || (len(names) > 0 && !slices.Contains(names, from.Topic)) {
 			for i := range names {
 				resp.Topics = append(resp.Topics, describedPage(new(unknownTopic(&names[i], [16]byte{}, kerr.InvalidRequest))))
 			}
@@ -51,7 +51,8 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 			t.Partitions = t.Partitions[:free]
 		}
 		free -= len(t.Partitions)
-		if resp.Topics = append(resp.Topics, describedPage(&t)); resp.NextCursor != nil {
+		resp.Topics = append(resp.Topics, describedPage(&t))
+		if resp.NextCursor != nil {
 			return
 		}
 	}

@@ -18,7 +18,8 @@ func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRe
 		if id != "" {
 			t, code = s.backend.Txns.DescribeTxn(id)
 		}
-		if out.ErrorCode = int16(code); code == kerr.None {
+		out.ErrorCode = int16(code)
+		if code == kerr.None {
 			out.State, out.TimeoutMillis, out.StartTimestamp = t.State.String(), int32(t.Timeout), t.Start
 			out.ProducerID, out.ProducerEpoch = t.Producer, t.Epoch
 			for _, p := range t.Partitions {

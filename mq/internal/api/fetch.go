@@ -333,7 +333,8 @@ func (op *fetchOp) run() {
 			return
 		}
 		*op.cl.buf = body
-		if op.cl.release(); total > 0 {
+		op.cl.release()
+		if total > 0 {
 			<-time.After(rereadPause)
 			left -= rereadPause
 		}

@@ -58,7 +58,8 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		op.session, op.parts = f, f.parts
 		return kerr.None
 	}
-	if c.endConsumerSession(); !fits && !begins {
+	c.endConsumerSession()
+	if !fits && !begins {
 		return kerr.FetchSessionIDNotFound
 	}
 	return kerr.None
@@ -106,7 +107,8 @@ func (f *consumerSession) responded() {
 	var served []*fetchPart
 	others := f.parts[:0]
 	for _, part := range f.parts {
-		if part.sent, part.p = part.seen, nil; part.bytes > 0 {
+		part.sent, part.p = part.seen, nil
+		if part.bytes > 0 {
 			served = append(served, part)
 		} else {
 			others = append(others, part)

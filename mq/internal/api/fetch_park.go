@@ -34,7 +34,8 @@ func (p *parking) park(op resumable, d time.Duration) bool {
 		p.woken = false
 		return false
 	}
-	if p.op = op; p.timer == nil {
+	p.op = op
+	if p.timer == nil {
 		p.timer = time.AfterFunc(d, p.wake)
 	} else {
 		p.timer.Reset(d)

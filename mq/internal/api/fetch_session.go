@@ -126,7 +126,8 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	f.turn <- struct{}{} // the previous request has been cut short
 	if !f.reserve(req) {
 		<-f.turn
-		if c.endSession(); req.SessionEpoch == 0 {
+		c.endSession()
+		if req.SessionEpoch == 0 {
 			return false
 		}
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
@@ -153,7 +154,8 @@ func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 	for i := range req.Topics {
 		n += int64(len(req.Topics[i].Partitions)) * sessionPartBytes
 	}
-	if n += int64(len(f.parts)) * sessionPartBytes; n <= f.held {
+	n += int64(len(f.parts)) * sessionPartBytes
+	if n <= f.held {
 		return true
 	}
 	if !f.s.parked.all(n - f.held) {
@@ -329,7 +331,8 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 		q.open = false
 		delete(op.joining, q)
 	default:
-		if q.read.Again = true; !res.Outside {
+		q.read.Again = true
+		if !res.Outside {
 			delete(op.joining, q)
 		} else {
 			if len(op.joining) == 0 {

@@ -94,7 +94,8 @@ func (f *follower) ask(wait time.Duration, offset int64, partitions ...int32) (m
 	resp := req.ResponseKind().(*kmsg.FetchResponse)
 	resp.SetVersion(15)
 	require.NoError(f.t, wire.Decode(resp, body[5:]))
-	if f.epoch++; resp.SessionID != 0 {
+	f.epoch++
+	if resp.SessionID != 0 {
 		f.session = resp.SessionID
 	}
 	out := map[int32]kmsg.FetchResponseTopicPartition{}

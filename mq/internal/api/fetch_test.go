@@ -29,7 +29,8 @@ func (p *growingLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResu
 	p.mu.Lock()
 	end, sly := p.end, p.sly
 	p.sly = false
-	if p.mu.Unlock(); sly {
+	p.mu.Unlock()
+	if sly {
 		p.grow()
 	}
 	return append(dst, make([]byte, end-r.Offset)...), backend.ReadResult{HighWatermark: end, DivergingEpoch: -1}

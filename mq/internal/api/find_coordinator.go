@@ -50,7 +50,8 @@ func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key st
 		id, code = s.backend.Txns.TxnCoordinator(ctx, key)
 	}
 	img := cl.clientImage()
-	if c.ErrorCode = int16(code); code != kerr.None {
+	c.ErrorCode = int16(code)
+	if code != kerr.None {
 		return c
 	}
 	if b := img.Brokers[id]; b == nil {

@@ -18,7 +18,7 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = int16(fencedBefore(cl, 4, g.Code)), g.Producer, g.Epoch
 		cl.reply(resp)
 	}
-	if req.TransactionalID != nil && r.ID == "" || (r.Producer == txn.None) != (r.Epoch == txn.None) {
+	if (req.TransactionalID != nil && r.ID == "") || (r.Producer == txn.None) != (r.Epoch == txn.None) {
 		reply(txn.Granted{Code: kerr.InvalidRequest, Producer: txn.None, Epoch: txn.None})
 		return
 	}

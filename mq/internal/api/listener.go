@@ -135,7 +135,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		return
 	}
 	gate, hostFull := s.gateLocked(l), s.mu.hosts[c.host] >= each
-	if hostFull || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted) {
+	if hostFull || (len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted)) {
 		slot := gate.Try(nc)
 		s.wg.Go(func() { s.try(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
 		return
@@ -168,7 +168,8 @@ func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) 
 		s.mu.Lock()
 		delete(s.mu.conns, c)
 		s.unlistUnauthenticatedLocked(c)
-		if s.mu.hosts[c.host]--; s.mu.hosts[c.host] == 0 {
+		s.mu.hosts[c.host]--
+		if s.mu.hosts[c.host] == 0 {
 			delete(s.mu.hosts, c.host)
 		}
 		s.mu.Unlock()
@@ -192,7 +193,8 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 			c.passed = true
 			s.serveLocked(c, slot, br)
 		}
-		if s.mu.Unlock(); open {
+		s.mu.Unlock()
+		if open {
 			return
 		}
 	}
@@ -207,7 +209,7 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 func (s *Server) fromBroker(br *bufio.Reader) bool {
 	const idAt = 4 + 2 + 2 + 4 + 2 // the size, key, version and correlation id, and the id's length
 	head, err := br.Peek(idAt)
-	if err != nil || s.cfg.IsPass != nil && !s.cfg.IsPass(int32(binary.BigEndian.Uint32(head[idAt-6:]))) {
+	if err != nil || (s.cfg.IsPass != nil && !s.cfg.IsPass(int32(binary.BigEndian.Uint32(head[idAt-6:])))) {
 		return false
 	}
 	head, err = br.Peek(idAt + min(int(binary.BigEndian.Uint16(head[idAt-2:])), helloBytesMax))

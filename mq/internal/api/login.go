@@ -51,7 +51,8 @@ func (l *login) admit(key kmsg.Key, size int64) error {
 		}
 		return nil
 	}
-	switch l.requests++; {
+	l.requests++
+	switch {
 	case !expected:
 		return fmt.Errorf("request %s before the client has logged in", key.Name())
 	case size < 0 || size > loginBytesMax:
@@ -134,7 +135,8 @@ func (r *reader) saslAuthenticate(cl *call) error {
 		resp.ErrorCode, resp.ErrorMessage = int16(kerr.SASLAuthenticationFailed), new("Authentication failed: invalid credentials for SASL mechanism "+l.mechanism)
 		return err
 	}
-	if resp.SASLAuthBytes = challenge; !l.pending() && !l.expiry.IsZero() {
+	resp.SASLAuthBytes = challenge
+	if !l.pending() && !l.expiry.IsZero() {
 		resp.SessionLifetimeMillis = max(time.Until(l.expiry).Round(time.Millisecond).Milliseconds(), 1)
 	}
 	return nil

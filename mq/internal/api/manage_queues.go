@@ -34,7 +34,8 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 			allowed = append(allowed, q)
 		}
 	}
-	if r.Queues = allowed; len(allowed) == 0 {
+	r.Queues = allowed
+	if len(allowed) == 0 {
 		return &queueadmin.Response{Results: refused}
 	}
 	results := s.backend.QueueAdmin.Manage(ctx, r, cl)

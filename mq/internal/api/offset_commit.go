@@ -92,7 +92,8 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 // nextCode returns the error code for the request's next partition. The coordinator's error applies to all that exist.
 func (c *commit) nextCode(coordinator kerr.Code) int16 {
 	code := c.codes[0]
-	if c.codes = c.codes[1:]; code == kerr.None || code == kerr.OffsetMetadataTooLarge {
+	c.codes = c.codes[1:]
+	if code == kerr.None || code == kerr.OffsetMetadataTooLarge {
 		code = cmp.Or(coordinator, code)
 	}
 	return int16(code)

@@ -25,7 +25,8 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			}
 		}
 		codes, code := s.backend.Offsets.Delete(s.ctx, req.Group, requested)
-		if resp.ErrorCode = int16(code); code != kerr.None {
+		resp.ErrorCode = int16(code)
+		if code != kerr.None {
 			cl.reply(resp)
 			return
 		}

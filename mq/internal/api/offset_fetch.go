@@ -85,7 +85,8 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	img, byID := s.backend.Metadata.Image(), cl.version >= offsetIDsVersion
 	var unknown []kmsg.OffsetFetchResponseGroupTopic
 	for i := range g.Topics {
-		if t := &g.Topics[i]; byID {
+		t := &g.Topics[i]
+		if byID {
 			if t.Topic = topicName(img, t.TopicID); t.Topic == "" {
 				unknown = append(unknown, refusedOffsets(t, kerr.UnknownTopicID))
 				continue
@@ -101,7 +102,8 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	if code == kerr.None {
 		offsets, code = s.backend.Offsets.Fetch(g.Group, requested, stable)
 	}
-	if resp.ErrorCode = int16(code); code != kerr.None {
+	resp.ErrorCode = int16(code)
+	if code != kerr.None {
 		return resp
 	}
 	for i := range offsets {

@@ -158,7 +158,8 @@ func (l *relayLink) leave() {
 	defer l.hub.mu.Unlock()
 	l.timer.Stop()
 	all.buffered.put(l.hub.core.Leave(l.member))
-	if delete(l.hub.links, l.member); len(l.hub.links) == 0 {
+	delete(l.hub.links, l.member)
+	if len(l.hub.links) == 0 {
 		delete(all.hubs, l.log)
 	}
 }
@@ -182,7 +183,8 @@ func (l *relayLink) authorizeLocked(a *access) {
 		return a.need(acl.Read, acl.Group, group)
 	}
 	if a != nil {
-		if l.rights.Ask = kerr.None; a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, l.topic+relay.RepliesSuffix) == acl.Denied {
+		l.rights.Ask = kerr.None
+		if a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, l.topic+relay.RepliesSuffix) == acl.Denied {
 			l.rights.Ask = kerr.TopicAuthorizationFailed
 		}
 		l.authorizedBy = a.img

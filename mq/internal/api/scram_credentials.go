@@ -80,7 +80,8 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 	if _, twice := p.credentials[m.Name]; twice {
 		p.refusal = backend.Outcome{Code: kerr.DuplicateResource, Text: "the request changes this password twice"}
 	}
-	if p.credentials[m.Name] = ""; u == nil {
+	p.credentials[m.Name] = ""
+	if u == nil {
 		return
 	}
 	err := sasl.CheckIterations(int(u.Iterations))

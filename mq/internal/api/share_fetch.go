@@ -158,7 +158,7 @@ func (op *shareOp) run(wait time.Duration) {
 		return
 	}
 	parked, pause := cl.decoded, op.pause()
-	if pause <= 0 && op.advance(wait <= 0) || !s.parked.all(parked) {
+	if (pause <= 0 && op.advance(wait <= 0)) || !s.parked.all(parked) {
 		op.respond()
 		return
 	}
@@ -296,7 +296,8 @@ func (op *shareOp) respond() {
 	} else {
 		op.cl.reply(op.acknowledged(results, lock))
 	}
-	if clear(results); op.cl.steady && len(results) <= keptPartsMax {
+	clear(results)
+	if op.cl.steady && len(results) <= keptPartsMax {
 		shares := op.cl.c.shares
 		op.cl, op.Rights = nil, nil
 		shares.spare.Store(op)
@@ -359,7 +360,8 @@ func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg
 
 // leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.
 func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
-	if out.LeaderID, out.LeaderEpoch = -1, -1; r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
+	out.LeaderID, out.LeaderEpoch = -1, -1
+	if r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
 		return out
 	}
 	metadata := op.cl.c.s.backend.Metadata

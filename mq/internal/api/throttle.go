@@ -131,7 +131,7 @@ type metered struct {
 
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
 func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
-	if cl.forwarded != nil || amongBrokers(cl.req) && cl.access.can(acl.ClusterAction, acl.Cluster, acl.ClusterName) {
+	if cl.forwarded != nil || (amongBrokers(cl.req) && cl.access.can(acl.ClusterAction, acl.Cluster, acl.ClusterName)) {
 		return nil
 	}
 	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
@@ -139,7 +139,8 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	if cl.key == kmsg.Produce || cl.key == keyRelay {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
-	if c := cl.c; cl.session != nil && m.pause > 0 {
+	c := cl.c
+	if cl.session != nil && m.pause > 0 {
 		c.mute(min(m.pause, time.Duration(c.overQuota.Use(c.s.meter.now(), 1, sharedRequestRate, 1)*float64(time.Second))))
 	} else {
 		c.mute(m.pause)
@@ -192,7 +193,8 @@ func (m *metered) admit(cl *call) bool {
 			req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
 		}
 	case *kmsg.ShareFetchRequest:
-		if req.MaxBytes = min(req.MaxBytes, second); req.ShareSessionEpoch == backend.ShareOpen && m.use(quota.Fetch, 0) > briefPause {
+		req.MaxBytes = min(req.MaxBytes, second)
+		if req.ShareSessionEpoch == backend.ShareOpen && m.use(quota.Fetch, 0) > briefPause {
 			req.MaxRecords = 0
 		}
 	}

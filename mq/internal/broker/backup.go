@@ -90,7 +90,8 @@ func (b *backup) Run() {
 // end frees the appends, the logs and the snapshot of the znodes.
 func (b *backup) end(why error) {
 	b.cancel()
-	if b.ended = why; b.release != nil {
+	b.ended = why
+	if b.release != nil {
 		b.release()
 	}
 	for _, l := range b.logs {
@@ -101,7 +102,8 @@ func (b *backup) end(why error) {
 }
 
 func (l *pinnedLog) unpin() {
-	if l.done = true; l.pin != nil {
+	l.done = true
+	if l.pin != nil {
 		l.pin.Release()
 	}
 }
@@ -118,7 +120,8 @@ func (b *backup) checkBounds() error {
 			continue
 		}
 		n := l.pin.Kept()
-		switch kept += n; {
+		kept += n
+		switch {
 		case kept > b.bounds.KeepBytes:
 			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.bounds.KeepBytes)
 		case n > 0 && l.replica.Dir().Full():
@@ -245,7 +248,8 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	}
 	logs := make([]backupwire.Log, 0, len(b.logs))
 	for _, l := range b.logs {
-		if logs = append(logs, l.Log); l.Problem != "" || l.Start == l.End {
+		logs = append(logs, l.Log)
+		if l.Problem != "" || l.Start == l.End {
 			l.unpin()
 		}
 	}

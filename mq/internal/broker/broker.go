@@ -77,7 +77,8 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		}
 	}
 	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
-	if id := slog.Int("broker", int(cfg.BrokerID)); b.cfg.Logger == brokercfg.NoLogger {
+	id := slog.Int("broker", int(cfg.BrokerID))
+	if b.cfg.Logger == brokercfg.NoLogger {
 		b.alerts, b.stopLog = loglimit.Wrap(slog.Default().With(id))
 	} else {
 		b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(id))

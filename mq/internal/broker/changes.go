@@ -91,7 +91,8 @@ func (c *changeLog) see(before, img *metadata.Image, topics []string) {
 	if old != nil && img.Brokers[img.Controller] == nil && !resigned {
 		return
 	}
-	if c.told = img; old == nil || img.Controller != c.self && !resigned || !c.log.Enabled(context.Background(), slog.LevelWarn) {
+	c.told = img
+	if old == nil || (img.Controller != c.self && !resigned) || !c.log.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
 	if old != before {
@@ -209,7 +210,8 @@ func (c *changeLog) write(ctx context.Context) {
 	topics, morePartitions := map[changeKind]int{}, map[changeKind]int{}
 	for _, ch := range pending {
 		if ch.topic != "" {
-			if topics[ch.kind]++; topics[ch.kind] > changedTopicsMax {
+			topics[ch.kind]++
+			if topics[ch.kind] > changedTopicsMax {
 				morePartitions[ch.kind] += len(ch.partitions)
 				continue
 			}

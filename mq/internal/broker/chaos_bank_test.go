@@ -152,7 +152,8 @@ func copyJournal(ctx context.Context, t *testing.T, cl *mq.Client, id string) {
 		require.NoError(t, err)
 		tired := errors.New("tired")
 		err = p.Process(ctx, c, func(tx *mq.Transaction, r *mq.Record) error {
-			if n++; n%20 == 0 && n <= 100 {
+			n++
+			if n%20 == 0 && n <= 100 {
 				return tired
 			}
 			return tx.Send(&mq.Record{Topic: "copy", Key: fmt.Append(nil, id, "/", n), Value: r.Value}) // compaction must not hide a second copy

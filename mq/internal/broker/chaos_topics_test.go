@@ -247,7 +247,8 @@ func (s *topicChaos) recreate(r *rawClient, rng *rand.Rand, name string) {
 		req.TimeoutMillis = 1000
 		t := kmsg.NewDeleteTopicsRequestTopic()
 		byName := id.IsZero() || rng.IntN(2) == 0
-		if t.TopicID = id; byName {
+		t.TopicID = id
+		if byName {
 			t.Topic, gone = &name, kerr.UnknownTopicOrPartition
 		}
 		req.Topics = append(req.Topics, t)

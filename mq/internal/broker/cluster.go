@@ -172,7 +172,8 @@ func hostName(id int32) string { return fmt.Sprintf("mq-%d", id) }
 // ensembleClient returns how the brokers reach the ensemble in this process, without their chroot.
 func (c *Cluster) ensembleClient() zk.ClientConfig {
 	cfg := c.ensemble.ClientConfig()
-	if cfg.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the cluster's own ensemble has no SASL users
+	cfg.Auth = c.cfg.Zookeeper.Auth
+	if !c.owned { // the cluster's own ensemble has no SASL users
 		cfg.SASL = c.cfg.Zookeeper.SASL
 	}
 	return cfg

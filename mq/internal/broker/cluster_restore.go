@@ -74,7 +74,8 @@ func (n *Node) findChroot(ctx context.Context, z *zk.Client) (found bool, _ erro
 		return false, nil
 	}
 	chroot, err := restoredChroot(ctx, z)
-	if b.Zookeeper.Chroot = chroot; chroot != "" {
+	b.Zookeeper.Chroot = chroot
+	if chroot != "" {
 		b.Znodes.SetChroot(chroot)
 	}
 	return chroot != "", err

@@ -39,7 +39,8 @@ func values(t *testing.T, p *replicahost.Replica) map[string]string {
 		b, err := p.Log().Read(nil, next, 1<<20, p.Log().LEO())
 		require.NoError(t, err)
 		next, err = codec.EachRecord(b, next, func(_ int64, key, value []byte) {
-			if out[string(key)] = string(value); value == nil {
+			out[string(key)] = string(value)
+			if value == nil {
 				delete(out, string(key))
 			}
 		})

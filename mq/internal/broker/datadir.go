@@ -187,7 +187,7 @@ func (c *ClusterConfig) takeNested() error {
 	}
 	var o overwritten
 	o.note("Broker.BrokerID", b.BrokerID > 0)
-	o.note("Broker.FS", differs(b.FS, c.FS) || b.FS != nil && c.DataDir == "")
+	o.note("Broker.FS", differs(b.FS, c.FS) || (b.FS != nil && c.DataDir == ""))
 	o.note("Broker.Network", differs(b.Network, c.Network))
 	o.note("Broker.Zookeeper", !reflect.ValueOf(b.Zookeeper).IsZero())
 	o.note("Broker.Seed", differs(b.Seed, c.Seed))

@@ -344,7 +344,8 @@ func (s *shelf) interruptMove(fault string, step int64) (reached bool) {
 	}))
 	s.move(0, []string{"a", "b"}[len(s.in("a"))])
 	pause(s.ctx, 100*time.Millisecond)
-	if reached = ops.Swap(step) >= step; crashed.Load() != nil {
+	reached = ops.Swap(step) >= step
+	if crashed.Load() != nil {
 		s.mem = crashed.Load()
 	} else {
 		s.write(0)

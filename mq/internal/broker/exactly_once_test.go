@@ -98,7 +98,8 @@ func TestExactlyOnce(t *testing.T) {
 						down = -1
 						return
 					}
-					if down = r.coordinator("g"); rng.IntN(2) == 0 {
+					down = r.coordinator("g")
+					if rng.IntN(2) == 0 {
 						down = r.txnCoordinator("worker")
 					}
 					testwait.Until(t, "every partition can do without it", func() bool { return !lastInSync(c, down) })

@@ -451,7 +451,8 @@ func (g *groupCoordinator) ShareHeartbeat(name string, hb consumergroup.Heartbea
 // DescribeShare implements backend.ShareMembers.
 func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
 	known := false
-	if code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) }); !known {
+	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) })
+	if !known {
 		code = cmp.Or(code, kerr.GroupIDNotFound)
 	}
 	return d, code

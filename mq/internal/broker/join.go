@@ -37,7 +37,7 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 			}
 			b.view.End(true)
 		}
-		passes := interrupted(err) || reached && errors.Is(err, zksession.ErrConnectTimeout)
+		passes := interrupted(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
 		if !passes || ctx.Err() != nil {
 			return nil, err
 		}

@@ -21,7 +21,8 @@ import (
 func fillRequest(field string, v reflect.Value) (texts []reflect.Value) {
 	switch v.Kind() {
 	case reflect.String:
-		if v.SetString("t"); field == "Name" {
+		v.SetString("t")
+		if field == "Name" {
 			v.SetString("cleanup.policy")
 		}
 		return []reflect.Value{v}

@@ -104,7 +104,8 @@ func (c *NodeConfig) isOwn(h nodeHost) bool { return h.id == c.ID }
 // super user with this password.
 func (c *NodeConfig) complete(password string) ([]nodeHost, error) {
 	hosts, err := c.hosts()
-	if given := c.Broker; err == nil {
+	given := c.Broker
+	if err == nil {
 		err = c.fillIn(hosts, password)
 		c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
 		if len(c.Voters) > 0 { // with Hosts, the addresses do not come from the file
@@ -164,7 +165,8 @@ func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 		}
 		h, err := parseHost(text)
 		h.id = int32(i + 1)
-		if hosts = append(hosts, h); err != nil {
+		hosts = append(hosts, h)
+		if err != nil {
 			errs = append(errs, fmt.Errorf("host %d, %q: %w", i+1, text, err))
 			continue
 		}
@@ -241,7 +243,7 @@ func placeListener(l *brokercfg.Listener, listen, name string) {
 		return
 	}
 	told, toldPort, err := net.SplitHostPort(cmp.Or(l.Advertised, l.Address))
-	if ip, _ := netip.ParseAddr(told); err != nil || told != "" && !ip.IsUnspecified() {
+	if ip, _ := netip.ParseAddr(told); err != nil || (told != "" && !ip.IsUnspecified()) {
 		return
 	}
 	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, toldPort)

@@ -112,7 +112,8 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	}
 	var promoted []zk.ServerSpec
 	for _, s := range members.Servers {
-		if voters += oneIf(!s.Observer); s.Observer && slices.Contains(live, n.brokerOf(s)) {
+		voters += oneIf(!s.Observer)
+		if s.Observer && slices.Contains(live, n.brokerOf(s)) {
 			s.Observer = false
 			promoted = append(promoted, s)
 		}

@@ -49,7 +49,8 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 	if err != nil {
 		return err
 	}
-	if _ = l.Close(); len(n.hosts) > 1 {
+	_ = l.Close()
+	if len(n.hosts) > 1 {
 		return n.claimPlace(ctx, true)
 	}
 	return n.checkAlone(ctx, network)
@@ -75,7 +76,8 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 		}
 		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
 		spoke, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
-		if _ = c.Close(); spoke > 0 {
+		_ = c.Close()
+		if spoke > 0 {
 			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
 		}
 	}
@@ -86,7 +88,8 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, nodePatience)
 		err := n.Server.Ready(bounded)
-		if cancel(); err == nil || n.Server.Err() != nil {
+		cancel()
+		if err == nil || n.Server.Err() != nil {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -179,7 +182,8 @@ func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
 		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
 			continue
 		}
-		if unlisted = append(unlisted, s.ID); !slices.Contains(warned, s.ID) {
+		unlisted = append(unlisted, s.ID)
+		if !slices.Contains(warned, s.ID) {
 			n.log.Warn("a node that is not among the hosts still has a vote, and counts for the majority: list it, or remove it with vivarium remove-node (Client.RemoveNode)",
 				"voter", s.ID, "address", s.Peer)
 		}

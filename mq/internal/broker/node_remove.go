@@ -113,7 +113,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 	members, _, err := c.Config(ctx)
 	_, member := memberOf(members, configkeys.ServerID(id))
 	wasRemoved := slices.Contains(gone.removed, id)
-	if err != nil || wasRemoved && !member {
+	if err != nil || (wasRemoved && !member) {
 		return out, err
 	}
 	if session := n.Broker.view.Session(); session != nil { // a node that has just started must count as running
@@ -192,7 +192,8 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	}
 	change := zk.Reconfiguration{Version: members.Version}
 	for _, s := range members.Servers {
-		if s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s)); s.ID != configkeys.ServerID(id) {
+		s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s))
+		if s.ID != configkeys.ServerID(id) {
 			change.Members = append(change.Members, s)
 		}
 	}
@@ -204,7 +205,8 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, members int, version int32) error {
 	acl := n.cfg.Broker.Znodes.ACL
 	for topic, t := range img.Tombstones {
-		if confirm := zklayout.TombstoneConfirmPath(topic, id); !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
+		confirm := zklayout.TombstoneConfirmPath(topic, id)
+		if !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
 			if _, err := n.super.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...); err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
 				return err
 			}
@@ -263,7 +265,8 @@ func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving [
 		if r.leaves(id) {
 			continue
 		}
-		if r.staying = append(r.staying, id); !s.Observer {
+		r.staying = append(r.staying, id)
+		if !s.Observer {
 			r.voters = append(r.voters, id)
 		}
 		if r.runs(id) {

@@ -67,7 +67,8 @@ func (c *NodeConfig) placeVoter(own nodeHost) error {
 	s.PeerListen = place("the controller listener", quorum, own.name, s.PeerTLS != nil, "give it TLS")
 	for i := range b.Listeners {
 		l := &b.Listeners[i]
-		if l.TLS = cmp.Or(l.TLS, c.TLS); l.Address == "" {
+		l.TLS = cmp.Or(l.TLS, c.TLS)
+		if l.Address == "" {
 			l.Address = peer.HostPort("", kafkaPort)
 		}
 		if _, port, err := net.SplitHostPort(l.Address); err == nil && l.Advertised == "" {

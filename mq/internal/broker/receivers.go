@@ -44,17 +44,18 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 	}
 	img := g.view.Image()
 	set := g.cfg.ShareSettings(img, name)
-	if own == nil || !own.Declares && set.Honors(own) { // the rest of the update can wait for the next heartbeat
+	if own == nil || (!own.Declares && set.Honors(own)) { // the rest of the update can wait for the next heartbeat
 		out = backend.Outcome{}
 	}
 	if own == nil {
 		return a, out
 	}
-	if a.Limits = own.Limits; set.Roster != nil {
+	a.Limits = own.Limits
+	if set.Roster != nil {
 		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
 	}
 	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
-	a.Now, a.Unset = g.cfg.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || a.Plain && set.Below(a.Limits)
+	a.Now, a.Unset = g.cfg.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || (a.Plain && set.Below(a.Limits))
 	g.do(name, func(groups *consumergroup.Groups, now int64) {
 		epoch, steady := groups.SteadyShare(name, member, img)
 		if steady && set.Settled(share.Attendance(groups.ShareAttendance(now, name, member))) {
@@ -110,7 +111,7 @@ type rosterChange struct {
 
 func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c rosterChange, code kerr.Code) {
 	img := g.view.Image()
-	if c.before = g.cfg.ShareSettings(img, name); !img.Wishes() || own == nil && c.before.Roster == nil {
+	if c.before = g.cfg.ShareSettings(img, name); !img.Wishes() || (own == nil && c.before.Roster == nil) {
 		return c, kerr.None
 	}
 	code = g.do(name, func(groups *consumergroup.Groups, now int64) {
@@ -178,7 +179,8 @@ func (g *groupCoordinator) logRoster(name string, c *rosterChange) {
 		}
 	}
 	for _, l := range c.roster.Wishes {
-		if filter, _ := l.Filter.Text(); l.Away == 1 && c.before.Honors(&l.Wish) {
+		filter, _ := l.Filter.Text()
+		if l.Away == 1 && c.before.Honors(&l.Wish) {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
 		}
 	}

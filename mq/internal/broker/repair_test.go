@@ -56,7 +56,8 @@ func withRot(t *testing.T, copies int, cfg brokercfg.Config, fn func(t *testing.
 		w.rawClient = newRawClient(ctx, t, c)
 		defer w.close()
 		defer func() {
-			if lines := strings.SplitAfter(w.log.String(), "\n"); t.Failed() {
+			lines := strings.SplitAfter(w.log.String(), "\n")
+			if t.Failed() {
 				t.Log(strings.Join(lines[max(len(lines)-30, 0):], ""))
 			}
 		}()
@@ -436,7 +437,8 @@ func TestRepairIsInterruptedEverywhere(t *testing.T) {
 				done.Store(true)
 				require.Greater(t, len(crashes), 20)
 				for i := 0; len(crashes) > 0; i++ {
-					if disk := <-crashes; i%4 == 0 || !testing.Short() {
+					disk := <-crashes
+					if i%4 == 0 || !testing.Short() {
 						w.kill(bad)
 						w.c.mu.brokers[bad].disk = disk
 						w.start(bad)
@@ -553,7 +555,7 @@ func TestFailedReplicaIsOpenedAgain(t *testing.T) {
 					var failing, unreadable atomic.Bool
 					w.stop(bad)
 					w.startOn(bad, func(op vfs.Op) error {
-						if op.Changes() && failing.Load() || op.Kind == vfs.OpOpen && filepath.Base(op.Name) == "meta" && unreadable.Load() {
+						if (op.Changes() && failing.Load()) || (op.Kind == vfs.OpOpen && filepath.Base(op.Name) == "meta" && unreadable.Load()) {
 							return syscall.EIO
 						}
 						return nil

@@ -151,7 +151,7 @@ func TestRequestsBlockedOnAHangingDisk(t *testing.T) {
 				own, healed := w.ledBy(1), make(chan struct{})
 				defer close(healed)
 				w.disk(1, func(op vfs.Op) error {
-					if op.Kind == kind || op.Changes() && kind == vfs.OpRead {
+					if op.Kind == kind || (op.Changes() && kind == vfs.OpRead) {
 						<-healed
 					}
 					return nil

@@ -42,7 +42,8 @@ type DiskStats struct {
 func (b *Broker) disks() (all []DiskStats) {
 	for _, d := range b.dirs.All() {
 		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full(), Failing: d.Failure() != nil}
-		if fault := d.Condition(); !s.Failing {
+		fault := d.Condition()
+		if !s.Failing {
 			s.Stalled, s.Failing = fault == zklayout.DiskStalled, fault == zklayout.DiskFailing
 		}
 		if !s.Stalled {

@@ -127,7 +127,8 @@ func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.
 	}
 	ctx, cancel := context.WithTimeout(session.Context(), t.cfg.ZookeeperSessionTimeout)
 	session.ZK.GoMulti(ctx, func(_ []zk.OpResult, err error) {
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			failed(kerr.NotCoordinator)
 		} else {
 			refuse()

@@ -49,7 +49,8 @@ func askTxn[R kmsg.Response](r *rawClient, id string, req kmsg.Request, code fun
 	var last any
 	for r.ctx.Err() == nil {
 		resp, err := r.try(r.txnCoordinator(id), req)
-		if last = err; err == nil {
+		last = err
+		if err == nil {
 			switch c := kerr.Code(code(resp.(R))); c {
 			case kerr.NotCoordinator, kerr.CoordinatorLoadInProgress, kerr.CoordinatorNotAvailable, kerr.ConcurrentTransactions:
 				last = c
@@ -94,7 +95,8 @@ func (x *txnProducer) send(topic string, partition int32, value string) kerr.Cod
 	records := b.Build(spec)
 	for x.ctx.Err() == nil {
 		req := kmsg.NewPtrProduceRequest()
-		if req.SetVersion(9); x.bumps {
+		req.SetVersion(9)
+		if x.bumps {
 			req.SetVersion(12)
 		}
 		req.Acks, req.TimeoutMillis, req.TransactionID = -1, 5000, &x.id
@@ -125,7 +127,8 @@ func (x *txnProducer) send(topic string, partition int32, value string) kerr.Cod
 func (x *txnProducer) end(commit bool) kerr.Code {
 	x.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
-	if req.SetVersion(3); x.bumps {
+	req.SetVersion(3)
+	if x.bumps {
 		req.SetVersion(5)
 	}
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = x.id, x.p.id, x.p.epoch, commit

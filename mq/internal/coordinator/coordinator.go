@@ -110,7 +110,7 @@ func (c *Coordinator[M]) followRoles() {
 func (c *Coordinator[M]) follow(partition int32, r role) {
 	c.mu.Lock()
 	old := c.mu.shards[partition]
-	if c.mu.closed || old != nil && old.role == r {
+	if c.mu.closed || (old != nil && old.role == r) {
 		c.mu.Unlock()
 		return
 	}

@@ -132,7 +132,8 @@ func (l *memoryLog) Append(epoch int32, records []byte, guard uint64, done func(
 	binary.BigEndian.PutUint64(records, uint64(base))
 	l.batches, l.guards = append(l.batches, records), append(l.guards, guard)
 	l.end += int64(binary.BigEndian.Uint32(records[57:])) // how many records it has
-	if ack := func() { done(base, kerr.None) }; l.held {
+	ack := func() { done(base, kerr.None) }
+	if l.held {
 		l.pending = append(l.pending, ack)
 	} else {
 		go ack()

@@ -51,7 +51,7 @@ func (e Endpoint) Check() error {
 func (e Endpoint) Admits(from Origin) bool { return e.admits(from.Local, from.TLS != nil) }
 
 func (e Endpoint) admits(local, encrypted bool) bool {
-	return local || e.AllowInsecure || encrypted && e.HasLogins
+	return local || e.AllowInsecure || (encrypted && e.HasLogins)
 }
 
 func (e Endpoint) insecure() error {
@@ -170,7 +170,8 @@ func (c Cluster) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
 		} else {
 			own = c.Cluster.Ensemble().ClientConfig()
 		}
-		if cfg.Servers = own.Servers; cfg.Network == nil {
+		cfg.Servers = own.Servers
+		if cfg.Network == nil {
 			cfg.Network = own.Network
 		}
 	}

@@ -71,7 +71,8 @@ func (s *Supervisor[B]) run(ctx context.Context) {
 			<-b.Context().Done()
 			err = context.Cause(b.Context())
 		}
-		if s.set(none, err); ctx.Err() == nil {
+		s.set(none, err)
+		if ctx.Err() == nil {
 			s.log.Warn("the "+s.protocol+" gateway cannot serve clients, and connects to the cluster again", "err", err)
 		}
 		b.Close()

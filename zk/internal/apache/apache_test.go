@@ -217,9 +217,10 @@ func TestEveryByte(t *testing.T) {
 		for i := range data {
 			data[i] ^= 0x41
 			im, err := Load(dir, dir)
-			if got := ""; err == nil {
+			got := ""
+			if err == nil {
 				got = dump(im)
-				cut := name == "log.12" && (i >= last+8 && i < last+12 || i == len(log)-1) && got == before
+				cut := name == "log.12" && ((i >= last+8 && i < last+12) || i == len(log)-1) && got == before
 				if got != truth && !cut {
 					t.Fatalf("%s: byte %d of %d changed the state without an error", name, i, len(data))
 				}

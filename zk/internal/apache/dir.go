@@ -77,7 +77,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	switch {
 	case len(txns) == 0 && failed == nil:
 		return nil, errors.New("no snapshot and no log")
-	case len(txns) == 0 || txns[0].zxid != 1 && txns[0].zxid != firstOfEnsemble:
+	case len(txns) == 0 || (txns[0].zxid != 1 && txns[0].zxid != firstOfEnsemble):
 		return nil, errors.Join(failed, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
 	}
 	im := newTree()
@@ -153,7 +153,7 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 
 // continues says whether a transaction may come directly after another.
 func continues(z, next int64) bool {
-	return next == z+1 || next>>32 > z>>32 && next&0xffffffff == 1
+	return next == z+1 || (next>>32 > z>>32 && next&0xffffffff == 1)
 }
 
 // from returns the logs that may hold transactions above z, and whether they

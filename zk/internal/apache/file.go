@@ -253,7 +253,7 @@ func onlyBegun(in io.ReaderAt, size int64) (bool, error) {
 	if _, err := in.ReadAt(first, 0); err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
-	if size >= headerBytes && bytes.HasPrefix(first, header) || !bytes.HasPrefix(header, bytes.TrimRight(first, "\x00")) {
+	if (size >= headerBytes && bytes.HasPrefix(first, header)) || !bytes.HasPrefix(header, bytes.TrimRight(first, "\x00")) {
 		return false, nil
 	}
 	rest, err := io.ReadAll(io.NewSectionReader(in, 0, size))

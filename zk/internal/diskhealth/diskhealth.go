@@ -75,7 +75,8 @@ func NewWatchdog(limit time.Duration, stuck func()) *Watchdog {
 
 // Enter begins an operation. One goroutine at a time calls Enter and Leave.
 func (w *Watchdog) Enter() {
-	if at := w.edges.Add(1); !w.armed.Load() && !w.armed.Swap(true) {
+	at := w.edges.Add(1)
+	if !w.armed.Load() && !w.armed.Swap(true) {
 		w.watch(at, 1)
 	}
 }

@@ -75,7 +75,8 @@ func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
 		}
 	})
 	n := budget()
-	if close(returned); !late.Stop() {
+	close(returned)
+	if !late.Stop() {
 		<-ended
 	}
 	return n
@@ -118,7 +119,8 @@ func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 		case ctx.Err() == nil && w.Pace.Rest(ctx):
 			missed = 0
 		case sends:
-			if missed += step; missed >= silenceMin && missed < silence {
+			missed += step
+			if missed >= silenceMin && missed < silence {
 				w.Overdue()
 			}
 		default:

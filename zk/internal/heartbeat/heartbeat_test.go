@@ -38,7 +38,8 @@ func TestHeartbeatsGoOnWhileTheDiskHangs(t *testing.T) {
 		defer cancel()
 		var calls, last int64
 		go Send(ctx, far, nil, nil, func() int64 {
-			if calls++; calls == 2 {
+			calls++
+			if calls == 2 {
 				<-ctx.Done()
 			}
 			return calls

@@ -51,7 +51,8 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 	var buf []byte
 	for {
 		kind, payload, err := in.Next(buf)
-		switch buf = payload; {
+		buf = payload
+		switch {
 		case errors.Is(err, io.EOF):
 			t, err := b.Finish()
 			if err != nil {

@@ -213,7 +213,7 @@ func (s *loop) startOver() {
 // nothing that a client of another ensemble may have written.
 func (s *loop) sameEnsemble(card *peerCard) bool {
 	own := &s.identity
-	return card != nil && (card.ensemble == own.id || card.movedFrom(own.id) != 0 || !own.sure && !own.imported)
+	return card != nil && (card.ensemble == own.id || card.movedFrom(own.id) != 0 || (!own.sure && !own.imported))
 }
 
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
@@ -446,7 +446,8 @@ func (s *Server) scrub() {
 	}
 	owed := 0
 	pace := func(bytes int) error {
-		if owed += bytes; takes(owed) < beat.Rest {
+		owed += bytes
+		if takes(owed) < beat.Rest {
 			return s.ctx.Err()
 		}
 		defer func() { owed = 0 }()

@@ -340,7 +340,7 @@ func hasHost(addresses []string, address string) bool {
 // IsUnspecified says whether a host means all interfaces.
 func IsUnspecified(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return host == "" || err == nil && ip.IsUnspecified()
+	return host == "" || (err == nil && ip.IsUnspecified())
 }
 
 var errExposed = errors.New("reachable from other machines without TLS that authenticates clients: set AllowInsecure if that is meant")

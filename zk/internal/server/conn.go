@@ -411,7 +411,7 @@ func (c *conn) info() connInfo {
 	}
 	i.maxLat = max(r.most.Load(), w.most.Load()) / 1000
 	least := r.least.Load()
-	if l := w.least.Load(); least == 0 || l != 0 && l < least {
+	if l := w.least.Load(); least == 0 || (l != 0 && l < least) {
 		least = l
 	}
 	i.minLat = max(least-1, 0) / 1000

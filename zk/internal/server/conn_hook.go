@@ -74,7 +74,7 @@ func (q *requestReader) awaitSent() bool {
 	for c := q.c; c.waitIdle(); {
 		c.flush(true)
 		c.output.Lock()
-		sent := c.output.closed || len(c.output.buf) == 0 && !c.output.writing
+		sent := c.output.closed || (len(c.output.buf) == 0 && !c.output.writing)
 		c.output.Unlock()
 		if sent || retry.Sleep(c.ctx, time.Millisecond) != nil {
 			return sent

@@ -89,7 +89,7 @@ func (c *conn) flush(few bool) {
 		return // nothing, or seen to by who writes
 	}
 	large := cap(o.buf) > outputShare
-	if o.direct == nil || !few && !o.cheap || large || o.full || o.finish || o.closed {
+	if o.direct == nil || (!few && !o.cheap) || large || o.full || o.finish || o.closed {
 		o.cond.Broadcast()
 		return
 	}
@@ -175,7 +175,7 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
-	for !o.closed && (o.writing || len(o.buf) == 0 && !o.finish) {
+	for !o.closed && (o.writing || (len(o.buf) == 0 && !o.finish)) {
 		o.cond.Wait()
 		o.Unlock()
 		nowait.Gather()

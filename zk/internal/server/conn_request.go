@@ -108,7 +108,7 @@ func (q *requestReader) fill() error {
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
 	}
-	if len(q.buf) == cap(q.buf) || q.filled && cap(q.buf) < clientReadBytes {
+	if len(q.buf) == cap(q.buf) || (q.filled && cap(q.buf) < clientReadBytes) {
 		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that requests which never end cannot fill the heap
 			if q.grown = q.acquireOf(q.c.s.arriving); !q.grown {
 				return io.EOF
@@ -373,7 +373,8 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 	txn := tree.AppendTxn(q.txns.take(size+txnMoreBytes, more), &q.txn)
-	if q.txn.Ops = nil; cap(q.txn.Op.ACL) > aclKeepMax {
+	q.txn.Ops = nil
+	if cap(q.txn.Op.ACL) > aclKeepMax {
 		q.txn.Op.ACL = nil
 	}
 	w.submission = submission{kind: workWrite, session: c.session, txn: txn, conn: c, op: &w.op}
@@ -415,7 +416,8 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if !q.synced {
 		stop := q.c.standIn()
 		o, ok := q.c.s.ask(q.c.ctx, &submission{kind: workSync, session: q.c.session})
-		if stop(); !ok || o.code != jute.CodeOK {
+		stop()
+		if !ok || o.code != jute.CodeOK {
 			return fmt.Errorf("%w: sync: %w", errRejected, o.code)
 		}
 		q.synced = true

@@ -249,7 +249,8 @@ func distribution(all ...*summary) Distribution {
 	}{{&d.P50, 500}, {&d.P90, 900}, {&d.P95, 950}, {&d.P99, 990}, {&d.P999, 999}} {
 		rank, seen := (inBuckets*q.perMille+999)/1000, int64(0)
 		for i, n := range counts {
-			if seen += n; n > 0 && seen >= rank {
+			seen += n
+			if n > 0 && seen >= rank {
 				*q.at = min(bucketLeast(i), d.Max)
 				break
 			}

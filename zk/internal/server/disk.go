@@ -64,7 +64,8 @@ func (s *Server) untilWritten(write func() error) error {
 			s.noteWrite(nil)
 			return err
 		}
-		if s.noteWrite(err); retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil {
+		s.noteWrite(err)
+		if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil {
 			return err
 		}
 	}
@@ -200,7 +201,7 @@ func (s *loop) startChore(chore func(), done func(*loop)) {
 // snapshotIfDue starts a snapshot when enough has been applied since the last one. It does not while the tree's digest
 // is disputed, because a snapshot would make a wrong tree permanent.
 func (s *loop) snapshotIfDue() {
-	if s.snapshotting || s.poll.disputed || s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.snapBytes() {
+	if s.snapshotting || s.poll.disputed || (s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.snapBytes()) {
 		return
 	}
 	s.snapshotting, s.appliedSince, s.appliedBytes = true, 0, 0
@@ -324,7 +325,7 @@ func (s *loop) hasMemoryFor(txn *tree.Txn, size int) bool {
 	if growth == 0 || used+growth <= limit {
 		return true
 	}
-	if need := s.needOf(txn); need > space.Essential || need == space.Essential && used+growth-limit/8 <= max(limit, s.lead.treeBytes) {
+	if need := s.needOf(txn); need > space.Essential || (need == space.Essential && used+growth-limit/8 <= max(limit, s.lead.treeBytes)) {
 		return true
 	}
 	if now := time.Since(s.started); now >= s.treeFullSayAt {
@@ -346,7 +347,8 @@ func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
 		if spec.Observer {
 			continue
 		}
-		if voters++; spec.ID != s.cfg.ID && s.link(zab.ServerID(spec.ID)).isConnected() {
+		voters++
+		if spec.ID != s.cfg.ID && s.link(zab.ServerID(spec.ID)).isConnected() {
 			others = append(others, spec.ID)
 		}
 	}
@@ -387,7 +389,7 @@ func (s *loop) keepSpace(housekeeping bool) {
 	}
 	step, spent, bytes := s.keeper.Base()/8, s.ledger.Spent(), s.snapshotBytes()
 	shrunk := housekeeping && s.compactedBytes-bytes >= step
-	if s.refilling || spent-s.refilledAt < step && !shrunk && !(housekeeping && s.keeper.Short()) {
+	if s.refilling || (spent-s.refilledAt < step && !shrunk && !(housekeeping && s.keeper.Short())) {
 		return
 	}
 	// Without purging, the operator has asked to keep all history.
@@ -406,7 +408,8 @@ func (s *loop) keepSpace(housekeeping bool) {
 			due = err == nil // the next write reports a log that has failed
 		}
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			if s.refilling = false; due {
+			s.refilling = false
+			if due {
 				s.compactDue, s.compactZxid = true, last
 				s.keepSpace(false)
 			} else if shrunk && worthwhile { // the disk has room, so the next snapshot can wait
@@ -426,7 +429,8 @@ func (s *loop) compact() {
 		z, began, store := snap.Zxid(), time.Now(), s.store.Load()
 		err := s.keeper.Compact(func() error {
 			err := store.SaveSnapshot(z, snap.writeTo)
-			if s.stats.saved(z, time.Since(began), err); err != nil {
+			s.stats.saved(z, time.Since(began), err)
+			if err != nil {
 				return err
 			}
 			return store.Compact(z)

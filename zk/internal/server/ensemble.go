@@ -241,7 +241,7 @@ func (e *Ensemble) publish(specs []ServerSpec, placed bool) {
 	for i := range specs {
 		spec := &specs[i]
 		clients := e.members[spec.ID].cfg.Clients
-		at := slices.IndexFunc(clients, func(c Endpoint) bool { return c.Network == nil || placed && !inMemory })
+		at := slices.IndexFunc(clients, func(c Endpoint) bool { return c.Network == nil || (placed && !inMemory) })
 		if at < 0 {
 			continue
 		}

@@ -96,7 +96,8 @@ func (q *requestReader) serveFourLetters(name string, rest []byte) error {
 	case w.large:
 		return q.serveLarge(w)
 	default:
-		if w.answer(s, &b); b.Cap() > outputShare { // mntr with many quotas
+		w.answer(s, &b)
+		if b.Cap() > outputShare { // mntr with many quotas
 			b.Reset()
 			return q.serveLarge(w)
 		}

@@ -69,7 +69,7 @@ func powerFails(t *testing.T, at, servers int64, before func(h *house), kept int
 	h.edit = func(c *server.Config) {
 		edit(c)
 		c.FS = vfs.Inject(c.FS, func(op vfs.Op) error {
-			if op.Changes() && left.Add(-1) == 0 || left.Load() < 0 && left.Load() > -1<<40 {
+			if (op.Changes() && left.Add(-1) == 0) || (left.Load() < 0 && left.Load() > -1<<40) {
 				return errors.New("no power")
 			}
 			return nil

@@ -69,7 +69,7 @@ func (s *loop) tellCard() {
 	set(cardMoving, s.placing.Load() != placeKnown)
 	set(cardJoinSecret, s.admission != nil)
 	rec, _ := s.peer.Recovered()
-	set(cardPart, st.LastZxid != 0 && !rec.HasEpochs || repairing)
+	set(cardPart, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
 	ms := s.peer.Memberships()
 	set(cardConfigured, ms.Active.Version != 0 || ms.Pending != nil)
 	if old := s.card.Load(); old != nil {
@@ -224,7 +224,7 @@ func (s *loop) settleIn() {
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	if !idle || s.yielding && (s.chore || s.mend != nil) || st.State == zab.Failed && s.broken != nil {
+	if !idle || (s.yielding && (s.chore || s.mend != nil)) || (st.State == zab.Failed && s.broken != nil) {
 		return
 	}
 	if s.yielding {
@@ -409,14 +409,14 @@ func (s *loop) reviewPlace() bool {
 	active, book := s.active.Load(), s.book.Load()
 	_, member := active.member(s.cfg.ID)
 	own, majority := active.movedIn(book, s.cfg.ID)
-	confined := own && !s.reached || !own && majority && (s.invited || (s.blank || !member) && !s.reached)
+	confined := (own && !s.reached) || (!own && majority && (s.invited || ((s.blank || !member) && !s.reached)))
 	if leader := s.cards[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(cardMoving) {
 		confined = false // no move is under way, and the list is out of date
 	}
 	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
 	applied := int64(s.applied) >= active.Version
-	confined = confined || s.placing.Load() == placeConfined && !s.reached && !applied
-	s.settled = s.settled || s.role.Established && applied && !own && !confined && s.pending == nil
+	confined = confined || (s.placing.Load() == placeConfined && !s.reached && !applied)
+	s.settled = s.settled || (s.role.Established && applied && !own && !confined && s.pending == nil)
 	placing := placeKnown
 	switch {
 	case s.settled:

@@ -159,7 +159,7 @@ func (s *loop) retryBacklog() {
 // isCurrent reports whether work belongs to its origin's current sequence.
 func (l *leadership) isCurrent(from zab.ServerID, w *peerWork) bool {
 	o := l.origins[from]
-	return w.Nonce == 0 || o != nil && o.nonce == w.Nonce
+	return w.Nonce == 0 || (o != nil && o.nonce == w.Nonce)
 }
 
 // tryAdmit returns false if the protocol's queue is full, or this server has to
@@ -215,7 +215,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 		}
 	}
 	encoded := w.Data
-	if size := envelopeBytes + len(encoded); !s.hasMemoryFor(txn, size) || !s.ledger.Covered(size) && !s.hasSpaceFor(txn, size) {
+	if size := envelopeBytes + len(encoded); !s.hasMemoryFor(txn, size) || (!s.ledger.Covered(size) && !s.hasSpaceFor(txn, size)) {
 		if !s.logsRefusal(from) {
 			s.reply(from, w, peerWork{Kind: workRejected, Code: jute.CodeQuotaExceeded})
 			return true
@@ -294,7 +294,8 @@ func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
 	known := make(chan bool, 1)
 	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
 		global := s.isGlobal(session)
-		if known <- global; global && s.lead != nil {
+		known <- global
+		if global && s.lead != nil {
 			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: session})
 		}
 	}})

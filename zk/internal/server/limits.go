@@ -185,7 +185,8 @@ func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
 	case host != "" && d.perHost >= 0 && d.hosts[host]-extraOfHost >= d.perHost:
 		return fmt.Errorf("zk: as many connections from %s as ClientCnxnsMax (maxClientCnxns) allows from one address: %d", host, d.perHost)
 	}
-	if d.conns[c] = host; socket {
+	d.conns[c] = host
+	if socket {
 		d.sockets++
 	}
 	if host != "" {
@@ -202,11 +203,13 @@ func (d *connectionLimits) leave(c net.Conn) {
 		return
 	}
 	if host != "" {
-		if d.hosts[host]--; d.hosts[host] == 0 {
+		d.hosts[host]--
+		if d.hosts[host] == 0 {
 			delete(d.hosts, host)
 		}
 	}
-	if delete(d.conns, c); descriptors.Counts(c) {
+	delete(d.conns, c)
+	if descriptors.Counts(c) {
 		d.sockets--
 	}
 }

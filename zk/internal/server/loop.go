@@ -114,7 +114,8 @@ func (s *loop) drain() {
 	defer func() { s.taken = releaseUnsent(s.taken) }()
 	for s.ctx.Err() == nil {
 		rd, ok := s.peer.Ready()
-		if s.beforeDoing(&rd); s.ctx.Err() != nil {
+		s.beforeDoing(&rd)
+		if s.ctx.Err() != nil {
 			return
 		}
 		for i := range rd.Messages {

@@ -459,7 +459,7 @@ func (m *Membership) movedIn(list *Membership, id int64) (own, majority bool) {
 	for _, s := range m.Servers {
 		given, listed := list.member(s.ID)
 		moved := listed && !m.has(s.ID, given.Peer)
-		own = own || moved && s.ID == id
+		own = own || (moved && s.ID == id)
 		if !moved && !s.Observer {
 			stayed++
 		}

@@ -166,7 +166,7 @@ func isDouble(name string) bool {
 func (s *Stats) gauges() []string {
 	leads, alone := s.Status.State == "leader", s.Status.State == "standalone"
 	return slices.DeleteFunc(slices.Clone(gaugeNames), func(n string) bool {
-		return !leads && slices.Contains(leaderGauges, n) || alone && n == "quorum_size"
+		return (!leads && slices.Contains(leaderGauges, n)) || (alone && n == "quorum_size")
 	})
 }
 
@@ -394,7 +394,7 @@ var quotaMetrics = []struct {
 
 // has reports whether a namespace has metrics of a kind.
 func (q *QuotaStats) has(kind string) bool {
-	return kind == "gauge" && q.Quotas > 0 || kind == "counter" && q.Refusals > 0
+	return (kind == "gauge" && q.Quotas > 0) || (kind == "counter" && q.Refusals > 0)
 }
 
 // appendQuotas appends the lines of mntr that are of a kind.

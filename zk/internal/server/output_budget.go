@@ -69,7 +69,7 @@ func (r *outputBudget) holdLocked(c *conn, n int64) {
 }
 
 func (r *outputBudget) fitsLocked(n int64) bool {
-	return r.used+n <= r.max/2 || r.used == 0 && n <= r.max
+	return r.used+n <= r.max/2 || (r.used == 0 && n <= r.max)
 }
 
 // tryTake takes n bytes for c if there are, and nobody waits for them.

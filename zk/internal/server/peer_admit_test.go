@@ -23,7 +23,8 @@ func newJoinFlock(t *testing.T, withTLS bool) *joinFlock {
 	f, a := &joinFlock{secrets: map[int64]string{}}, newAuthority(t)
 	f.flock = newFlock(t, func(cfg *server.Config) {
 		cfg.PeerJoinSecret = []byte(f.secrets[cfg.ID])
-		if host, _, _ := net.SplitHostPort(cfg.Clients[0].Address); withTLS {
+		host, _, _ := net.SplitHostPort(cfg.Clients[0].Address)
+		if withTLS {
 			cfg.PeerTLS = a.config(host)
 		}
 	})
@@ -70,7 +71,8 @@ func TestJoinSecret(t *testing.T) {
 				f.ready(4)
 
 				// Only a certificate tells a member without the secret from a client that claims the member's id.
-				if f.restart(3, ""); withTLS {
+				f.restart(3, "")
+				if withTLS {
 					f.ready(3)
 				} else {
 					f.refused(3)
@@ -88,7 +90,7 @@ func TestMayWrite(t *testing.T) {
 			SuperDigest: zk.DigestACL(0, "super", "s").ID.ID,
 			MayWrite: func(who []zk.ID, perm zk.Perm, path string) bool {
 				asked[path] |= perm
-				return path != "/kept" || len(who) > 0 && who[len(who)-1] == owner
+				return path != "/kept" || (len(who) > 0 && who[len(who)-1] == owner)
 			},
 		}})
 		require.NoError(t, err)

@@ -163,7 +163,7 @@ func (c *peerCard) vote() zab.Vote { return zab.Vote{Epoch: c.current, Zxid: c.l
 // history: it alone had a vote, or nobody yet. Of several voters each may have missed what
 // the others have, so that a newcomer's vote could make it lead without that.
 func (c *peerCard) holdsAll(id int64) bool {
-	return c.has(cardVoters) && (len(c.voters) == 0 || len(c.voters) == 1 && c.voters[0] == zab.ServerID(id))
+	return c.has(cardVoters) && (len(c.voters) == 0 || (len(c.voters) == 1 && c.voters[0] == zab.ServerID(id)))
 }
 
 // electorateHash is equal where configurations have the same servers vote.

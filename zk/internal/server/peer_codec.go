@@ -145,7 +145,7 @@ func appendEnvelopeVersion(dst []byte, version byte, e envelope) []byte {
 
 // cutEnvelope takes an entry apart; txn aliases b.
 func cutEnvelope(b []byte) (e envelope, txn []byte, err error) {
-	if len(b) < envelopeBytes || b[0] != entryVersion && b[0] != entryVersionConfig {
+	if len(b) < envelopeBytes || (b[0] != entryVersion && b[0] != entryVersionConfig) {
 		return e, nil, fmt.Errorf("zk: entry of %d bytes has no envelope of version %d", len(b), entryVersion)
 	}
 	e.Origin = zab.ServerID(binary.BigEndian.Uint64(b[1:]))

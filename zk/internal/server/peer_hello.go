@@ -375,7 +375,7 @@ func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
 	spec, member := s.member(int64(h.from))
 	switch confined := h.flags&helloConfined != 0; {
 	case placing != placeKnown && book.has(int64(h.from), h.address):
-		if member && !s.isAt(h.from, h.address) || placing == placeConfined {
+		if (member && !s.isAt(h.from, h.address)) || placing == placeConfined {
 			spec, _ = book.member(int64(h.from))
 			return spec, nil
 		}

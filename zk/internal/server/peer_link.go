@@ -161,7 +161,7 @@ func (l *link) send(early bool, snapshot *snapshotHandle, add func(dst []byte) [
 }
 
 func (l *link) sendLocked(early bool, snapshot *snapshotHandle, add func(dst []byte) []byte) {
-	keep := l.mu.connected || early && l.mu.bytes < peerEarlyBytesMax
+	keep := l.mu.connected || (early && l.mu.bytes < peerEarlyBytesMax)
 	if !keep || l.mu.broken || l.mu.closed {
 		snapshot.release()
 		return
@@ -211,7 +211,7 @@ func (l *link) flush(few bool) {
 	if len(l.mu.queue) == 0 || l.mu.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	if l.mu.direct == nil || !few && !l.mu.cheap || l.mu.full || l.mu.broken || len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil {
+	if l.mu.direct == nil || (!few && !l.mu.cheap) || l.mu.full || l.mu.broken || len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil {
 		l.mu.cond.Broadcast()
 		return
 	}
@@ -257,7 +257,7 @@ func (l *link) gaveLocked(frames []byte, n int) {
 // history that synchronizes it is queued all at once, and reconnecting would queue it all again.
 func (l *link) overflows() bool {
 	bytes := l.mu.bytes - l.mu.room
-	return bytes > peerQueueFactor*l.queueMax || bytes > l.queueMax && time.Since(l.mu.moved) > peerStallMax
+	return bytes > peerQueueFactor*l.queueMax || (bytes > l.queueMax && time.Since(l.mu.moved) > peerStallMax)
 }
 
 // expect raises the queue's limit for a history of that many bytes, or for the clients' writes while a snapshot of that
@@ -422,7 +422,8 @@ func (l *link) watch(ctx context.Context, conn net.Conn) {
 		l.mu.Lock()
 		wrote := l.mu.writing || l.mu.moved.After(settled)
 		l.mu.Unlock()
-		if settled = time.Now(); !l.heard.Swap(false) && wrote {
+		settled = time.Now()
+		if !l.heard.Swap(false) && wrote {
 			suspect()
 		}
 	}, Pace: l.pace}.Watch(ctx, conn)

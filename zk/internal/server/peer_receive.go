@@ -42,7 +42,7 @@ type receivers struct {
 func (r *receivers) add(c net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.done || len(r.all) >= receiversMax && !r.dropOldest() {
+	if r.done || (len(r.all) >= receiversMax && !r.dropOldest()) {
 		return false
 	}
 	r.came++

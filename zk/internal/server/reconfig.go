@@ -74,7 +74,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 	if errors.Is(err, errServerID) && !permitted { // Apache ZooKeeper accepts such an id
 		return nil, jute.CodeNoAuth
 	}
-	if err == nil && (m.Participants() < 1 || s.cfg.Standalone && m.Participants() < 2) {
+	if err == nil && (m.Participants() < 1 || (s.cfg.Standalone && m.Participants() < 2)) {
 		err = fmt.Errorf("zk: a configuration with %d participants", m.Participants())
 	}
 	if err == nil {
@@ -173,7 +173,7 @@ func (s *loop) proposeAsIs(m Membership, e envelope, counts bool) error {
 // reconfiguration is disabled, the configuration is only published for reading.
 func (s *loop) ensureMembership() {
 	m := *s.active.Load()
-	if s.cfg.ReconfigEnabled && m.Version != 0 || s.standalone() {
+	if (s.cfg.ReconfigEnabled && m.Version != 0) || s.standalone() {
 		return
 	}
 	if !s.cfg.ReconfigEnabled {
@@ -348,7 +348,7 @@ func (s *loop) hearMembers(from zab.ServerID, w *peerWork) {
 		return
 	}
 	m, err := ParseMembership(string(w.Data))
-	if err != nil || m.Version <= s.active.Load().Version || s.told != nil && m.Version <= s.told.Version {
+	if err != nil || m.Version <= s.active.Load().Version || (s.told != nil && m.Version <= s.told.Version) {
 		return
 	}
 	m.nameWildcards(s.initial.Load())
@@ -384,7 +384,7 @@ func (s *loop) warnOfStored(rec *zab.Recovered) {
 func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 	m := Membership{}
 	for _, spec := range s.cfg.Servers {
-		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && !rec.HasEpochs && (rec.Repairing || !rec.Bootstrap && !rec.Newcomer) {
+		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && !rec.HasEpochs && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer)) {
 			spec.Observer = true
 		}
 		m.Servers = append(m.Servers, spec)

@@ -28,7 +28,8 @@ const storyZnodes = 30
 // story starts all servers, and has them write znodes, two snapshots and a log.
 func story(t *testing.T, servers int, more func(*server.Config)) *ward {
 	w := newWard(t, servers, true, func(c *server.Config) {
-		if c.SnapCount = 12; more != nil {
+		c.SnapCount = 12
+		if more != nil {
 			more(c)
 		}
 	})

@@ -74,7 +74,8 @@ func TestRolesChangeWhileServing(t *testing.T) {
 				var change zk.Reconfiguration
 				spec := flockSpec(id)
 				spec.Observer = observer
-				if change.Version = -1; id%2 == 0 {
+				change.Version = -1
+				if id%2 == 0 {
 					change.Joining = public([]server.ServerSpec{spec})
 				} else if observer {
 					change.Members = public(roles(ids, id))

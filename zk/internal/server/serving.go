@@ -89,7 +89,7 @@ func (s *loop) explainWaiting(now time.Duration) {
 		return
 	}
 	why := s.whyNoLeader()
-	if old := s.waiting.Load(); old == nil || now-s.waitingSaid > waitingAgain || *old != why && now-s.waitingSaid > waitingTicks*s.cfg.TickTime {
+	if old := s.waiting.Load(); old == nil || now-s.waitingSaid > waitingAgain || (*old != why && now-s.waitingSaid > waitingTicks*s.cfg.TickTime) {
 		s.log.Warn("no leader yet: "+why, "directory", s.directory())
 		s.waitingSaid = now
 	}
@@ -172,7 +172,7 @@ func (s *loop) expected() []ServerSpec {
 // underRepair lists the servers that are known to be under repair.
 func (s *loop) underRepair() (ids []string) {
 	for _, spec := range s.cfg.Servers {
-		if card := s.cards[zab.ServerID(spec.ID)]; card != nil && card.has(cardRepairing) || spec.ID == s.cfg.ID && s.repairing.Load() {
+		if card := s.cards[zab.ServerID(spec.ID)]; (card != nil && card.has(cardRepairing)) || (spec.ID == s.cfg.ID && s.repairing.Load()) {
 			ids = append(ids, fmt.Sprint(spec.ID))
 		}
 	}

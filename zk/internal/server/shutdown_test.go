@@ -43,7 +43,8 @@ func TestShutdownAnswersWhatItDoes(t *testing.T) {
 				})
 				wg.Go(func() {
 					for r := c.hear(); r != nil; r = c.hear() {
-						if answered[n]++; answered[n] == 50+10*round {
+						answered[n]++
+						if answered[n] == 50+10*round {
 							begin()
 						}
 					}

@@ -55,7 +55,8 @@ func newWard(t *testing.T, servers int, hooked bool, more func(*server.Config)) 
 		}
 	})
 	t.Cleanup(func() {
-		if w.heal(); t.Failed() {
+		w.heal()
+		if t.Failed() {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			t.Log(strings.Join(w.lines, ""))
@@ -326,7 +327,8 @@ func TestStartOnSickDisk(t *testing.T) {
 			t.Run(fmt.Sprint(cause, again), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					w := newWard(t, 3, true, nil)
-					if w.up(1, 2); again {
+					w.up(1, 2)
+					if again {
 						w.up(3)
 						w.ready(1, 2, 3) // a server that never had data has no vote once another has (R3)
 						require.NoError(t, w.servers[3].Close())

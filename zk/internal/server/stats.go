@@ -326,7 +326,8 @@ func (s *Server) quotaStats() []QuotaStats {
 	slices.SortFunc(all, func(a, b QuotaStats) int { return strings.Compare(a.Namespace, b.Namespace) })
 	bytes := 0
 	for i := range all {
-		if bytes += len(all[i].Namespace); i == quotaNamespacesMax || bytes > quotaNameBytesMax {
+		bytes += len(all[i].Namespace)
+		if i == quotaNamespacesMax || bytes > quotaNameBytesMax {
 			return all[:i]
 		}
 	}

@@ -126,7 +126,7 @@ func (k *Keeper) Refill() (tight bool) {
 		}
 		_, free, err := vfs.Space(k.disk, d.path)
 		d.overstated.Store(refused && free >= d.base)
-		tight = tight || err == nil && free < d.base
+		tight = tight || (err == nil && free < d.base)
 	}
 	k.exhausted.Store(k.Short() && k.Budget() < reserve.Step)
 	return tight || k.Short()

@@ -96,7 +96,7 @@ func DefaultSchemes() map[string]Scheme {
 // validSASL accepts what can be a principal of Kerberos, name[/host][@realm], and any name without a realm.
 func validSASL(id string) bool {
 	name, realm, found := strings.Cut(id, "@")
-	return !found || !strings.ContainsAny(realm, "/@") && strings.Count(name, "/") <= 1
+	return !found || (!strings.ContainsAny(realm, "/@") && strings.Count(name, "/") <= 1)
 }
 
 // matchSASL knows a user called super, who is every user of the scheme.
@@ -187,7 +187,7 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 			if ids[j].Scheme != e.ID.Scheme {
 				continue
 			}
-			if s.Matches == nil && ids[j].ID == e.ID.ID || s.Matches != nil && s.Matches(ids[j].ID, e.ID.ID) {
+			if (s.Matches == nil && ids[j].ID == e.ID.ID) || (s.Matches != nil && s.Matches(ids[j].ID, e.ID.ID)) {
 				return true
 			}
 		}
@@ -246,7 +246,7 @@ func (t *Tree) fixACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 
 // same reports whether two lists have the same entries.
 func (a *ACL) same(b *ACL) bool {
-	return a == b || a != nil && b != nil && a.sum == b.sum && slices.Equal(a.entries, b.entries)
+	return a == b || (a != nil && b != nil && a.sum == b.sum && slices.Equal(a.entries, b.entries))
 }
 
 // openACL is world:anyone with all permissions, what almost every znode has.

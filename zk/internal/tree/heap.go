@@ -24,7 +24,8 @@ func (a *ACL) heapBytes() int64 {
 func aclHeapBytes(list []jute.ACL, ids []jute.ID) (n int64) {
 	of := func(id jute.ID) int64 { return int64(aclEntryHeapBytes + len(id.Scheme) + len(id.ID)) }
 	for _, e := range list[:min(len(list), aclEntriesMax)] {
-		if n += of(e.ID); e.ID.Scheme == "auth" {
+		n += of(e.ID)
+		if e.ID.Scheme == "auth" {
 			for _, id := range ids {
 				n += of(id)
 			}

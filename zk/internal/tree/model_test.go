@@ -87,7 +87,7 @@ func mallowed(txn *Txn, acl []jute.ACL, perm int32) bool {
 			return true
 		}
 		for _, id := range txn.Auth {
-			if id == a.ID || a.ID == (jute.ID{Scheme: "ip", ID: "10.0.0.0/8"}) && id.Scheme == "ip" && strings.HasPrefix(id.ID, "10.") {
+			if id == a.ID || (a.ID == (jute.ID{Scheme: "ip", ID: "10.0.0.0/8"}) && id.Scheme == "ip" && strings.HasPrefix(id.ID, "10.")) {
 				return true
 			}
 		}
@@ -325,13 +325,13 @@ func (m *model) create(zxid int64, txn *Txn, o *jute.Op, r *Result) jute.Code {
 	if ttl && txn.Features&FeatureExtendedTypes == 0 {
 		return jute.CodeUnimplemented
 	}
-	if ttl != (o.Type == jute.OpCreateTTL) || ttl && (o.TTL <= 0 || o.TTL > 0xffffffffff) {
+	if ttl != (o.Type == jute.OpCreateTTL) || (ttl && (o.TTL <= 0 || o.TTL > 0xffffffffff)) {
 		return jute.CodeBadArguments
 	}
 	if ephemeral && txn.Features&FeatureLocalSession != 0 {
 		return jute.CodeEphemeralOnLocalSession
 	}
-	if _, ok := m.sessions[txn.Session]; ephemeral && !ok || m.noSession(txn) {
+	if _, ok := m.sessions[txn.Session]; (ephemeral && !ok) || m.noSession(txn) {
 		return jute.CodeSessionExpired
 	}
 	if !strings.Contains(o.Path, "/") || strings.Contains(o.Path, "\x00") {
@@ -356,7 +356,8 @@ func (m *model) create(zxid int64, txn *Txn, o *jute.Op, r *Result) jute.Code {
 	if sequential {
 		p += fmt.Sprintf("%010d", up.creates)
 	}
-	if _, exists := m.nodes[p]; !mvalid(p) || len(p) > DefaultPathMax {
+	_, exists := m.nodes[p]
+	if !mvalid(p) || len(p) > DefaultPathMax {
 		return jute.CodeBadArguments
 	} else if exists {
 		return jute.CodeNodeExists

@@ -229,7 +229,7 @@ func reapable(v *version, now, neverUsed int64) bool {
 	case kindTTL:
 		return elapsed(v.mtime, now, v.owner)
 	case kindContainer:
-		return v.creates != 0 || neverUsed > 0 && elapsed(v.mtime, now, neverUsed)
+		return v.creates != 0 || (neverUsed > 0 && elapsed(v.mtime, now, neverUsed))
 	}
 	return false
 }

@@ -60,7 +60,8 @@ func (t *Tree) watchQuota(path string, gone bool) {
 func (t *Tree) endQuotas(failed bool) {
 	if failed {
 		for _, u := range slices.Backward(t.quotasUndo) {
-			if delete(t.quotas, u.on); u.had {
+			delete(t.quotas, u.on)
+			if u.had {
 				t.quotas[u.on] = u.was
 			}
 		}
@@ -109,7 +110,7 @@ func exceeds(diff, have, limit int64) bool { return diff != 0 && limit > -1 && h
 
 // account brings the counts above a znode up to date, and notes in res which quota has more than it should.
 func (t *Tree) account(path string, bytes, count int64, res *Result) {
-	if len(t.quotas) == 0 || bytes == 0 && count == 0 {
+	if len(t.quotas) == 0 || (bytes == 0 && count == 0) {
 		return
 	}
 	q, ok := t.quotaAbove(path)

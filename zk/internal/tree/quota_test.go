@@ -84,7 +84,8 @@ func TestQuotaCounts(t *testing.T) {
 			case 0, 1:
 				txn.Kind, txn.Ops = KindMulti, []jute.Op{op(), op(), op()}
 			case 2:
-				if txn.Kind = KindCloseSession; rng.IntN(3) > 0 {
+				txn.Kind = KindCloseSession
+				if rng.IntN(3) > 0 {
 					txn.Kind, txn.Timeout = KindCreateSession, 1
 				}
 			case 3:

@@ -103,7 +103,8 @@ func oneRead(g *generator, tr *Tree, h *history) (int64, error) {
 		want := 0
 		for q, n := range m.nodes {
 			if n.kind == "ephemeral" && n.stat.EphemeralOwner == id {
-				if want++; !slices.Contains(paths, q) {
+				want++
+				if !slices.Contains(paths, q) {
 					return z, fmt.Errorf("at %d session %d lacks %q", z, id, q)
 				}
 			}

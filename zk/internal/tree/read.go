@@ -147,13 +147,15 @@ func countBelow(e *entry, z int64) (n int, sure bool) {
 		e := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
 		v, one := e.at(z)
-		if sure = sure && one; v == nil {
+		sure = sure && one
+		if v == nil {
 			return 0, false
 		}
 		n += v.kids.len()
 		v.kids.each(func(c *entry) bool {
 			cv, one := c.at(z)
-			if sure = sure && one; cv != nil && cv.kids.len() > 0 {
+			sure = sure && one
+			if cv != nil && cv.kids.len() > 0 {
 				stack = append(stack, c)
 			}
 			return cv != nil
@@ -213,7 +215,8 @@ func (t *Tree) eachOf(set string, reset func(), f func(*entry, *version)) {
 		sure := true
 		v.kids.each(func(e *entry) bool {
 			m, one := e.at(z)
-			if sure = sure && one; m != nil {
+			sure = sure && one
+			if m != nil {
 				f(e, m)
 			}
 			return m != nil

@@ -107,7 +107,8 @@ func (s *story) op(f []string) jute.Op {
 		name, v, _ := strings.Cut(a, "=")
 		switch name {
 		case "data":
-			if o.Data = []byte(v); v == "null" {
+			o.Data = []byte(v)
+			if v == "null" {
 				o.Data = nil
 			}
 		case "flags":
@@ -138,7 +139,8 @@ func (s *story) line(f []string) string {
 				s.txn.Auth = append(s.txn.Auth, jute.ID{Scheme: scheme, ID: id})
 			} else {
 				require.Contains(s.t, featureNames, a)
-				if s.txn.Features |= featureNames[a]; a == "notypes" {
+				s.txn.Features |= featureNames[a]
+				if a == "notypes" {
 					s.txn.Features = 0
 				}
 			}

@@ -214,7 +214,8 @@ func (t *Tree) dropClosedPins() {
 	clear(t.pins[len(kept):])
 	t.pins = kept
 	for _, e := range t.held {
-		if e.held = false; !e.queued {
+		e.held = false
+		if !e.queued {
 			e.queued = true
 			t.ready = append(t.ready, e)
 		}

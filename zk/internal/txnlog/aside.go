@@ -107,7 +107,7 @@ func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 	for _, g := range t.Gaps {
 		end := zab.MakeZxid(g.Epoch, 0)
 		z, _, err := s.floor(end)
-		if err != nil || z > g.After || g.After < snapshot && snapshot < end {
+		if err != nil || z > g.After || (g.After < snapshot && snapshot < end) {
 			return min(g.After, t.After), err
 		}
 	}
@@ -176,7 +176,7 @@ func (s *Store) pruneEntries(now time.Time) error {
 			}
 			size, serr := fileSize(s.cfg.FS, path)
 			err = errors.Join(err, serr)
-			fits := stem == newest || files < asideFilesMax && bytes+size <= asideBytesMax
+			fits := stem == newest || (files < asideFilesMax && bytes+size <= asideBytesMax)
 			if fits && suffix != temporary && now.Sub(written) < asideAgeMax {
 				files, bytes = files+1, bytes+size
 			} else {

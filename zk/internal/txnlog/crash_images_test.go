@@ -58,7 +58,8 @@ func interrupted(t *testing.T, names vfs.NameSync, then func(fs *vfs.Mem, at int
 		count := 0
 		var durable zab.Recovered
 		err := story(vfs.Inject(fs, func(vfs.Op) error {
-			if count++; count >= at {
+			count++
+			if count >= at {
 				return errors.New("no more")
 			}
 			return nil

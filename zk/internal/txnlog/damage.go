@@ -51,7 +51,7 @@ func classify(path string, err error) error {
 		return err
 	}
 	failed, _ := errors.AsType[*fs.PathError](err)
-	if errors.Is(err, wal.ErrCorrupt) || failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO) {
+	if errors.Is(err, wal.ErrCorrupt) || (failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO)) {
 		return &Damage{Path: path, Err: err}
 	}
 	return err
@@ -120,7 +120,7 @@ func asidePath(path, stamp string) string {
 // moveAside renames a file or the log's directory, if it exists. That needs no free space.
 func (s *Store) moveAside(path, stamp string) error {
 	names, err := s.cfg.FS.ReadDir(filepath.Dir(path))
-	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(names, filepath.Base(path)) {
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && !slices.Contains(names, filepath.Base(path))) {
 		return nil
 	}
 	if err != nil {
@@ -246,7 +246,7 @@ func (s *Store) pruneDamaged(now time.Time) error {
 	for i, stamp := range stamps {
 		at, _ := time.Parse(asideTimeLayout, stamp) // stamps has parsed it
 		keep := len(stamps)-i <= asideSetsMax && now.Sub(at) < asideAgeMax
-		if keep || len(markers) > 0 && stamp <= markers[0] {
+		if keep || (len(markers) > 0 && stamp <= markers[0]) {
 			continue
 		}
 		for _, dir := range s.dirs() {

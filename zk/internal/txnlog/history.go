@@ -31,7 +31,8 @@ func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entri
 		case err != nil:
 			return 0, nil, err
 		}
-		if bytes += zab.EntryOverheadMax + len(rec.Payload); bytes > bytesMax {
+		bytes += zab.EntryOverheadMax + len(rec.Payload)
+		if bytes > bytesMax {
 			return 0, nil, nil
 		}
 		entries = append(entries, zab.Entry{Zxid: zab.Zxid(rec.Key), Data: slices.Clone(rec.Payload)})
@@ -44,7 +45,7 @@ func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entri
 func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	for _, t := range slices.Backward(w.Tails) {
 		z, ok, err := s.floor(t)
-		if err != nil || ok && z.Epoch() == t.Epoch() {
+		if err != nil || (ok && z.Epoch() == t.Epoch()) {
 			return z, err == nil, err
 		}
 	}
@@ -54,14 +55,15 @@ func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	}
 	first, ok := s.log().First()
 	z = zab.Zxid(first)
-	return w.Base, ok && (z == w.Base+1 || w.Base == 0 && z == zab.MakeZxid(1, 1)), nil
+	return w.Base, ok && (z == w.Base+1 || (w.Base == 0 && z == zab.MakeZxid(1, 1))), nil
 }
 
 // floor returns the greatest zxid in the log up to z.
 func (s *Store) floor(z zab.Zxid) (zab.Zxid, bool, error) {
 	r := s.log().NewReader(uint64(z) + 1)
 	rec, err := r.Prev()
-	if cerr := r.Close(); err == nil {
+	cerr := r.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err == io.EOF || errors.Is(err, wal.ErrGone) {

@@ -22,7 +22,7 @@ func killedInInstall(t *testing.T) *vfs.Mem {
 	fs := vfs.NewMem()
 	saved := false
 	o, err := open(vfs.Inject(fs, func(op vfs.Op) error {
-		if saved = saved || op.Kind == vfs.OpRename && strings.Contains(op.Name, "snapshot."); saved && op.Kind != vfs.OpRename {
+		if saved = saved || (op.Kind == vfs.OpRename && strings.Contains(op.Name, "snapshot.")); saved && op.Kind != vfs.OpRename {
 			if strings.Contains(op.Name, "log") {
 				return errors.New("killed")
 			}

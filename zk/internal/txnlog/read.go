@@ -26,7 +26,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have it
 		return rec, err
 	}
-	if id, ok, err := s.readNumber(s.path(myidFile)); err != nil || ok && cfg.ID != 0 && id != int64(cfg.ID) {
+	if id, ok, err := s.readNumber(s.path(myidFile)); err != nil || (ok && cfg.ID != 0 && id != int64(cfg.ID)) {
 		return rec, cmp.Or(err, fmt.Errorf("%s: directory belongs to server %d, not %d", s.path(myidFile), id, cfg.ID))
 	}
 	if rec, err = s.recoverEpochs(); err != nil {

@@ -47,7 +47,8 @@ func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
 	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if r.Starts = r.starts(); exclusive {
+	r.Starts = r.starts()
+	if exclusive {
 		s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile))
 	} else if s.lock, err = vfs.LockShared(cfg.FS, s.path(lockFile)); errors.Is(err, fs.ErrNotExist) {
 		err = nil // a copy need not have it
@@ -205,19 +206,20 @@ func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	}
 	log, err := wal.Salvage(s.cfg.FS, dir, w.whole, w.lost)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = nil; len(bases) > 0 {
+		err = nil
+		if len(bases) > 0 {
 			r.Damage, w.doubt = append(r.Damage, damagef(dir, "the log is missing")), true
 		}
 	}
 	for _, f := range log.Findings {
-		if f.Severity == wal.Corrupt || log.Guessed && !opens(s.cfg.FS, dir) {
+		if f.Severity == wal.Corrupt || (log.Guessed && !opens(s.cfg.FS, dir)) {
 			r.Damage = append(r.Damage, damagef(dir, "%v", f))
 		}
 	}
 	if log.Next > 0 {
 		r.epoch = zab.Zxid(log.Next - 1).Epoch()
 	}
-	if w.last < durable || w.doubt && len(r.Damage) > 0 {
+	if w.last < durable || (w.doubt && len(r.Damage) > 0) {
 		w.gap(0)
 	}
 	if w.gaps > 0 && len(r.Damage) == 0 {
@@ -246,7 +248,7 @@ func (w *logWalk) whole(rec wal.Record) error {
 }
 
 func (w *logWalk) lost(l wal.Loss) error {
-	if l.Likely != nil || l.Payload != nil && zab.Zxid(l.First) <= w.last {
+	if l.Likely != nil || (l.Payload != nil && zab.Zxid(l.First) <= w.last) {
 		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
 	} else {
 		w.doubt = true

@@ -27,7 +27,8 @@ func TestSeedFails(t *testing.T) {
 		require.Less(t, at, 200)
 		mem, count := vfs.NewMem(), 0
 		err := Seed(config(vfs.Inject(mem, func(vfs.Op) error {
-			if count++; count == at {
+			count++
+			if count == at {
 				return failure
 			}
 			return nil

@@ -69,7 +69,8 @@ func readSnapshot(fsys vfs.FS, path string, z zab.Zxid, into func(z zab.Zxid, r 
 	if err == nil {
 		err = into(z, bufio.NewReaderSize(io.TeeReader(io.NewSectionReader(f, 0, size), sum), 256<<10))
 	}
-	if cerr := f.Close(); err == nil {
+	cerr := f.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err == nil {

@@ -308,8 +308,8 @@ func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 		base = bases[len(bases)-1]
 	}
 	first, ok := s.log().First()
-	reaches := ok && (zab.Zxid(first) <= z || z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1))
-	if reaches || based && z >= base || !based && failed == nil {
+	reaches := ok && (zab.Zxid(first) <= z || (z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1)))
+	if reaches || (based && z >= base) || (!based && failed == nil) {
 		return nil
 	}
 	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)

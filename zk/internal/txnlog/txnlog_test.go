@@ -183,7 +183,8 @@ func TestCrashAnywhere(t *testing.T) {
 		count := 0
 		var durable zab.Recovered
 		err := story(vfs.Inject(fs, func(vfs.Op) error {
-			if count++; count >= at {
+			count++
+			if count >= at {
 				return errPower
 			}
 			return nil

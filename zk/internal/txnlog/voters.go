@@ -33,7 +33,7 @@ func readVoters(fsys vfs.FS, path string) (ids []zab.ServerID, known bool, err e
 	}
 	for word := range strings.FieldsSeq(string(data)) {
 		id, err := strconv.ParseUint(word, 10, 8)
-		if err != nil || id == 0 || len(ids) > 0 && zab.ServerID(id) <= ids[len(ids)-1] {
+		if err != nil || id == 0 || (len(ids) > 0 && zab.ServerID(id) <= ids[len(ids)-1]) {
 			break
 		}
 		ids = append(ids, zab.ServerID(id))

@@ -116,7 +116,8 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 		return false
 	}
 	was := a.on
-	if a.on |= m; m == recursive {
+	a.on |= m
+	if m == recursive {
 		t.recursive++
 	}
 	t.count(was, a.on)
@@ -214,7 +215,8 @@ func (p *place[V]) hear(dst []*Watcher[V], m modes, turn uint64) []*Watcher[V] {
 		if s.a.on&m == 0 {
 			continue
 		}
-		if w := s.a.watcher; turn != 0 {
+		w := s.a.watcher
+		if turn != 0 {
 			if w.told == turn {
 				continue
 			}
@@ -231,7 +233,8 @@ func (t *Table[V]) disarm(p *place[V], m modes) {
 	for _, s := range p.list {
 		was := s.a.on
 		s.a.on &^= m
-		if t.count(was, s.a.on); s.a.on != 0 {
+		t.count(was, s.a.on)
+		if s.a.on != 0 {
 			kept = append(kept, s)
 		} else {
 			t.unlink(s.a)
@@ -243,7 +246,8 @@ func (t *Table[V]) disarm(p *place[V], m modes) {
 // shrink keeps the first n watchers of a path.
 func (t *Table[V]) shrink(p *place[V], n int) {
 	clear(p.list[n:])
-	if p.list = p.list[:n]; n == 0 {
+	p.list = p.list[:n]
+	if n == 0 {
 		delete(t.paths, p.path)
 	}
 }
@@ -294,7 +298,8 @@ func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
 	}
 	was := a.on
 	a.on &^= m
-	if t.count(was, a.on); a.on == 0 {
+	t.count(was, a.on)
+	if a.on == 0 {
 		t.unlink(a)
 		copy(p.list[i:], p.list[i+1:])
 		t.shrink(p, len(p.list)-1)

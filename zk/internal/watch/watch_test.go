@@ -131,11 +131,11 @@ func (m plain) trigger(typ jute.EventType, p string) []int {
 	for w := range m {
 		here := w.path == p
 		above := here || w.path == "/" || strings.HasPrefix(p, w.path+"/")
-		once := w.kind == Data && here && !child || w.kind == Child && here && (child || typ == jute.EventDeleted)
+		once := (w.kind == Data && here && !child) || (w.kind == Child && here && (child || typ == jute.EventDeleted))
 		if once {
 			delete(m, w)
 		}
-		if once || w.kind == Persistent && here || w.kind == PersistentRecursive && above && !child {
+		if once || (w.kind == Persistent && here) || (w.kind == PersistentRecursive && above && !child) {
 			heard = append(heard, w.id)
 		}
 	}
@@ -148,10 +148,11 @@ func (m plain) check(t *testing.T, tb table) {
 	byPath, recursive := map[string]map[int]bool{}, 0
 	data, child := map[watching]bool{}, map[watching]bool{}
 	for w := range m {
-		if at := (watching{path: w.path, id: w.id}); w.kind != Child {
+		at := watching{path: w.path, id: w.id}
+		if w.kind != Child {
 			data[at] = true
 		}
-		if at := (watching{path: w.path, id: w.id}); w.kind == Child || w.kind == Persistent {
+		if w.kind == Child || w.kind == Persistent {
 			child[at] = true
 		}
 		if byPath[w.path] == nil {

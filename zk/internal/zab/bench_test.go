@@ -23,7 +23,8 @@ func BenchmarkCommit(b *testing.B) {
 				if _, err := l.Propose(data); err != nil {
 					b.Fatal(err)
 				}
-				if n++; n%batch == 0 {
+				n++
+				if n%batch == 0 {
 					c.settle()
 				}
 			}

@@ -195,7 +195,7 @@ func (p *Peer) tally() {
 		}
 	}
 	elected := p.quorate(func(at int) bool {
-		return at == self || p.others[at].ballot.voted && p.others[at].ballot.vote == p.el.vote
+		return at == self || (p.others[at].ballot.voted && p.others[at].ballot.vote == p.el.vote)
 	})
 	switch {
 	case !elected:
@@ -204,7 +204,7 @@ func (p *Peer) tally() {
 	case p.el.finalize == 0:
 		p.el.finalize = p.now + uint64(p.cfg.FinalizeTicks)
 	}
-	if !p.maySupport(p.el.vote) || waiting && p.now < p.el.finalize {
+	if !p.maySupport(p.el.vote) || (waiting && p.now < p.el.finalize) {
 		return
 	}
 	if p.el.vote.Leader == p.cfg.ID {

@@ -108,7 +108,7 @@ func (p *Peer) tickFollowing() {
 func (p *Peer) followingHears(m Message) {
 	if m.From == p.leader {
 		lost := m.State == Following ||
-			m.State == Looking && (p.fl.phase > followerDiscovery || m.Round != p.el.round || m.Vote.Leader != p.leader)
+			(m.State == Looking && (p.fl.phase > followerDiscovery || m.Round != p.el.round || m.Vote.Leader != p.leader))
 		if lost {
 			p.look()
 			return
@@ -204,7 +204,7 @@ func (p *Peer) onSync(m Message) {
 		p.look()
 		return
 	}
-	if p.fl.probe || m.Type != MsgDiff && m.Zxid < committed {
+	if p.fl.probe || (m.Type != MsgDiff && m.Zxid < committed) {
 		p.diverged(&m)
 		return
 	}

@@ -173,7 +173,7 @@ func (p *Peer) chooseEpoch() {
 		}
 	}
 	joined := p.quorate(func(at int) bool {
-		return at == self || p.ld.learners[at].phase == learnerWaiting && p.ld.learners[at].voter
+		return at == self || (p.ld.learners[at].phase == learnerWaiting && p.ld.learners[at].voter)
 	})
 	if !joined || e >= epochMax {
 		return
@@ -271,7 +271,7 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 // countPromises ends discovery for good once a quorum has promised the epoch: this server's history is now the epoch's.
 func (p *Peer) countPromises() {
 	promised := p.quorate(func(at int) bool {
-		return at == self || p.ld.learners[at].phase == learnerAcked && p.ld.learners[at].promised
+		return at == self || (p.ld.learners[at].phase == learnerAcked && p.ld.learners[at].promised)
 	})
 	if !promised {
 		return
@@ -370,7 +370,7 @@ func (p *Peer) tickLeading() {
 // only those are missing whose connections have ended.
 func (p *Peer) quorumContact(connected bool) uint64 {
 	return p.rank(func(at int) uint64 {
-		if at == self || connected && !p.others[at].unreachable {
+		if at == self || (connected && !p.others[at].unreachable) {
 			return p.now
 		}
 		return p.ld.contact[at]

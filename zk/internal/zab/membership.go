@@ -105,7 +105,7 @@ func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
 	e := &electorate{m: m}
 	groups := make(map[int64]int)
 	for _, s := range m.Members {
-		if s.Observer || s.Group != 0 && s.Weight == 0 {
+		if s.Observer || (s.Group != 0 && s.Weight == 0) {
 			continue
 		}
 		v := voter{at: index(s.ID), weight: 1}

@@ -355,7 +355,7 @@ func (p *Peer) MayRest(n int) bool {
 		}
 	}
 	return !p.ld.draining && p.quorate(func(at int) bool {
-		return at == self || p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable
+		return at == self || (p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable)
 	})
 }
 

@@ -376,7 +376,7 @@ func TestSlowDiskWhileSynchronizing(t *testing.T) {
 					c.writes[i], c.after[i] = rd.Persist, rd.AfterSync
 				}
 				w := c.writes[i]
-				if w == nil || q == p && tick < next {
+				if w == nil || (q == p && tick < next) {
 					continue
 				}
 				if q == p {

@@ -75,7 +75,7 @@ func simSeed(e *sim.Engine) error {
 	check := func() error { return c.err }
 	nem := sim.NewNemesis(e, simChaosMax, simFaultsMax, c.faults())
 	c.load()
-	for until := simChaos; until == simChaos || until < simChaosMax && (c.accepted < simProposals || nem.Effects() < simFaultsMin); until += simChaos / 6 {
+	for until := simChaos; until == simChaos || (until < simChaosMax && (c.accepted < simProposals || nem.Effects() < simFaultsMin)); until += simChaos / 6 {
 		if err := e.RunUntil(until, check); err != nil {
 			return err
 		}

@@ -361,7 +361,8 @@ func (c *simCluster) persisted(nd *simNode, w *Write, after []Message) {
 	if w.Kind == WriteSnapshot {
 		nd.state = w.Snapshot.(stateSnap)
 	}
-	if c.checkDurability(); c.spark(nd) || !c.sendAll(nd, after) || c.spark(nd) {
+	c.checkDurability()
+	if c.spark(nd) || !c.sendAll(nd, after) || c.spark(nd) {
 		return
 	}
 	id := w.ID

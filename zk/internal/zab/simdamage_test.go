@@ -141,7 +141,8 @@ func (c *simCluster) commitRounds(r *rand.Rand, nodes []*simNode, check func() e
 		if err := c.converge(nodes, check, who); err != nil {
 			return err
 		}
-		if nd := nodes[r.IntN(len(nodes))]; sim.Chance(r, 0.5) {
+		nd := nodes[r.IntN(len(nodes))]
+		if sim.Chance(r, 0.5) {
 			nd.compact(r)
 		}
 	}

@@ -62,10 +62,10 @@ func (d *simDisk) last() Zxid {
 
 // claims reports whether a server with this disk may give epoch as its current one.
 func (d *simDisk) claims(epoch uint32) bool {
-	return epoch == d.epochs.Current || d.damaged && epoch < d.epochs.Current
+	return epoch == d.epochs.Current || (d.damaged && epoch < d.epochs.Current)
 }
 
-func (d *simDisk) voter() bool { return d.boot || d.has && d.epochs.Voter }
+func (d *simDisk) voter() bool { return d.boot || (d.has && d.epochs.Voter) }
 
 func (c *simCluster) recovered(nd *simNode) Recovered {
 	d := &nd.disk

@@ -43,7 +43,7 @@ func (d *simDisk) behind(w *HistoryWanted) (Zxid, []Entry) {
 	switch {
 	case found:
 		return w.Base, all[i+1:]
-	case len(all) > 0 && i == 0 && (all[0].Zxid == w.Base+1 || w.Base == 0 && all[0].Zxid == MakeZxid(1, 1)):
+	case len(all) > 0 && i == 0 && (all[0].Zxid == w.Base+1 || (w.Base == 0 && all[0].Zxid == MakeZxid(1, 1))):
 		return w.Base, all
 	}
 	return 0, nil

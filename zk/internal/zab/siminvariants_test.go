@@ -32,7 +32,7 @@ func (c *simCluster) checkAppend(nd *simNode, e Entry) {
 // checkEpochs: epochs never decrease; currentEpoch is written after the history that it stands for.
 func (c *simCluster) checkEpochs(nd *simNode, w *Write) {
 	d := &nd.disk
-	if w.Epochs.Accepted < d.epochs.Accepted || w.Epochs.Current < d.epochs.Current && !d.damaged || w.Epochs.Current > w.Epochs.Accepted {
+	if w.Epochs.Accepted < d.epochs.Accepted || (w.Epochs.Current < d.epochs.Current && !d.damaged) || w.Epochs.Current > w.Epochs.Accepted {
 		c.failf("node %d writes epochs %+v over %+v", nd.id, w.Epochs, d.epochs)
 	}
 	if w.Epochs.Voter && !d.voter() {

@@ -31,7 +31,8 @@ func (c *simCluster) hang(r *rand.Rand) bool {
 
 // resume ends a hang.
 func (nd *simNode) resume() {
-	if nd.hold = ""; nd.held != nil {
+	nd.hold = ""
+	if nd.held != nil {
 		nd.held()
 	}
 }

@@ -77,12 +77,13 @@ func (p *Peer) backed(leader ServerID) bool {
 func (p *Peer) maySupport(v Vote) bool {
 	s := &p.start
 	s.claim = 0
-	if !s.active || !p.votes() || v.Leader != p.cfg.ID && p.backed(v.Leader) {
+	if !s.active || !p.votes() || (v.Leader != p.cfg.ID && p.backed(v.Leader)) {
 		return true
 	}
 	complete, accepted := true, p.epochs.Accepted
 	for i := range p.others {
-		if r := &p.others[i].report; p.counts(i) {
+		r := &p.others[i].report
+		if p.counts(i) {
 			complete = complete && r.heard && !(r.voter && r.history.ahead(v))
 			accepted = max(accepted, r.accepted)
 		}
@@ -118,7 +119,7 @@ func (p *Peer) takeOffer(c *contact) {
 	}
 	// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
 	probe := established && m.Epoch < p.epochs.Current
-	if probe && !p.backed(m.From) || !p.maySupport(v) {
+	if (probe && !p.backed(m.From)) || !p.maySupport(v) {
 		return
 	}
 	c.offer.Type = 0
@@ -140,7 +141,7 @@ func (p *Peer) takeOffers() {
 // abandoned, and that server finds this out by its probe.
 func (p *Peer) outvoted(m *Message) bool {
 	return p.established && m.Prev.Epoch() > p.ld.epoch && p.quorate(func(at int) bool {
-		return at == self || p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable
+		return at == self || (p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable)
 	})
 }
 

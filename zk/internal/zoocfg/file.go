@@ -289,7 +289,7 @@ func (f *FileConfig) applyGroups() {
 	for _, key := range keys {
 		kind, number, _ := strings.Cut(key, ".")
 		n, err := strconv.ParseInt(number, 10, 32)
-		if err != nil || n < 0 || n == 0 && kind == "group" {
+		if err != nil || n < 0 || (n == 0 && kind == "group") {
 			f.fail(key, "%q is not a number from 1", number)
 			continue
 		}
@@ -384,7 +384,7 @@ func (f *FileConfig) readDynamic() error {
 // ignored.
 func (f *FileConfig) alone() bool {
 	_, said := f.lines["standaloneEnabled"]
-	return len(f.Members) == 0 || len(f.Members) == 1 && (f.Server.Standalone || !said)
+	return len(f.Members) == 0 || (len(f.Members) == 1 && (f.Server.Standalone || !said))
 }
 
 // readMyID reads the first line of the file myid, which an ensemble must have.

@@ -83,7 +83,7 @@ func isConfigKey(key string) bool {
 		return err == nil
 	}
 	return configKeys.Get()[name] != nil || slices.ContainsFunc(javaKeys, func(k string) bool {
-		return k == name || strings.HasSuffix(k, ".") && strings.HasPrefix(name, k) || strings.HasSuffix(k, "_") && strings.HasPrefix(name, k)
+		return k == name || (strings.HasSuffix(k, ".") && strings.HasPrefix(name, k)) || (strings.HasSuffix(k, "_") && strings.HasPrefix(name, k))
 	})
 }
 

@@ -68,15 +68,16 @@ type subject struct {
 }
 
 func (s Selector) picks(sub subject) bool {
-	return (s.Topic == "" || s.Topic == sub.topic || sub.topicID != [16]byte{} && s.TopicID == sub.topicID) &&
+	return (s.Topic == "" || s.Topic == sub.topic || (sub.topicID != [16]byte{} && s.TopicID == sub.topicID)) &&
 		(s.Group == "" || s.Group == sub.group) &&
-		(len(s.Partitions) == 0 || sub.hasPartition && slices.Contains(s.Partitions, sub.partition))
+		(len(s.Partitions) == 0 || (sub.hasPartition && slices.Contains(s.Partitions, sub.partition)))
 }
 
 // Matches reports whether the selector picks a request or one of its entries.
 func (s Selector) Matches(req kmsg.Request) (found bool) {
 	if metadata, ok := req.(*kmsg.MetadataRequest); ok {
-		if s.Partitions = nil; allTopics(metadata) { // it names no partition, and asks for all
+		s.Partitions = nil
+		if allTopics(metadata) { // it names no partition, and asks for all
 			s.Topic = ""
 		}
 	}
@@ -85,7 +86,7 @@ func (s Selector) Matches(req kmsg.Request) (found bool) {
 }
 
 func allTopics(req *kmsg.MetadataRequest) bool {
-	return req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	return req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0)
 }
 
 // Names returns the groups and topics that a request names.

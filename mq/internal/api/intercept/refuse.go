@@ -193,7 +193,7 @@ func hasCode(t reflect.Type) bool {
 		return false
 	}
 	for f := range t.Fields() {
-		if f.Name == "ErrorCode" || f.Type.Kind() == reflect.Slice && hasCode(f.Type.Elem()) {
+		if f.Name == "ErrorCode" || (f.Type.Kind() == reflect.Slice && hasCode(f.Type.Elem())) {
 			return true
 		}
 	}
@@ -285,7 +285,7 @@ func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 // same reports whether two entries are about the same. One may lack the name or the id of its topic.
 func (s subject) same(o subject) bool {
 	byID := s.topicID != [16]byte{} && o.topicID != [16]byte{}
-	return (byID && s.topicID == o.topicID || !byID && s.topic == o.topic) && s.group == o.group && s.partition == o.partition
+	return ((byID && s.topicID == o.topicID) || (!byID && s.topic == o.topic)) && s.group == o.group && s.partition == o.partition
 }
 
 // carries reports whether a client would find the code in a response, which depends on its version.
@@ -297,7 +297,7 @@ func (r Refusal) carries(resp kmsg.Response) (found bool) {
 	}
 	walk(reflect.ValueOf(received).Elem(), func(v reflect.Value, _ subject) {
 		code := field(v, "ErrorCode")
-		found = found || code.IsValid() && code.Int() == int64(r.Code)
+		found = found || (code.IsValid() && code.Int() == int64(r.Code))
 	})
 	return found
 }

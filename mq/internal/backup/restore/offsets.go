@@ -86,7 +86,8 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 
 func (s *offsetScan) commit(offsets suspects) {
 	for key, p := range offsets {
-		if s.committed[key] = p; p == nil {
+		s.committed[key] = p
+		if p == nil {
 			delete(s.committed, key)
 		}
 	}

@@ -205,7 +205,8 @@ func (w *restorer) emit(z *backupfile.Znode) error {
 }
 
 func (w *restorer) partition(s *Section) {
-	if w.endPartition(); w.verifies {
+	w.endPartition()
+	if w.verifies {
 		return
 	}
 	blocks := make(chan []byte, 1)
@@ -227,7 +228,8 @@ func (w *restorer) batches(buf []byte) (free []byte) {
 	if w.verifies {
 		return buf
 	}
-	if w.blocks <- buf; cap(buf) > backupfile.LargeBytes {
+	w.blocks <- buf
+	if cap(buf) > backupfile.LargeBytes {
 		w.blocks <- nil
 		w.blocks <- nil // fits once the writer has finished with buf, and has taken the first
 		if len(buf) > backupfile.LargeBytes {

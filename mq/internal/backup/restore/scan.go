@@ -156,7 +156,8 @@ func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
 	var buf []byte
 	for ctx.Err() == nil {
 		kind, payload, err := in.Next(buf)
-		switch buf = payload; {
+		buf = payload
+		switch {
 		case errors.Is(err, io.EOF):
 			s.catalog.Info.StreamBytes = in.Offset()
 			return s.catalog.Info, s.checkComplete()

@@ -98,7 +98,8 @@ func (m *Mirror) take() (map[string]bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	changed := m.mu.changed
-	if m.mu.changed = map[string]bool{}; m.mu.lost {
+	m.mu.changed = map[string]bool{}
+	if m.mu.lost {
 		return nil, errors.New("the watch has missed changes of the znodes")
 	}
 	return changed, nil
@@ -175,7 +176,8 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 // leaves in hot what the next call should read.
 func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []string, _ error) {
 	changed, err := m.take()
-	if maps.Copy(hot, changed); err != nil || len(hot) == 0 {
+	maps.Copy(hot, changed)
+	if err != nil || len(hot) == 0 {
 		return nil, err
 	}
 	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(hot)))

@@ -43,7 +43,8 @@ func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atO
 		ops[i], size = zk.GetOp(p), size+len(p)
 	}
 	var results []zk.OpResult
-	if err = zk.ErrTooLarge; len(paths) <= requestPaths && size <= requestBytes {
+	err = zk.ErrTooLarge
+	if len(paths) <= requestPaths && size <= requestBytes {
 		results, err = m.c.MultiRead(ctx, ops...)
 	}
 	if len(paths) > 1 && (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) {
@@ -119,11 +120,11 @@ func (m *Mirror) put(p string, z *backupfile.Znode) {
 // zk.ErrNoNode.
 func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) error {
 	if errors.Is(r.Err, zk.ErrNoAuth) {
-		if st, err := m.c.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || err == nil && ephemeral(&st) {
+		if st, err := m.c.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
 			return zk.ErrNoNode
 		}
 	}
-	if r.Path == configPath || r.Err == nil && ephemeral(&r.Stat) {
+	if r.Path == configPath || (r.Err == nil && ephemeral(&r.Stat)) {
 		return zk.ErrNoNode
 	}
 	if r.Err != nil {
@@ -146,7 +147,7 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 
 func (m *Mirror) readACL(ctx context.Context, r *result) error {
 	list, st, err := m.c.ACL(ctx, r.Path)
-	if errors.Is(err, zk.ErrNoNode) || err == nil && st.Czxid != r.Stat.Czxid {
+	if errors.Is(err, zk.ErrNoNode) || (err == nil && st.Czxid != r.Stat.Czxid) {
 		return errVanished
 	}
 	for _, a := range list {

@@ -91,7 +91,8 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 	near, far, err := l.host.link(l.ctx)
 	if err != nil {
-		if _ = outer.Close(); l.ctx.Err() != nil {
+		_ = outer.Close()
+		if l.ctx.Err() != nil {
 			err = net.ErrClosed
 		}
 		return nil, err

@@ -18,7 +18,8 @@ type page struct {
 // family starts a metric family. A name that ends in _total is a counter.
 func (p *page) family(name, help string) {
 	kind := "gauge"
-	if p.name = name; strings.HasSuffix(name, "_total") {
+	p.name = name
+	if strings.HasSuffix(name, "_total") {
 		kind = "counter"
 	}
 	_, _ = p.w.Write(promtext.AppendFamily(p.w.AvailableBuffer(), name, kind, help)) // fails if the scraper has gone

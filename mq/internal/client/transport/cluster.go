@@ -184,7 +184,8 @@ func (c *Cluster) run() {
 		if w.all || w.periodic {
 			complete = time.Now()
 		}
-		if last, streak = time.Now(), streak+1; err == nil && w.first && !w.all {
+		last, streak = time.Now(), streak+1
+		if err == nil && w.first && !w.all {
 			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
 		}
 	}
@@ -286,10 +287,11 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	was := c.View().ClusterID
 	c.mu.Lock()
 	users, stale := c.publishLocked(w, topics, resp)
-	if c.takeTurnLocked(from); stale {
+	c.takeTurnLocked(from)
+	if stale {
 		c.mu.suspected[from] = time.Now()
 	}
-	if stale || !w.all && !w.periodic && digest != c.digest.Load() {
+	if stale || (!w.all && !w.periodic && digest != c.digest.Load()) {
 		digest = 0
 	}
 	c.digest.Store(digest)
@@ -332,7 +334,8 @@ func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (
 func (c *Cluster) failed(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.last = err; c.permanentLocked(err) {
+	c.mu.last = err
+	if c.permanentLocked(err) {
 		c.mu.rejected = c.mu.started
 		close(c.mu.updated)
 		c.mu.updated = make(chan struct{})
@@ -343,7 +346,7 @@ func (c *Cluster) failed(err error) error {
 // permanentLocked reports whether Refresh should return err instead of waiting for another attempt. A broker's
 // connection limit is permanent only for a client that has never connected.
 func (c *Cluster) permanentLocked(err error) bool {
-	return AuthenticationFailed(err) || c.mu.finished == 0 && errors.Is(err, errBrokerFull)
+	return AuthenticationFailed(err) || (c.mu.finished == 0 && errors.Is(err, errBrokerFull))
 }
 
 // Metadata asks any broker for the metadata of the given topics, or of all topics. It does not change the view.

@@ -179,9 +179,11 @@ func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
 	}
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
 	c.mu.out = append(c.mu.out, f)
-	if f.timeout = s.timeout; s.done != nil {
+	f.timeout = s.timeout
+	if s.done != nil {
 		f.timeout = 0 // the pool watches the deadline of the pending call instead
-		if call := (pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done}); c.overtakes(f.key()) {
+		call := pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done}
+		if c.overtakes(f.key()) {
 			c.mu.unordered[call.correlation] = call
 		} else {
 			c.mu.pending = append(c.mu.pending, call)
@@ -367,7 +369,8 @@ func (c *Conn) Fail(err error) {
 		call.done(nil, err)
 	}
 	for _, s := range held {
-		if s.f.finish(NotSent(err)); s.done != nil {
+		s.f.finish(NotSent(err))
+		if s.done != nil {
 			s.done(nil, NotSent(err))
 		}
 	}

@@ -67,7 +67,8 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
 	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
-	if req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk}); c.key.class < 0 {
+	req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk})
+	if c.key.class < 0 {
 		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
 	}
 	if want.cluster != "" && version >= apiVersionsDefault {

@@ -213,7 +213,7 @@ func (p *Pool) watch() {
 				checked = now
 			}
 			for _, c := range p.conns() {
-				starved = check && c.starved() || starved
+				starved = (check && c.starved()) || starved
 				if c.age(period) >= silentAfter {
 					p.startProbe(c.key.addr)
 				}
@@ -290,7 +290,8 @@ func (p *Pool) CloseClass(class Class) {
 		if key.class != class {
 			continue
 		}
-		if delete(p.mu.slots, key); slot.conn != nil {
+		delete(p.mu.slots, key)
+		if slot.conn != nil {
 			conns = append(conns, slot.conn)
 		}
 	}

@@ -41,7 +41,8 @@ func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error
 		if l.Conn, err = p.Get(ctx, addr, class.shared()); err == nil && l.sharing {
 			return l, nil
 		}
-		if p.leave(connKey{addr, class.shared()}, l.slot); err != nil { // or else an earlier release has taken the address
+		p.leave(connKey{addr, class.shared()}, l.slot)
+		if err != nil { // or else an earlier release has taken the address
 			return nil, err
 		}
 	}
@@ -66,7 +67,8 @@ func (p *Pool) join(key connKey) *connSlot {
 func (p *Pool) leave(key connKey, slot *connSlot) {
 	var unused *Conn
 	p.mu.Lock()
-	if slot.links--; slot.links == 0 {
+	slot.links--
+	if slot.links == 0 {
 		delete(p.mu.slots, key)
 		unused = slot.conn
 	}
@@ -113,7 +115,7 @@ func (c *Conn) keepAlive(now time.Time) {
 	c.mu.Lock()
 	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending)
 	for id, call := range c.mu.unordered {
-		slow = slow || call.done != nil && now.After(call.slow) && now.After(c.mu.muted.Add(slowAfter))
+		slow = slow || (call.done != nil && now.After(call.slow) && now.After(c.mu.muted.Add(slowAfter)))
 		if call.done != nil && now.After(call.deadline) && now.After(c.mu.muted.Add(c.pool.cfg.RequestTimeout)) {
 			overdue, c.mu.unordered[id] = append(overdue, call), pendingCall{}
 		}

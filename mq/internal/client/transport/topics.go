@@ -60,10 +60,12 @@ func (c *Cluster) untrack(user *topicUser, topics []string) {
 		if t == nil { // named twice
 			continue
 		}
-		if delete(t.users, user); len(t.users) > 0 {
+		delete(t.users, user)
+		if len(t.users) > 0 {
 			continue
 		}
-		if delete(c.mu.topics, name); next == nil {
+		delete(c.mu.topics, name)
+		if next == nil {
 			next = new(*c.View())
 		}
 		next.Topics = next.Topics.Without(name)
@@ -85,7 +87,8 @@ func (c *Cluster) wantLocked(topics []string) {
 			w.topics[name], w.first = struct{}{}, w.first || !t.requested
 		}
 	}
-	if wake.Up(c.wake); w.first {
+	wake.Up(c.wake)
+	if w.first {
 		wake.Up(c.first)
 	}
 }

@@ -80,7 +80,8 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 				next.Topics = next.Topics.With(*t.Topic, merged)
 			}
 			for n, rewinds := range merged.rewinds {
-				if leader := merged.Partitions[n].Leader; rewinds > 0 && len(t.Partitions) > 0 {
+				leader := merged.Partitions[n].Leader
+				if rewinds > 0 && len(t.Partitions) > 0 {
 					stale = true
 					next.keepBroker(v, leader)
 				}

@@ -15,18 +15,18 @@ func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))]
 func judgeEach(all []Binding, c Client, op Operation, t Type, name string) Verdict {
 	found, allowed := false, false
 	for _, b := range all {
-		if b.Type != t || !(b.Pattern == Literal && (b.Name == name || b.Name == "*") || b.Pattern == Prefixed && strings.HasPrefix(name, b.Name)) {
+		if b.Type != t || !((b.Pattern == Literal && (b.Name == name || b.Name == "*")) || (b.Pattern == Prefixed && strings.HasPrefix(name, b.Name))) {
 			continue
 		}
 		found = true
-		if b.Principal != c.Principal && b.Principal != "User:*" || b.Host != c.Host && b.Host != "*" {
+		if (b.Principal != c.Principal && b.Principal != "User:*") || (b.Host != c.Host && b.Host != "*") {
 			continue
 		}
 		if b.Permission == Deny && (b.Operation == op || b.Operation == All) {
 			return Denied
 		}
 		implied := map[Operation]Operation{Read: Describe, Write: Describe, Delete: Describe, Alter: Describe, AlterConfigs: DescribeConfigs, All: op}
-		allowed = allowed || b.Permission == Allow && (b.Operation == op || implied[b.Operation] == op)
+		allowed = allowed || (b.Permission == Allow && (b.Operation == op || implied[b.Operation] == op))
 	}
 	return map[[2]bool]Verdict{{true, true}: Allowed, {true, false}: NotAllowed}[[2]bool{found, allowed}]
 }
@@ -111,7 +111,7 @@ func TestJudgeEvery(t *testing.T) {
 			set.Put(r, with(set.List(r), Entry{pick(rng, "User:a", "User:b", everybody), Wildcard, pick(rng, Read, Write, All), pick(rng, Allow, Allow, Deny)}))
 		}
 		for _, open := range []bool{false, true} {
-			grants := func(v Verdict) bool { return v == Allowed || open && v == NoACL }
+			grants := func(v Verdict) bool { return v == Allowed || (open && v == NoACL) }
 			want := true
 			for _, name := range []string{"a", "ax", "ab", "abx", "b", "bx", "x"} {
 				want = want && grants(set.Judge(client, Read, Topic, name))

@@ -101,7 +101,8 @@ func (l *List) index(e Entry) {
 
 func (l *List) unindex(e Entry) {
 	hosts, alike := l.by.Get(e.Principal), l.alike(e)
-	switch i := slices.Index(alike, e); {
+	i := slices.Index(alike, e)
+	switch {
 	case len(alike) > 1:
 		l.by = l.by.With(e.Principal, hosts.With(CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
 	case hosts.Len() > 1:

@@ -46,7 +46,8 @@ func (s *Set) Put(r Resource, l List) {
 		if l.by.Get(principal).Len() > 0 {
 			resources = resources.With(r, true)
 		}
-		if s.named = s.named.Without(principal); resources.Len() > 0 {
+		s.named = s.named.Without(principal)
+		if resources.Len() > 0 {
 			s.named = s.named.With(principal, resources)
 		}
 	}
@@ -170,6 +171,6 @@ func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) 
 
 // implies says that the permission for one operation is one for another. Denials imply nothing.
 func implies(granted, op Operation) bool {
-	return op == Describe && (granted == Read || granted == Write || granted == Delete || granted == Alter) ||
-		op == DescribeConfigs && granted == AlterConfigs
+	return (op == Describe && (granted == Read || granted == Write || granted == Delete || granted == Alter)) ||
+		(op == DescribeConfigs && granted == AlterConfigs)
 }

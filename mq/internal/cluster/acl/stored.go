@@ -59,7 +59,8 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 			return Stored{s.kafka, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
 		}
 	}
-	if s.journal, s.edits = nil, nil; len(journal) > 0 {
+	s.journal, s.edits = nil, nil
+	if len(journal) > 0 {
 		s.journal = journal
 		s.edits, err = decodeEdits(journal)
 	}
@@ -70,7 +71,8 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 }
 
 func (s Stored) replayed() Stored {
-	if s.list = s.kafka.List; s.Journaled() {
+	s.list = s.kafka.List
+	if s.Journaled() {
 		s.list = s.list.edited(s.edits)
 	}
 	return s
@@ -141,7 +143,7 @@ func decodeEdits(lines []byte) (edits []edit, _ error) {
 	for line := range bytes.Lines(lines) {
 		entry, whole := bytes.CutSuffix(line[1:], []byte("\n"))
 		entries, ok := decodeEntries(entry)
-		if !whole || !ok || len(entries) != 1 || line[0] != '+' && line[0] != '-' {
+		if !whole || !ok || len(entries) != 1 || (line[0] != '+' && line[0] != '-') {
 			return nil, fmt.Errorf("journal of ACLs: line %d neither adds nor removes an entry", len(edits)+1)
 		}
 		edits = append(edits, edit{entries[0], line[0] == '+'})

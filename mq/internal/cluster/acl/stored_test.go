@@ -85,13 +85,15 @@ func TestStoredAgreesWithItsZnodes(t *testing.T) {
 		require.True(t, written.List().Shows(c))
 		require.False(t, written.Torn())
 
-		if alone := load(t, Stored{}, written.Value(), nil); written.Journaled() {
+		alone := load(t, Stored{}, written.Value(), nil)
+		if written.Journaled() {
 			journaled++
 			require.True(t, alone.Torn() && alone.List().has(Closed()[0]))
 		} else {
 			requireHolds(t, model, alone.List())
 		}
-		if mixed := load(t, read, read.Value(), written.Journal()); !bytes.Equal(read.Value(), written.Value()) {
+		mixed := load(t, read, read.Value(), written.Journal())
+		if !bytes.Equal(read.Value(), written.Value()) {
 			require.False(t, mixed.Journaled())
 			requireHolds(t, read.kafka.Select(everything), mixed.List())
 		}
@@ -170,7 +172,8 @@ func TestLimitOfAListWithAJournal(t *testing.T) {
 	for i := range all {
 		plan := Plan{BytesMax: len(Encode(all[:len(all)-1])), JournalID: int64(i + 1)}
 		value, journal, ok := s.Apply(Change{Add: all[i : i+1]}, plan)
-		if require.Equal(t, i < len(all)-1, ok, i); ok {
+		require.Equal(t, i < len(all)-1, ok, i)
+		if ok {
 			s = load(t, s, value, journal)
 		}
 	}
@@ -229,7 +232,8 @@ func TestChangesOfALongListWriteLittle(t *testing.T) {
 			c = Change{Remove: &Filter{Principal: &all[29*i].Principal, Operation: anything, PermissionType: anything}}
 		}
 		next := apply(t, s, c, int64(i+1))
-		if written += len(next.Journal()); !bytes.Equal(next.Value(), s.Value()) {
+		written += len(next.Journal())
+		if !bytes.Equal(next.Value(), s.Value()) {
 			written += len(next.Value())
 		}
 		s = next

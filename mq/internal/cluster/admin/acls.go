@@ -85,7 +85,8 @@ func (a *Admin) FoldACLs(ctx context.Context) bool {
 			}
 			return a.writeACLs(ctx, session, z, acl.Change{}, false)
 		}, func(*metadata.Image) bool { return true })
-		if all = all && out.Code == kerr.None; out.Code != kerr.None && ctx.Err() == nil {
+		all = all && out.Code == kerr.None
+		if out.Code != kerr.None && ctx.Err() == nil {
 			a.cfg.Logger.Warn("a journal of ACLs cannot be folded yet", "path", r.Path(), "code", out.Code, "err", out.Text)
 		}
 	}

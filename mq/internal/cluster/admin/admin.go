@@ -260,7 +260,7 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 		defer cancel()
 		_ = a.view.Await(ctx, func(img *metadata.Image) bool {
 			p := img.Partition(topic, partition)
-			return p == nil || img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
+			return p == nil || (img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0]))
 		})
 	}
 	return out

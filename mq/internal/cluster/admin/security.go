@@ -40,7 +40,8 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: z.path + ": " + err.Error()}, nil
 		}
 		var data []byte
-		if out = change(next); len(next) > 0 {
+		out = change(next)
+		if len(next) > 0 {
 			data = zklayout.EncodeConfig(next)
 		}
 		switch {
@@ -132,7 +133,8 @@ func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, 
 	var ops []zk.Op
 	parents := []string{path.Dir(prefix)}
 	for _, w := range writes {
-		if ops = append(ops, w.op(a.cfg)); w.missing {
+		ops = append(ops, w.op(a.cfg))
+		if w.missing {
 			parents = append(parents, path.Dir(w.path))
 		}
 	}

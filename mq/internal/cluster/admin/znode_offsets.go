@@ -83,7 +83,8 @@ func (a *Admin) FetchFromZnodes(ctx context.Context, name string, partitions []c
 		}
 		for i, tp := range partitions {
 			o, at := &offsets[i], offsetPath(name, tp)
-			if o.TopicPartition = tp; a.Image().Partition(tp.Topic, tp.Partition) == nil {
+			o.TopicPartition = tp
+			if a.Image().Partition(tp.Topic, tp.Partition) == nil {
 				continue
 			}
 			data, _, err := c.Get(ctx, at)

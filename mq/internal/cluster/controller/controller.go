@@ -106,7 +106,7 @@ func (c *Controller) Put(n Node) { c.show(n, false) }
 func (c *Controller) Remove(path string, zxid int64) {
 	m, ok := c.seen[path]
 	switch {
-	case !ok || zxid != 0 && m.mzxid > zxid:
+	case !ok || (zxid != 0 && m.mzxid > zxid):
 	case m.local && c.reads[path] == 0:
 		c.wantRead(path) // written by ourselves and not seen since: this may be about the one that was there before
 	default:
@@ -187,7 +187,8 @@ func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 	case zklayout.Committed:
 		t.refusals = 0
 	case zklayout.Refused:
-		if t.refusals++; t.refusals == refusalsMax {
+		t.refusals++
+		if t.refusals == refusalsMax {
 			c.out.Notes = append(c.out.Notes, "topic "+p.topic+": writes refused though nothing changes; given up until it does")
 		}
 	}
@@ -230,12 +231,14 @@ func (c *Controller) hold(ref zklayout.Ref, n int) {
 	case ref.Topic != "":
 		t := c.topic(ref.Topic)
 		c.touch(ref.Topic)
-		if t.reads += n; t.reads == 0 {
+		t.reads += n
+		if t.reads == 0 {
 			c.enqueueTopic(t)
 		}
 	case !ref.ID.IsZero():
 		s := c.tombstone(ref.ID)
-		if s.reads += n; s.reads == 0 {
+		s.reads += n
+		if s.reads == 0 {
 			c.tombstoneQueue[ref.ID] = true
 			c.forgetTombstone(ref.ID)
 		}

@@ -19,7 +19,8 @@ func flatName(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
 // count adds a topic, if it exists.
 func (c *topicCounts) count(t *topic) {
-	if flat := flatName(t.name); t.exists {
+	flat := flatName(t.name)
+	if t.exists {
 		c.partitions += len(t.value.Replicas)
 		c.alike[flat] = append(c.alike[flat], t.name)
 	}
@@ -27,7 +28,8 @@ func (c *topicCounts) count(t *topic) {
 
 // uncount undoes count.
 func (c *topicCounts) uncount(t *topic) {
-	if flat := flatName(t.name); t.exists {
+	flat := flatName(t.name)
+	if t.exists {
 		c.partitions -= len(t.value.Replicas)
 		if c.alike[flat] = slices.DeleteFunc(c.alike[flat], func(name string) bool { return name == t.name }); len(c.alike[flat]) == 0 {
 			delete(c.alike, flat)

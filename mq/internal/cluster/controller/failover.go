@@ -208,7 +208,7 @@ func (c *Controller) planFailover() {
 	c.watch()
 	reading := c.blocked > 0
 	for b, k := range c.contacts {
-		k.spent = k.spent || c.suspected(b) || c.Suspected() && c.refuses(b)
+		k.spent = k.spent || c.suspected(b) || (c.Suspected() && c.refuses(b))
 		reading = reading || c.reads[zklayout.SuspicionPath(b)] > 0
 	}
 	if !c.writing && c.setbacks < refusalsMax && c.planReport() {

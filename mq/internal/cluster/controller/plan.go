@@ -18,7 +18,7 @@ func (c *Controller) plan(t *topic, partition int32) {
 		return
 	}
 	switch {
-	case t.deleting || t.exists && c.has(zklayout.TombstonePath(t.value.ID)):
+	case t.deleting || (t.exists && c.has(zklayout.TombstonePath(t.value.ID))):
 		c.planDeletion(t) // once there is a tombstone there is no way back: data may be gone
 	case !t.exists:
 		c.forgetTopic(t)
@@ -144,7 +144,7 @@ func (c *Controller) planPartition(t *topic, n int32) {
 func (c *Controller) desire(t *topic, n int32) (zklayout.PartitionState, string) {
 	s, replicas := t.parts[n].state, t.value.Replicas[n]
 	led := c.leads(s)
-	if how, ok := c.elections[TopicPartition{t.name, n}]; ok && (how.how != Preferred || len(replicas) > 0 && c.able(replicas[0], t, n)) {
+	if how, ok := c.elections[TopicPartition{t.name, n}]; ok && (how.how != Preferred || (len(replicas) > 0 && c.able(replicas[0], t, n))) {
 		if next, reason := c.electOnRequest(s, replicas, led, how.how); reason != "" {
 			return next, reason
 		}
@@ -153,7 +153,7 @@ func (c *Controller) desire(t *topic, n int32) (zklayout.PartitionState, string)
 		next, _ := c.restate(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
-	unclean := t.unclean || !t.uncleanSet && c.mayElectUncleanly()
+	unclean := t.unclean || (!t.uncleanSet && c.mayElectUncleanly())
 	if unclean && s.Pending == zklayout.PendingRecords {
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
@@ -315,7 +315,8 @@ func (c *Controller) planDeletion(t *topic) {
 		if !part.there && !part.dir {
 			continue
 		}
-		if left++; left > c.cfg.ChunkMax {
+		left++
+		if left > c.cfg.ChunkMax {
 			break
 		}
 		ops = append(ops, deletes(c.present(zklayout.StatePath(t.name, p), zklayout.PartitionPath(t.name, p)))...)

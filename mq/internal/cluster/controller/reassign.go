@@ -76,7 +76,8 @@ func (c *Controller) Reassign(token uint64, m Move) {
 }
 
 func (c *Controller) endWish(w *wish, code kerr.Code, text string) {
-	if delete(c.wishes[w.Topic], w.Partition); len(c.wishes[w.Topic]) == 0 {
+	delete(c.wishes[w.Topic], w.Partition)
+	if len(c.wishes[w.Topic]) == 0 {
 		delete(c.wishes, w.Topic)
 	}
 	c.reply(Reply{Token: w.token, Code: code, Text: text})
@@ -85,7 +86,7 @@ func (c *Controller) endWish(w *wish, code kerr.Code, text string) {
 // endHopelessWishes answers the wishes for a topic that will not be written.
 func (c *Controller) endHopelessWishes(t *topic) {
 	wishes := c.wishes[t.name]
-	if wishes == nil || t.exists && !t.deleting && t.refusals < refusalsMax {
+	if wishes == nil || (t.exists && !t.deleting && t.refusals < refusalsMax) {
 		return
 	}
 	for _, n := range slices.Sorted(maps.Keys(wishes)) {
@@ -179,7 +180,7 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 	if m.Replicas == nil {
 		return kerr.NoReassignmentInProgress, fmt.Sprintf("partition %s-%d is not being reassigned", m.Topic, m.Partition)
 	}
-	allowed := func(b int32) bool { return c.takesReplicas(b) || c.isKnown(b) && slices.Contains(now.replicas, b) }
+	allowed := func(b int32) bool { return c.takesReplicas(b) || (c.isKnown(b) && slices.Contains(now.replicas, b)) }
 	if text := checkBrokers(int(m.Partition), m.Replicas, allowed); text != "" {
 		return kerr.InvalidReplicaAssignment, text
 	}

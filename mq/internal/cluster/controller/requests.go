@@ -218,7 +218,8 @@ func (c *Controller) spread(spec placement.Spec) [][]int32 {
 		spec.Brokers = live
 	}
 	spec.Racks = c.racks(spec.Brokers)
-	if spec.Dead = without(live, spec.Brokers); spec.Replicas > len(live) {
+	spec.Dead = without(live, spec.Brokers)
+	if spec.Replicas > len(live) {
 		spec.Dead = without(c.known(), spec.Brokers)
 	}
 	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {
@@ -310,7 +311,8 @@ func (c *Controller) lingers(name string) bool {
 }
 
 func (c *Controller) writeCreation(t *topic, r *creation) {
-	if r.tries++; r.tries > refusalsMax {
+	r.tries++
+	if r.tries > refusalsMax {
 		c.endCreation(t.name, kerr.RequestTimedOut, "topic %q could not be written", t.name)
 		return
 	}
@@ -390,7 +392,8 @@ func (c *Controller) planGrowth(t *topic) bool {
 		return false
 	}
 	replicas, code, text := c.grown(t, g.total, g.assignment)
-	if g.tries++; code == kerr.None && g.tries > refusalsMax {
+	g.tries++
+	if code == kerr.None && g.tries > refusalsMax {
 		code, text = kerr.RequestTimedOut, fmt.Sprintf("partitions of topic %q could not be written", t.name)
 	}
 	if code != kerr.None {
@@ -414,7 +417,7 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
 		c.notController(token)
 	case c.cfg.KeepTopics:
 		c.refuse(token, kerr.TopicDeletionDisabled, "delete.topic.enable is false")
-	case t == nil || !t.exists || !id.IsZero() && t.value.ID != id:
+	case t == nil || !t.exists || (!id.IsZero() && t.value.ID != id):
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", topic)
 	case t.deleting || c.deletions[topic] != nil:
 		c.reply(Reply{Token: token})

@@ -45,7 +45,7 @@ func (c *Controller) respond() {
 	for _, name := range touched {
 		r := c.deletions[name]
 		t := c.topics[name]
-		if r == nil || t != nil && (t.busy || t.reads > 0) {
+		if r == nil || (t != nil && (t.busy || t.reads > 0)) {
 			continue
 		}
 		if t == nil || t.deleting || !t.exists || t.value.ID != r.id {
@@ -97,7 +97,7 @@ func (c *Controller) respondToElections() {
 	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
 		e := c.elections[tp]
 		t := c.topics[tp.Topic]
-		if t != nil && (!t.quiet() || c.queued[tp] || t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy) {
+		if t != nil && (!t.quiet() || c.queued[tp] || (t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy)) {
 			continue
 		}
 		delete(c.elections, tp)
@@ -150,7 +150,7 @@ func (c *Controller) respondToShutdown(r shutdown) bool {
 		t := c.topics[name]
 		for n := range t.value.Replicas {
 			p := t.parts[int32(n)]
-			if p == nil || !p.exists || p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker) {
+			if p == nil || !p.exists || (p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker)) {
 				continue
 			}
 			if p.busy || !t.quiet() || c.queued[TopicPartition{name, int32(n)}] {

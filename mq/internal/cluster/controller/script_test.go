@@ -225,7 +225,7 @@ func (s *stage) do(c *script.Cmd) {
 		for i, w := range writes {
 			outcome := zklayout.Refused
 			odd := first && i == 0
-			if odd && c.Has("lost") || s.multi(w.Ops, int64(c.IntOr("session", 5))) {
+			if (odd && c.Has("lost")) || s.multi(w.Ops, int64(c.IntOr("session", 5))) {
 				outcome = zklayout.Committed
 			}
 			if odd && (c.Has("lost") || c.Has("unanswered")) {
@@ -279,7 +279,8 @@ func (s *stage) name(id zklayout.ID, name string) {
 // tree prints the znodes below a path, but for registrations.
 func (s *stage) tree(c *script.Cmd) {
 	for _, p := range slices.Sorted(maps.Keys(s.nodes)) {
-		if n := s.nodes[p]; strings.HasPrefix(p, c.Positional()[0]) && !strings.HasPrefix(p, zklayout.BrokerIDsPath) {
+		n := s.nodes[p]
+		if strings.HasPrefix(p, c.Positional()[0]) && !strings.HasPrefix(p, zklayout.BrokerIDsPath) {
 			if ref := zklayout.ParsePath(p); ref.Kind == zklayout.KindTopicMark {
 				if s.ids[ref.ID.String()] == "" {
 					s.name(ref.ID, fmt.Sprintf("ID%c", 'a'+len(s.ids)))

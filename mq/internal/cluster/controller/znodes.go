@@ -119,13 +119,17 @@ func (p *znodes) tombstone(id zklayout.ID) *tombstone {
 // setTombstone records whether a tombstone exists.
 func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
 	name := s.value.Topic
-	if s.exists = exists; exists {
+	s.exists = exists
+	if exists {
 		if c.tombstonesOf[name] == nil {
 			c.tombstonesOf[name] = make(map[zklayout.ID]*tombstone)
 		}
 		c.tombstonesOf[name][id] = s
-	} else if delete(c.tombstonesOf[name], id); len(c.tombstonesOf[name]) == 0 {
-		delete(c.tombstonesOf, name)
+	} else {
+		delete(c.tombstonesOf[name], id)
+		if len(c.tombstonesOf[name]) == 0 {
+			delete(c.tombstonesOf, name)
+		}
 	}
 	c.touch(name)
 }
@@ -160,7 +164,7 @@ func (c *Controller) show(n Node, local bool) {
 		return
 	}
 	m, ok := c.seen[n.Path]
-	if ok && !local && (n.Mzxid < m.mzxid || n.Mzxid == m.mzxid && n.Version < m.version) {
+	if ok && !local && (n.Mzxid < m.mzxid || (n.Mzxid == m.mzxid && n.Version < m.version)) {
 		return
 	}
 	same := ok && m == seen{version: n.Version, mzxid: n.Mzxid}
@@ -445,7 +449,7 @@ func (c *Controller) enqueueBroker(broker int32) {
 					if p != nil && p.state.Leader == broker {
 						c.enqueue(name, int32(n))
 					}
-				case slices.Contains(replicas, broker) || p != nil && slices.Contains(p.state.ISR, broker):
+				case slices.Contains(replicas, broker) || (p != nil && slices.Contains(p.state.ISR, broker)):
 					c.enqueue(name, int32(n))
 				}
 			}

@@ -36,7 +36,8 @@ func (img *Image) Resignations() bool {
 func (img *Image) WithoutBroker(id int32) *Image {
 	next := *img
 	next.Brokers, next.mark, next.brokersMark = maps.Clone(img.Brokers), new(byte), new(byte)
-	if delete(next.Brokers, id); next.Controller == id {
+	delete(next.Brokers, id)
+	if next.Controller == id {
 		next.Controller = zklayout.NoLeader
 	}
 	return &next

@@ -299,7 +299,7 @@ func (img *Image) Suspected(id int32) bool {
 
 // Offline reports whether clients are told that a broker's replica of a partition is offline.
 func (img *Image) Offline(p *Partition, id int32) bool {
-	return img.Brokers[id] == nil || img.Suspected(id) && !slices.Contains(p.State.ISR, id)
+	return img.Brokers[id] == nil || (img.Suspected(id) && !slices.Contains(p.State.ISR, id))
 }
 
 // Advertised returns the sorted ids of the brokers that metadata responses list. A suspected broker is listed while it

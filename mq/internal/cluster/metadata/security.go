@@ -110,10 +110,12 @@ func (b *Builder) putACLs(path string, n Node) (err error) {
 	} else {
 		next.ACLZnodes = next.ACLZnodes.With(r, z)
 	}
-	if next.Journaled = next.Journaled.Without(r); z.Journaled() {
+	next.Journaled = next.Journaled.Without(r)
+	if z.Journaled() {
 		next.Journaled = next.Journaled.With(r, true)
 	}
-	if delete(b.security.torn, r); z.Torn() {
+	delete(b.security.torn, r)
+	if z.Torn() {
 		b.security.torn[r] = true
 	}
 	return err

@@ -116,7 +116,8 @@ func ParsePath(path string) (e Entity, ok bool) {
 	}
 	if rest, ok := strings.CutPrefix(path, zklayout.UserConfigsPath+"/"); ok {
 		user, client, both := strings.Cut(rest, "/clients/")
-		if e.User = part(user); both {
+		e.User = part(user)
+		if both {
 			e.Client = part(client)
 		}
 	} else if rest, ok := strings.CutPrefix(path, zklayout.ClientConfigsPath+"/"); ok {

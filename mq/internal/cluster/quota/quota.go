@@ -42,7 +42,7 @@ func KindOf(e Entity, key string) (Kind, error) {
 // all; other limits are above 0.
 func (k Kind) Format(limit float64) (string, error) {
 	switch {
-	case !(limit > 0 || limit == 0 && k == Connections) || math.IsInf(limit, 0):
+	case !(limit > 0 || (limit == 0 && k == Connections)) || math.IsInf(limit, 0):
 		return "", fmt.Errorf("%s is %v, want a number above 0", Keys[k], limit)
 	case k == Request || k == Mutation:
 		return strconv.FormatFloat(limit, 'g', -1, 64), nil
@@ -57,7 +57,7 @@ func (k Kind) Format(limit float64) (string, error) {
 // In returns the limit of this kind in a configuration; false if it has none that can be read.
 func (k Kind) In(config map[string]string) (float64, bool) {
 	limit, err := strconv.ParseFloat(strings.TrimSpace(config[Keys[k]]), 64)
-	return limit, err == nil && !math.IsInf(limit, 0) && (limit > 0 || limit == 0 && k == Connections)
+	return limit, err == nil && !math.IsInf(limit, 0) && (limit > 0 || (limit == 0 && k == Connections))
 }
 
 // Table has the limits of all entities, by kind. It does not change.

@@ -512,6 +512,6 @@ func (t *plainText) number(before string) (n int32) {
 	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {
 		n = 10*n + int32(rest[digits]-'0')
 	}
-	t.rest, t.bad = rest[digits:], t.bad || !found || digits == 0 || digits > 1 && rest[0] == '0'
+	t.rest, t.bad = rest[digits:], t.bad || !found || digits == 0 || (digits > 1 && rest[0] == '0')
 	return n
 }

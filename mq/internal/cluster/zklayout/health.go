@@ -105,7 +105,8 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 	for _, from := range slices.Sorted(maps.Keys(d.reports)) {
 		for _, to := range d.reports[from].Unreached {
 			if l := (link{from, to.Broker}); d.registered(to) && l.from != l.to {
-				if reported = append(reported, l); slices.Contains(d.reports[l.to].Acknowledged, from) {
+				reported = append(reported, l)
+				if slices.Contains(d.reports[l.to].Acknowledged, from) {
 					d.cut = append(d.cut, l)
 				}
 			}
@@ -165,17 +166,17 @@ func (d *Diagnosis) Disk(broker int32) DiskFault { return d.reports[broker].Disk
 
 // Unfit reports whether a broker should lead no partition at all.
 func (d *Diagnosis) Unfit(broker int32) bool {
-	return d.Blamed(broker) || d.Disk(broker) != "" && d.reports[broker].Partitions == nil
+	return d.Blamed(broker) || (d.Disk(broker) != "" && d.reports[broker].Partitions == nil)
 }
 
 // Leads reports whether a broker is able to lead a partition.
 func (d *Diagnosis) Leads(broker int32, topic ID, partition int32) bool {
-	return d.Empty() || !d.Blamed(broker) && !d.reports[broker].concerns(topic, partition)
+	return d.Empty() || (!d.Blamed(broker) && !d.reports[broker].concerns(topic, partition))
 }
 
 // Follows reports whether a broker is able to copy a partition from a leader.
 func (d *Diagnosis) Follows(broker, leader int32, topic ID, partition int32) bool {
-	return d.Empty() || !d.Cut(broker, leader) && !d.reports[broker].concerns(topic, partition)
+	return d.Empty() || (!d.Cut(broker, leader) && !d.reports[broker].concerns(topic, partition))
 }
 
 // Accusers returns the brokers that list a live broker as unreached, ascending.

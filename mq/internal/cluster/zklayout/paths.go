@@ -291,7 +291,7 @@ func GroupEntity(group string) string {
 	done := 0
 	for i := range len(group) {
 		c := group[i]
-		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.' && i > 0 {
+		if ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '-' || c == '_' || (c == '.' && i > 0) {
 			continue
 		}
 		b.WriteString(group[done:i])

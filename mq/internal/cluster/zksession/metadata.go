@@ -241,7 +241,7 @@ func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
 // multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.
 func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResult, error) {
 	results, err := r.zk.MultiRead(ctx, ops...)
-	if len(ops) < 2 || !errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge) {
+	if len(ops) < 2 || (!errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge)) {
 		return results, err
 	}
 	if results, err = r.multiRead(ctx, ops[:len(ops)/2]); err != nil {
@@ -308,7 +308,7 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 	var children []string
 	for i, p := range paths {
 		get, list := &results[2*i], &results[2*i+1]
-		if kind := zklayout.ParsePath(p).Kind; kind != zklayout.KindOther && get.Err == nil || kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode) {
+		if kind := zklayout.ParsePath(p).Kind; (kind != zklayout.KindOther && get.Err == nil) || (kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)) {
 			found[p] = true
 			r.show(p, get)
 		}

@@ -141,7 +141,7 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
 	for _, t := range img.Topics.All() {
-		used = used || len(t.Partitions) > 0 && t.Partitions[0].Version >= 0
+		used = used || (len(t.Partitions) > 0 && t.Partitions[0].Version >= 0)
 	}
 	ours, _, err := s.ZK.Children(ctx, zklayout.IncarnationsPath)
 	if err != nil {
@@ -183,7 +183,8 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 		case !told:
 			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
 		}
-		if _ = retry.Sleep(ctx, RetryPause); s.ZK.Err() != nil {
+		_ = retry.Sleep(ctx, RetryPause)
+		if s.ZK.Err() != nil {
 			return s.ZK.Err()
 		}
 	}

@@ -45,7 +45,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 		w := walk{policy: p, client: c}
 		delay := recheckDelay
 		if err := w.run(ctx); err == nil {
-			if !first || w.changed == 0 && p.open.Load() == nil {
+			if !first || (w.changed == 0 && p.open.Load() == nil) {
 				delay = auditPeriod
 			}
 			first = false
@@ -132,7 +132,7 @@ func (w *walk) run(ctx context.Context) error {
 // visit sets a znode's ACL, and adds its children to the next level.
 func (w *walk) visit(ctx context.Context, path string) error {
 	st, err := w.close(ctx, path)
-	if err != nil || st.NumChildren == 0 || path == consumersPath && !w.policy.private() {
+	if err != nil || st.NumChildren == 0 || (path == consumersPath && !w.policy.private()) {
 		return err
 	}
 	names, _, err := w.client.Children(ctx, path)

@@ -147,7 +147,7 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 		return false
 	}
 	path, ok := strings.CutPrefix(path, chroot)
-	return !ok || !slices.Contains(sharedParents, path) && !slices.ContainsFunc(roots, func(root string) bool { return within(path, root) })
+	return !ok || (!slices.Contains(sharedParents, path) && !slices.ContainsFunc(roots, func(root string) bool { return within(path, root) }))
 }
 
 // consumersPath is where consumers older than Kafka 0.9 write their own znodes. Only nodes close its descendants.

@@ -206,7 +206,7 @@ func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid fu
 const deadLetterTopicWanted = "the name of a topic that does not begin with __"
 
 func isDeadLetterTopic(name string) bool {
-	return name == "" || backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
+	return name == "" || (backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__"))
 }
 
 // wanted returns "" for a valid value, and otherwise a description of the valid values.
@@ -215,7 +215,7 @@ func (k *groupKey) wanted(c *Config, value string) string {
 		return k.want(value)
 	}
 	least, most := k.bounds(c)
-	if n, err := strconv.ParseInt(value, 10, 32); err != nil || (n < least || n > most) && (n != 0 || !k.optional) {
+	if n, err := strconv.ParseInt(value, 10, 32); err != nil || ((n < least || n > most) && (n != 0 || !k.optional)) {
 		return fmt.Sprintf("a whole number from %d to %d", least, most)
 	}
 	return ""
@@ -379,7 +379,8 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
 		s.LetterTopicGrows = true
-		if s.DeadLetters, s.LetterCopies = topic, true; !prefixSet && !strings.HasPrefix(topic, prefix) {
+		s.DeadLetters, s.LetterCopies = topic, true
+		if !prefixSet && !strings.HasPrefix(topic, prefix) {
 			s.LetterPrefix, s.LetterCreates = "", false
 		}
 	}

@@ -145,7 +145,8 @@ func (c *Config) described(k *configkeys.Key) (value string, listed bool) {
 				name, _, _ := strings.Cut(pair, ":")
 				return strings.EqualFold(strings.TrimSpace(name), l.Name)
 			})
-			if own := l.Name + ":" + l.Protocol(); i < 0 {
+			own := l.Name + ":" + l.Protocol()
+			if i < 0 {
 				pairs = append(pairs, own)
 			} else if !strings.EqualFold(strings.TrimSpace(pairs[i]), own) {
 				pairs[i] = own
@@ -178,7 +179,7 @@ func (c *Config) described(k *configkeys.Key) (value string, listed bool) {
 		return value, true
 	}
 	_, given := c.Properties[k.Name]
-	return c.property(k), given || k.Use == configkeys.InProperties && k.Default != ""
+	return c.property(k), given || (k.Use == configkeys.InProperties && k.Default != "")
 }
 
 // describedBound formats the bound that a key group.consumer.min.X or group.consumer.max.X stands for.

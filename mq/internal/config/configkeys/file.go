@@ -253,7 +253,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 				f.Fail(from, "%w", err)
 			}
 		case InProperties, stored:
-			if f.has(from) && !k.Secret() || defaults && Find(from).Use == InField {
+			if (f.has(from) && !k.Secret()) || (defaults && Find(from).Use == InField) {
 				rest[k.Name] = value
 			}
 		}

@@ -232,10 +232,10 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 	}
 	_, advertised := f.advertised()
 	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
-		return strings.EqualFold(e.host, host) && (port == own.port || e.sameName(own) && port == e.port)
+		return strings.EqualFold(e.host, host) && (port == own.port || (e.sameName(own) && port == e.port))
 	})
 	local := isLoopback(host) && (own.host == "" || own.isWildcard() || isLoopback(own.host))
-	if len(servers) == 1 && (announced || port == own.port && (local || strings.EqualFold(own.host, host))) {
+	if len(servers) == 1 && (announced || (port == own.port && (local || strings.EqualFold(own.host, host)))) {
 		return []string{fmt.Sprint(id, "@", servers[0])}
 	}
 	f.Fail(bootstrapKey, "can be translated from KRaft only if it names this node alone: list all nodes in %s, as ID@HOST:PORT", votersKey)
@@ -244,7 +244,7 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 
 func isLoopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || err == nil && ip.IsLoopback()
+	return strings.EqualFold(host, "localhost") || (err == nil && ip.IsLoopback())
 }
 
 // SessionTimeout returns how long a node's broker may be silent, or 0 if the file does not say.

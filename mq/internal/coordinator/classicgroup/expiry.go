@@ -111,7 +111,7 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	}
 	for tp, pending := range e.pending {
 		at, ok := deleted[tp.Topic]
-		if c, known := e.offsets.m[tp]; !ok || known && c.CommitTime > at {
+		if c, known := e.offsets.m[tp]; !ok || (known && c.CommitTime > at) {
 			continue // what is pending from before is older than that
 		}
 		if slices.ContainsFunc(pending, func(p pendingOffset) bool { return p.CommitTime <= at }) {

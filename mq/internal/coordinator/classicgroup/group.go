@@ -380,7 +380,7 @@ func (g *Group) ValidateTxnCommit(memberID, instanceID string, generation int32)
 	switch {
 	case g.state == Dead:
 		return kerr.CoordinatorNotAvailable
-	case generation < 0 && (g.state == Empty || memberID == "" && instanceID == ""):
+	case generation < 0 && (g.state == Empty || (memberID == "" && instanceID == "")):
 		return kerr.None
 	}
 	m, code := g.identify(memberID, instanceID)

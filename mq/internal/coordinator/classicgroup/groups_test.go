@@ -65,7 +65,8 @@ func TestTheLogHoldsWhatIsAnswered(t *testing.T) {
 		c := carry(nil, now)
 		for token := fsm.Token(1); token < 200; token++ {
 			name, tp := names[rng.IntN(len(names))], classicgroup.TopicPartition{Topic: topics[rng.IntN(len(topics))], Partition: rng.Int32N(2)}
-			switch now += rng.Int64N(50); rng.IntN(12) {
+			now += rng.Int64N(50)
+			switch rng.IntN(12) {
 			case 0:
 				c.groups.Delete(now, token, name)
 			case 1:

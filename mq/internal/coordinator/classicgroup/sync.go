@@ -16,7 +16,8 @@ func (g *Group) Sync(s Sync) {
 		return
 	}
 	g.touch(m)
-	switch m.owesSync = false; g.state {
+	m.owesSync = false
+	switch g.state {
 	case PreparingRebalance:
 		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: s.Token, Code: kerr.RebalanceInProgress})
 	case Stable:

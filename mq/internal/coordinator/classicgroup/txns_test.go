@@ -52,7 +52,8 @@ func newLedger(t *testing.T) *ledger {
 func (l *ledger) load(now int64) *classicgroup.Groups {
 	g := classicgroup.NewGroups(classicgroup.Config{OffsetsRetention: 1000})
 	for i, r := range l.log {
-		switch at := int64(i); {
+		at := int64(i)
+		switch {
 		case r.marker:
 			g.LoadMarker(at, r.producer, r.commit)
 		case r.producer >= 0:
@@ -245,7 +246,8 @@ func TestTransactionsAreAsTheLogSays(t *testing.T) {
 		for token := fsm.Token(1); token < 300; token++ {
 			name, producer, topic := names[rng.IntN(len(names))], rng.Int64N(3), topics[rng.IntN(len(topics))]
 			c := classicgroup.Commit{Group: name, Generation: -1, Offsets: []classicgroup.OffsetCommit{offset(topic, rng.Int32N(2), rng.Int64N(1000))}}
-			switch now += rng.Int64N(50); rng.IntN(24) {
+			now += rng.Int64N(50)
+			switch rng.IntN(24) {
 			case 0:
 				l.groups.Delete(now, token, name)
 			case 1:

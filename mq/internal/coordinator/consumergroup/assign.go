@@ -79,7 +79,7 @@ func (g *Group) tornTarget() bool {
 	for i, next := range assignorNamed(g.assignor())(g.problem()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
-		if !slices.Equal(next, m.target) || m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned)) {
+		if !slices.Equal(next, m.target) || (m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned))) {
 			return true
 		}
 	}

@@ -204,7 +204,7 @@ func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Cod
 	if code != kerr.None {
 		return code
 	}
-	if m.epoch == g.target && (m.state == settled || m.state == awaiting && g.awaited(m) != nil) {
+	if m.epoch == g.target && (m.state == settled || (m.state == awaiting && g.awaited(m) != nil)) {
 		return kerr.None
 	}
 	m.stepDeadline = cmp.Or(m.stepDeadline, g.now+m.rebalanceTimeout)

@@ -170,7 +170,8 @@ func (r *reader) tags(fn func(tag uint64, value *reader)) {
 			return
 		}
 		value := &reader{b: r.take(int(size))}
-		if fn(tag, value); value.err != nil {
+		fn(tag, value)
+		if value.err != nil {
 			r.b, r.err = nil, value.err
 		}
 	}

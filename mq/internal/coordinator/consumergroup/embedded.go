@@ -63,7 +63,7 @@ func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Parti
 		return nil, true
 	}
 	a := kmsg.NewConsumerMemberAssignment()
-	if wire.Decode(&a, m.Assignment) != nil || len(a.UserData) > 0 && !slices.Contains(commonAssignors, m.Protocols[0].Name) {
+	if wire.Decode(&a, m.Assignment) != nil || (len(a.UserData) > 0 && !slices.Contains(commonAssignors, m.Protocols[0].Name)) {
 		return nil, false
 	}
 	for _, t := range a.Topics {

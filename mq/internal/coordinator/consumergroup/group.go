@@ -203,7 +203,7 @@ func (g *Group) interval(m *member) int64 {
 	if m.session > 0 {
 		n = min(n, g.sessionTimeout(m)/3)
 	}
-	if m.state == awaiting || m.epoch < g.epoch && m.state != revoking {
+	if m.state == awaiting || (m.epoch < g.epoch && m.state != revoking) {
 		n /= 10
 		if owner := g.awaited(m); owner != nil {
 			n = min(n, max(owner.expected-g.now, g.now-owner.expected)+handoverTime) // ever more rarely while it is late

@@ -265,7 +265,7 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 // ValidateFetch checks whether a member may fetch offsets. A non-member passes no id and a negative epoch.
 func (g *Groups) ValidateFetch(name, memberID string, epoch int32) kerr.Code {
 	e := g.consumer(name)
-	if e == nil || memberID == "" && epoch < 0 {
+	if e == nil || (memberID == "" && epoch < 0) {
 		return kerr.None
 	}
 	_, code := e.checkEpoch(memberID, epoch)

@@ -57,7 +57,8 @@ func history(t *testing.T, seed uint64) {
 			for _, name := range s.topics.TopicNames() {
 				topics[name] = s.topics[name] + rng.IntN(2)
 			}
-			if topics[fmt.Sprint("t", rng.IntN(9))] = 2; rng.IntN(3) == 0 {
+			topics[fmt.Sprint("t", rng.IntN(9))] = 2
+			if rng.IntN(3) == 0 {
 				delete(topics, "b")
 			}
 			s.topics = topics
@@ -73,7 +74,8 @@ func history(t *testing.T, seed uint64) {
 	}
 	s.faults = 0
 	for range 2000 {
-		if s.step(100); s.settled() {
+		s.step(100)
+		if s.settled() {
 			break
 		}
 	}
@@ -137,7 +139,8 @@ func TestThousandMembersSettleWithinAnInterval(t *testing.T) {
 		s.client(fmt.Sprintf("m%03d", i), "g", "a")
 	}
 	for range 600 {
-		if s.step(100); s.settled() {
+		s.step(100)
+		if s.settled() {
 			break
 		}
 	}

@@ -62,7 +62,7 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 		return dissent
 	}
 	if hb.Epoch == JoinEpoch {
-		g.unchosen = hb.classicRange() || g.unchosen && len(g.ordered) > 1
+		g.unchosen = hb.classicRange() || (g.unchosen && len(g.ordered) > 1)
 	}
 	m.stepDeadline = 0
 	g.update(m, m.profile.updated(hb))
@@ -71,7 +71,8 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	g.reconcile(m, hb.Owned)
 	g.touch(m)
 	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
-	if m.expected = g.now; m.state != revoking { // else it comes as soon as it has given back
+	m.expected = g.now
+	if m.state != revoking { // else it comes as soon as it has given back
 		m.expected += r.Interval
 	}
 	if hb.whole() || !samePartitions(before, m.assigned) {

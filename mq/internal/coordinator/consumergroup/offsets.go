@@ -60,7 +60,8 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.TopicPartition, int64)) {
 	g.Groups.EachPosition(topics, keep)
 	for _, e := range g.ordered {
-		if subscribed, _ := e.Subscribed(); !e.gone {
+		subscribed, _ := e.Subscribed()
+		if !e.gone {
 			g.EachUncommitted(e.name, subscribed, topics, keep)
 		}
 	}

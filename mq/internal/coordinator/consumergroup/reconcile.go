@@ -6,7 +6,7 @@ import "slices"
 // say. A member that has something to give back stays in its epoch until it has. Then it enters the target's, and gets
 // what is free; the rest follows as others give it back.
 func (g *Group) reconcile(m *member, owned []Partition) {
-	if m.state == settled && m.epoch == g.target && !m.trimmed || g.topics == nil {
+	if (m.state == settled && m.epoch == g.target && !m.trimmed) || g.topics == nil {
 		return
 	}
 	keep, drop := split(m.assigned, m.target)

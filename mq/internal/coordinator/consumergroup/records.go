@@ -213,7 +213,8 @@ func (g *Group) load(k recordKey, value []byte) error {
 		return r.err
 	case keyTargetEpoch:
 		epoch := r.int32()
-		if r.tags(ignore); r.err == nil {
+		r.tags(ignore)
+		if r.err == nil {
 			g.target = epoch
 		}
 		return r.err
@@ -221,7 +222,8 @@ func (g *Group) load(k recordKey, value []byte) error {
 		p := &pattern{topics: r.texts()}
 		_, p.at = r.int64(), r.int64()
 		r.tags(ignore)
-		if delete(g.patterns, k.name); value != nil && r.err == nil {
+		delete(g.patterns, k.name)
+		if value != nil && r.err == nil {
 			g.patterns[k.name] = p
 		}
 		return r.err
@@ -252,10 +254,12 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.epoch, next.previous, next.state = r.int32(), r.int32(), memberState(r.int8())
 		next.assigned, next.giving = r.held(), r.held()
 	}
-	if r.tags(tag); r.err != nil {
+	r.tags(tag)
+	if r.err != nil {
 		return r.err
 	}
-	if *m = next; m.known || m.epoch != 0 || m.target != nil || value != nil {
+	*m = next
+	if m.known || m.epoch != 0 || m.target != nil || value != nil {
 		g.members[k.name] = m
 	} else {
 		delete(g.members, k.name)

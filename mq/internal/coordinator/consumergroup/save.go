@@ -171,7 +171,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
 		}
-		e.former = e.former || w.former && !e.gone // otherwise the record may be a new classic group's
+		e.former = e.former || (w.former && !e.gone) // otherwise the record may be a new classic group's
 		e.retryAt = g.now + retryPause
 		g.fail(e, code)
 		return

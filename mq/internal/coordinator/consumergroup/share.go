@@ -96,7 +96,8 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		if !s.assign(m, g.topics) {
 			r.Interval = min(r.Interval, missingTopicInterval)
 		}
-		if r.Epoch = m.epoch; hb.Epoch != m.epoch || hb.Topics != nil {
+		r.Epoch = m.epoch
+		if hb.Epoch != m.epoch || hb.Topics != nil {
 			r.Assignment = m.assigned
 		}
 		if m.saved {

@@ -78,7 +78,8 @@ func (g *shareGroups) drain(rd *fsm.Ready) {
 
 // tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
 func (g *shareGroups) tick(now int64, cfg *Config) {
-	if g.Expire(now); now < g.lookAt {
+	g.Expire(now)
+	if now < g.lookAt {
 		return
 	}
 	if g.lookAt == 0 {
@@ -145,7 +146,8 @@ func (g *shareGroups) load(key, value []byte) error {
 		return k.err
 	}
 	v.int16() // the version
-	switch s := g.add(name); {
+	s := g.add(name)
+	switch {
 	case value == nil && kind == keyShareGroup:
 		delete(g.byName, name)
 		return nil

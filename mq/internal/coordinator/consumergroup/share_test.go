@@ -25,7 +25,8 @@ func TestShareMembers(t *testing.T) {
 	reply := func() (value any) {
 		for rd, ok := g.Ready(); ok; rd, ok = g.Ready() {
 			for _, w := range rd.Writes {
-				if g.Written(w.ID, 0, outcome); outcome == kerr.None {
+				g.Written(w.ID, 0, outcome)
+				if outcome == kerr.None {
 					log = append(log, w.Records...)
 				}
 			}

@@ -226,7 +226,8 @@ func (c *simClient) heartbeat() {
 	hb.Token = c.s.token
 	c.s.replies[hb.Token] = func(v any) {
 		r := v.(HeartbeatReply)
-		if c.asking = false; lost {
+		c.asking = false
+		if lost {
 			r = refused(kerr.RequestTimedOut, "")
 		}
 		c.whole, c.changed = whole && r.Code != kerr.None, changed && r.Code != kerr.None

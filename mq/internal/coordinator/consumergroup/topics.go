@@ -64,7 +64,8 @@ func (g *Group) subscribe(p *profile, n int) {
 	g.told += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
 	for _, t := range p.topics {
 		g.told += int64(n * len(t))
-		if g.names[t] += n; g.names[t] == 0 {
+		g.names[t] += n
+		if g.names[t] == 0 {
 			delete(g.names, t)
 		}
 	}
@@ -83,7 +84,8 @@ func (g *Group) subscribe(p *profile, n int) {
 			g.resolve(p.regex, e, g.topics.TopicNames())
 		}
 	}
-	if e.members += n; e.members == 0 {
+	e.members += n
+	if e.members == 0 {
 		delete(g.patterns, p.regex)
 		g.changed(keyRegex, p.regex)
 	}
@@ -137,7 +139,7 @@ func (g *Group) setTopics(topics Topics, names func() []string) {
 	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
-	if len(g.ordered) > 0 && (g.hashTopics() != g.hash || loaded && g.tornTarget()) {
+	if len(g.ordered) > 0 && (g.hashTopics() != g.hash || (loaded && g.tornTarget())) {
 		g.bump()
 	}
 	g.due(g.assignAt)

@@ -55,7 +55,7 @@ func (c *Config) date(now int64) int64 {
 // allowsSession reports whether a member may ask for a session timeout. One that only classic groups allow is not
 // refused but bounded, so that narrower bounds do not lock out consumers that run.
 func (c *Config) allowsSession(timeout int64) bool {
-	return c.classic.AllowsSession(timeout) || timeout >= c.SessionTimeoutMin && timeout <= c.SessionTimeoutMax
+	return c.classic.AllowsSession(timeout) || (timeout >= c.SessionTimeoutMin && timeout <= c.SessionTimeoutMax)
 }
 
 // bounded returns the session timeout of a member that has asked for this one, or 0 if it has asked for none.
@@ -124,7 +124,7 @@ type Heartbeat struct {
 
 // whole reports whether this is a full heartbeat, which gets a full response.
 func (hb *Heartbeat) whole() bool {
-	return hb.Epoch == JoinEpoch || hb.RebalanceTimeout >= 0 && (hb.Topics != nil || hb.Regex != nil) && hb.Owned != nil
+	return hb.Epoch == JoinEpoch || (hb.RebalanceTimeout >= 0 && (hb.Topics != nil || hb.Regex != nil) && hb.Owned != nil)
 }
 
 // Bytes returns the size of the member's metadata.

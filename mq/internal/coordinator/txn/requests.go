@@ -77,7 +77,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 
 // goesOn reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
 func (t *Transaction) goesOn(producer int64, epoch int16) bool {
-	return epoch == None || t.Epoch == None || producer == t.Producer || producer == t.Previous && epoch >= LastEpoch
+	return epoch == None || t.Epoch == None || producer == t.Producer || (producer == t.Previous && epoch >= LastEpoch)
 }
 
 // successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
@@ -124,7 +124,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
-	if code != kerr.None || e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.has(p) }) {
+	if code != kerr.None || (e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.has(p) })) {
 		m.Respond(token, code)
 		return
 	}
@@ -172,7 +172,8 @@ func (m *Transactions) Verify(r Join) []kerr.Code {
 		code = e.admits(r.Producer, r.Epoch)
 	}
 	for i, p := range r.Partitions {
-		if codes[i] = code; code == kerr.None && !e.has(p) {
+		codes[i] = code
+		if code == kerr.None && !e.has(p) {
 			codes[i] = kerr.TransactionAbortable
 		}
 	}

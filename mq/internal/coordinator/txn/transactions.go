@@ -120,7 +120,8 @@ func (m *Transactions) Tick(now int64) {
 		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
 			e.next = &e.Transaction
 			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
-				if e.next = nil; code == kerr.None {
+				e.next = nil
+				if code == kerr.None {
 					m.forget(e)
 				}
 				m.unpark(e, code)
@@ -158,7 +159,8 @@ func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply f
 	m.Send(&fsm.Flight{
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
-			if e.next = nil; code == kerr.None {
+			e.next = nil
+			if code == kerr.None {
 				e.Transaction = next
 				m.settle(e)
 			}
@@ -236,7 +238,8 @@ func (m *Transactions) abortFor(e *entry) {
 func (m *Transactions) complete(e *entry) {
 	next := e.Transaction
 	next.Updated, next.Partitions = m.Date(m.now), nil
-	if next.State = CompleteAbort; e.State == PrepareCommit {
+	next.State = CompleteAbort
+	if e.State == PrepareCommit {
 		next.State = CompleteCommit
 	}
 	if e.Next != None {

@@ -83,7 +83,8 @@ func DecodeTable(b []byte) (t Table, rest []byte, err error) {
 		return nil, b[end:], nil
 	}
 	d := decoder{rest: string(b[:end])}
-	if t = d.table(); d.err != nil {
+	t = d.table()
+	if d.err != nil {
 		return nil, nil, d.err
 	}
 	return t, b[end:], nil

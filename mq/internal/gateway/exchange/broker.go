@@ -284,7 +284,8 @@ func (b *backend) Close() {
 			closing.Go(func() { _ = u.kafka.Close() }) // what its producer still has was never confirmed
 		}
 	}
-	if closing.Wait(); b.znodes.Client != nil {
+	closing.Wait()
+	if b.znodes.Client != nil {
 		_ = b.znodes.Client.Close() // otherwise the session expires
 	}
 }
@@ -321,7 +322,8 @@ func (b *backend) watchBrokers() {
 		switch {
 		case trouble == nil:
 			reached = time.Now()
-			if b.loadQuotas(ctx); readsLetters {
+			b.loadQuotas(ctx)
+			if readsLetters {
 				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
 			}
 			b.warn("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))

@@ -39,7 +39,7 @@ const trustedAfter = 10 * time.Minute
 // gateways that restart daily let days pass.
 func (e *entry) olderThan(d time.Duration) bool {
 	age := time.Since(e.seen)
-	return age > d || age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d
+	return age > d || (age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d)
 }
 
 // catalog is a gateway's copy of the znodes.
@@ -255,7 +255,8 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 		b.mu.znodes[n.dir][n.name], after = e, e.Znode
 	}
 	b.doubtLocked(n, before)
-	switch table := b.mu.table; n.dir {
+	table := b.mu.table
+	switch n.dir {
 	case topology.ExchangesDir:
 		if x := before.Exchange; x != nil {
 			delete(table.Exchanges, topology.Name{VirtualHost: x.VirtualHost, Name: x.Name})
@@ -314,7 +315,8 @@ func (b *backend) applyConsumerLocked(name string, before, after *topology.Consu
 	var id string
 	if before != nil {
 		id = before.QueueID
-		if delete(b.mu.consumers[id], name); len(b.mu.consumers[id]) == 0 {
+		delete(b.mu.consumers[id], name)
+		if len(b.mu.consumers[id]) == 0 {
 			delete(b.mu.consumers, id)
 		}
 	}
@@ -397,7 +399,8 @@ func (b *backend) locked(ctx context.Context, name string, fn func() error) erro
 	}
 	for attempts, held := 1, false; !held; attempts++ {
 		_, err := b.znodes.Do(b.ctx, zk.CreateOp(path, []byte(token), zk.Ephemeral, b.znodes.ACL()...))
-		if held = err == nil; errors.Is(err, zk.ErrNodeExists) {
+		held = err == nil
+		if errors.Is(err, zk.ErrNodeExists) {
 			held, err = holds()
 		}
 		if err == nil && !held {

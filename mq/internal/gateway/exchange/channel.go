@@ -194,7 +194,8 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 	c, d := ch.c, it.deliveryLocked()
 	ch.lastTag++
 	c.b.br.delivered.Add(1)
-	if d.Tag = ch.lastTag; it.stored == nil {
+	d.Tag = ch.lastTag
+	if it.stored == nil {
 		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-it.overhead())
 	}
 	if noAck {
@@ -279,7 +280,8 @@ func (ch *Channel) judgeLocked(j judgement) {
 	c, full := ch.c, ch.c.fullLocked()
 	bySource := make(map[*source][]*item, 1)
 	for _, d := range j.deliveries {
-		if ch.countLocked(d, -1); d.timeout != nil {
+		ch.countLocked(d, -1)
+		if d.timeout != nil {
 			d.timeout.Stop()
 			d.timeout = nil
 		}

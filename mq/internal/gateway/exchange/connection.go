@@ -240,7 +240,7 @@ func (c *Connection) endSettlingLocked() {
 // fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
 func (c *Connection) fullLocked() bool {
 	most := c.b.cfg.MemoryBytesMax
-	return c.unackedBytes >= most/2 || c.unackedBytes > 0 && c.b.mu.unackedBytes >= most
+	return c.unackedBytes >= most/2 || (c.unackedBytes > 0 && c.b.mu.unackedBytes >= most)
 }
 
 // reserveLocked takes memory for messages, or frees it if bytes is negative. It reports whether there is enough.

@@ -39,7 +39,7 @@ func (k *consumer) creditLocked() int {
 		return 0
 	}
 	switch {
-	case c.paused || k.q.options.SingleActive && !k.activeLocked():
+	case c.paused || (k.q.options.SingleActive && !k.activeLocked()):
 		return 0
 	case ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
 		return 0
@@ -74,10 +74,12 @@ func (k *consumer) activeLocked() bool {
 
 func (k *consumer) deliverLocked(it *item) {
 	d := k.ch.handLocked(it, k, k.noAck)
-	if k.lastTag = d.Tag; k.ch.favoured == k {
+	k.lastTag = d.Tag
+	if k.ch.favoured == k {
 		k.ch.favoured = nil
 	}
-	if d.Consumer = k.tag; !k.ch.h.Deliver(d) {
+	d.Consumer = k.tag
+	if !k.ch.h.Deliver(d) {
 		k.ch.c.paused = true
 	}
 	if it.stored == nil || k.ch.c.borrowsLogin() {
@@ -90,11 +92,13 @@ func (k *consumer) endLocked() {
 	s := k.s
 	delete(k.ch.consumers, k.tag)
 	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
-	if k.q.used = time.Now(); k.ch.replies == k.q {
+	k.q.used = time.Now()
+	if k.ch.replies == k.q {
 		k.ch.replies = nil
 		k.q.endLocked()
 	}
-	if s.dispatchLocked(); s.receiver != nil && len(s.consumers) == 0 && !s.ended {
+	s.dispatchLocked()
+	if s.receiver != nil && len(s.consumers) == 0 && !s.ended {
 		s.giveBackLocked(s.drainLocked(), k.ch.c)
 	}
 }

@@ -383,7 +383,7 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	q.used = time.Now()
 	e := b.mu.znodes[topology.QueuesDir][q.znode()]
 	b.mu.Unlock()
-	if q.exclusive() || e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod() {
+	if q.exclusive() || (e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()) {
 		return nil
 	}
 	return b.changeQueue(ctx, q, func(e *entry) error { return b.setState(*e.Queue, topology.Ready) })
@@ -482,7 +482,8 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if source = c.b.exchange(vhost, binding.Source); source == nil {
 		return nil, nil, 0, missing("exchange", binding.Source, vhost)
 	}
-	if binding.SourceID = source.ID; spec.ToExchange {
+	binding.SourceID = source.ID
+	if spec.ToExchange {
 		x := c.b.exchange(vhost, binding.Destination)
 		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
 			return nil, nil, 0, cmp.Or(err, error(missing("exchange", binding.Destination, vhost)))
@@ -494,7 +495,8 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	if binding.DestinationID, mode = q.def.ID, zk.Persistent; q.exclusive() {
+	binding.DestinationID, mode = q.def.ID, zk.Persistent
+	if q.exclusive() {
 		mode = zk.Ephemeral
 	}
 	return binding, source, mode, nil
@@ -523,7 +525,8 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if former == nil {
 			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
 		}
-		if key := topology.Key(source.VirtualHost, source.Name); err == nil && source.AutoDelete {
+		key := topology.Key(source.VirtualHost, source.Name)
+		if err == nil && source.AutoDelete {
 			err = b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
 				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
 					return missing("exchange", source.Name, source.VirtualHost)

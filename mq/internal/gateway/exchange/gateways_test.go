@@ -441,7 +441,8 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 			s.pass(time.Duration(random.IntN(3)*random.IntN(50)) * time.Millisecond)
 			step(sides[random.IntN(2)])
 		}
-		if i, id := random.IntN(2), int32(1+random.IntN(3)); round%2 == 0 {
+		i, id := random.IntN(2), int32(1+random.IntN(3))
+		if round%2 == 0 {
 			step(sides[i])
 			sides[i].kill()
 			sides[i] = join()

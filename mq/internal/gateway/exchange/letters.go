@@ -36,7 +36,7 @@ const (
 
 // buryLocked gives a message up. c is as for acceptLocked, and does not wait for a dead letter.
 func (s *source) buryLocked(it *item, reason string, c *Connection) {
-	if s.q.options.DeadLetterExchange == nil || s.q.gone && !s.q.b.mu.closed {
+	if s.q.options.DeadLetterExchange == nil || (s.q.gone && !s.q.b.mu.closed) {
 		s.q.b.br.dropped.Add(1)
 		s.acceptLocked([]*item{it}, c)
 		return
@@ -46,7 +46,8 @@ func (s *source) buryLocked(it *item, reason string, c *Connection) {
 		s.acceptLocked([]*item{it}, nil)
 	}}
 	if it.stored != nil {
-		if l.since = time.Now(); it.deliveries >= it.stored.Deliveries {
+		l.since = time.Now()
+		if it.deliveries >= it.stored.Deliveries {
 			s.rejected[it] = struct{}{}
 		}
 	}
@@ -55,7 +56,8 @@ func (s *source) buryLocked(it *item, reason string, c *Connection) {
 
 // postLocked has a dead letter routed. Letters keep their order, unless one fails.
 func (b *backend) postLocked(l *letter) {
-	if b.mu.letters = append(b.mu.letters, l); !b.mu.routing {
+	b.mu.letters = append(b.mu.letters, l)
+	if !b.mu.routing {
 		b.mu.routing = true
 		b.goLocked(b.routeLetters)
 	}
@@ -85,7 +87,8 @@ func (l *letter) message() *Message {
 	}
 	m.setHeaders(death.Record(p.Headers, m.dead))
 	p.Expiration, p.Zero = "", p.Zero&^amqpfield.HasExpiration
-	if m.Exchange, m.dead = *o.DeadLetterExchange, true; o.DeadLetterKey != nil {
+	m.Exchange, m.dead = *o.DeadLetterExchange, true
+	if o.DeadLetterKey != nil {
 		m.RoutingKey, m.bcc = *o.DeadLetterKey, nil
 		m.setHeaders(p.Headers.Without("CC"))
 	}
@@ -100,7 +103,8 @@ func (b *backend) targets(ctx context.Context, l *letter, m *Message) (targets [
 	}
 	def, lent, ownHop := l.q.def, map[string]bool{}, false
 	_, routed := b.route(def.VirtualHost, m, func(h topology.Hop) bool {
-		if others := h.Lent && h.Principal != def.Principal; h.Queue != nil {
+		others := h.Lent && h.Principal != def.Principal
+		if h.Queue != nil {
 			lent[h.Queue.ID] = lent[h.Queue.ID] || others
 		} else if !others {
 			ownHop = true // the user may have lost the right to that exchange
@@ -139,7 +143,8 @@ func (b *backend) routeLetter(l *letter) {
 	}
 	left := len(targets) + 1
 	finish := func() {
-		switch left--; {
+		left--
+		switch {
 		case left > 0:
 		case failure != nil:
 			b.warn("cannot route a dead letter, and keeps trying", failure, "queue", l.q.def.Name)

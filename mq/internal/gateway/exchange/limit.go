@@ -79,7 +79,8 @@ func (q *queue) limit(batch []put) {
 	defer cancel()
 	var outcomes []error
 	var err error
-	if name := "limit:" + q.def.ID; q.options.Overflow != topology.DropHead {
+	name := "limit:" + q.def.ID
+	if q.options.Overflow != topology.DropHead {
 		err = b.locked(ctx, name, func() (err error) {
 			outcomes, err = q.storeWhatFits(ctx, batch)
 			return err
@@ -158,7 +159,8 @@ func (q *queue) drains() bool {
 	defer q.b.mu.Unlock()
 	elsewhere := q.consumersLocked()
 	for _, s := range q.sources {
-		if elsewhere -= len(s.consumers); s.wantedLocked() {
+		elsewhere -= len(s.consumers)
+		if s.wantedLocked() {
 			return true
 		}
 	}
@@ -173,7 +175,8 @@ func (q *queue) dropHead(ctx context.Context) error {
 			return err
 		}
 		if (before < 0 || excess < before) && q.drains() {
-			if before = excess; retry.Sleep(ctx, drainTime) == nil {
+			before = excess
+			if retry.Sleep(ctx, drainTime) == nil {
 				continue
 			}
 		}
@@ -222,7 +225,7 @@ func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, byt
 }
 
 func (q *queue) exceeded(messages int, bytes int64) bool {
-	return q.options.Exceeded(int64(messages), bytes) || q.options.BytesMax != topology.None && messages > sizesMax
+	return q.options.Exceeded(int64(messages), bytes) || (q.options.BytesMax != topology.None && messages > sizesMax)
 }
 
 // excess returns how many of the oldest messages are beyond the limits.
@@ -314,7 +317,8 @@ func (q *queue) noteExpiryLocked(ttl time.Duration) {
 	if found || q.gone || i >= expiriesMax {
 		return
 	}
-	if q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at); i > 0 {
+	q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at)
+	if i > 0 {
 		return
 	}
 	wait := max(time.Until(at), time.Millisecond)
@@ -343,7 +347,8 @@ func (q *queue) expire() {
 	taken, _ := q.take(ctx, b.own, 1) // the brokers will see to it
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if q.expiring = false; len(taken) > 0 {
+	q.expiring = false
+	if len(taken) > 0 {
 		taken[0].s.giveBackLocked(taken, nil)
 	}
 }

@@ -187,7 +187,8 @@ func (b *backend) openRelay() {
 		if err == nil {
 			return
 		}
-		if b.warn("cannot reach the other gateways, and keeps trying", err); retry.Sleep(b.ctx, gateway.Backoff.Delay(failures)) != nil {
+		b.warn("cannot reach the other gateways, and keeps trying", err)
+		if retry.Sleep(b.ctx, gateway.Backoff.Delay(failures)) != nil {
 			return
 		}
 	}
@@ -306,7 +307,8 @@ func (b *backend) call(ctx context.Context, id string, req *request) (resp respo
 	for attempts := 1; b.entry(topology.GatewaysDir, id) != nil; attempts++ {
 		asking, cancel := context.WithTimeout(ctx, callTimeout)
 		reply, err := b.ask(asking, id, value)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return resp, json.Unmarshal(reply.Value, &resp)
 		}
 		if time.Since(began) >= callTimeout/2 {
@@ -361,7 +363,8 @@ func (b *backend) forwardLocked(q *queue, p put) {
 		l = &link{}
 		b.peers.links[id] = l
 	}
-	if l.queues, l.puts = append(l.queues, q), append(l.puts, p); !l.running {
+	l.queues, l.puts = append(l.queues, q), append(l.puts, p)
+	if !l.running {
 		l.running = true
 		b.goLocked(func() {
 			for b.forward(id, l) {

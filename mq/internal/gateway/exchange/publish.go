@@ -109,7 +109,8 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	if m.bcc, err = copyKeys(p.Headers, "BCC"); err != nil {
 		return err
 	}
-	if m.setHeaders(p.Headers.Without("BCC")); p.ReplyTo != replyTo {
+	m.setHeaders(p.Headers.Without("BCC"))
+	if p.ReplyTo != replyTo {
 		return nil
 	}
 	c.b.mu.Lock()
@@ -178,7 +179,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.lent}] > 0 }) {
 			return false // the user's right has changed, and two producers keep no order
 		}
-		return c.pending == 0 || c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax
+		return c.pending == 0 || (c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax)
 	})
 	if err == nil && debt > 0 {
 		err = retry.Sleep(ctx, debt)
@@ -187,7 +188,8 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		return err
 	}
 	done := func(err error) {
-		if p.left--; err != nil {
+		p.left--
+		if err != nil {
 			p.err = err
 		}
 		ch.confirmLocked()
@@ -200,12 +202,14 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	p.left, ch.pending = len(targets)+1, append(ch.pending, p)
 	c.pending, c.pendingBytes, b.mu.pendingBytes = c.pending+1, c.pendingBytes+p.size, b.mu.pendingBytes+p.size
 	if len(targets) == 0 {
-		if b.br.unroutable.Add(1); p.mandatory && !ch.closed {
+		b.br.unroutable.Add(1)
+		if p.mandatory && !ch.closed {
 			ch.h.Return(p.Message)
 		}
 	}
 	for _, t := range targets {
-		if ch.copies[t]++; t.q.exclusive() || t.lent && c.user != b.own {
+		ch.copies[t]++
+		if t.q.exclusive() || (t.lent && c.user != b.own) {
 			b.chargeProducedLocked(c.user, p.size-p.overhead())
 		}
 	}
@@ -229,7 +233,8 @@ func (ch *Channel) confirmLocked() {
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
 		c.pending, c.pendingBytes, c.b.mu.pendingBytes = c.pending-1, c.pendingBytes-p.size, c.b.mu.pendingBytes-p.size
 		for _, t := range p.targets {
-			if ch.copies[t]--; ch.copies[t] == 0 {
+			ch.copies[t]--
+			if ch.copies[t] == 0 {
 				delete(ch.copies, t)
 			}
 		}
@@ -237,8 +242,11 @@ func (ch *Channel) confirmLocked() {
 		declined := errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
 		if p.err == nil {
 			c.b.br.published.Add(1)
-		} else if c.b.br.refused.Add(1); !declined {
-			c.b.warn("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
+		} else {
+			c.b.br.refused.Add(1)
+			if !declined {
+				c.b.warn("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
+			}
 		}
 		ch.tx.failed = ch.tx.failed || p.err != nil
 		switch {
@@ -297,7 +305,8 @@ func (q *queue) put(ctx context.Context, p put) {
 // reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
 // whose count may have missed the message.
 func (q *queue) reportLocked(done func(error), err error) {
-	switch q.counted = 0; {
+	q.counted = 0
+	switch {
 	case err != nil || !q.closing:
 		done(err)
 	case q.gone:
@@ -322,7 +331,8 @@ func (q *queue) keepLocked(m *sealed) error {
 	if s == nil {
 		return nil
 	}
-	if s.expireLocked(); o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body))) &&
+	s.expireLocked()
+	if o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body))) &&
 		(len(s.ready) > 0 || !s.wantedLocked()) {
 		q.refusedLocked(m)
 		return errOverflow

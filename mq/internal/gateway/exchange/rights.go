@@ -40,9 +40,10 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 	known, found := b.mu.rights[key]
 	b.mu.Unlock()
 	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
-	trusted := permitted || found && refusalLasts
+	trusted := permitted || (found && refusalLasts)
 	if trusted {
-		if timeout = time.Second; time.Since(known.asked) < checkPeriod {
+		timeout = time.Second
+		if time.Since(known.asked) < checkPeriod {
 			return permitted, nil
 		}
 	}
@@ -207,7 +208,7 @@ type claim struct {
 func (w *way) openLocked(h topology.Hop) bool {
 	b, k := w.c.b, claim{principal: h.Principal, lent: h.Lent}
 	switch {
-	case w.m.Exchange == "" || h.Exchange != nil && h.Exchange.Name == "":
+	case w.m.Exchange == "" || (h.Exchange != nil && h.Exchange.Name == ""):
 		return true // the right to the queue decides
 	case h.Exchange != nil:
 		k.topic = topology.ExchangeTopic(b.cfg.Name, h.Exchange.VirtualHost, h.Exchange.Name)
@@ -256,7 +257,8 @@ func (w *way) targets(ctx context.Context, queues []*queue) ([]target, error) {
 	targets := make([]target, len(queues))
 	for i, q := range queues {
 		topic := q.resourceFor(w.m)
-		if targets[i] = (target{q, w.lent[topic]}); w.m.Exchange == "" {
+		targets[i] = (target{q, w.lent[topic]})
+		if w.m.Exchange == "" {
 			if err := w.c.need(ctx, mq.ACLWrite, "queue", q.def.Name, topic); err != nil {
 				return nil, err
 			}

@@ -35,7 +35,7 @@ func (h items) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *items) Push(x any)   { *h = append(*h, x.(*item)) }
 
 func (h items) Less(i, j int) bool {
-	return h[i].priority > h[j].priority || h[i].priority == h[j].priority && h[i].number < h[j].number
+	return h[i].priority > h[j].priority || (h[i].priority == h[j].priority && h[i].number < h[j].number)
 }
 
 func (h *items) Pop() any {
@@ -105,7 +105,8 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		return nil, q.missing()
 	}
 	cfg := q.config()
-	if cfg.Credit, cfg.IgnoreSuspects, cfg.StrictPriorities = 1<<20, true, true; polls {
+	cfg.Credit, cfg.IgnoreSuspects, cfg.StrictPriorities = 1<<20, true, true
+	if polls {
 		cfg.WaitMax = -1
 	}
 	receiver, err := u.kafka.NewQueue(cfg)
@@ -167,7 +168,8 @@ func (s *source) receivedLocked(it *item) {
 	o, stored := &s.q.options, it.stored
 	s.received++
 	s.held++
-	if it.number, it.deliveries = s.received, stored.Deliveries-1; o.Levels() > 1 {
+	it.number, it.deliveries = s.received, stored.Deliveries-1
+	if o.Levels() > 1 {
 		s.unsettledUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
 	switch {
@@ -315,7 +317,8 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	b.mu.Lock()
 	s.expireLocked()
 	s.poll = p
-	if s.dispatchLocked(); s.ended {
+	s.dispatchLocked()
+	if s.ended {
 		s.endPollLocked(q.missing())
 	} else if s.receiver == nil {
 		s.endPollLocked(nil)
@@ -343,7 +346,8 @@ func (s *source) endLocked(err error) {
 	}
 	s.ended = true
 	for _, k := range slices.Clone(s.consumers) {
-		if k.endLocked(); err != nil {
+		k.endLocked()
+		if err != nil {
 			k.ch.failLocked(err)
 		} else {
 			k.ch.h.Cancel(k.tag)
@@ -467,7 +471,8 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		s.unsettledUntil = time.Now().Add(giveBackTime)
 	}
 	c.beginSettlingLocked()
-	if s.settlements = append(s.settlements, settlement{all, verdict, c}); !s.settling {
+	s.settlements = append(s.settlements, settlement{all, verdict, c})
+	if !s.settling {
 		s.settling = true
 		s.q.b.goLocked(s.settle)
 	}
@@ -488,13 +493,15 @@ func (s *source) settle() {
 		b.mu.Lock()
 		released := 0
 		for _, v := range batch {
-			if s.held -= len(v.items); v.verdict != nil {
+			s.held -= len(v.items)
+			if v.verdict != nil {
 				released += len(v.items)
 			}
 			v.c.endSettlingLocked()
 		}
 		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
-		if s.releasing -= released; released > 0 {
+		s.releasing -= released
+		if released > 0 {
 			s.dispatchLocked()
 			s.q.requeuedLocked()
 		}
@@ -526,7 +533,7 @@ func sendVerdicts(ctx context.Context, batch []settlement) {
 
 // deliveryLocked counts a delivery of the item, and returns it without its tags.
 func (it *item) deliveryLocked() Delivery {
-	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || it.stored != nil && it.stored.Suspect}
+	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || (it.stored != nil && it.stored.Suspect)}
 	if it.deliveries > 0 && it.s.q.options.Quorum {
 		d.Message = new(*it.Message)
 		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", amqpfield.Int(int64(it.deliveries)))

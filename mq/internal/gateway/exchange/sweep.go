@@ -44,7 +44,8 @@ func (b *backend) sweep() {
 				delete(w.resting, n)
 			}
 		}
-		if w.sweepQueuesLocked(); round%10 == 0 {
+		w.sweepQueuesLocked()
+		if round%10 == 0 {
 			w.sweepBindingsLocked()
 		}
 		if round%100 == 0 {
@@ -69,7 +70,7 @@ func (w *sweeper) beginLocked(n znodeName, chore func(context.Context) error) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		rest := sweepPeriod
-		if e := b.mu.znodes[n.dir][n.name]; err != nil || e != nil && e.Queue != nil && e.Queue.State != topology.Ready {
+		if e := b.mu.znodes[n.dir][n.name]; err != nil || (e != nil && e.Queue != nil && e.Queue.State != topology.Ready) {
 			rest = checkPeriod
 		}
 		w.running, w.resting[n] = w.running-1, time.Now().Add(rest)
@@ -90,7 +91,7 @@ func (w *sweeper) sweepQueuesLocked() {
 			if e.olderThan(graceTime) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q == nil || !q.broken && !e.Queue.Consumed && q.options.ExpiresMillis == topology.None:
+		case q == nil || (!q.broken && !e.Queue.Consumed && q.options.ExpiresMillis == topology.None):
 			delete(b.mu.watched, key)
 		case !q.exclusive():
 			if q.broken || q.dueLocked(e) {
@@ -104,7 +105,7 @@ func (w *sweeper) sweepQueuesLocked() {
 
 // dueLocked reports whether a shared queue has just lost its last consumer or has expired, as far as that matters.
 func (q *queue) dueLocked(e *entry) bool {
-	if !e.Queue.Consumed && q.options.ExpiresMillis == topology.None || q.consumersLocked() > 0 {
+	if (!e.Queue.Consumed && q.options.ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
 		return false
 	}
 	life := millis(q.options.ExpiresMillis) + q.touchPeriod()

@@ -98,7 +98,8 @@ func (b *backend) findLogins(ctx context.Context) error {
 	} else if len(l.cfg.Seeds) > 0 {
 		l.mechanisms = passwordMechanisms
 	}
-	if b.logins.Store(&l); former != nil && len(former.mechanisms) == 0 {
+	b.logins.Store(&l)
+	if former != nil && len(former.mechanisms) == 0 {
 		b.cancel(errors.New("the brokers take passwords now"))
 	}
 	return nil
@@ -133,7 +134,8 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 		if host == "" || net.ParseIP(host).IsUnspecified() {
 			host = broker.Host
 		}
-		if cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(host, port)); protocol == "SASL_SSL" {
+		cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(host, port))
+		if protocol == "SASL_SSL" {
 			cfg.TLS = cmp.Or(cfg.TLS, b.own.kafka.Config().TLS, &tls.Config{})
 		}
 	}
@@ -270,7 +272,8 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 }
 
 func (b *backend) releaseLocked(u *user) {
-	if u.refs--; u.refs == 0 && u != b.own && !b.mu.closed {
+	u.refs--
+	if u.refs == 0 && u != b.own && !b.mu.closed {
 		delete(b.mu.users, u.key)
 		b.goLocked(func() { _ = u.kafka.Close() })
 	}

@@ -69,7 +69,7 @@ func TestBitFlips(t *testing.T) {
 	three(t, &b)
 	good := b.Build(spec())
 	for i := range len(good) * 8 {
-		if at := i / 8; at < 8 || at >= 12 && at < 16 {
+		if at := i / 8; at < 8 || (at >= 12 && at < 16) {
 			continue
 		}
 		bad := bytes.Clone(good)

@@ -98,7 +98,7 @@ func (b *Builder) Append(timestamp int64, key, value []byte, headers []RecordHea
 // AppendAt is Append with an offset delta of its own, above the last one's; for
 // compaction, which leaves gaps.
 func (b *Builder) AppendAt(delta int32, timestamp int64, key, value []byte, headers []RecordHeader) error {
-	if b.count > 0 && delta <= b.last || delta < 0 {
+	if (b.count > 0 && delta <= b.last) || delta < 0 {
 		return fmt.Errorf("batch: offset delta %d after %d", delta, b.last)
 	}
 	if len(key) > math.MaxInt32 || len(value) > math.MaxInt32 ||

@@ -17,7 +17,7 @@ func Inspect(h *Header, section []byte) (earliest, latest int64, err error) {
 		return 0, 0, fmt.Errorf("%w: %d records, last offset delta %d", ErrCorrupt, h.Count, h.LastOffsetDelta)
 	}
 	low, high, ok := walk(section, int64(h.Count))
-	if !ok || low < 0 && h.BaseTimestamp < math.MinInt64-low || high > 0 && h.BaseTimestamp > math.MaxInt64-high {
+	if !ok || (low < 0 && h.BaseTimestamp < math.MinInt64-low) || (high > 0 && h.BaseTimestamp > math.MaxInt64-high) {
 		return 0, 0, h.explain(section)
 	}
 	if h.IsLogAppendTime() {

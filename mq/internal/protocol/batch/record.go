@@ -159,7 +159,7 @@ func (r *Reader) read() bool {
 		r.rec.Timestamp = r.h.MaxTimestamp
 		return true
 	}
-	if ts > 0 && r.h.BaseTimestamp > math.MaxInt64-ts || ts < 0 && r.h.BaseTimestamp < math.MinInt64-ts {
+	if (ts > 0 && r.h.BaseTimestamp > math.MaxInt64-ts) || (ts < 0 && r.h.BaseTimestamp < math.MinInt64-ts) {
 		return r.fail("timestamp delta", ts)
 	}
 	r.rec.Timestamp = r.h.BaseTimestamp + ts

@@ -107,13 +107,15 @@ func checkLZ4Block(b []byte, blockMax int) error {
 		if literals == 15 {
 			literals, at = lz4Length(b, at)
 		}
-		if at += literals; at >= len(b) {
-			if at > len(b) || literals == 0 || out > 0 && literals < lz4LastLiterals {
+		at += literals
+		if at >= len(b) {
+			if at > len(b) || literals == 0 || (out > 0 && literals < lz4LastLiterals) {
 				break
 			}
 			return nil
 		}
-		if out += literals; out > blockMax-lz4MatchLimit {
+		out += literals
+		if out > blockMax-lz4MatchLimit {
 			break
 		}
 		at += 2
@@ -128,7 +130,8 @@ func checkLZ4Block(b []byte, blockMax int) error {
 // lz4Length reads the bytes at b[at] that continue a length of 15, and returns the length and where they end.
 func lz4Length(b []byte, at int) (n, next int) {
 	for n = 15; at < len(b); at++ {
-		if n += int(b[at]); b[at] != 255 {
+		n += int(b[at])
+		if b[at] != 255 {
 			break
 		}
 	}

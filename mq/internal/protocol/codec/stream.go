@@ -76,7 +76,8 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	w.out.b = dst
 	w.zw.Reset(&w.out)
 	_, err := w.zw.Write(src)
-	if e := w.zw.Close(); err == nil {
+	e := w.zw.Close()
+	if err == nil {
 		err = e
 	}
 	dst, w.out.b = w.out.b, nil
@@ -150,7 +151,8 @@ func compressLZ4(dst, src []byte, level int) ([]byte, error) {
 	if err == nil {
 		_, err = w.zw.Write(src)
 	}
-	if e := w.zw.Close(); err == nil {
+	e := w.zw.Close()
+	if err == nil {
 		err = e
 	}
 	dst, w.out.b = w.out.b, nil

@@ -50,7 +50,8 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 	w.out.b = dst
 	w.zw.ResetContentSize(&w.out, int64(len(src)))
 	_, err := w.zw.Write(src)
-	if e := w.zw.Close(); err == nil {
+	e := w.zw.Close()
+	if err == nil {
 		err = e
 	}
 	dst, w.out.b = w.out.b, nil

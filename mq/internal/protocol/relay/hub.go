@@ -169,8 +169,10 @@ func (h *Hub) subscribe(m *Member, op Op, rights *Rights) kerr.Code {
 func (h *Hub) end(s *subscription) {
 	s.ended = true
 	s.member.subBytes -= s.bytes
-	if delete(s.member.subs, s.id); s.group != nil {
-		if s.group.size--; s.group.size == 0 {
+	delete(s.member.subs, s.id)
+	if s.group != nil {
+		s.group.size--
+		if s.group.size == 0 {
 			delete(h.groups, s.group.name)
 		}
 	}
@@ -258,7 +260,8 @@ func (m *Member) HasMail() bool { return len(m.mail) > 0 }
 // reserved for them.
 func (h *Hub) Take(m *Member) (mail Ops, reserved int64) {
 	mail, reserved = m.mail, m.reserved
-	if m.mail, m.reserved, m.lost = mail[:0], 0, false; cap(mail) > h.limits.BytesFree {
+	m.mail, m.reserved, m.lost = mail[:0], 0, false
+	if cap(mail) > h.limits.BytesFree {
 		m.mail = nil
 	}
 	return mail, reserved

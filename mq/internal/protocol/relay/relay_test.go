@@ -39,7 +39,8 @@ func TestGoldenBytes(t *testing.T) {
 // serve shows that a request which can be read makes a response which can be read, and leaves nothing behind.
 func serve(t *testing.T, b []byte) {
 	var req Request
-	if _ = new(Response).ReadFrom(b); req.ReadFrom(b) != nil {
+	_ = new(Response).ReadFrom(b)
+	if req.ReadFrom(b) != nil {
 		return
 	}
 	require.Equal(t, b, req.AppendTo(nil))

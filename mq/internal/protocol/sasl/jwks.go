@@ -63,7 +63,8 @@ func (s *keySet) read(ctx context.Context) {
 	if err == nil {
 		keys, err = parseKeys(data)
 	}
-	if next.tried = time.Now(); err != nil {
+	next.tried = time.Now()
+	if err != nil {
 		next.err = fmt.Errorf("keys of tokens at %s: %w", s.url.Redacted(), err)
 	} else {
 		next.byID, next.read, next.err = keys, next.tried, nil
@@ -74,7 +75,7 @@ func (s *keySet) read(ctx context.Context) {
 // find returns the keys that may have signed a token with this key id and algorithm.
 func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
 	now := s.now.Load()
-	if now.byID[id] == nil || time.Since(now.read) >= s.refresh && len(s.reading) == 0 {
+	if now.byID[id] == nil || (time.Since(now.read) >= s.refresh && len(s.reading) == 0) {
 		select {
 		case s.reading <- struct{}{}:
 			s.read(ctx)

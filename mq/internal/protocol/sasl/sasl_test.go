@@ -73,7 +73,8 @@ func TestDamagedLoginsFail(t *testing.T) {
 			require.Error(t, err)
 			require.NotContains(t, err.Error(), "secret")
 		}
-		if again := s.Begin(mechanism); mechanism != Plain {
+		again := s.Begin(mechanism)
+		if mechanism != Plain {
 			_, err = again(t.Context(), said[0])
 			require.NoError(t, err)
 			_, err = again(t.Context(), said[2])
@@ -214,7 +215,8 @@ func TestForbiddenTokens(t *testing.T) {
 		s := newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:" + file}})
 		for _, id := range []string{"1", ""} {
 			token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": c.subject, "exp": time.Now().Unix() + 600})
-			if token.Header["kid"] = id; c.crit != nil {
+			token.Header["kid"] = id
+			if c.crit != nil {
 				token.Header["crit"] = c.crit
 			}
 			text, err := token.SignedString(key)

@@ -194,7 +194,7 @@ var (
 // id, which may be empty.
 func cutHeader(message string) (actAs, rest string, ok bool) {
 	parts := strings.SplitN(message, ",", 3)
-	if len(parts) != 3 || parts[0] != "n" && parts[0] != "y" {
+	if len(parts) != 3 || (parts[0] != "n" && parts[0] != "y") {
 		return "", "", false
 	}
 	actAs, named := strings.CutPrefix(parts[1], "a=")

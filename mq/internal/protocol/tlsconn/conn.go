@@ -54,7 +54,7 @@ func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Co
 func Refused(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
-	return untrusted || op != nil && op.Op == "remote error"
+	return untrusted || (op != nil && op.Op == "remote error")
 }
 
 // Close closes the socket without sending close_notify, which could block. Kafka's frames carry their length, so the
@@ -83,7 +83,8 @@ func (c *Conn) Write(b []byte) (int, error) {
 	s.writing.Unlock()
 	n, err := c.Conn.Write(b)
 	s.writing.Lock()
-	if s.out = nil; err == nil {
+	s.out = nil
+	if err == nil {
 		err = out.Flush()
 	}
 	s.writing.Unlock()

@@ -82,7 +82,8 @@ func template(replacement string, groups int) string {
 				continue
 			}
 		}
-		if b.WriteByte(c); c == '$' {
+		b.WriteByte(c)
+		if c == '$' {
 			b.WriteByte(c)
 		}
 	}

@@ -140,7 +140,8 @@ func (w *walker) value(f *field) bool {
 	if f.kind == structure {
 		if w.version >= f.nullFrom && len(w.b) > 0 {
 			null := w.b[0] == 0xff
-			if w.b = w.b[1:]; null {
+			w.b = w.b[1:]
+			if null {
 				return true
 			}
 		}
@@ -165,7 +166,7 @@ func (w *walker) value(f *field) bool {
 		return w.skip(n * int64(f.size))
 	}
 	for range n {
-		if !w.fields(f.elem) || f.kind == array && !w.tags(f.elem) {
+		if !w.fields(f.elem) || (f.kind == array && !w.tags(f.elem)) {
 			return false
 		}
 	}
@@ -241,7 +242,7 @@ func (w *walker) length(f *field) (n int64, ok bool) {
 	if !ok {
 		return 0, w.fail("length ends after %d bytes", int64(len(w.b)))
 	}
-	if n < -1 || n == -1 && w.version < f.nullFrom {
+	if n < -1 || (n == -1 && w.version < f.nullFrom) {
 		return 0, w.fail("length of %d", n)
 	}
 	return max(n, 0), true

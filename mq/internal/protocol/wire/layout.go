@@ -70,7 +70,9 @@ func (p *parser) eat(prefix string) bool {
 
 // word takes the characters up to the first that is none of a name.
 func (p *parser) word() string {
-	n := strings.IndexFunc(p.s+" ", func(r rune) bool { return !(r >= '0' && r <= '9' || r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z') })
+	n := strings.IndexFunc(p.s+" ", func(r rune) bool {
+		return !((r >= '0' && r <= '9') || (r >= 'A' && r <= 'Z') || (r >= 'a' && r <= 'z'))
+	})
 	w := p.s[:n]
 	p.s = p.s[n:]
 	return w

@@ -47,7 +47,8 @@ type fetchRequest struct {
 func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	m := &s.m
 	*m, s.topics, s.partitions = kmsg.FetchRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
-	if m.Default(); r.version <= 14 {
+	m.Default()
+	if r.version <= 14 {
 		m.ReplicaID = r.int32()
 	}
 	m.MaxWaitMillis, m.MinBytes, m.MaxBytes, m.IsolationLevel = r.int32(), r.int32(), r.int32(), r.int8()

@@ -29,7 +29,8 @@ func everyday(v reflect.Value) {
 	usual := reflect.New(v.Type())
 	usual.Interface().(interface{ Default() }).Default()
 	for i := range v.NumField() {
-		switch f := v.Field(i); v.Type().Field(i).Name {
+		f := v.Field(i)
+		switch v.Type().Field(i).Name {
 		case "UnknownTags", "ErrorMessage", "AcknowledgeErrorMessage", "ErrorRecords", "Brokers", "NodeEndpoints", "ForgottenTopics", "ForgottenTopicsData",
 			"ClusterID", "ReplicaDirectoryID", "HighWatermark", "DivergingEpoch", "CurrentLeader", "SnapshotID":
 			f.Set(usual.Elem().Field(i))

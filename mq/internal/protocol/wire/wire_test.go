@@ -142,7 +142,7 @@ func TestLayoutsAreOfKmsg(t *testing.T) {
 	var compare func(path string, fields []field, typ reflect.Type)
 	compare = func(path string, fields []field, typ reflect.Type) {
 		for sf := range typ.Fields() {
-			if sf.Name == "UnknownTags" || sf.Name == "Version" && (len(fields) == 0 || fields[0].name != "Version") {
+			if sf.Name == "UnknownTags" || (sf.Name == "Version" && (len(fields) == 0 || fields[0].name != "Version")) {
 				continue
 			}
 			require.NotEmpty(t, fields, "%s.%s is missing", path, sf.Name)

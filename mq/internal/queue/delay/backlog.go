@@ -84,7 +84,8 @@ func (b *Backlog) readMarker(h batch.Header, whole []byte) error {
 	if err != nil || h.BaseOffset < b.Next {
 		return err
 	}
-	if b.Next = h.NextOffset(); marker.Type == batch.Commit {
+	b.Next = h.NextOffset()
+	if marker.Type == batch.Commit {
 		b.messages = append(b.messages, b.open[h.ProducerID]...)
 	}
 	delete(b.open, h.ProducerID)

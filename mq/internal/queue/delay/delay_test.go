@@ -32,7 +32,7 @@ func FuzzAddress(f *testing.F) {
 	f.Fuzz(func(t *testing.T, wait, partition string) {
 		r := message(t, wait, partition)
 		a, ok := AddressOf(&r)
-		require.True(t, !ok || a.Due > r.Timestamp && a.Partition >= 0)
+		require.True(t, !ok || (a.Due > r.Timestamp && a.Partition >= 0))
 	})
 }
 

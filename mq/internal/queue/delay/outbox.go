@@ -112,7 +112,8 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		}
 		f := open[w]
 		if f.free < size {
-			if f = (filling{o.open(w.Target, w.notBefore), MessageBytesMax}); w.Topic != "" {
+			f = (filling{o.open(w.Target, w.notBefore), MessageBytesMax})
+			if w.Topic != "" {
 				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
 			}
 		}
@@ -147,7 +148,8 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 		l := byTarget[s.Target]
 		if l == nil {
 			l = new(SendQueue)
-			if byTarget[s.Target] = l; again || s.doubted == 0 {
+			byTarget[s.Target] = l
+			if again || s.doubted == 0 {
 				queues = append(queues, l)
 			}
 		}
@@ -181,7 +183,7 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 			}
 			switch {
 			case i < l.arrived:
-			case s.Topic == "" && l.outcome != Fenced || s.doubted != 0 && now-s.doubted < patience && doubted < doubtedMax:
+			case (s.Topic == "" && l.outcome != Fenced) || (s.doubted != 0 && now-s.doubted < patience && doubted < doubtedMax):
 				o.triedAt, doubted = now, doubted+len(s.Offsets)
 				continue
 			default:

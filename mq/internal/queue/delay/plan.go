@@ -55,7 +55,7 @@ func (p *Plan) Encode() (key, value []byte) {
 
 // PlanOf decodes a record. It returns false for a message or a damaged plan.
 func PlanOf(r *batch.Record) (_ Plan, ok bool) {
-	if r.Headers.Len() > 0 || string(r.Key) != progressKey && string(r.Key) != planKey {
+	if r.Headers.Len() > 0 || (string(r.Key) != progressKey && string(r.Key) != planKey) {
 		return Plan{}, false
 	}
 	var p Plan

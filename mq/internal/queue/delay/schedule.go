@@ -167,7 +167,8 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 		}
 	}
 	s.cursor = min(page.To, t.end)
-	if s.At = max(s.At, s.cursor); s.moving {
+	s.At = max(s.At, s.cursor)
+	if s.moving {
 		s.Floor = s.cursor
 	}
 	if s.cursor == t.end {

@@ -41,7 +41,8 @@ func (s Sendings) Index(page *share.Page) {
 // Delivered drops the messages that were due before a time.
 func (s Sendings) Delivered(before int64) {
 	for topic, byDue := range s {
-		if maps.DeleteFunc(byDue, func(due, _ int64) bool { return due < before }); len(byDue) == 0 {
+		maps.DeleteFunc(byDue, func(due, _ int64) bool { return due < before })
+		if len(byDue) == 0 {
 			delete(s, topic)
 		}
 	}

@@ -86,7 +86,8 @@ func (k *Strikes) Trim(start int64) {
 	}
 	maps.DeleteFunc(k.cancelled, func(offset int64, _ bool) bool { return offset < start })
 	maps.DeleteFunc(k.skips, func(offset int64, _ []string) bool { return offset < start })
-	if k.floor = start; len(k.cancelled)+len(k.skips) == 0 {
+	k.floor = start
+	if len(k.cancelled)+len(k.skips) == 0 {
 		k.cancelled, k.skips = nil, nil
 	}
 }
@@ -162,7 +163,8 @@ func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *St
 // Strike applies a strike that is in the log. The spans of cancelled messages become due, so that the next round lets
 // the log shrink.
 func (s *Schedule) Strike(strike *Strike) {
-	if s.Strikes.Add(strike); strike.Queue != "" {
+	s.Strikes.Add(strike)
+	if strike.Queue != "" {
 		return
 	}
 	for _, offset := range strike.Offsets {

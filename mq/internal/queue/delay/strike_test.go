@@ -31,6 +31,6 @@ func FuzzStrikeOf(f *testing.F) {
 	f.Add([]byte("\x01q\x03\x00\xc3\x01"))
 	f.Fuzz(func(t *testing.T, value []byte) {
 		s, ok := StrikeOf(&batch.Record{Key: []byte(strikeKey), Value: value})
-		require.True(t, !ok || slices.IsSorted(s.Offsets) && (len(s.Offsets) == 0 || s.Offsets[0] >= 0))
+		require.True(t, !ok || (slices.IsSorted(s.Offsets) && (len(s.Offsets) == 0 || s.Offsets[0] >= 0)))
 	})
 }

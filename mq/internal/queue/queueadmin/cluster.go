@@ -120,7 +120,8 @@ func (c *Cluster) missing(code kerr.Code, text string) *Error {
 
 func (r *Result) merge(other *Result) {
 	r.Error, r.Definition = cmp.Or(r.Error, other.Error), cmp.Or(r.Definition, other.Definition)
-	if r.Parts = append(r.Parts, other.Parts...); r.Redriven == nil {
+	r.Parts = append(r.Parts, other.Parts...)
+	if r.Redriven == nil {
 		r.Redriven = other.Redriven
 	}
 	if r.Sizes == nil {
@@ -192,7 +193,8 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 			continue
 		}
 		info := &Info{Name: string(name), Error: r.Error}
-		if infos = append(infos, info); r.Error != nil || r.Definition == nil {
+		infos = append(infos, info)
+		if r.Error != nil || r.Definition == nil {
 			continue
 		}
 		info.Definition = *r.Definition
@@ -226,8 +228,10 @@ func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) erro
 			for j := range r.Parts {
 				info.add(&r.Parts[j].Counts)
 			}
-			if info.Error = cmp.Or(info.Error, r.Error); op == CountDelayed && info.DeadLetters != "" {
-				if queues[i].Redriven = r.Redriven; r.Redriven == nil {
+			info.Error = cmp.Or(info.Error, r.Error)
+			if op == CountDelayed && info.DeadLetters != "" {
+				queues[i].Redriven = r.Redriven
+				if r.Redriven == nil {
 					info.Error = cmp.Or(info.Error, c.missing(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
 				}
 			}

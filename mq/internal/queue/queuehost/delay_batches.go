@@ -69,7 +69,8 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 				})
 			})
 		}
-		if wg.Wait(); own != nil {
+		wg.Wait()
+		if own != nil {
 			return own
 		}
 		m.outbox.Report(m.s.now(), queues)
@@ -127,7 +128,8 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 	}
 	// The requested partition selects the ticket's stream: if the topic has shrunk, two send queues share one
 	// partition.
-	switch records := b.Build(s.Ticket.Spec(s.Partition)); {
+	records := b.Build(s.Ticket.Spec(s.Partition))
+	switch {
 	case b.Count() == 0:
 		return nil
 	case s.Topic == "":

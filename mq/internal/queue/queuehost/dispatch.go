@@ -78,7 +78,8 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 		g.readAt = now
 	}
 	if g != nil && len(g.Records) >= backlogMin && d.users.Load() >= dispatchFrom {
-		if d.backlog.Store(g); last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
+		d.backlog.Store(g)
+		if last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
 			d.backlog.Store(nil)
 		}
 	}
@@ -95,7 +96,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	img := d.s.cfg.Cluster.Image() // first, so that the settings are no older
 	set := p.settings.of(d.s.cfg.Cluster, p.group)
 	in, selective := set.Interest(f.Filter)
-	if !selective || !set.Committed || p.ended.Load() || d.mu.sleepers[p.group] != nil || len(d.mu.sleepers) > 0 && d.mu.next > from {
+	if !selective || !set.Committed || p.ended.Load() || d.mu.sleepers[p.group] != nil || (len(d.mu.sleepers) > 0 && d.mu.next > from) {
 		return
 	}
 	if len(d.mu.sleepers) == 0 {
@@ -136,7 +137,8 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 	delete(d.mu.sleepers, z.p.group)
 	delete(d.mu.byFilter, z)
 	for _, subject := range z.Subjects {
-		if delete(d.mu.bySubject[subject], z); len(d.mu.bySubject[subject]) == 0 {
+		delete(d.mu.bySubject[subject], z)
+		if len(d.mu.bySubject[subject]) == 0 {
 			delete(d.mu.bySubject, subject)
 		}
 	}
@@ -144,7 +146,8 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 		z.p.passed.Store(&passed{z.from, offset})
 	}
 	z.p.asleep.Store(false)
-	if d.log.Watch(&z.p.waitQueue, false); len(d.mu.sleepers) == 0 {
+	d.log.Watch(&z.p.waitQueue, false)
+	if len(d.mu.sleepers) == 0 {
 		d.work.Wake()
 	}
 }
@@ -208,7 +211,8 @@ func (d *dispatcher) dispatch(g *page) {
 			d.rouseLocked(z, d.mu.next)
 		}
 	}
-	if d.mu.img = img; g.From != d.mu.next { // all have woken during the read, and another has begun to sleep
+	d.mu.img = img
+	if g.From != d.mu.next { // all have woken during the read, and another has begun to sleep
 		return
 	}
 	for i := range g.Records {

@@ -73,7 +73,8 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		}
 		x.results = append(x.results, result)
 	}
-	if x.named = len(x.results); r.Epoch == backend.ShareClose {
+	x.named = len(x.results)
+	if r.Epoch == backend.ShareClose {
 		x.unsaved = append(x.unsaved, m.end(true)...)
 	}
 	return x, kerr.None
@@ -155,7 +156,8 @@ func (x *exchange) enqueue(i int, p *partition) {
 	if x.queuedIn[i] != nil {
 		x.queuedIn[i].waitQueue.leave(x.Waiter)
 	}
-	if x.queuedIn[i] = p; p != nil {
+	x.queuedIn[i] = p
+	if p != nil {
 		p.waitQueue.join(x.Waiter)
 	}
 }

@@ -39,7 +39,8 @@ func (c *indexCache[K, V]) take(key K) *V {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e, ok := c.entries[key]
-	if delete(c.entries, key); !ok {
+	delete(c.entries, key)
+	if !ok {
 		return new(V)
 	}
 	return e.index
@@ -136,12 +137,14 @@ func (x *recordIndex) count(from, to int64) (n, first int64) {
 		if to-at < 64 {
 			word &= 1<<(to-at) - 1
 		}
-		if n += int64(bits.OnesCount64(word)); first < 0 && word != 0 {
+		n += int64(bits.OnesCount64(word))
+		if first < 0 && word != 0 {
 			first = at + int64(bits.TrailingZeros64(word))
 		}
 	}
 	if rest := max(from, x.next); rest < to {
-		if n += to - rest; first < 0 {
+		n += to - rest
+		if first < 0 {
 			first = rest
 		}
 	}
@@ -215,7 +218,7 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 		list := x.queues[q.name]
 		list.next = max(list.next, reached)
 		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool {
-			return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) || e.Staged && aborted(e.Offset)
+			return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) || (e.Staged && aborted(e.Offset))
 		})
 	}
 	x.ledger.Trim(l.start)

@@ -134,5 +134,5 @@ func (p *partition) vouch(set *share.Settings) {
 // vouched reports whether the first or the second rule has admitted the partition under the group's present settings.
 func (p *partition) vouched(set *share.Settings) bool {
 	last := p.vouchedUnder.Load()
-	return set.DeadLetters == "" || last != nil && last.DeadLetters == set.DeadLetters || p.s.listed(set, p.Topic)
+	return set.DeadLetters == "" || (last != nil && last.DeadLetters == set.DeadLetters) || p.s.listed(set, p.Topic)
 }

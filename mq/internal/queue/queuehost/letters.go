@@ -35,7 +35,8 @@ func (p *partition) writeLetters() {
 		letters, ticket := p.mu.core.Letters(lettersMax)
 		p.mu.writingLetters = len(letters) > 0
 		p.mu.Unlock()
-		if p.noLetterTopic.Store(false); len(letters) == 0 {
+		p.noLetterTopic.Store(false)
+		if len(letters) == 0 {
 			return
 		}
 		n, err := p.write(set, letters, ticket)
@@ -52,7 +53,8 @@ func (p *partition) writeLetters() {
 			p.ticket = p.ticket.Skip()
 		}
 		p.mu.core.Confirm() // also after a failure: the group may have been deleted
-		if p.unlock(); err == nil {
+		p.unlock()
+		if err == nil {
 			continue
 		}
 		p.letterFailures++
@@ -106,7 +108,8 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 				l.Reason = share.ReasonGone
 			}
 		}
-		if l.Headers(p.group, from.Name, p.Index, m.add); ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+		l.Headers(p.group, from.Name, p.Index, m.add)
+		if ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
 			break
 		}
 		if err := b.Append(now, m.key, m.value, m.headers); err != nil {

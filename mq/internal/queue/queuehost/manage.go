@@ -141,7 +141,8 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 	}
 	_ = running.Wait()
 	for _, t := range tasks {
-		if t.q.result.Parts = append(t.q.result.Parts, t.part); t.refusal != nil {
+		t.q.result.Parts = append(t.q.result.Parts, t.part)
+		if t.refusal != nil {
 			t.q.result.Error = t.refusal
 		}
 	}
@@ -203,7 +204,8 @@ func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
 		if ok = p.mu.core != nil && !p.ended.Load(); ok {
 			tally = p.mu.core.Tally(p.nowLocked(), t.start)
 		}
-		if p.mu.Unlock(); ok {
+		p.mu.Unlock()
+		if ok {
 			return tally, true
 		}
 	}
@@ -265,7 +267,7 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 	p, code := t.s.use(guest, t.Part, rights)
 	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }) {
 		t.purgeIn(ctx, p)
-	} else if code == kerr.TopicAuthorizationFailed || p != nil && p.refused.Load() {
+	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.refused.Load()) {
 		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
 	}
 }
@@ -313,12 +315,13 @@ func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool
 func (s *Service) findUsers(img *metadata.Image, q *managed) {
 	survey := &share.Survey{Positions: q.Topics, Except: []byte(q.name)}
 	needs := s.survey(img, survey)
-	if s.surveyConfigs(img, survey, needs); len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+	s.surveyConfigs(img, survey, needs)
+	if len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
 		return
 	}
 	for _, topic := range q.Topics {
-		if t := img.Topics.Get(topic); len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || t != nil && !share.Owned(t.Config) {
+		if t := img.Topics.Get(topic); len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || (t != nil && !share.Owned(t.Config)) {
 			q.result.Used = append(q.result.Used, topic)
 		} else {
 			q.result.Unused = append(q.result.Unused, topic)

@@ -63,7 +63,7 @@ func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op que
 		switch {
 		case op == queueadmin.ListDelayed && q.Cursor[l.Index] >= 0:
 			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part)
-		case op == queueadmin.PurgeDelayed || op == queueadmin.CancelDelayed && len(q.Cancel[l.Index]) > 0:
+		case op == queueadmin.PurgeDelayed || (op == queueadmin.CancelDelayed && len(q.Cancel[l.Index]) > 0):
 			part.Changed, part.Unfinished = s.strikeAll(ctx, l, x, q, chooser(op, q, l), deadline)
 		}
 		q.result.Parts = append(q.result.Parts, part)

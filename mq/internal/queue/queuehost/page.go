@@ -96,7 +96,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	if h.IsControl() {
 		*aborted = slices.DeleteFunc(*aborted, begun)
 	}
-	if h.IsControl() || h.Count == 0 || h.IsTransactional() && slices.ContainsFunc(*aborted, begun) {
+	if h.IsControl() || h.Count == 0 || (h.IsTransactional() && slices.ContainsFunc(*aborted, begun)) {
 		g.To = h.NextOffset()
 		return nil
 	}
@@ -202,7 +202,8 @@ func (k *packer) add(g *page, got []share.Delivery) {
 // packedBytes returns the size of records in uncompressed batches.
 func packedBytes(got []share.Delivery) (n int) {
 	for i, d := range got {
-		if n += len(d.Raw); i == 0 || d.Batch != got[i-1].Batch {
+		n += len(d.Raw)
+		if i == 0 || d.Batch != got[i-1].Batch {
 			n += batch.HeaderLen
 		}
 	}

@@ -99,7 +99,7 @@ func (p *partition) lock() *share.Settings {
 
 // unlock unlocks the mutex, and wakes run if it has something new to do.
 func (p *partition) unlock() {
-	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || !p.mu.writingLetters && c.HasLetters() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || (!p.mu.writingLetters && c.HasLetters()) || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
 		p.work.Wake()
 	}
 	p.mu.Unlock()
@@ -129,10 +129,12 @@ func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change 
 	p.pass(new(p.dispatcher.unwanted(p)))
 	p.lock()
 	defer p.unlock()
-	if delete(p.mu.users, h); p.mu.core == nil {
+	delete(p.mu.users, h)
+	if p.mu.core == nil {
 		return 0
 	}
-	if p.mu.core.Leave(h, closed); mode == share.Plain {
+	p.mu.core.Leave(h, closed)
+	if mode == share.Plain {
 		return 0
 	}
 	return p.mu.core.Rest()
@@ -145,7 +147,8 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	if direct {
 		shard = p.s.Stores.Shard(p.s.storeOf(p.group))
 	}
-	if p.lock(); p.mu.core == nil {
+	p.lock()
+	if p.mu.core == nil {
 		p.unlock()
 		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
 	}
@@ -153,7 +156,8 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
 		p.waitQueue.Wake()
 	}
-	if change, code, why = p.mu.core.Acknowledge(now, h, acks); shard == nil || !p.mu.core.Unsaved() {
+	change, code, why = p.mu.core.Acknowledge(now, h, acks)
+	if shard == nil || !p.mu.core.Unsaved() {
 		p.unlock()
 		return change, code, why
 	}
@@ -231,9 +235,11 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
-		if read = nil; g != nil {
+		read = nil
+		if g != nil {
 			p.stir()
-			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
+			out.add(g, f.Got)
+			if g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
 			}
 		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
@@ -316,7 +322,8 @@ func (p *partition) claim() bool {
 				now := p.s.cfg.Clock.Read()
 				p.mu.core, p.mu.level = share.NewPartition(now.Now, p.group, set, a.State), now.Level
 				p.mu.core.Topic = topic
-				if p.mu.core.Recover(a.State, inherited); p.s.retired.Load() {
+				p.mu.core.Recover(a.State, inherited)
+				if p.s.retired.Load() {
 					p.mu.core.Retire()
 				}
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
@@ -375,7 +382,8 @@ func (p *partition) step() (*share.Call, int64) {
 		p.mu.writingLetters = true
 		p.s.wg.Go(p.writeLetters)
 	}
-	if p.mu.wakeAt = c.WakeAt(); p.mu.failed {
+	p.mu.wakeAt = c.WakeAt()
+	if p.mu.failed {
 		p.mu.failed = false
 		return &p.mu.change, 0
 	} else if c.Unsaved() {
@@ -406,7 +414,8 @@ func (p *partition) wakeLocked(all bool) {
 	for _, w := range p.mu.saving {
 		w.Wake()
 	}
-	if p.mu.saving = p.mu.saving[:0]; all {
+	p.mu.saving = p.mu.saving[:0]
+	if all {
 		p.waitQueue.wakeAll()
 	} else {
 		p.waitQueue.Wake()

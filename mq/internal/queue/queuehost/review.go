@@ -49,7 +49,8 @@ func (s *Service) review() {
 			p.waitQueue.wakeAll()
 			p.stir() // its duplicate window may have changed
 		}
-		if before = img; retry.Sleep(s.ctx, reviewPause) != nil {
+		before = img
+		if retry.Sleep(s.ctx, reviewPause) != nil {
 			return
 		}
 	}

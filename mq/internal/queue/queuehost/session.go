@@ -65,8 +65,11 @@ func (c *settings) of(cluster Cluster, group string) *share.Settings {
 	next := &settingsAt{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), named: t != nil}
 	if last != nil && last.brokers == next.brokers && last.version == next.version && last.named == next.named {
 		next.Settings = last.Settings
-	} else if next.Settings = cluster.Settings(img, group); t != nil {
-		next.Settings = next.For(t.Name)
+	} else {
+		next.Settings = cluster.Settings(img, group)
+		if t != nil {
+			next.Settings = next.For(t.Name)
+		}
 	}
 	c.last.Store(next)
 	return next.Settings
@@ -158,7 +161,8 @@ func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.P
 	unknown := 0
 	m.mu.parts = slices.DeleteFunc(slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare)), func(p share.Part) bool {
 		if t := img.TopicByID(p.Topic); t == nil || img.Partition(t.Name, p.Index) == nil {
-			if unknown++; unknown > unknownPartsMax {
+			unknown++
+			if unknown > unknownPartsMax {
 				return true
 			}
 		}

@@ -91,7 +91,8 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
 		s.surveyConfigs(img, q, n)
 	}
-	if _, count, _ := img.Topic(delay.Topic); len(q.Delays) > 0 {
+	_, count, _ := img.Topic(delay.Topic)
+	if len(q.Delays) > 0 {
 		for index := range int32(count) {
 			s.surveyDelays(index, q.Delays, n)
 		}

@@ -59,7 +59,8 @@ func (s *Service) declared(img *metadata.Image) *declarations {
 				list = append(list, group)
 			}
 		}
-		if slices.Sort(list); len(list) == 0 || backend.InternalTopic(topic) {
+		slices.Sort(list)
+		if len(list) == 0 || backend.InternalTopic(topic) {
 			queues = queues.Without(topic)
 		} else if !slices.Equal(list, last.queues.Get(topic)) {
 			queues = queues.With(topic, list)
@@ -155,7 +156,8 @@ func (s *Service) sweep() {
 	defer timer.Stop()
 	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
 		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
-			if timer.Reset(pause); wakeAt == share.Never {
+			timer.Reset(pause)
+			if wakeAt == share.Never {
 				timer.Stop()
 			}
 			select {
@@ -164,7 +166,8 @@ func (s *Service) sweep() {
 			case <-s.ctx.Done():
 			}
 		}
-		if k.doze(); retry.Sleep(s.ctx, sweepPeriod) != nil {
+		k.doze()
+		if retry.Sleep(s.ctx, sweepPeriod) != nil {
 			return
 		}
 	}
@@ -261,11 +264,13 @@ func (k *sweeper) tend(logs []*sweptLog, now int64) {
 // endRound ends the visits in some logs and prunes the indexes. It returns when those have more to do.
 func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
-	if wakeAt = share.Never; records || delays {
+	wakeAt = share.Never
+	if records || delays {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {
-		if l.workAt = share.Never; l.deletes && l.finished() > l.start {
+		l.workAt = share.Never
+		if l.deletes && l.finished() > l.start {
 			l.workAt = l.deleteAt
 		}
 		for _, w := range l.watches {
@@ -325,7 +330,8 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	for name, reconfigured := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
 	}
-	if k.findAt = min(k.findAt, k.s.now()+restMillisMax); len(k.logs) == 0 {
+	k.findAt = min(k.findAt, k.s.now()+restMillisMax)
+	if len(k.logs) == 0 {
 		k.findAt = share.Never
 	}
 }
@@ -356,7 +362,8 @@ func (k *sweeper) keepLog(part share.Part, l *sweptLog) {
 	if old := k.logs[part]; old != nil && old != l {
 		old.log.Unwatch(old)
 	}
-	if k.logs[part] = l; l == nil {
+	k.logs[part] = l
+	if l == nil {
 		delete(k.logs, part)
 	}
 }
@@ -387,7 +394,8 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 			l.watches[group].rouse()
 		}
 	}
-	if l.topic, l.deletes = t, deletesFinished(t); len(l.watches) > len(groups) {
+	l.topic, l.deletes = t, deletesFinished(t)
+	if len(l.watches) > len(groups) {
 		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
 	}
 }
@@ -441,7 +449,8 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 	wakeAt = share.Never
 	for p := range k.remembering {
 		at := p.oldIDsAt()
-		if wakeAt = min(wakeAt, at); at == share.Never {
+		wakeAt = min(wakeAt, at)
+		if at == share.Never {
 			delete(k.remembering, p)
 		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
 			stale[p], q.Delays = t.Name, append(q.Delays, t.Name)
@@ -457,7 +466,8 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 		needs = k.s.survey(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
 	}
 	for p, topic := range stale {
-		if needs.Await(topic, now); !img.Wishes() || complete(img, needs, delay.Topic) {
+		needs.Await(topic, now)
+		if !img.Wishes() || complete(img, needs, delay.Topic) {
 			p.forget(now, needs.Sent[topic]-transitMillis)
 		}
 	}
@@ -498,7 +508,8 @@ func (p *partition) forget(now, sent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()
 	defer p.unlock()
-	if p.mu.forgetAt = now + heldMillis; end.Code == kerr.None {
+	p.mu.forgetAt = now + heldMillis
+	if end.Code == kerr.None {
 		p.mu.core.Forget(end.Offset, sent)
 	}
 }

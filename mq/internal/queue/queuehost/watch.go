@@ -47,7 +47,7 @@ func (w *watch) workAt() int64 {
 	if w.end == 0 {
 		return at
 	}
-	if !w.known || w.scanned < w.end || w.start > w.checkedStart || w.deletes && w.state.Needs() < w.end {
+	if !w.known || w.scanned < w.end || w.start > w.checkedStart || (w.deletes && w.state.Needs() < w.end) {
 		at = w.restUntil
 	}
 	if w.known && w.dueAt < at {
@@ -65,7 +65,8 @@ func (w *watch) rouse() { w.rest, w.restUntil = 0, 0 }
 // tendAndRest tends the watch. For as long as that brings nothing new, the rests between two looks double.
 func (w *watch) tendAndRest() {
 	needs, scanned := w.state.Needs(), w.scanned
-	if w.tend(); w.state.Needs() != needs || w.scanned != scanned {
+	w.tend()
+	if w.state.Needs() != needs || w.scanned != scanned {
 		w.rouse()
 		return
 	}
@@ -80,7 +81,8 @@ func (w *watch) followSleeper(now int64) bool {
 	if p == nil || !p.asleep.Load() {
 		return false
 	}
-	if r := p.dispatcher.unwanted(p); w.deletes || w.start > w.checkedStart { // then its progress matters
+	r := p.dispatcher.unwanted(p)
+	if w.deletes || w.start > w.checkedStart { // then its progress matters
 		p.pass(&r)
 	} else if w.known && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
 		w.scanned = max(w.scanned, r.to)
@@ -111,7 +113,8 @@ func (w *watch) tend() {
 		live, code = w.look()
 	}
 	if w.known = code == kerr.None; !w.known {
-		if w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis; code != kerr.UnknownTopicOrPartition {
+		w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis
+		if code != kerr.UnknownTopicOrPartition {
 			w.rouse() // the store may be back soon
 		}
 		return
@@ -225,11 +228,13 @@ func (w *watch) act(p *partition, due []int64) {
 	c.Expire(due)
 	now := w.s.now()
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished
-		if w.dueAt = 0; w.state.Next == before {
+		w.dueAt = 0
+		if w.state.Next == before {
 			w.retryAt = now + heldMillis
 		}
 	}
-	if w.recallAt = max(c.ForgetAt(), now) + transitMillis; c.ForgetAt() <= now-transitMillis {
+	w.recallAt = max(c.ForgetAt(), now) + transitMillis
+	if c.ForgetAt() <= now-transitMillis {
 		w.recallPause = min(max(2*w.recallPause, recallMillis), recallMillisMax)
 		w.recallAt = now + w.recallPause // if the sweep cannot forget them now, a delayed message holds them
 	} else if c.ForgetAt() == share.Never {
@@ -278,7 +283,8 @@ func (p *partition) readAhead(end int64) {
 			p.unlock()
 			continue
 		}
-		if p.unlock(); !behind {
+		p.unlock()
+		if !behind {
 			break
 		}
 		if g, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); g == nil {

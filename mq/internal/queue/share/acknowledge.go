@@ -92,7 +92,7 @@ func CheckAcks(acks []Ack, renews bool) error {
 			return fmt.Errorf("%d acknowledge types for offsets %d to %d", n, a.First, a.Last)
 		}
 		for _, v := range a.Verdicts {
-			if v < Gap || v > Renew || v == Renew && !renews {
+			if v < Gap || v > Renew || (v == Renew && !renews) {
 				return fmt.Errorf("acknowledge type %d is not allowed in this request", v)
 			}
 		}
@@ -170,7 +170,8 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 		}
 		p.unlock(e, Open, due)
 	}
-	if e.unjudged = Open; e.fate > Done && a.Reason != "" {
+	e.unjudged = Open
+	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
 }
@@ -178,7 +179,8 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 // hold begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
 func (p *Partition) hold(now int64, e *entry) (change int64) {
 	e.due = now + p.set.LockDuration
-	if p.wakeAt = min(p.wakeAt, e.due); !p.set.DurableLocks {
+	p.wakeAt = min(p.wakeAt, e.due)
+	if !p.set.DurableLocks {
 		return 0
 	}
 	p.held = append(p.held, e.offset)

@@ -160,7 +160,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		}
 		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
 		case !first:
-		case mine || l.queue != nil && p.takes(f, r, l):
+		case mine || (l.queue != nil && p.takes(f, r, l)):
 			p.deliver(now, f, e, r, l, 0)
 		case p.leave(f, e, r, l):
 			e.phase, p.free = free, append(p.free, e.offset)
@@ -215,10 +215,10 @@ func keyOf(r *Record) uint64 {
 
 // fits says whether the fetch takes one more record.
 func (p *Partition) fits(f *Fetch, r *Record) bool {
-	if f.limit > 0 && f.taken >= f.limit || f.Mode == Alone && f.taken > 0 {
+	if (f.limit > 0 && f.taken >= f.limit) || (f.Mode == Alone && f.taken > 0) {
 		return false
 	}
-	return p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
+	return (p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes)) || (!f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch)
 }
 
 // throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their
@@ -237,11 +237,13 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 
 // deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
-	if e.quiet = l.quiet; l.ttl > 0 && now > l.expiresAt(&r.Record) {
+	e.quiet = l.quiet
+	if l.ttl > 0 && now > l.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}
-	if f.Change = max(f.Change, p.expose(f, e, left)); e.phase == free {
+	f.Change = max(f.Change, p.expose(f, e, left))
+	if e.phase == free {
 		p.exposure.taken++
 	}
 	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode

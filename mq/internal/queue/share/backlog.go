@@ -70,7 +70,7 @@ func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backl
 // duplicate, so it must not be pushed out of the window.
 func (p *Partition) full() bool {
 	return p.tracked() >= p.set.pendingMax() ||
-		len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from
+		(len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from)
 }
 
 // shelve puts a new record into its key's backlog, and reports whether it has. key is what admits has returned, or 0
@@ -162,7 +162,8 @@ func (p *Partition) insert(found []entry) {
 
 // unshelve saves that no backlog follows an entry any more, and frees the entry if it has waited for that.
 func (p *Partition) unshelve(e *entry) {
-	if p.held = append(p.held, e.offset); e.phase == starved {
+	p.held = append(p.held, e.offset)
+	if e.phase == starved {
 		p.place(0, e) // it has never been delivered, and so has no wait
 	}
 }
@@ -199,7 +200,8 @@ func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
 			dropped++
 		}
 	}
-	if p.endBacklogs(); len(s.byKey) == 0 {
+	p.endBacklogs()
+	if len(s.byKey) == 0 {
 		return records
 	}
 	s.records = max(records-dropped, 0)

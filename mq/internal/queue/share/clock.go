@@ -88,7 +88,7 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		}
 		l := labelsOf(&rec, "")
 		at, given := AppendedAt(l.appended, rec.Timestamp)
-		if needs := !given && (l.ttl > 0 || len(l.id) > 0) && Skewed(rec.Timestamp, now); needs || given && at == rec.Timestamp {
+		if needs := !given && (l.ttl > 0 || len(l.id) > 0) && Skewed(rec.Timestamp, now); needs || (given && at == rec.Timestamp) {
 			changed, headers = true, slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
 			if needs {
 				headers = append(headers, batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(append(strconv.AppendInt(nil, now, 10), '@'), rec.Timestamp, 10)})

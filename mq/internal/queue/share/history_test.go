@@ -28,7 +28,8 @@ func TestHistoryIsItsChangesInTurn(t *testing.T) {
 			}
 			want = want.changed(&change)
 			h.add(change)
-			if clear(change.Runs); rng.IntN(40) == 0 {
+			clear(change.Runs)
+			if rng.IntN(40) == 0 {
 				require.Equal(t, want, *h.now(), "seed %d", seed)
 			}
 		}
@@ -40,7 +41,8 @@ func TestSmallChangesDoNotCopyTheState(t *testing.T) {
 	h, copies := history{base: ordered(PendingMax)}, 0
 	for i := range int64(slotsMax) {
 		before := &h.base.Runs[0]
-		if h.add(State{Next: PendingMax, Runs: []Run{{First: i, Last: i, Fate: Done}}}); before != &h.base.Runs[0] {
+		h.add(State{Next: PendingMax, Runs: []Run{{First: i, Last: i, Fate: Done}}})
+		if before != &h.base.Runs[0] {
 			copies++
 		}
 	}

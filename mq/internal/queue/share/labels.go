@@ -61,7 +61,8 @@ func (l *Letter) Headers(group, topic string, partition int32, add func(key, val
 	add(LetterOffset, strconv.FormatInt(l.Offset, 10))
 	add(LetterGroup, group)
 	add(LetterCount, strconv.Itoa(l.Count))
-	if add(LetterMessage, l.Fate.Message()); l.Reason != "" {
+	add(LetterMessage, l.Fate.Message())
+	if l.Reason != "" {
 		add(LetterReason, l.Reason)
 	}
 }

@@ -59,7 +59,7 @@ func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 
 // HasLetters reports whether Letters would return any.
 func (p *Partition) HasLetters() bool {
-	return len(p.stamped) > 0 || len(p.dying) > 0 && p.Has(p.stampedIn)
+	return len(p.stamped) > 0 || (len(p.dying) > 0 && p.Has(p.stampedIn))
 }
 
 // Stamp gives the first n Letters a ticket. Letters returns them again once that is saved.

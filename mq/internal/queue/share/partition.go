@@ -312,11 +312,13 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 	for i := range p.entries {
 		switch e := &p.entries[i]; e.phase {
 		case locked:
-			if c.Locked++; c.Locked == 1 || now-e.since > c.LockMillis {
+			c.Locked++
+			if c.Locked == 1 || now-e.since > c.LockMillis {
 				c.LockOffset, c.LockMillis, oldest = e.offset, now-e.since, e.holder
 			}
 		case waiting:
-			if c.Retrying++; c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
+			c.Retrying++
+			if c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
 				c.RetryMillis = p.dueOf(e) - now
 			}
 		case blocked:

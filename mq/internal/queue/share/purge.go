@@ -52,7 +52,8 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 		if e.phase == gone {
 			continue
 		}
-		if e.behind = 0; e.phase == blocked { // finishing it must not free a later record of its key
+		e.behind = 0
+		if e.phase == blocked { // finishing it must not free a later record of its key
 			e.key = 0
 			p.decide(e, Done, 0)
 			purged++

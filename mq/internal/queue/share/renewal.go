@@ -41,7 +41,8 @@ func ParseRenewals(b []byte) (list []Renewal, err error) {
 func EncodeRenewed(now int64, granted []bool) []byte {
 	b := appendNumbers(make([]byte, 0, binary.MaxVarintLen64+len(granted)), now)
 	for _, yes := range granted {
-		if b = append(b, 0); yes {
+		b = append(b, 0)
+		if yes {
 			b[len(b)-1] = 1
 		}
 	}
@@ -66,13 +67,15 @@ func (s *Settings) Settled(a Attendance) bool {
 	}
 	listed := map[uint64]bool{}
 	for _, l := range r.Wishes {
-		if listed[l.ID()] = true; l.Away > 0 || l.Revoked {
+		listed[l.ID()] = true
+		if l.Away > 0 || l.Revoked {
 			return false
 		}
 	}
 	held := map[uint64]bool{}
 	for _, id := range a.Wishes {
-		if held[id] = true; !listed[id] {
+		held[id] = true
+		if !listed[id] {
 			return false
 		}
 	}

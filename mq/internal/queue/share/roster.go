@@ -125,9 +125,9 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 	r.noteAbsences(now, a, s.Grace)
 	running := r.running()
 	r.Wishes = slices.DeleteFunc(r.Wishes, func(l Listed) bool {
-		covered := r.Plain && a.Plain && keys.Filter.covers(&l.Filter) ||
+		covered := (r.Plain && a.Plain && keys.Filter.covers(&l.Filter)) ||
 			slices.ContainsFunc(running, func(w Wish) bool { return w.Topic == l.Topic && w.Filter.covers(&l.Filter) })
-		if l.Away == 0 || !covered && !l.Revoked && l.Away <= s.Grace {
+		if l.Away == 0 || (!covered && !l.Revoked && l.Away <= s.Grace) {
 			return false
 		}
 		if !covered {
@@ -135,7 +135,8 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 		}
 		return true
 	})
-	if r.shrink(); !r.Plain {
+	r.shrink()
+	if !r.Plain {
 		keys = r.combined()
 	}
 	r.Keys = keys.ID()
@@ -163,7 +164,8 @@ func (r *Roster) rest() *Listed {
 func (r *Roster) shrink() {
 	for len(r.Wishes) > 1 && len(JSON(r)) > rosterBytesMax {
 		last := r.Wishes[len(r.Wishes)-1]
-		if r.Wishes = r.Wishes[:len(r.Wishes)-1]; r.rest() == nil {
+		r.Wishes = r.Wishes[:len(r.Wishes)-1]
+		if r.rest() == nil {
 			r.Wishes = slices.Insert(r.Wishes, 0, Listed{Wish: last.Wish})
 		}
 		rest := &r.Wishes[0]
@@ -256,7 +258,8 @@ func (r *Roster) combined() Wish {
 		if i == 0 {
 			keys.Filter = l.Filter
 		}
-		if keys.Filter = keys.Filter.widened(&l.Filter); l.Away == 0 {
+		keys.Filter = keys.Filter.widened(&l.Filter)
+		if l.Away == 0 {
 			keys.Guarantees = keys.with(l.Guarantees)
 		}
 	}
@@ -314,7 +317,7 @@ func (s *Settings) Honors(w *Wish) bool {
 		return false
 	}
 	return slices.ContainsFunc(s.Roster.running(), func(v Wish) bool { return v.Topic == w.Topic && v.Selects(w) }) ||
-		s.Roster.restHas(w) && slices.ContainsFunc(s.For(w.Topic).wishes, func(l Listed) bool { return l.Topic == restTopic })
+		(s.Roster.restHas(w) && slices.ContainsFunc(s.For(w.Topic).wishes, func(l Listed) bool { return l.Topic == restTopic }))
 }
 
 // Agreement returns what the receivers of a topic are told, without Levels and Now. letters is the group's topic of
@@ -322,7 +325,8 @@ func (s *Settings) Honors(w *Wish) bool {
 func (r *Roster) Agreement(topic string, keys Wish, letters string) (a Agreement) {
 	var wishes []Wish
 	for _, w := range r.running() {
-		if a.Limits = a.With(w.Limits); w.DeadLetters == letters {
+		a.Limits = a.With(w.Limits)
+		if w.DeadLetters == letters {
 			a.DeadLetters = letters
 		}
 		if w.Topic == topic {
@@ -334,7 +338,8 @@ func (r *Roster) Agreement(topic string, keys Wish, letters string) (a Agreement
 		declared.Guarantees = declared.with(r.Declared)
 		wishes = append(wishes, declared)
 	}
-	if a.Plain = r.Plain; r.Plain && r.SettleAt == 0 {
+	a.Plain = r.Plain
+	if r.Plain && r.SettleAt == 0 {
 		wishes = append(wishes, keys)
 	}
 	a.Differences = differences(wishes)
@@ -359,7 +364,8 @@ func (s *Settings) For(topic string) *Settings {
 		out.wishes = append(out.wishes, Listed{Wish: keys})
 	}
 	for _, l := range out.wishes {
-		if out.selection = out.selection*31 + l.ID(); l.Away == 0 {
+		out.selection = out.selection*31 + l.ID()
+		if l.Away == 0 {
 			g = g.with(l.Guarantees)
 		}
 	}

@@ -29,7 +29,8 @@ func (s *Settings) longestWindow() int64 {
 // wants reports whether any receiver wants a record, and returns the guarantees for it. Those of a receiver that is
 // away hold only for the records that wait for it.
 func (s *Settings) wants(r *Record, l labels) (g Guarantees, wanted bool) {
-	if g = s.guarantees(); s.wishes == nil {
+	g = s.guarantees()
+	if s.wishes == nil {
 		return g, s.Filter.Matches(l.subject, r.Headers)
 	}
 	for i := range s.wishes {
@@ -54,14 +55,14 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 
 // takes reports whether a fetch may have a record that has an entry. A group without wishes judges a record only once.
 func (p *Partition) takes(f *Fetch, r *Record, l labels) bool {
-	return f.Filter == nil && p.set.wishes == nil || p.filterOf(f).Matches(l.subject, r.Headers)
+	return (f.Filter == nil && p.set.wishes == nil) || p.filterOf(f).Matches(l.subject, r.Headers)
 }
 
 // bitOf returns the bit of entry.shunned for a fetch's filter.
 func (p *Partition) bitOf(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
-	if s.of != p.set.selection || i < 0 && len(s.filters) == 64 { // every entry has to be judged again
+	if s.of != p.set.selection || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
 		s.of, s.filters, s.used, i = p.set.selection, nil, false, -1
 		for j := range p.entries {
 			p.entries[j].shunned = 0

@@ -117,7 +117,7 @@ func TestHeaderFilters(t *testing.T) {
 func TestParseStart(t *testing.T) {
 	for text, want := range map[string]Start{"P1DT1H": 90_000_000, "pt1m0.5s": 60_500, "P": -1, "PT": -1, "-PT1H": -1, "1h": -1, "P1Y": -1} {
 		got, ok := ParseStart("by_duration:" + text)
-		require.True(t, ok && got == want || !ok && want < 0, text)
+		require.True(t, (ok && got == want) || (!ok && want < 0), text)
 	}
 }
 
@@ -200,7 +200,8 @@ func TestStoreAdministration(t *testing.T) {
 		s.Serve(0, 1, &c)
 		for rd, ok := s.Ready(); ok; rd, ok = s.Ready() {
 			for _, w := range rd.Writes {
-				if s.Written(w.ID, 0, outcome); outcome == kerr.None {
+				s.Written(w.ID, 0, outcome)
+				if outcome == kerr.None {
 					log = append(log, w.Records...)
 				}
 			}

@@ -113,13 +113,15 @@ func (s *State) overlaid(change *State, keepDone bool) State {
 		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
 			r := old[0]
 			r.First, r.Last = max(r.First, from), min(r.Last, end-1)
-			if out.add(r); old[0].Last >= end {
+			out.add(r)
+			if old[0].Last >= end {
 				return
 			}
 		}
 	}
 	for _, r := range change.Runs {
-		if keepBelow(r.First); r.Fate != Done || keepDone {
+		keepBelow(r.First)
+		if r.Fate != Done || keepDone {
 			out.add(r)
 		}
 		from = r.Last + 1

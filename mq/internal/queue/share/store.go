@@ -137,7 +137,8 @@ func (s *Store) find(group string, part Part) *kept {
 }
 
 func (s *Store) forget(group string, part Part) {
-	if delete(s.groups[group], part); len(s.groups[group]) == 0 {
+	delete(s.groups[group], part)
+	if len(s.groups[group]) == 0 {
 		delete(s.groups, group)
 	}
 }
@@ -252,7 +253,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	k := s.groups[c.Group][c.Part]
-	if k == nil || k.gone || k.owner != c.Owner || c.Number != k.number && c.Number != k.number+1 {
+	if k == nil || k.gone || k.owner != c.Owner || (c.Number != k.number && c.Number != k.number+1) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
@@ -275,7 +276,8 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, k *kept, slot int, st
 	}
 	key := k.key
 	if key == nil || slot > 0 {
-		if key = encodeKey(c.Group, c.Part, slot); slot == 0 {
+		key = encodeKey(c.Group, c.Part, slot)
+		if slot == 0 {
 			k.key = key
 		}
 	}

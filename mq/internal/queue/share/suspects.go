@@ -62,7 +62,7 @@ type promise struct{ next, window, taken int64 }
 
 // passes reports whether a fetch leaves a free entry to others because of its mode.
 func (f *Fetch) passes(e *entry) bool {
-	return f.Mode == Alone && !e.suspect || f.Mode == Beside && e.suspect
+	return (f.Mode == Alone && !e.suspect) || (f.Mode == Beside && e.suspect)
 }
 
 // Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
@@ -78,10 +78,11 @@ func (p *Partition) Recover(s State, end int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
 		ahead := sort.Search(len(dues), func(i int) bool { return dues[i] > e.due })
-		if e.suspect || int64(ahead) >= s.Window || e.phase != free && e.phase != starved {
+		if e.suspect || int64(ahead) >= s.Window || (e.phase != free && e.phase != starved) {
 			continue
 		}
-		if e.suspect, p.held = true, append(p.held, e.offset); e.phase == free {
+		e.suspect, p.held = true, append(p.held, e.offset)
+		if e.phase == free {
 			dues = slices.Insert(dues, ahead, e.due)
 			dues = dues[:min(int64(len(dues)), s.Window)]
 		}
@@ -105,11 +106,13 @@ func (p *Partition) expose(f *Fetch, e *entry, left int) (change int64) {
 	for _, m := range [...]promise{x.saved, x.sent} {
 		need, lower := e.offset-m.next+1, 0
 		if e.offset < m.next {
-			if need, lower = x.taken-m.taken+1, left; p.sent > p.saved {
+			need, lower = x.taken-m.taken+1, left
+			if p.sent > p.saved {
 				need += int64(len(p.flying)) // they may be free in the store already
 			}
 		}
-		if x.demand = max(x.demand, need); need+int64(lower) > m.window {
+		x.demand = max(x.demand, need)
+		if need+int64(lower) > m.window {
 			change = p.Confirm()
 		}
 	}
@@ -130,7 +133,8 @@ func (x *exposure) promise(next int64) int64 {
 // change that saves this, or 0.
 func (p *Partition) Rest() (change int64) {
 	x := &p.exposure
-	if x.window, x.demand = 0, 0; x.saved.window+x.sent.window == 0 {
+	x.window, x.demand = 0, 0
+	if x.saved.window+x.sent.window == 0 {
 		return 0
 	}
 	return p.Confirm()
@@ -151,8 +155,9 @@ func (p *Partition) Retire() (change int64) {
 // ifCutShort returns a locked entry's count, and whether it is a suspect, if its delivery ends without a verdict.
 func (p *Partition) ifCutShort(e *entry) (count int16, suspect bool) {
 	blamed := e.mode.isolates() && !p.exposure.retired
-	switch count = min(e.count, countMax-1) + 1; {
-	case !e.mode.isolates() || e.mode == Alone && blamed:
+	count = min(e.count, countMax-1) + 1
+	switch {
+	case !e.mode.isolates() || (e.mode == Alone && blamed):
 	case p.set.DurableLocks: // it counts, but a record is not given up for what may be another's crash
 		count = max(e.count, min(count, p.set.DeliveriesMax-1))
 	default:

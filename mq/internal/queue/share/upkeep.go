@@ -34,7 +34,7 @@ func (s *State) Needs() int64 { return min(s.Start(), s.Recall) }
 // does not want it.
 func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 	l := labelsOf(r, topic)
-	if l.ttl <= 0 || l.queue != nil && string(l.queue) != group {
+	if l.ttl <= 0 || (l.queue != nil && string(l.queue) != group) {
 		return Never
 	}
 	if _, wanted := s.wants(r, l); !wanted {
@@ -46,7 +46,7 @@ func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 // Behind returns the offset that the next page for ReadAhead has to cover, and false if the group has read the records
 // below end or can keep track of no more.
 func (p *Partition) Behind(end int64) (int64, bool) {
-	return p.recall, p.recall < p.next || p.next < end && !p.full()
+	return p.recall, p.recall < p.next || (p.next < end && !p.full())
 }
 
 // ReadAhead reads the records of a page below end, and delivers none.
@@ -107,7 +107,8 @@ func (p *Partition) Removed(logStart int64) (lost int64) {
 		}
 	}
 	p.dropCondemned()
-	if lost += p.trimBacklogs(logStart); p.next < logStart {
+	lost += p.trimBacklogs(logStart)
+	if p.next < logStart {
 		lost, p.next, p.wanted = lost+logStart-p.next, logStart, true
 	}
 	p.recall = max(p.recall, logStart)

@@ -63,7 +63,7 @@ func (l Limits) With(m Limits) Limits {
 
 // Below reports whether the settings allow fewer deliveries or shorter locks than the limits ask for.
 func (s *Settings) Below(l Limits) bool {
-	return l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
+	return (l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited) || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
 }
 
 // Agreement is what the coordinator tells a receiver about its queue.
@@ -176,8 +176,8 @@ func (f *Filter) equal(g *Filter) bool { return f.covers(g) && g.covers(f) }
 // covers reports whether f is sure to match whatever g matches.
 func (f *Filter) covers(g *Filter) bool {
 	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
-	return (len(f.Subjects) == 0 || len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing)) &&
-		(len(f.Headers) == 0 || maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
+	return (len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))) &&
+		(len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader))
 }
 
 // widened returns a filter that matches at least what f or g matches.

@@ -101,7 +101,7 @@ func (c *Conn) Send(req kmsg.Request) error {
 		return wire.EncodeError(req)
 	}
 	c.corr++
-	if c.Patience == 0 || len(c.out) <= smallBytes && !c.writeLimited {
+	if c.Patience == 0 || (len(c.out) <= smallBytes && !c.writeLimited) {
 		_, err := c.Net.Write(c.out)
 		return err
 	}

@@ -18,7 +18,8 @@ type repeater struct {
 }
 
 func (r *repeater) Read(p []byte) (int, error) {
-	if r.reads++; len(r.rest) == 0 {
+	r.reads++
+	if len(r.rest) == 0 {
 		r.rest = r.frame
 	}
 	n := copy(p, r.rest)

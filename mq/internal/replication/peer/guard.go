@@ -32,7 +32,8 @@ func (c *Conn) Guard(ctx context.Context, image func() *metadata.Image, broker i
 		}
 	})
 	return func() {
-		if cancel(); !timer.Stop() {
+		cancel()
+		if !timer.Stop() {
 			<-ended
 		}
 	}

@@ -53,7 +53,8 @@ func (p *Replica) drainLocked() effects {
 	}
 	_, version := p.mu.core.State()
 	all := fx.role || fx.suspension || version != p.mu.version // also wakes followers that have left the ISR
-	if p.mu.version = version; fx.hw || all {
+	p.mu.version = version
+	if fx.hw || all {
 		p.wakeLocked(all || p.mu.referred)
 	}
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower

@@ -134,7 +134,8 @@ type pacer struct {
 }
 
 func (p *pacer) read(bytes int) error {
-	if p.bytes += bytes; p.bytes < paceBytes {
+	p.bytes += bytes
+	if p.bytes < paceBytes {
 		return nil
 	}
 	err := retry.Sleep(p.ctx, time.Since(p.since))

@@ -101,7 +101,7 @@ type eraseBudget struct {
 }
 
 func (b *eraseBudget) Reserve(bytes int64) error {
-	if _, usable := b.dir.Size(); b.dir.Full() || usable >= 0 && usable < bytes+eraseSpareBytes {
+	if _, usable := b.dir.Size(); b.dir.Full() || (usable >= 0 && usable < bytes+eraseSpareBytes) {
 		return fmt.Errorf("no free space for a copy of %d bytes", bytes)
 	}
 	return nil

@@ -99,7 +99,7 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 		next := h.mu.progress
 		h.mu.RUnlock()
 		p := h.ByKey(key)
-		if h.isBroken(key) || p != nil && (p.leads.Load() || p.failed()) {
+		if h.isBroken(key) || (p != nil && (p.leads.Load() || p.failed())) {
 			return p
 		}
 		select {

@@ -241,7 +241,8 @@ func (h *Host) pauseRun() (resume func()) {
 func (h *Host) opened(key logdir.Key, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(h.mu.broken, key); err != nil {
+	delete(h.mu.broken, key)
+	if err != nil {
 		h.mu.broken[key] = struct{}{}
 	}
 }
@@ -381,7 +382,8 @@ func (h *Host) release(p *Replica, clean bool) {
 	}
 	if t := h.mu.topics[p.topic]; t != nil {
 		t.applied = nil
-		if delete(t.replicas, p); len(t.replicas) == 0 {
+		delete(t.replicas, p)
+		if len(t.replicas) == 0 {
 			delete(h.mu.topics, p.topic)
 		}
 	}
@@ -432,7 +434,8 @@ func (h *Host) ByKey(key logdir.Key) *Replica {
 // roleChanged is called after a role has been applied to a replica's log. The log is locked.
 func (h *Host) roleChanged(p *Replica, role replicastate.Role) {
 	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
-	if h.assign(p, role); role.Kind == replicastate.Failed {
+	h.assign(p, role)
+	if role.Kind == replicastate.Failed {
 		h.reopenLater(p)
 	}
 	p.announce(true)

@@ -95,7 +95,8 @@ func (w *watchdog) checkLinks(img *metadata.Image) (alarm bool) {
 			l.probing, l.silentAt = true, w.now
 		}
 		w.advance(img, l)
-		if l.accused++; !slices.Contains(accusers, id) {
+		l.accused++
+		if !slices.Contains(accusers, id) {
 			l.accused = 0
 		}
 	}

@@ -69,7 +69,8 @@ func (h *Host) expireSetAside() {
 
 // logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
 func (p *Replica) logComparison(w *replicastate.StateWrite) {
-	switch log, index := p.host.log, p.key.Index; w.Reason {
+	log, index := p.host.log, p.key.Index
+	switch w.Reason {
 	case replicastate.Yield:
 		log.Info("another replica has a better log, and takes over", "topic", p.topic, "partition", index, "best", w.State.ISR, "end here", p.log.LEO())
 	case replicastate.Overrule:

@@ -273,7 +273,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 		return kerr.ReplicaNotAvailable
 	case session == nil || session.Incarnation() < 0:
 		return kerr.ReplicaNotAvailable
-	case p.failed() || h.repairs.pending(key) || to.Full() && p.dir.Load() != to || h.moveTo(p, to) != nil:
+	case p.failed() || h.repairs.pending(key) || (to.Full() && p.dir.Load() != to) || h.moveTo(p, to) != nil:
 		return kerr.KafkaStorageError
 	}
 	return kerr.None
@@ -284,7 +284,8 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 	dirs := make([]kmsg.DescribeLogDirsResponseDir, len(h.dirs.All()))
 	for i, d := range h.dirs.All() {
 		dirs[i].Default()
-		if dirs[i].Dir = d.Label(); d.Failure() != nil {
+		dirs[i].Dir = d.Label()
+		if d.Failure() != nil {
 			dirs[i].ErrorCode = int16(kerr.KafkaStorageError)
 		} else {
 			dirs[i].TotalBytes, dirs[i].UsableBytes = d.Size()

@@ -94,7 +94,8 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 	res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
-	if res.ReadReplica, res.Referred = follower, referred; referred || p.holdsReadsBack() {
+	res.ReadReplica, res.Referred = follower, referred
+	if referred || p.holdsReadsBack() {
 		return dst, res
 	}
 	if r.Committed {

@@ -154,7 +154,7 @@ func (c *newCopy) keepLacking(p *Replica, mp *metadata.Partition) (done bool, er
 		}
 	}
 	overruled := slices.Contains(mp.State.Overruled, p.host.self) || slices.Contains(mp.State.ISR, p.host.self) // joining clears it
-	if r.lacking.End == 0 || !overruled && !doubt && !r.keep && !r.lacking.Gaps && r.lacking.From >= c.acknowledged {
+	if r.lacking.End == 0 || (!overruled && !doubt && !r.keep && !r.lacking.Gaps && r.lacking.From >= c.acknowledged) {
 		return true, nil
 	}
 	p.lockLog() // so that the file is not written after its topic's files were deleted

@@ -34,7 +34,8 @@ type failures struct {
 func (h *Host) retryOpens() {
 	attempts, lastTry := 0, time.Now()
 	for woken(h, h.wakeOpens) {
-		if attempts++; time.Since(lastTry) > 2*reopenBackoff.Max {
+		attempts++
+		if time.Since(lastTry) > 2*reopenBackoff.Max {
 			attempts = 1
 		}
 		if retry.Sleep(h.ctx, reopenBackoff.Delay(attempts)) == nil {
@@ -72,7 +73,8 @@ func (h *Host) reopenRound(f *failures) (waiting bool) {
 		f.due = time.Now().Add(reopenBackoff.Delay(f.attempts + 1))
 	}
 	if session := h.view.Session(); session != nil && session.Incarnation() >= 0 && !time.Now().Before(f.due) {
-		if f.due = time.Now().Add(reopenBackoff.First); h.reopenReady(session, failed) {
+		f.due = time.Now().Add(reopenBackoff.First)
+		if h.reopenReady(session, failed) {
 			f.attempts, f.lastTry, f.due = f.attempts+1, time.Now(), time.Time{}
 		}
 	}
@@ -117,7 +119,7 @@ func (h *Host) reopenReady(session *zksession.Session, failed map[*Replica]struc
 // unsynced tail, so it must neither stay in an ISR that others can lead, nor write in its old epoch again.
 func (p *Replica) mayReopen(mp *metadata.Partition) bool {
 	s, self, epoch := mp.State, p.host.self, p.Role().Epoch
-	return (len(s.ISR) < 2 || !slices.Contains(s.ISR, self)) && (s.LeaderEpoch > epoch || s.LeaderEpoch == epoch && s.Leader != self)
+	return (len(s.ISR) < 2 || !slices.Contains(s.ISR, self)) && (s.LeaderEpoch > epoch || (s.LeaderEpoch == epoch && s.Leader != self))
 }
 
 // endEpoch is the amendment that ends the epoch of a failed leader which is alone in sync. The controller elects it

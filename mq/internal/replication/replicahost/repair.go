@@ -116,7 +116,8 @@ func (h *Host) repairRound(damaged []*damage, copying []*newCopy) bool {
 	var steps bulkio.Group
 	for _, d := range damaged {
 		steps.Go(func() {
-			if r.awaitTurn(d); r.reread(d) {
+			r.awaitTurn(d)
+			if r.reread(d) {
 				busy.Store(true)
 			}
 		})
@@ -170,7 +171,7 @@ func (r *repairRound) claim(dir *logdir.Dir, bytes int64) bool {
 	_, free := dir.Size()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if dir.Full() || free >= 0 && free < r.mu.claimed[dir]+bytes+repairSpareBytes {
+	if dir.Full() || (free >= 0 && free < r.mu.claimed[dir]+bytes+repairSpareBytes) {
 		return false
 	}
 	r.mu.claimed[dir] += bytes
@@ -201,11 +202,13 @@ func (r *repairRound) awaitTurn(d *damage) {
 		d.stall = stall{}
 		return
 	}
-	if r.passTurn(t, d.key, d.stall.lasts(0)); time.Now().Before(d.notBefore) {
+	r.passTurn(t, d.key, d.stall.lasts(0))
+	if time.Now().Before(d.notBefore) {
 		return
 	}
 	bytes := d.dir.StoredBytes(d.key)
-	if d.noSpace.Store(!r.claim(d.dir, bytes)); d.noSpace.Load() {
+	d.noSpace.Store(!r.claim(d.dir, bytes))
+	if d.noSpace.Load() {
 		d.claim, d.notBefore = 0, time.Now().Add(repairRetry)
 		return
 	}
@@ -300,7 +303,8 @@ func (r *repairRound) advance(c *newCopy) (more bool) {
 	done, err := c.verify(p, mp)
 	switch {
 	case err != nil:
-		if c.notBefore = time.Now().Add(repairRetry); !p.reportDamage(err) && h.ByKey(c.key) == p && h.ctx.Err() == nil {
+		c.notBefore = time.Now().Add(repairRetry)
+		if !p.reportDamage(err) && h.ByKey(c.key) == p && h.ctx.Err() == nil {
 			h.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err)
 		}
 		return false
@@ -327,7 +331,7 @@ func (c *newCopy) verify(p *Replica, mp *metadata.Partition) (done bool, err err
 		if read >= repairStepBytes {
 			return false, nil
 		}
-		if c.readBack, n, err = p.log.Scrub(c.readBack, scrubPieceBytes); errors.Is(err, io.EOF) || err == nil && c.readBack > c.caughtUp {
+		if c.readBack, n, err = p.log.Scrub(c.readBack, scrubPieceBytes); errors.Is(err, io.EOF) || (err == nil && c.readBack > c.caughtUp) {
 			c.readBack, err = math.MaxInt64, nil
 		}
 	}

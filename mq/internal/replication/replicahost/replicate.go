@@ -164,7 +164,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.patched()
 	p.mu.Unlock()
 	delete(f.syncing, p)
-	if w := f.paused[p]; w != nil && (!copied || ok && w.epoch != req.LeaderEpoch) {
+	if w := f.paused[p]; w != nil && (!copied || (ok && w.epoch != req.LeaderEpoch)) {
 		delete(f.paused, p)
 	}
 	old := f.unsent[p.key]

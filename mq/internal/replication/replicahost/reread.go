@@ -53,7 +53,8 @@ func (r *repairRound) reread(d *damage) (more bool) {
 		}
 		s.offset, n, err = p.log.Scrub(s.offset, scrubPieceBytes)
 	}
-	if s.later(); errors.Is(err, io.EOF) {
+	s.later()
+	if errors.Is(err, io.EOF) {
 		p.damageGone(d)
 	}
 	return false

@@ -64,7 +64,8 @@ func (o *outage) await(notBefore time.Time) *logdir.Dir {
 		if session == nil || session.Incarnation() < 0 || !o.closeReplicas(session) {
 			continue
 		}
-		if o.dir.Retire(); time.Now().Before(notBefore) {
+		o.dir.Retire()
+		if time.Now().Before(notBefore) {
 			continue
 		}
 		back, err := o.dirs.Reopen(o.dir, o.view.ClusterID())

@@ -41,8 +41,11 @@ func (h *Host) scrub(ctx context.Context, d *logdir.Dir) {
 	for pause := ScrubDelay; retry.Sleep(ctx, pause) == nil && d.Failure() == nil; {
 		if session := h.view.Session(); session == nil || session.Incarnation() < 0 { // the replicas may not be open yet
 			pause = ScrubDelay
-		} else if pause = h.cfg.LogScrubInterval; s.pass() == nil {
-			h.repairs.scrubPasses.Add(1)
+		} else {
+			pause = h.cfg.LogScrubInterval
+			if s.pass() == nil {
+				h.repairs.scrubPasses.Add(1)
+			}
 		}
 	}
 }
@@ -54,13 +57,15 @@ func (s *scrubber) pass() error {
 		return logdir.ErrVanished
 	}
 	saveWatermarks, err := s.dir.MendFiles()
-	if s.warn(err); saveWatermarks {
+	s.warn(err)
+	if saveWatermarks {
 		s.warn(s.h.saveWatermarksOf(s.dir))
 	}
 	at, offset, resumed := s.dir.ScrubPosition()
 	if !resumed {
 		mended, err := s.dir.Journal().Scrub(s)
-		if s.warn(err); mended != nil {
+		s.warn(err)
+		if mended != nil {
 			s.h.log.Error("the journal of small partitions is damaged, and is written anew from memory", "err", mended)
 		}
 	}
@@ -71,7 +76,8 @@ func (s *scrubber) pass() error {
 		if p.key != at {
 			offset = 0
 		}
-		if s.replica(p, offset); s.h.ctx.Err() != nil || s.dir.Failure() != nil {
+		s.replica(p, offset)
+		if s.h.ctx.Err() != nil || s.dir.Failure() != nil {
 			return errors.Join(s.h.ctx.Err(), s.dir.Failure())
 		}
 	}
@@ -82,12 +88,13 @@ func (s *scrubber) pass() error {
 // replica verifies a log from an offset to where it ends now.
 func (s *scrubber) replica(p *Replica, from int64) {
 	known, copying := s.h.repairs.of(p.key)
-	if has, packed := p.log.HasFiles(); !has || packed && known == nil || copying != nil || p.failed() {
+	if has, packed := p.log.HasFiles(); !has || (packed && known == nil) || copying != nil || p.failed() {
 		return // the journal is verified as a whole, and a new copy by its repair
 	}
 	err := s.Pace(scrubVisitBytes)
 	for offset, end, read := from, p.log.LEO(), int64(0); err == nil; {
-		if s.savePosition(p.key, offset); offset >= end {
+		s.savePosition(p.key, offset)
+		if offset >= end {
 			offset = math.MaxInt64 // producers may be faster than the scrub
 		}
 		if offset, read, err = p.log.Scrub(offset, int(min(scrubPieceBytes, s.h.cfg.LogScrubBytesPerSecond))); err == nil {

@@ -85,7 +85,8 @@ func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			if why := h.faultOf(img, t, i, inSync); why != "" {
-				if n++; n == 1 {
+				n++
+				if n == 1 {
 					first = fmt.Sprintf("its replica of %s-%d %s", name, i, why)
 				}
 			}

@@ -63,7 +63,8 @@ func (w *watchdog) visit() {
 
 // foresee shows the core the partition's state in the image, which the host's loop may be unable to apply.
 func (p *Replica) foresee(c *replicastate.Replica, img *metadata.Image) {
-	if t := img.TopicByID(p.key.Topic); img.Tombstones[p.key.Topic] != nil {
+	t := img.TopicByID(p.key.Topic)
+	if img.Tombstones[p.key.Topic] != nil {
 		c.Foresee(zklayout.PartitionState{LeaderEpoch: math.MaxInt32}, math.MaxInt32)
 	} else if t != nil && int(p.key.Index) < len(t.Partitions) && t.Partitions[p.key.Index].Version >= 0 {
 		c.Foresee(t.Partitions[p.key.Index].State, t.Partitions[p.key.Index].Version)
@@ -79,7 +80,7 @@ func (w *watchdog) showClients(img *metadata.Image, suspended map[zklayout.ID][]
 	}
 	expelled, alone := w.links.standing()
 	v := &clientView{of: img, image: img.WithoutLeaders(suspended), dismiss: expelled || alone || w.strandedByStall(img)}
-	if expelled || v.dismiss && led == 0 {
+	if expelled || (v.dismiss && led == 0) {
 		v.image = v.image.WithoutBroker(w.self)
 	}
 	w.vitals.clients.Store(v)
@@ -129,5 +130,5 @@ func (p *Replica) turnsAway() bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.core.Suspended() || !p.leads.Load() && p.dir.Load().Hung()
+	return p.mu.core.Suspended() || (!p.leads.Load() && p.dir.Load().Hung())
 }

@@ -198,7 +198,8 @@ func (h *Host) followPartition(img *metadata.Image, t *metadata.Topic, i int32, 
 	if p == nil {
 		var err error
 		p, err = h.open(t.Name, key, s, mp.Replicas, incarnation)
-		if h.opened(key, err); err != nil {
+		h.opened(key, err)
+		if err != nil {
 			if !h.openFailed(t.Name, key, err) && !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
 				wake.Up(h.wakeOpens)

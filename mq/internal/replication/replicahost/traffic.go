@@ -45,7 +45,8 @@ func failure(code kerr.Code) bool {
 
 // produced counts an append.
 func (c *trafficCounters) produced(code kerr.Code) {
-	if c.produces.Add(1); failure(code) {
+	c.produces.Add(1)
+	if failure(code) {
 		c.failedProduces.Add(1)
 	}
 }

@@ -88,7 +88,8 @@ func (p *Replica) flushDue(now int64) bool {
 	if p.mu.closed || p.mu.flushMillis == 0 {
 		return false
 	}
-	if p.flushLater(); now-p.mu.flushed < p.mu.flushMillis {
+	p.flushLater()
+	if now-p.mu.flushed < p.mu.flushMillis {
 		return false
 	}
 	p.mu.flushed = now
@@ -206,7 +207,8 @@ func (p *Replica) retain() {
 		return
 	}
 	p.with(func(c *replicastate.Replica) {
-		if c.SetLogStart(start); start > before {
+		c.SetLogStart(start)
+		if start > before {
 			p.wakeLocked(false) // the sweeper of queues reports what they have lost
 		}
 	})

@@ -99,13 +99,13 @@ func (w *watchdog) check(now int) {
 	w.checkSparing(img, session)
 	alarm := w.checkLinks(img)
 	changed = w.checkSession(img, session, alarm) || changed
-	changed = changed || w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
+	changed = changed || (w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis))
 	w.diagnosis = &img.Diagnosis
 	troubled := w.lapsed || w.unconfirmed > 1 || w.diskFault() != "" || !img.Diagnosis.Empty()
 	if troubled {
 		w.pace.Wake()
 	}
-	due := changed || (troubled || w.troubled) && now-w.visitedAt >= visitTicks
+	due := changed || ((troubled || w.troubled) && now-w.visitedAt >= visitTicks)
 	if due {
 		w.troubled, w.visitedAt = troubled, now
 		w.visit()
@@ -139,7 +139,7 @@ func (w *watchdog) checkDisks() (changed bool) {
 		hung = hung || d.hung
 	}
 	since := int(w.vitals.applyingAt.Load())
-	w.wedged = w.diskFault() == zklayout.DiskStalled && (w.wedged || hung && since > 0 && w.now-since >= stuckTicks)
+	w.wedged = w.diskFault() == zklayout.DiskStalled && (w.wedged || (hung && since > 0 && w.now-since >= stuckTicks))
 	return changed
 }
 
@@ -184,7 +184,7 @@ func (w *watchdog) checkSession(img *metadata.Image, session *zksession.Session,
 		w.serverless++
 	}
 	expelled, _ := w.links.standing()
-	lapsed := w.unconfirmed > inTicks(w.timeout) || w.unconfirmed >= stuckTicks && expelled || w.strandedByStall(img)
+	lapsed := w.unconfirmed > inTicks(w.timeout) || (w.unconfirmed >= stuckTicks && expelled) || w.strandedByStall(img)
 	changed, w.lapsed = lapsed != w.lapsed, lapsed
 	if changed && lapsed {
 		w.say(w.log.Warn, "the ensemble does not respond: this broker leads only where all in-sync replicas keep fetching")
@@ -267,7 +267,7 @@ func (w *watchdog) noteSickness(img *metadata.Image) {
 	was := w.Sickness()
 	w.vitals.sickness.Store(&why)
 	switch {
-	case why == was || why != "" && was != "":
+	case why == was || (why != "" && was != ""):
 	case why != "":
 		w.vitals.resignations.Add(1)
 		w.say(w.log.With("reason", why).Warn, "this broker resigns: healthy in-sync replicas take over, where there are any")

@@ -43,7 +43,7 @@ func (r *Replica) elected() {
 	if r.state.Pending == zklayout.PendingUnclean {
 		r.acceptLoss()
 	}
-	if r.state.LeaderEpoch == 0 || r.trust.verified && r.state.Pending == "" { // no records precede the first epoch
+	if r.state.LeaderEpoch == 0 || (r.trust.verified && r.state.Pending == "") { // no records precede the first epoch
 		r.lead(false)
 		return
 	}
@@ -71,7 +71,7 @@ func (r *Replica) review() {
 	}
 	comparing := r.role.Kind == Comparing
 	switch {
-	case len(r.state.ISR) > 1 && (r.Lost() > 0 || comparing && r.committed() > r.end):
+	case len(r.state.ISR) > 1 && (r.Lost() > 0 || (comparing && r.committed() > r.end)):
 		r.resign()
 	case comparing && !slices.ContainsFunc(r.members, r.awaited):
 		r.decide()
@@ -203,7 +203,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	}
 	s.Overruled = append(s.Overruled, r.unheard(absent)...)
 	for _, c := range all {
-		if c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch || c.broker == r.cfg.Broker && s.Pending != "" {
+		if (c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch) || (c.broker == r.cfg.Broker && s.Pending != "") {
 			s.Overruled = append(s.Overruled, c.broker)
 		}
 		deleted := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End

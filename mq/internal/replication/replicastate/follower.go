@@ -16,7 +16,7 @@ func (r *Replica) NextFetch() (FetchRequest, bool) {
 	if r.role.Kind != Follower || r.busy != idle || r.position() < r.end || r.cfg.Incarnation < 0 {
 		return FetchRequest{}, false
 	}
-	if r.awaitsRepair() || r.retiring && !slices.Contains(r.state.ISR, r.cfg.Broker) {
+	if r.awaitsRepair() || (r.retiring && !slices.Contains(r.state.ISR, r.cfg.Broker)) {
 		return FetchRequest{}, false
 	}
 	return FetchRequest{

@@ -127,7 +127,7 @@ func (r *Replica) ReadDone(ok bool) {
 		w.wantRead = true
 		return
 	}
-	if r.laterVersion > r.version || !w.refused && !w.unknown {
+	if r.laterVersion > r.version || (!w.refused && !w.unknown) {
 		r.resume()
 		return
 	}

@@ -304,7 +304,8 @@ func (q *waiters) pop(reached int64) (waiter, bool) {
 		return waiter{}, false
 	}
 	w := q.list[q.head]
-	if q.head++; q.head == len(q.list) {
+	q.head++
+	if q.head == len(q.list) {
 		q.list, q.head = q.list[:0], 0
 	}
 	return w, true

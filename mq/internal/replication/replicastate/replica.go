@@ -72,7 +72,8 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 
 // Register records the broker's new incarnation. A leader elected in the previous one no longer leads.
 func (r *Replica) Register(incarnation int64) {
-	if r.cfg.Incarnation = incarnation; incarnation >= 0 && r.trust.registeredAt < 0 {
+	r.cfg.Incarnation = incarnation
+	if incarnation >= 0 && r.trust.registeredAt < 0 {
 		r.trust.registeredAt = r.now
 	}
 	switch {
@@ -143,7 +144,7 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	me := s.Leader == r.cfg.Broker
 	switch {
 	case me && s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0 && slices.Contains(s.ISR, r.cfg.Broker):
-		if r.role.Kind != Leader && r.role.Kind != Comparing || r.role.Epoch != s.LeaderEpoch {
+		if (r.role.Kind != Leader && r.role.Kind != Comparing) || r.role.Epoch != s.LeaderEpoch {
 			r.elected()
 		}
 		r.checkMinInsync()
@@ -218,7 +219,8 @@ func (r *Replica) At(now int) {
 	if now <= r.now {
 		return
 	}
-	if r.now = now; r.role.Kind == Leader {
+	r.now = now
+	if r.role.Kind == Leader {
 		r.shrink()
 		r.reconsider()
 	} else if r.role.Kind == Comparing {

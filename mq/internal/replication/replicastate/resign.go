@@ -126,11 +126,12 @@ func (r *Replica) current() bool {
 // no longer.
 func (r *Replica) reconsider() {
 	s := &r.suspension
-	active := r.role.Kind == Leader && (s.foreseen > r.role.Epoch || s.lapsed && slices.ContainsFunc(r.members, r.deserted))
+	active := r.role.Kind == Leader && (s.foreseen > r.role.Epoch || (s.lapsed && slices.ContainsFunc(r.members, r.deserted)))
 	if active == s.active {
 		return
 	}
-	if s.active, s.moved = active, true; active {
+	s.active, s.moved = active, true
+	if active {
 		r.releaseAll(kerr.NotLeaderOrFollower)
 	}
 }
@@ -152,7 +153,7 @@ func (r *Replica) electable(m member) bool {
 // deserted reports whether a member of the ISR has stopped fetching, or is about to.
 func (r *Replica) deserted(m member) bool {
 	silent := r.now-max(m.fetchedAt, r.suspension.lostAt) > r.cfg.FetchTicks
-	return r.electable(m) && (silent || r.suspension.stalled && r.fitness(m.broker).Leads)
+	return r.electable(m) && (silent || (r.suspension.stalled && r.fitness(m.broker).Leads))
 }
 
 // Damper delays the end of a fault that keeps coming back, so that a broker which recovers whenever it is idle does not
@@ -198,10 +199,12 @@ type Patience struct {
 // Tick takes whether the broker's own disk is slow, whether it has stalled, and whether another broker reports a stall.
 // It returns whether stalled brokers are to keep what they have.
 func (p *Patience) Tick(slow, stalled, others bool) (sparing bool) {
-	if p.left = max(p.left-1, 0); slow || stalled {
+	p.left = max(p.left-1, 0)
+	if slow || stalled {
 		p.left = spareTicks
 	}
-	if p.spared++; stalled || !others {
+	p.spared++
+	if stalled || !others {
 		p.spared = 0
 	}
 	return p.left > 0 && p.spared < spareTicks

@@ -49,7 +49,8 @@ func (c *client) join() {
 func (c *client) sync(joined *classicgroup.JoinReply) {
 	w := c.w
 	s := classicgroup.Sync{MemberID: c.id, InstanceID: c.instance, Generation: c.epoch}
-	switch c.divided = 0; {
+	c.divided = 0
+	switch {
 	case joined.SkipAssignment:
 		c.divided = -1 // it does not know, and will divide them anew
 	case joined.Leader == c.id:

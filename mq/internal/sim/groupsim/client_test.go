@@ -82,7 +82,7 @@ func (c *client) consumes(p int32) bool {
 // turn consumes, and sends whichever request is next.
 func (c *client) turn() {
 	c.consume()
-	if c.retiring || c.rejoin && !c.w.cooperative {
+	if c.retiring || (c.rejoin && !c.w.cooperative) {
 		c.assigned = nil
 	}
 	revoked := func(p int32) bool { return !slices.Contains(c.assigned, p) }

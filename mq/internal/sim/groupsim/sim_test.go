@@ -86,7 +86,8 @@ func (w *world) checkSettled() {
 	}
 	want := "classic"
 	for _, c := range w.clients {
-		if c.retiring = true; c.modern {
+		c.retiring = true
+		if c.modern {
 			want = "consumer"
 		}
 	}
@@ -98,7 +99,8 @@ func (w *world) checkSettled() {
 
 // checkDeleted checks that nothing is left of the group.
 func (w *world) checkDeleted() {
-	if w.compact(); len(w.log) > 0 {
+	w.compact()
+	if len(w.log) > 0 {
 		w.failf("%d records outlive the group, such as %q", len(w.log), w.log[0].Key)
 	}
 }

@@ -108,7 +108,8 @@ func (w *world) elect() {
 	if len(w.replies) > 0 {
 		w.failf("%d requests are never answered", len(w.replies))
 	}
-	if w.queue = nil; sim.Chance(w.r, 0.5) {
+	w.queue = nil
+	if sim.Chance(w.r, 0.5) {
 		w.e.Mark("compacted")
 		w.compact()
 	}
@@ -161,7 +162,8 @@ func (w *world) act() {
 // write appends the oldest write, or refuses it.
 func (w *world) write() {
 	write, offset, code := w.queue[0], len(w.log), kerr.None
-	if w.queue = w.queue[1:]; w.strikes(w.failing) {
+	w.queue = w.queue[1:]
+	if w.strikes(w.failing) {
 		code = kerr.CoordinatorNotAvailable
 		w.e.Mark("write failed")
 		w.electSoon(0.1)
@@ -184,7 +186,8 @@ func (w *world) electSoon(p float64) {
 func (w *world) watch() {
 	for _, l := range w.m.List() {
 		was := w.listed
-		if w.listed = l; l.Type == was.Type || was.State == "Empty" || was.State == "" {
+		w.listed = l
+		if l.Type == was.Type || was.State == "Empty" || was.State == "" {
 			continue
 		}
 		w.e.Tracef("%v becomes %v", was, l)

@@ -218,7 +218,8 @@ func (b *broker) scan(conn *zkConn) {
 func (b *broker) scanned(all []nodeView) {
 	there := map[string]bool{}
 	for _, n := range all {
-		if there[n.path] = !n.gone; !n.gone {
+		there[n.path] = !n.gone
+		if !n.gone {
 			b.show(n)
 		}
 	}
@@ -245,7 +246,8 @@ func (b *broker) event(path string) {
 		b.buffered = append(b.buffered, path)
 		return
 	}
-	if conn := b.conn; path == zklayout.TopicPath(topicName) && !b.topicID.IsZero() && sim.Chance(b.c.r, 0.4) {
+	conn := b.conn
+	if path == zklayout.TopicPath(topicName) && !b.topicID.IsZero() && sim.Chance(b.c.r, 0.4) {
 		b.after(sim.Exp(b.c.r, 100*time.Millisecond), func() { // a new assignment is read later than the states that changed with it
 			if b.conn == conn {
 				b.event(path)
@@ -392,7 +394,7 @@ func (b *broker) fence(conn *zkConn, n nodeView, step func(func()) func(), again
 		version = n.version
 		former, _ = zklayout.DecodeIncarnation(n.data)
 	}
-	untrusted := b.untrusted || !n.gone && !slices.Contains(former.Directories, zklayout.Directory{ID: b.disk.dir})
+	untrusted := b.untrusted || (!n.gone && !slices.Contains(former.Directories, zklayout.Directory{ID: b.disk.dir}))
 	conn.multi(replicastate.FenceOps(b.id, former, version), func(o zklayout.Outcome) {
 		step(func() {
 			if o != zklayout.Committed {
@@ -644,7 +646,7 @@ func (b *broker) tick(n int) {
 
 // sync syncs the log in the background, at once on a durable topic.
 func (b *broker) sync(p *partition) {
-	if p.syncing || p.failed || b.diskFault == zklayout.DiskStalled || p.log.synced == p.log.end() || b.c.relaxed && !sim.Chance(b.c.r, 0.05) {
+	if p.syncing || p.failed || b.diskFault == zklayout.DiskStalled || p.log.synced == p.log.end() || (b.c.relaxed && !sim.Chance(b.c.r, 0.05)) {
 		return
 	}
 	p.syncing, p.target = true, p.log.end()

@@ -131,7 +131,7 @@ func (k *checker) newState(n int32, s zklayout.PartitionState) {
 		k.failf("TypeOk: partition %d: leader epoch %d after %d", n, s.LeaderEpoch, old.LeaderEpoch)
 	case had && s.ControllerEpoch < old.ControllerEpoch:
 		k.failf("K11: partition %d: controller epoch %d after %d", n, s.ControllerEpoch, old.ControllerEpoch)
-	case had && s.ControllerEpoch != k.epoch && (s.ControllerEpoch != old.ControllerEpoch || s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0 && !overrules(old, s)):
+	case had && s.ControllerEpoch != k.epoch && (s.ControllerEpoch != old.ControllerEpoch || (s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0 && !overrules(old, s))):
 		// A broker that leaves or overrules keeps the epoch of the last election.
 		k.failf("K11: partition %d: leader %d was elected in controller epoch %d, which is over: it is %d", n, s.Leader, s.ControllerEpoch, k.epoch)
 	case had && s.LeaderEpoch == old.LeaderEpoch && (s.Leader != old.Leader || s.LeaderIncarnation != old.LeaderIncarnation):
@@ -356,7 +356,7 @@ func (k *checker) copied(b *broker, p *partition, recs []rec) {
 	}
 	for _, r := range recs {
 		e, ok := t.written[place{r.epoch, o}]
-		if !ok || e.value != r.value || e.before != before && before >= 0 && e.before >= 0 {
+		if !ok || e.value != r.value || (e.before != before && before >= 0 && e.before >= 0) {
 			k.failf("KIP-320 rule 1: partition %d: broker %d copies %v to %d behind epoch %d; its leader wrote %v", p.n, b.id, r, o, before, e)
 			return
 		}

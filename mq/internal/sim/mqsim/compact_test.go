@@ -82,12 +82,13 @@ func (l *modelLog) revived(committed []rec) error {
 	want, got := map[int64]int64{}, map[int64]int64{}
 	for o := l.start; o < min(l.end(), int64(len(committed))); o++ {
 		r := committed[o]
-		if want[r.key()] = o; !l.gone[o] {
+		want[r.key()] = o
+		if !l.gone[o] {
 			got[r.key()] = o
 		}
 	}
 	for k, o := range want {
-		if at, ok := got[k]; ok && at != o || !ok && !committed[o].tombstone() {
+		if at, ok := got[k]; (ok && at != o) || (!ok && !committed[o].tombstone()) {
 			return fmt.Errorf("the last record of key %d was committed at %d (tombstone: %v), the log has it at %d, %v", k, o, committed[o].tombstone(), at, ok)
 		}
 	}

@@ -36,7 +36,8 @@ func (d *disk) clone() *disk {
 // backUpLater copies a broker's directory now and then, while there are faults.
 func (c *cluster) backUpLater(r *rand.Rand) {
 	c.e.After(sim.Exp(r, time.Second), func() {
-		if b := c.brokers[r.IntN(len(c.brokers))]; c.e.Now() < chaos {
+		b := c.brokers[r.IntN(len(c.brokers))]
+		if c.e.Now() < chaos {
 			b.backup = b.disk.clone()
 			c.backUpLater(r)
 		}
@@ -282,7 +283,7 @@ func (k *checker) bestOfLive(b *broker, p *partition) {
 		if other == nil || !k.c.broker(id).up || k.kept(id, p.n) <= k.kept(b.id, p.n) {
 			continue
 		}
-		if at := other.r.Position(); at.Epoch > own.Epoch || at.Epoch == own.Epoch && at.End > own.End {
+		if at := other.r.Position(); at.Epoch > own.Epoch || (at.Epoch == own.Epoch && at.End > own.End) {
 			k.failf("R17: partition %d: an unclean election took broker %d at %v, and not %d at %v", p.n, b.id, own, id, at)
 		}
 	}

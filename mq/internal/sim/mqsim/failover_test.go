@@ -59,7 +59,7 @@ func (b *broker) dial(p controller.Peer, w *watch, pause time.Duration) {
 		}
 		outcome := b.c.gates[route{b.id, p.Broker}].outcome
 		switch to := b.c.broker(p.Broker); {
-		case b.c.net.IsCut(b.node(), to.node()) || !to.up && to.dark:
+		case b.c.net.IsCut(b.node(), to.node()) || (!to.up && to.dark):
 			outcome = controller.DialFailed
 		case !to.up:
 			outcome = controller.DialRefused
@@ -72,7 +72,8 @@ func (b *broker) dial(p controller.Peer, w *watch, pause time.Duration) {
 }
 
 func (b *broker) dialed(p controller.Peer, w *watch, outcome controller.Dial) {
-	if w.refused++; outcome != controller.DialRefused {
+	w.refused++
+	if outcome != controller.DialRefused {
 		w.refused = 0
 	}
 	if outcome == controller.DialAccepted {

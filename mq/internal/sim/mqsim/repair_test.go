@@ -43,7 +43,7 @@ func (c *cluster) rotLater(r *rand.Rand) {
 // repair takes the next step of a replica's repair.
 func (b *broker) repair(p *partition) {
 	stage, s := b.disk.repairs[p.n], stateOf(p)
-	if p.amending || !b.registered || b.diskFault != "" || stage == (repairStage{}) && !slices.Contains(s.Damaged, b.id) {
+	if p.amending || !b.registered || b.diskFault != "" || (stage == (repairStage{}) && !slices.Contains(s.Damaged, b.id)) {
 		return
 	}
 	if stage.copying && !p.failed && p.r.Verified() {
@@ -101,7 +101,8 @@ func (b *broker) amend(p *partition, fn func(zklayout.PartitionState) (zklayout.
 	p.amending = true
 	b.synced(zklayout.StatePath(topicName, p.n), func(node nodeView, ok bool) {
 		s, err := zklayout.DecodeState(node.data)
-		if p.amending = false; !ok || err != nil || b.parts[p.n] != p {
+		p.amending = false
+		if !ok || err != nil || b.parts[p.n] != p {
 			return
 		}
 		next, changed := fn(s)
@@ -111,7 +112,8 @@ func (b *broker) amend(p *partition, fn func(zklayout.PartitionState) (zklayout.
 		}
 		p.amending = true
 		b.multi(replicastate.StateOps(topicName, b.topicID, p.n, next, node.version, nil), func(o zklayout.Outcome) {
-			if p.amending = false; o == zklayout.Committed && b.parts[p.n] == p {
+			p.amending = false
+			if o == zklayout.Committed && b.parts[p.n] == p {
 				done()
 			}
 		})

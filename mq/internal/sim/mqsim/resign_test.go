@@ -72,7 +72,8 @@ func (b *broker) check() {
 		return
 	}
 	b.ticks++
-	if b.faulty++; b.diskFault == "" {
+	b.faulty++
+	if b.diskFault == "" {
 		b.faulty = 0
 	}
 	switch sick := b.damper.Observe(b.ticks, b.faulty > noticeTicks || b.diskFault == zklayout.DiskFull); {
@@ -82,12 +83,13 @@ func (b *broker) check() {
 		b.reported = b.diskFault
 		b.resignations++
 	}
-	slow := b.sluggish || b.diskFault == zklayout.DiskStalled && b.faulty > noticeTicks/2
+	slow := b.sluggish || (b.diskFault == zklayout.DiskStalled && b.faulty > noticeTicks/2)
 	others := slices.ContainsFunc(b.c.brokers, func(o *broker) bool { return o != b && b.diagnosis.Disk(o.id) == zklayout.DiskStalled })
 	b.sparing = b.patience.Tick(slow, b.reported == zklayout.DiskStalled, others)
 	b.ctl.Spare(b.sparing)
 	b.ctl.Report(zklayout.Report{Incarnation: b.incarnation, Disk: b.reported, Unreached: b.unreached(), Acknowledged: b.diagnosis.Accusers(b.id)})
-	if b.unconfirmed++; b.conn != nil && b.registered {
+	b.unconfirmed++
+	if b.conn != nil && b.registered {
 		b.unconfirmed = 0
 	}
 	for _, n := range b.c.nums {
@@ -101,7 +103,8 @@ func (b *broker) unreached() (all []zklayout.Registration) {
 	for _, o := range b.c.brokers {
 		n, live := b.image[zklayout.BrokerPath(o.id)]
 		cut := b.c.gates[route{b.id, o.id}].probes || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
-		if b.silent[o.id]++; !live || o == b || o.up && !cut {
+		b.silent[o.id]++
+		if !live || o == b || (o.up && !cut) {
 			b.silent[o.id] = 0
 		}
 		if b.silent[o.id] > noticeTicks {
@@ -338,7 +341,7 @@ func (c *cluster) drillSickBroker(r *rand.Rand) error {
 	}
 	for n, t := range c.check.truth {
 		p := b.parts[int32(n)]
-		if t.state.Leader == b.id || p != nil && p.r.CheckReader(-1) == kerr.None || kind != 2 && slices.Contains(t.state.ISR, b.id) {
+		if t.state.Leader == b.id || (p != nil && p.r.CheckReader(-1) == kerr.None) || (kind != 2 && slices.Contains(t.state.ISR, b.id)) {
 			return fmt.Errorf("sick broker %d keeps its place in partition %d: %+v", b.id, n, t.state)
 		}
 	}

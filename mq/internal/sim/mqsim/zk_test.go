@@ -75,7 +75,7 @@ func (s *store) multi(ops []zklayout.Op, session int64) bool {
 			}
 			continue
 		case zklayout.OpCreate:
-			if p := parent(op.Path); n != nil || p != "" && look(p) == nil {
+			if p := parent(op.Path); n != nil || (p != "" && look(p) == nil) {
 				return false
 			}
 			after = &znode{data: op.Data, mzxid: t.zxid}

@@ -14,7 +14,8 @@ const delayMax = 1500
 
 // dated returns a new record's timestamp, which may be from a wrong clock, and when it was sent.
 func (q *queue) dated(headers []string) (timestamp, sent int64, _ []string) {
-	switch now := q.now(); q.r.IntN(4) {
+	now := q.now()
+	switch q.r.IntN(4) {
 	case 0:
 		q.e.Mark("skewed")
 		return now + (1-2*q.r.Int64N(2))*(1000+q.r.Int64N(60_000)), now, headers
@@ -30,7 +31,8 @@ func (q *queue) dated(headers []string) (timestamp, sent int64, _ []string) {
 func (q *queue) stampLast() {
 	last := &q.log[len(q.log)-1]
 	b, err := share.Stamp(q.now(), &batch.Header{BaseTimestamp: last.Timestamp, Count: 1}, last.Raw)
-	if q.want(err == nil, "a record cannot be stamped"); b != nil {
+	q.want(err == nil, "a record cannot be stamped")
+	if b != nil {
 		h, whole, _, _ := batch.Cut(b.Build(batch.Spec{BaseOffset: last.Offset}))
 		r := batch.NewReader(h, batch.Section(whole))
 		r.Next()

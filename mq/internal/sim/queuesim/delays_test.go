@@ -47,7 +47,8 @@ func newDelays(w *world) *delays {
 		}
 		name, wait := fmt.Sprint(len(d.messages)), w.r.Int64N([]int64{1, 100, 1000, 1000, 8000}[w.r.IntN(5)])
 		d.messages[name] = &delayed{due: d.clock() + wait}
-		if d.put([]byte(name), wait); sim.Chance(w.r, 0.2) {
+		d.put([]byte(name), wait)
+		if sim.Chance(w.r, 0.2) {
 			d.stageLast(d.messages[name])
 		}
 	})
@@ -122,7 +123,8 @@ func (d *delays) load() {
 	if staged, ok := d.staging.Wants(); ok {
 		start = min(start, staged)
 	}
-	if clear(d.log[:start]); last.At > 0 {
+	clear(d.log[:start])
+	if last.At > 0 {
 		d.e.Mark("round resumed")
 	}
 	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
@@ -175,7 +177,8 @@ func (d *delays) step() {
 func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	var records []share.Record
 	for _, offset := range s.Offsets {
-		if records = append(records, d.log[offset]); d.log[offset].Raw == nil {
+		records = append(records, d.log[offset])
+		if d.log[offset].Raw == nil {
 			d.want(false, "offset %d was deleted before it had arrived", offset)
 			return delay.Away
 		}
@@ -186,7 +189,8 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
 			for _, r := range records {
-				if d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...); s.NotBefore == 0 {
+				d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...)
+				if s.NotBefore == 0 {
 					d.e.Mark("moved")
 				}
 			}

@@ -47,7 +47,8 @@ func (u *purges) elect() { u.leader = &leader{epoch: u.leader.epoch + 1} }
 func (u *purges) keep() {
 	l := u.leader
 	if l.p != nil {
-		if l.p.Tick(u.now()); l.p.Unsaved() {
+		l.p.Tick(u.now())
+		if l.p.Unsaved() {
 			change, number := l.p.Change()
 			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
 		}
@@ -55,7 +56,8 @@ func (u *purges) keep() {
 	if u.now() < l.askAt {
 		return
 	}
-	if l.askAt = u.now() + 50; l.p == nil {
+	l.askAt = u.now() + 50
+	if l.p == nil {
 		owner := u.r.Uint64()
 		l.owner = owner
 		u.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(u.log))}, func(a share.Response) {
@@ -168,7 +170,8 @@ func (d *delays) strike() {
 	for _, offset := range strike.Offsets {
 		m := d.messages[string(d.log[offset].Key)]
 		d.want(m.arrivals == 0, "message %s is struck after it has arrived", d.log[offset].Key)
-		if m.hidden = m.hidden || strike.Queue != ""; strike.Queue == "" {
+		m.hidden = m.hidden || strike.Queue != ""
+		if strike.Queue == "" {
 			m.cancelled = true
 			d.e.Mark("cancelled")
 		}

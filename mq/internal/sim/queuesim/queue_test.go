@@ -88,10 +88,12 @@ func newQueue(w *world, receive func(func())) *queue {
 		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
 	q.set.FixedWindow = q.set.DuplicateWindow > 0 && sim.Chance(w.r, 0.5)
-	if q.isolates = sim.Chance(w.r, 0.6); sim.Chance(w.r, 0.6) {
+	q.isolates = sim.Chance(w.r, 0.6)
+	if sim.Chance(w.r, 0.6) {
 		q.set.Backlogs, q.set.EntriesMax = true, 20+w.r.IntN(60)
 	}
-	if q.combined = &q.set; sim.Chance(w.r, 0.5) {
+	q.combined = &q.set
+	if sim.Chance(w.r, 0.5) {
 		q.disagree()
 	}
 	w.queues = append(w.queues, q)
@@ -147,7 +149,8 @@ func (q *queue) produce() {
 		q.e.Mark("for one member")
 	}
 	timestamp, sent, headers := q.dated(headers)
-	if f.subject = headers[1]; f.wanted && q.repeats(id, sent) {
+	f.subject = headers[1]
+	if f.wanted && q.repeats(id, sent) {
 		f.wanted = false
 	}
 	if f.wanted && q.set.Ordered {
@@ -158,7 +161,8 @@ func (q *queue) produce() {
 }
 
 func (q *queue) elect() {
-	if q.epoch++; len(q.leaders) > 0 && sim.Chance(q.r, 0.3) {
+	q.epoch++
+	if len(q.leaders) > 0 && sim.Chance(q.r, 0.3) {
 		q.retire(q.leaders[0])
 	}
 	q.leaders = append([]*leader{{epoch: q.epoch}}, q.leaders[:min(len(q.leaders), 1)]...)
@@ -179,7 +183,8 @@ func (q *queue) keep(l *leader) {
 	if q.now() < l.askAt {
 		return
 	}
-	if l.askAt = q.now() + 50; l.p == nil {
+	l.askAt = q.now() + 50
+	if l.p == nil {
 		q.claim(l)
 	} else if c := l.change; c != nil {
 		q.store.call(*c, func(a share.Response) {
@@ -228,7 +233,7 @@ func (q *queue) writeLetters(l *leader) {
 func (q *queue) deadLettered(letters []share.Letter) {
 	for _, letter := range letters {
 		f := q.facts[letter.Offset]
-		q.want(letter.Fate != share.Exhausted || letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax, "%+v is given up early", letter)
+		q.want(letter.Fate != share.Exhausted || (letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax), "%+v is given up early", letter)
 		q.want(letter.Fate != share.Expired || q.now() > f.expires, "%+v has not expired", letter)
 		q.checkBlame(letter)
 		q.want(!f.deadLettered, "%+v is written twice", letter)
@@ -302,7 +307,8 @@ func (l *leader) once(change int64, tell func()) {
 // counted.
 func (q *queue) hand(l *leader, h share.Holder, d share.Delivery, k *held) {
 	q.began(l, d, k)
-	if f := q.facts[d.Offset]; q.set.DurableLocks && k.holder != 0 && q.now() < k.told {
+	f := q.facts[d.Offset]
+	if q.set.DurableLocks && k.holder != 0 && q.now() < k.told {
 		if last := f.lock; last != nil {
 			q.want(last.holder == 0 || last.told <= q.now(), "%d has two holders, under two leaders", d.Offset)
 			q.want(d.Count > q.countIfCut(last, false), "%d has the count %d again", d.Offset, d.Count)
@@ -341,7 +347,8 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	q.expireLocks(l)
 	change, code, _ := l.p.Acknowledge(now, h, []share.Ack{a})
 	holds := k != nil && k.holder == h && now < k.until
-	if q.want(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code); !holds {
+	q.want(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code)
+	if !holds {
 		q.e.Mark("refused")
 		return
 	}
@@ -354,7 +361,8 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	}
 	q.want(!l.p.Has(change), "a verdict counts as saved at once")
 	f.ended(k, !a.Untouched)
-	if k.holder, f.finished = 0, f.finished || verdict == share.Accept; a.Untouched {
+	k.holder, f.finished = 0, f.finished || verdict == share.Accept
+	if a.Untouched {
 		k.count--
 	}
 	if verdict == share.Release && a.Wait == 0 && a.Untouched {

@@ -98,7 +98,8 @@ func (h *relays) ask(c *client, subject string) {
 	n, q := len(h.questions), &question{calm: h.e.Now() > chaos+2*time.Second}
 	for i := range h.clients {
 		other := &h.clients[i]
-		if q.workers = q.workers || other.subscribed[worker]; other.subscribed[watcher] && subject == "eu" {
+		q.workers = q.workers || other.subscribed[worker]
+		if other.subscribed[watcher] && subject == "eu" {
 			other.owed, q.watchers = append(other.owed, n), q.watchers+1
 		}
 	}
@@ -115,7 +116,7 @@ func (h *relays) request(c *client, op relay.Op) {
 	woken := h.hub.Apply(c.member, ops, allRights)
 	for i := range h.clients {
 		other := &h.clients[i]
-		if other.woken = other.woken || slices.Contains(woken, other.member); other == c || other.woken && h.now() >= other.stalled {
+		if other.woken = other.woken || slices.Contains(woken, other.member); other == c || (other.woken && h.now() >= other.stalled) {
 			h.read(other)
 		}
 		h.want(other.woken || !other.member.HasMail(), "a client is not woken")
@@ -149,15 +150,20 @@ func (h *relays) read(c *client) {
 }
 
 func (h *relays) answer(c *client, subscription byte, n int, op relay.Op) {
-	if q := h.questions[n]; subscription == worker {
+	q := h.questions[n]
+	if subscription == worker {
 		q.worked++
 		h.want(q.workers && q.worked == 1, "question %d: %+v", n, q)
-	} else if h.want(slices.Index(c.owed, n) == 0, "a subscriber gets %d, not %v", n, c.owed); len(c.owed) > 0 {
-		c.owed = c.owed[1:]
+	} else {
+		h.want(slices.Index(c.owed, n) == 0, "a subscriber gets %d, not %v", n, c.owed)
+		if len(c.owed) > 0 {
+			c.owed = c.owed[1:]
+		}
 	}
 	hub := h.hub
 	h.e.After(sim.Exp(h.r, 5*time.Millisecond), func() {
-		if h.request(c, relay.Op{Kind: relay.Reply, ID: op.ID, Peer: op.Peer, Body: op.Body}); hub != h.hub {
+		h.request(c, relay.Op{Kind: relay.Reply, ID: op.ID, Peer: op.Peer, Body: op.Body})
+		if hub != h.hub {
 			h.e.Mark("late answer")
 		}
 	})
@@ -169,7 +175,7 @@ func (h *relays) final() {
 		if q.workers {
 			want++
 		}
-		h.want(q.answers == want || q.answers < want && !q.calm, "question %d: %+v", n, q)
+		h.want(q.answers == want || (q.answers < want && !q.calm), "question %d: %+v", n, q)
 	}
 	h.want(h.room == relayRoom, "%d bytes stay reserved", relayRoom-h.room)
 	h.e.Count("questions", uint64(len(h.questions)))

@@ -113,7 +113,8 @@ func (r *roster) heartbeat(i int) {
 	var err error
 	r.set.Roster, err = share.ParseRoster(share.JSON(next))
 	r.want(err == nil, "a roster cannot be read: %v", err)
-	if r.setKeys(keys); len(lapsed) > 0 {
+	r.setKeys(keys)
+	if len(lapsed) > 0 {
 		r.e.Mark("wish lapsed")
 	}
 	if wasPlain && !next.Plain {
@@ -126,9 +127,9 @@ func (r *roster) check() {
 	set := r.set.For("orders")
 	for i, m := range r.receivers {
 		subject := m.wish.Filter.Subjects[0]
-		kept := r.set.Roster.Plain && slices.Contains(r.set.Filter.Subjects, subject) ||
+		kept := (r.set.Roster.Plain && slices.Contains(r.set.Filter.Subjects, subject)) ||
 			slices.ContainsFunc(r.set.Roster.Wishes, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
-		r.want(kept || !m.joined || !m.running && m.missed >= grace, "the filter of receiver %d has ended after %d ms", i, m.missed)
+		r.want(kept || !m.joined || (!m.running && m.missed >= grace), "the filter of receiver %d has ended after %d ms", i, m.missed)
 		if !m.running && kept {
 			r.e.Mark("wish waits")
 		}

@@ -83,7 +83,7 @@ func run(e *sim.Engine) error {
 	nemesis.Stop()
 	w.calm = true
 	// Suspects run one at a time, so a slow receiver can need several periods for its backlog.
-	for end := chaos + heal; end == chaos+heal || end <= chaos+5*heal && slices.ContainsFunc(w.queues, (*queue).busy); end += heal {
+	for end := chaos + heal; end == chaos+heal || (end <= chaos+5*heal && slices.ContainsFunc(w.queues, (*queue).busy)); end += heal {
 		if err := e.RunUntil(end, check); err != nil {
 			return err
 		}

@@ -70,7 +70,8 @@ func (s *store) replicate() {
 		return
 	}
 	w, code := s.writes[0], kerr.None
-	if s.writes = s.writes[1:]; s.mishap(0.03) {
+	s.writes = s.writes[1:]
+	if s.mishap(0.03) {
 		code = kerr.CoordinatorNotAvailable
 		s.e.Mark("write failed")
 	} else {

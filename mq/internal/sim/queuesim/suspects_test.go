@@ -21,7 +21,8 @@ func (s *suspicion) ended(k *held, counts bool) {
 	if counts && k.mode != share.Alone {
 		s.blame++
 	}
-	if s.flying = false; !counts {
+	s.flying = false
+	if !counts {
 		s.alone = min(s.alone, k.count-1)
 	}
 }
@@ -36,7 +37,7 @@ func (q *queue) mode() share.Mode {
 // countIfCut returns how many deliveries count once one has ended without a verdict.
 func (q *queue) countIfCut(k *held, blamed bool) int16 {
 	switch {
-	case k.cut || k.mode == share.Plain || k.mode == share.Alone && blamed:
+	case k.cut || k.mode == share.Plain || (k.mode == share.Alone && blamed):
 		return k.count
 	case q.set.DurableLocks:
 		return max(k.count-1, min(k.count, q.set.DeliveriesMax-1))
@@ -63,7 +64,7 @@ func (q *queue) leave(l *leader, h share.Holder, closed bool) {
 	l.p.Rest()
 	for offset, k := range l.locks {
 		switch {
-		case k.holder != h || k.cut || !closed && q.set.DurableLocks:
+		case k.holder != h || k.cut || (!closed && q.set.DurableLocks):
 			continue
 		case closed:
 			q.facts[offset].ended(k, true)
@@ -108,7 +109,8 @@ func (q *queue) checkCompany(d share.Delivery, k *held) {
 	if f.flying && f.last.epoch != k.epoch {
 		q.e.Mark("alone after a leader")
 	}
-	if f.last = k; k.mode == share.Alone {
+	f.last = k
+	if k.mode == share.Alone {
 		f.blame++
 	}
 }
@@ -119,7 +121,8 @@ func (q *queue) began(l *leader, d share.Delivery, k *held) {
 	if k.mode == share.Plain || f.last != k || k.holder == 0 || l.innocent != nil {
 		return
 	}
-	if f.flying = true; k.mode == share.Alone {
+	f.flying = true
+	if k.mode == share.Alone {
 		f.alone = d.Count
 		q.e.Mark("alone")
 	}

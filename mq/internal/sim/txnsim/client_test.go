@@ -157,7 +157,8 @@ func (c *client) write(t *txnTruth, to []int32) {
 	left, failed := len(to), false
 	done := func(ok bool) {
 		failed = failed || !ok
-		if left--; left > 0 {
+		left--
+		if left > 0 {
 			return
 		}
 		var slow time.Duration

@@ -72,7 +72,8 @@ func (c *coordinator) drain() {
 			reply(r.Value)
 		}
 		for _, fx := range rd.Effects {
-			if m := fx.(txn.Markers); !c.ended {
+			m := fx.(txn.Markers)
+			if !c.ended {
 				c.mark(m)
 			}
 		}
@@ -115,7 +116,8 @@ func (c *coordinator) mark(m txn.Markers) {
 				case !ok:
 					again()
 				case code == kerr.None || code == kerr.InvalidProducerEpoch:
-					if left--; left == 0 && !c.ended {
+					left--
+					if left == 0 && !c.ended {
 						c.m.Marked(c.w.now(), m.ID, m.Producer, m.Epoch)
 						c.drain()
 					}

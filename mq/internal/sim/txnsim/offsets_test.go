@@ -113,7 +113,8 @@ func (c *client) commitOffset(t *txnTruth, done func(ok bool)) {
 func (w *world) finalOffsets() {
 	next := map[string]int64{}
 	for _, t := range w.txns {
-		if id := t.client.id; t.consumes >= 0 && len(t.seen) > 0 {
+		id := t.client.id
+		if t.consumes >= 0 && len(t.seen) > 0 {
 			if t.consumes != next[id] {
 				w.failf("K26: transaction %d of %s has consumed offset %d, not %d", t.n, id, t.consumes, next[id])
 			}

@@ -151,7 +151,7 @@ func (p *part) advance() {
 
 // run replicates now and then.
 func (p *part) run() {
-	if !p.alone || p.w.calm || p.w.e.Now() > p.away && sim.Chance(p.w.r, 0.05) {
+	if !p.alone || p.w.calm || (p.w.e.Now() > p.away && sim.Chance(p.w.r, 0.05)) {
 		p.replicate()
 	}
 	p.w.e.After(sim.Exp(p.w.r, 8*time.Millisecond), p.run)
@@ -228,7 +228,7 @@ func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func
 	asked := p.w.asked()
 	call(p.w, false, func(reply func(kerr.Code)) { asked.confirm(c, spec, p.n, reply) }, func(code kerr.Code, ok bool) {
 		switch {
-		case !ok || code == kerr.None && p.leader().CoordinatorEpoch(spec.ProducerID) > asked.epoch:
+		case !ok || (code == kerr.None && p.leader().CoordinatorEpoch(spec.ProducerID) > asked.epoch):
 			reply(kerr.NotEnoughReplicas)
 		case code != kerr.None:
 			reply(code)

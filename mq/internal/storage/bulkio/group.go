@@ -32,7 +32,8 @@ func (g *Group) Expect(n int) {
 
 // Go runs fn, and blocks while too many are running.
 func (g *Group) Go(fn func()) {
-	if g.calls++; g.calls <= inline {
+	g.calls++
+	if g.calls <= inline {
 		fn()
 		return
 	}

@@ -47,7 +47,7 @@ func reportsFailures() bool {
 	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	var major, minor int
 	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor) // what cannot be read is 0.0
-	return major > 5 || major == 5 && minor >= 17
+	return major > 5 || (major == 5 && minor >= 17)
 }
 
 func (v *volume) sync() error {

@@ -112,7 +112,7 @@ func (c *checker) loosePartition() bool {
 
 func (c *checker) json(base string, needed bool) {
 	name := filepath.Join(c.root, base)
-	if !c.asked(name) || !needed && !exists(name) {
+	if !c.asked(name) || (!needed && !exists(name)) {
 		return
 	}
 	b, err := vfs.ReadFile(vfs.OS, name, jsonBytesMax)

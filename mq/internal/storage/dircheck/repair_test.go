@@ -125,7 +125,8 @@ func read(t *testing.T, client *mq.Client) (all, committed map[int64]string, end
 		require.NoError(t, err)
 		for r, err := range c.Records(ctx) {
 			require.NoError(t, err)
-			if seen[r.Offset] = string(r.Value); r.Offset == last.Offset {
+			seen[r.Offset] = string(r.Value)
+			if r.Offset == last.Offset {
 				break
 			}
 		}
@@ -230,7 +231,7 @@ func TestRepairKeepsWhatItDoesNotName(t *testing.T) {
 		maps.DeleteFunc(whole, func(_ string, data []byte) bool { return len(data) == 0 })
 		names := slices.Sorted(maps.Keys(whole))
 		names = append(names, slices.DeleteFunc(slices.Clone(names), func(name string) bool { // segments are hit more often
-			return !strings.HasSuffix(name, ".seg") || !s.packed && !strings.Contains(name, h.topicID)
+			return !strings.HasSuffix(name, ".seg") || (!s.packed && !strings.Contains(name, h.topicID))
 		})...)
 		for seed := range seeds() {
 			t.Run(fmt.Sprintf("%v,seed=%d", s, seed), func(t *testing.T) {
@@ -276,7 +277,7 @@ func TestLostMarkers(t *testing.T) {
 				disk := h.disk.Clone()
 				overwrite(t, disk, name, at[0]-20, bytes.Repeat([]byte{0xff}, 30))
 				report := repair(t, disk, true)
-				require.True(t, s.killed || len(report.Lost) == 1 && len(h.named(report.Lost, "offsets")) == 1, report)
+				require.True(t, s.killed || (len(report.Lost) == 1 && len(h.named(report.Lost, "offsets")) == 1), report)
 				h.requireServes(t, disk, report)
 			}
 		}
@@ -305,7 +306,8 @@ func TestRepairSurvivesCrashes(t *testing.T) {
 			aside := string(bytes.Join(slices.Collect(maps.Values(files(t, c, brokerDir+"/set-aside"))), nil))
 			require.Contains(t, aside, "Xast")
 			require.Contains(t, aside, first.Lost[0])
-			if require.Empty(t, repair(t, c, false).Damage); i%3 == 0 { // a start is what takes time
+			require.Empty(t, repair(t, c, false).Damage)
+			if i%3 == 0 { // a start is what takes time
 				h.requireServes(t, c, first)
 			}
 		}

@@ -35,7 +35,8 @@ func end(n *atomic.Int32) { n.Add(-1) }
 // tick returns for how many ticks some call has been outstanding at least. A process that is paused does not tick, and
 // so does not take the pause for a slow call.
 func (c *calls) tick() int {
-	if c.age++; c.open[(c.round.Load()+1)%2].Load() == 0 {
+	c.age++
+	if c.open[(c.round.Load()+1)%2].Load() == 0 {
 		c.round.Add(1)
 		c.age = 0
 	}

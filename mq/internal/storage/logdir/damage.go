@@ -42,7 +42,8 @@ func (d *Dir) HasSetAside(key Key) bool {
 func (d *Dir) noteSetAside(key Key, has bool) {
 	d.kept.Lock()
 	defer d.kept.Unlock()
-	if delete(d.kept.setAside, key); has {
+	delete(d.kept.setAside, key)
+	if has {
 		d.kept.setAside[key] = true
 	}
 }

@@ -210,7 +210,8 @@ func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
 		number, aside := strings.CutSuffix(name, damagedSuffix)
 		if i, err := strconv.ParseUint(number, 10, 31); err == nil {
 			key := Key{Topic: topic, Index: int32(i)}
-			if keys = append(keys, key); aside {
+			keys = append(keys, key)
+			if aside {
 				damaged = append(damaged, key)
 			}
 		}
@@ -309,7 +310,7 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
 	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
 	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
-	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs) && (unnamed || err == nil && string(mounted) == d.mount)
+	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs) && (unnamed || (err == nil && string(mounted) == d.mount))
 	d.noted = d.survived && string(mounted) == d.mount
 	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
 	if err := d.relaxed.load(d.clean); err != nil {
@@ -403,7 +404,8 @@ func (d *Dir) LogConfig(key Key) partition.Config {
 func (d *Dir) close(clean bool) error {
 	d.flusher.Close()
 	var err error
-	if failed := d.pack.Close(); clean {
+	failed := d.pack.Close()
+	if clean {
 		if err = failed; err == nil {
 			err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
 		}

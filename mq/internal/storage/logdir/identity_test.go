@@ -21,7 +21,8 @@ func TestIdentityShowsEveryFlippedBit(t *testing.T) {
 		flipped := slices.Clone(data)
 		flipped[bit/8] ^= 1 << (bit % 8)
 		got, err := decodeIdentity(flipped)
-		if got.Checksum = id.Checksum; err == nil {
+		got.Checksum = id.Checksum
+		if err == nil {
 			require.Equal(t, id, got, "%s", flipped)
 		} else {
 			require.ErrorIs(t, err, ErrIdentityDamaged)

@@ -25,7 +25,8 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
 	})
 	d.fs = d.pack
-	if err := d.pack.Err(); d.JournalDamaged() {
+	err := d.pack.Err()
+	if d.JournalDamaged() {
 		cfg.Logger.Error("the journal of small partitions is damaged: they are copied anew from the other replicas", "err", err,
 			"for those without another replica in sync", d.RepairAdvice())
 	} else if err != nil {

@@ -44,7 +44,8 @@ func (s idSet) with(ids []zklayout.ID) idSet {
 	next := make(idSet, 0, len(s)+len(ids))
 	for _, id := range slices.Compact(slices.SortedFunc(slices.Values(ids), compareIDs)) {
 		at, listed := slices.BinarySearchFunc(s, id, compareIDs)
-		if next, s = append(next, s[:at]...), s[at:]; !listed {
+		next, s = append(next, s[:at]...), s[at:]
+		if !listed {
 			next = append(next, id)
 		}
 	}

@@ -69,7 +69,8 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 				return
 			}
 			freeSpace()
-			if passed++; reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
+			passed++
+			if reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
 				passed = 0
 			}
 			r.Shrink(ReserveBytes)

@@ -95,7 +95,7 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	same := func(d zklayout.Directory) bool { return d.ID == id.Directory }
 	set.mu.Lock()
 	owner := slices.IndexFunc(set.All(), func(d *Dir) bool { return d.scanned && d.id.Directory == id.Directory })
-	known := slices.ContainsFunc(set.mu.registered, same) && (owner < 0 && !old.scanned || owner >= 0 && set.All()[owner] == old)
+	known := slices.ContainsFunc(set.mu.registered, same) && ((owner < 0 && !old.scanned) || (owner >= 0 && set.All()[owner] == old))
 	set.mu.Unlock()
 	if !known {
 		return zklayout.ID{}, ErrUnknown
@@ -182,7 +182,8 @@ func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
 		if why := set.mu.refused[key]; errors.Is(why, ErrOffline) || InJournal(why) {
 			delete(set.mu.refused, key)
 		}
-		if set.setHomeLocked(key, d); d.JournalDamaged() && !d.found[key] && set.mu.refused[key] == nil {
+		set.setHomeLocked(key, d)
+		if d.JournalDamaged() && !d.found[key] && set.mu.refused[key] == nil {
 			set.mu.refused[key] = d.pack.Err()
 		}
 	}

@@ -91,7 +91,7 @@ func (s *Scan) settleLostStages() {
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return o.found[key] && !o.adopted(key) || o.hides(key) != nil }) {
+			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.found[key] && !o.adopted(key)) || o.hides(key) != nil }) {
 				d.found[key] = true
 			}
 		}

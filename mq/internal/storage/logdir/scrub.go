@@ -55,7 +55,7 @@ func (d *Dir) mendFile(base string, want, empty []byte) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		has, err = empty, nil
 	}
-	if err == nil && bytes.Equal(has, want) || err != nil && !partition.IsDamage(err) {
+	if (err == nil && bytes.Equal(has, want)) || (err != nil && !partition.IsDamage(err)) {
 		return err
 	}
 	d.log.Warn(mendedMessage, "file", d.name(base))

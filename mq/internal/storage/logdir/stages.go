@@ -70,7 +70,8 @@ func (d *Dir) loadStages() error {
 	}
 	for _, e := range entries {
 		key := Key{Topic: e.Topic, Index: e.Partition}
-		if all[key] = e.Stage; e.Stage == StageReady && d.found[key] {
+		all[key] = e.Stage
+		if e.Stage == StageReady && d.found[key] {
 			d.stages.ready = append(d.stages.ready, key)
 		}
 		delete(d.found, key)
@@ -84,7 +85,7 @@ func decodeStages(data []byte) (entries []stageJSON, err error) {
 		return nil, fmt.Errorf("%w: %v", partition.ErrCorrupt, err)
 	}
 	for _, e := range entries {
-		if e.Topic.IsZero() || e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete {
+		if e.Topic.IsZero() || (e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete) {
 			return nil, fmt.Errorf("%w: the stage %q of topic %s", partition.ErrCorrupt, e.Stage, e.Topic)
 		}
 	}
@@ -124,7 +125,8 @@ func (d *Dir) SetStage(key Key, s Stage) error {
 
 func (d *Dir) writeStage(key Key, s Stage) error {
 	next := maps.Clone(d.Staged())
-	if next[key] = s; s == StageCurrent {
+	next[key] = s
+	if s == StageCurrent {
 		delete(next, key)
 	}
 	if err := vfs.WriteFile(d.fs, d.name(stagesFile), encodeStages(next)); err != nil {

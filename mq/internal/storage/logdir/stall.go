@@ -54,7 +54,8 @@ func (d *Dir) Tick(limit int) (test bool) {
 	c.sinceTest++
 	c.calm = c.calm && age < slow
 	c.slow.Store(age >= slow)
-	if c.hung.Store(age >= limit); age >= limit {
+	c.hung.Store(age >= limit)
+	if age >= limit {
 		c.stalled.Store(true)
 	}
 	if c.testing.Load() || d.Failure() != nil {
@@ -64,7 +65,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 		c.stalled.Store(false)
 	}
 	urgent := c.stalled.Load() || c.failing.Load() || c.suspect.Load() || otherAge >= slow
-	if urgent && c.sinceTest >= testTicks || c.wanted.Load() && c.sinceTest >= idleTestTicks {
+	if (urgent && c.sinceTest >= testTicks) || (c.wanted.Load() && c.sinceTest >= idleTestTicks) {
 		c.suspect.Store(false)
 		c.wanted.Store(false)
 		c.testing.Store(true)

@@ -198,7 +198,8 @@ func TestCrashEverywhere(t *testing.T) {
 		var checks []func()
 		calls := 0
 		s.syncAll = func(string, int) bool { // one copy shares its sync, and one does not
-			if calls++; calls == 1 && names == vfs.NamesByDir {
+			calls++
+			if calls == 1 && names == vfs.NamesByDir {
 				syncTree(t, disk, "root/t")
 				return true
 			}
@@ -206,7 +207,7 @@ func TestCrashEverywhere(t *testing.T) {
 		}
 		s.run(vfs.Inject(disk, func(op vfs.Op) error {
 			s.promise(func() {
-				if !op.Changes() || testing.Short() && rng.IntN(8) > 0 {
+				if !op.Changes() || (testing.Short() && rng.IntN(8) > 0) {
 					return
 				}
 				promised := maps.Clone(s.promised)

@@ -26,7 +26,7 @@ func IsDamage(err error) bool {
 		return false
 	}
 	op, ok := errors.AsType[*fs.PathError](err)
-	return errors.Is(err, wal.ErrCorrupt) || ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO)
+	return errors.Is(err, wal.ErrCorrupt) || (ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO))
 }
 
 // JournalError says why the journal cannot be read. It does not wrap its cause: a missing file of the journal must not

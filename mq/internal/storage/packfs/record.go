@@ -83,7 +83,7 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 		}
 		f.rest = f.rest[1:]
 		c.name, c.offset, c.data = string(f.text()), int64(f.number()), f.text()
-		f.bad = f.bad || c.kind > drop && !fs.ValidPath(c.name) || c.kind == rename && !fs.ValidPath(string(c.data))
+		f.bad = f.bad || (c.kind > drop && !fs.ValidPath(c.name)) || (c.kind == rename && !fs.ValidPath(string(c.data)))
 		changes = append(changes, c)
 	}
 	if f.bad || !fs.ValidPath(dir) || strings.Count(dir, "/") != 1 {

@@ -73,7 +73,8 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.next = found.Next; found.Guessed {
+	s.next = found.Next
+	if found.Guessed {
 		gap()
 	}
 	for _, f := range found.Findings {
@@ -82,7 +83,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 		}
 	}
 	torn := !slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
-	if torn && s.Incomplete || torn && slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect) {
+	if (torn && s.Incomplete) || (torn && slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect)) {
 		return s, s.takeAsOpened()
 	}
 	for _, name := range slices.Sorted(maps.Keys(trees)) {
@@ -162,7 +163,7 @@ func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []c
 // add writes a directory to Files, unless the disk has it.
 func (s *Salvaged) add(t *salvagedTree) error {
 	onDisk, err := s.cfg.Disk.ReadDir(s.path(t.Name))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || slices.Contains(onDisk, s.cfg.MarkerFile) {
+	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.Contains(onDisk, s.cfg.MarkerFile) {
 		return err
 	}
 	s.Dirs = append(s.Dirs, t.SalvagedDir)

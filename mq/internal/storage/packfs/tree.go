@@ -32,7 +32,7 @@ func (t tree) find(name string) *node {
 
 func (t tree) isDir(name string) bool {
 	n := t.find(name)
-	return name == "." || n != nil && n.isDir
+	return name == "." || (n != nil && n.isDir)
 }
 
 // list returns the names in a directory, sorted.
@@ -71,9 +71,9 @@ func (t tree) check(c change) error {
 		if len(t.list(c.name)) > 0 {
 			return syscall.ENOTEMPTY
 		}
-	case n.isDir || c.kind == rename && t.isDir(string(c.data)):
+	case n.isDir || (c.kind == rename && t.isDir(string(c.data))):
 		return syscall.EISDIR
-	case c.offset < 0 || c.kind == rename && path.Dir(string(c.data)) != path.Dir(c.name):
+	case c.offset < 0 || (c.kind == rename && path.Dir(string(c.data)) != path.Dir(c.name)):
 		return fs.ErrInvalid
 	case c.offset > fileBytesMax-int64(len(c.data)):
 		return syscall.EFBIG

@@ -110,7 +110,8 @@ func (p *Partition) changeAges(change func(*ages)) error {
 		return err
 	}
 	a := &ages{was.clampFrom, slices.Clone(was.stamps)}
-	if change(a); a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) {
+	change(a)
+	if a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) {
 		return nil
 	}
 	if err := vfs.WriteFile(p.cfg.FS, p.path(agesFile), a.encode()); err != nil {
@@ -123,7 +124,8 @@ func (p *Partition) changeAges(change func(*ages)) error {
 // cutAges takes back what the stamps say about offsets from end on, before other batches get those offsets.
 func (p *Partition) cutAges(end int64) error {
 	return p.changeAges(func(a *ages) {
-		if i := slices.IndexFunc(a.stamps, func(s stamp) bool { return s.end >= end }); end == 0 {
+		i := slices.IndexFunc(a.stamps, func(s stamp) bool { return s.end >= end })
+		if end == 0 {
 			a.stamps = nil
 		} else if i >= 0 {
 			a.stamps = append(a.stamps[:i], stamp{end, a.stamps[i].time})
@@ -228,7 +230,7 @@ func (p *Partition) ExpireProducers(now, idleMax int64) error {
 	if err != nil {
 		return err
 	}
-	if n := len(a.stamps); n == 0 || newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry {
+	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
 		err = p.stampEnd(now, idleMax)
 	}
 	a = p.ages.Load()

@@ -203,7 +203,7 @@ func (p *Partition) write(s *Settings, now bool) error {
 // countCached advances SyncedEnd to end where the page cache counts. While a segment is new, what is in it would be
 // lost with the process; whoever began it has asked to be told.
 func (p *Partition) countCached(s *Settings, end int64) {
-	if l := p.log.Load(); s.durable() || l != nil && !l.Kept() {
+	if l := p.log.Load(); s.durable() || (l != nil && !l.Kept()) {
 		return
 	}
 	p.mu.Lock()

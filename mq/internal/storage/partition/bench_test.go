@@ -58,7 +58,8 @@ func BenchmarkAppend(b *testing.B) {
 						if _, err := p.produce(0, rec, 0); err != nil {
 							b.Fatal(err)
 						}
-						if total += len(rec); total > logMax {
+						total += len(rec)
+						if total > logMax {
 							total = 0
 							require.NoError(b, p.DeleteRecordsBefore(p.LEO()))
 						}
@@ -117,7 +118,8 @@ func BenchmarkRead(b *testing.B) {
 					if err != nil {
 						b.Fatal(err)
 					}
-					if next += int64(len(out)/len(rec)) * per; len(out) == 0 {
+					next += int64(len(out)/len(rec)) * per
+					if len(out) == 0 {
 						next = 0
 					}
 				}

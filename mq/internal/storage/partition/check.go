@@ -59,7 +59,8 @@ func checkLog(fsys vfs.FS, dir string) (summary string, end int64, _ error) {
 	if err != nil {
 		return "", 0, err
 	}
-	if summary = report.String(); report.Err() != nil {
+	summary = report.String()
+	if report.Err() != nil {
 		return summary, 0, report.Err()
 	}
 	l, err := wal.Open(dir, wal.Config{FS: fsys, ReadOnly: true, NoLock: true})

@@ -108,7 +108,7 @@ func (p *Partition) compact(now, upTo int64, pace func(bytes int) error, sorts b
 // planCompaction returns nil if there is nothing to do yet.
 func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	s := p.settings.Load()
-	if !s.Compacts || p.pinnedFrom() != math.MaxInt64 || p.log.Load() == nil && p.leo.Load() == p.logStart.Load() {
+	if !s.Compacts || p.pinnedFrom() != math.MaxInt64 || (p.log.Load() == nil && p.leo.Load() == p.logStart.Load()) {
 		return nil, nil
 	}
 	p.upkeep.lock()
@@ -164,10 +164,11 @@ func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64, overdue bool) 
 		} else if !s.Sealed || int64(s.Last) != c.lastBase {
 			break
 		}
-		if next > upTo || s.Last > synced || rules.LagMin > 0 && c.p.lastAppend(segments[i:]) > c.now-rules.LagMin {
+		if next > upTo || s.Last > synced || (rules.LagMin > 0 && c.p.lastAppend(segments[i:]) > c.now-rules.LagMin) {
 			break
 		}
-		if c.to = next; int64(s.Last) < c.was.done {
+		c.to = next
+		if int64(s.Last) < c.was.done {
 			clean += s.Bytes
 			continue
 		}
@@ -177,8 +178,8 @@ func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64, overdue bool) 
 	if c.to < c.ripe { // the run would forget the tombstones that it does not reach
 		c.ripe = 0
 	}
-	return c.to > c.from && (c.ripe > 0 || dirty > 0 &&
-		(overdue || float64(dirty) > rules.DirtyRatio*float64(clean+dirty) || rules.LagMax > 0 && oldest <= c.now-rules.LagMax))
+	return c.to > c.from && (c.ripe > 0 || (dirty > 0 &&
+		(overdue || float64(dirty) > rules.DirtyRatio*float64(clean+dirty) || (rules.LagMax > 0 && oldest <= c.now-rules.LagMax))))
 }
 
 // each calls fn with the batches from an offset on that begin below c.to, until it
@@ -191,7 +192,7 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 			return ErrClosed
 		}
 		rec, err := r.Next()
-		if errors.Is(err, io.EOF) || err == nil && rec.Key >= uint64(c.to) {
+		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(c.to)) {
 			return nil
 		}
 		if err != nil {
@@ -388,7 +389,8 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	use := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
-		if c.packed = packed; err == nil && len(packed) < len(records) {
+		c.packed = packed
+		if err == nil && len(packed) < len(records) {
 			use, records = h.Codec(), packed
 		}
 	}
@@ -399,10 +401,11 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 // keeps reports whether a record stays.
 func (c *compaction) keeps(rec *batch.Record) bool {
 	number := c.number
-	if c.number++; rec.Key == nil {
+	c.number++
+	if rec.Key == nil {
 		return true
 	}
-	if c.sorted.Has(number) || c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset {
+	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
 		c.removed++
 		return false
 	}
@@ -475,7 +478,8 @@ func (c *compaction) commit(r *wal.Replacement) error {
 		c.updateState()
 		p.discarded()
 	}
-	if m.done = max(m.done, c.covered); c.ripe > 0 || m.tombstones == 0 {
+	m.done = max(m.done, c.covered)
+	if c.ripe > 0 || m.tombstones == 0 {
 		m.tombstones, m.since = 0, 0
 		if c.tombstones {
 			m.tombstones, m.since = m.done, c.now

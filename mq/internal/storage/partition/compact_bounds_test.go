@@ -92,7 +92,8 @@ func TestCompactionSortsManyKeys(t *testing.T) {
 		writes := 0
 		b := newBench(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, keysFile) {
-				if writes++; full {
+				writes++
+				if full {
 					return syscall.ENOSPC
 				}
 			}
@@ -132,7 +133,8 @@ func TestRetentionDuringACompactionThatSorts(t *testing.T) {
 		want = slices.DeleteFunc(want, func(e entry) bool { return e.offset == keys-1 })
 		left := at
 		_, err := b.Compact(0, b.LEO(), func(bytes int) error {
-			if left -= min(bytes, 1); left < 0 {
+			left -= min(bytes, 1)
+			if left < 0 {
 				return b.DeleteRecordsBefore(start)
 			}
 			return nil

@@ -57,7 +57,8 @@ func (p *Partition) entries(t *testing.T, from int64) (out []entry, empty int) {
 		h, one, after, err := batch.Cut(rest)
 		require.NoError(t, err)
 		require.NoError(t, h.VerifyCRC(one))
-		if rest = after; h.Count == 0 {
+		rest = after
+		if h.Count == 0 {
 			empty++
 		}
 		_, err = codec.EachRecord(one, from, func(offset int64, key, value []byte) {
@@ -134,7 +135,8 @@ func TestCompactionEnds(t *testing.T) {
 	enough := errors.New("enough")
 	left := 50
 	_, err := b.Compact(0, b.LEO(), func(int) error {
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return enough
 		}
 		return nil
@@ -143,7 +145,8 @@ func TestCompactionEnds(t *testing.T) {
 	require.Equal(t, before, b.all())
 	closed := make(chan error, 1)
 	_, err = b.Compact(0, b.LEO(), func(int) error {
-		if left++; left == 50 {
+		left++
+		if left == 50 {
 			go func() { closed <- b.Close() }()
 		}
 		if left >= 50 {
@@ -428,7 +431,8 @@ func values(records []entry, end int64) map[string]entry {
 	m := map[string]entry{}
 	for _, e := range records {
 		if e.offset < end {
-			if m[e.key] = e; e.value == "" {
+			m[e.key] = e
+			if e.value == "" {
 				delete(m, e.key)
 			}
 		}

@@ -29,7 +29,8 @@ func newCleaner(st *state, to, upTo int64) cleaner {
 		}
 	}
 	for id, p := range st.producers {
-		if c.known[id] = true; p.marker < upTo {
+		c.known[id] = true
+		if p.marker < upTo {
 			c.last[id] = p.marker
 		}
 	}
@@ -73,7 +74,7 @@ func (c *cleaner) passed(h *batch.Header, stays bool) {
 func (c *compaction) dropsMarker(h *batch.Header) bool {
 	t := &c.txns
 	stays, begun := t.open[h.ProducerID]
-	if stays || t.known[h.ProducerID] && t.last[h.ProducerID] <= h.BaseOffset {
+	if stays || (t.known[h.ProducerID] && t.last[h.ProducerID] <= h.BaseOffset) {
 		return false
 	}
 	if begun || h.BaseOffset >= c.ripe {

@@ -148,7 +148,8 @@ func (h *txnHistory) step() {
 		if producer == 0 && h.rng.IntN(4) == 0 {
 			e.value = ""
 		}
-		if e.offset = h.own(1, producer, e.key, e.value).BaseOffset; producer > 0 {
+		e.offset = h.own(1, producer, e.key, e.value).BaseOffset
+		if producer > 0 {
 			h.open[producer] = append(h.open[producer], e)
 		} else {
 			h.counts = append(h.counts, e)
@@ -156,7 +157,8 @@ func (h *txnHistory) step() {
 	case k < 13:
 		if producer > 0 {
 			how := batch.ControlType(h.rng.IntN(2))
-			if h.end(1, producer, 0, how); how == batch.Commit {
+			h.end(1, producer, 0, how)
+			if how == batch.Commit {
 				h.counts = append(h.counts, h.open[producer]...)
 			} else if len(h.open[producer]) > 0 {
 				h.marks["aborted"]++

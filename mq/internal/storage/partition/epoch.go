@@ -15,7 +15,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	if err := p.usable(); err != nil {
 		return err
 	}
-	if epoch < 0 || epoch < p.epoch || epoch == p.epoch && !p.leading || epoch < p.state().epochs.latest() {
+	if epoch < 0 || epoch < p.epoch || (epoch == p.epoch && !p.leading) || epoch < p.state().epochs.latest() {
 		return p.fenced("lead", epoch)
 	}
 	if epoch > p.epoch {
@@ -57,7 +57,7 @@ func (p *Partition) Follow(epoch int32) error {
 	if err := p.usable(); err != nil {
 		return err
 	}
-	if epoch < 0 || epoch < p.epoch || epoch == p.epoch && p.leading {
+	if epoch < 0 || epoch < p.epoch || (epoch == p.epoch && p.leading) {
 		return p.fenced("follow", epoch)
 	}
 	p.epoch, p.leading = epoch, false

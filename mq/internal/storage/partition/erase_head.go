@@ -26,7 +26,7 @@ func (p *Partition) eachBatch(l *wal.Log, below int64, budget packfs.Budget, fn 
 	defer r.Close()
 	for !p.isClosed() {
 		rec, err := r.Next()
-		if errors.Is(err, io.EOF) || err == nil && rec.Key >= uint64(below) {
+		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(below)) {
 			return nil
 		}
 		if err != nil {

@@ -239,7 +239,8 @@ func TestEraseErrorWalk(t *testing.T) {
 				synctest.Wait()
 				left.Store(at)
 				_, _ = b.Erase(&eraseMeter{})
-				if reached = left.Swap(0) <= 0; b.Err() != nil {
+				reached = left.Swap(0) <= 0
+				if b.Err() != nil {
 					b.crash(recycling{disk.Clone()})
 				}
 				b.eraseAll()

@@ -69,7 +69,7 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 	defer r.Close()
 	for t.next < next && t.largest < cutoff {
 		rec, err := r.Next()
-		if errors.Is(err, io.EOF) || err == nil && rec.Key >= uint64(next) {
+		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(next)) {
 			return nil
 		}
 		if err != nil {

@@ -109,7 +109,7 @@ func decodeMeta(b []byte) (meta, error) {
 		}
 		b = b[:33]
 	}
-	if len(b) != 33 || b[32] > 1 || format == formatV2 && !c.valid() {
+	if len(b) != 33 || b[32] > 1 || (format == formatV2 && !c.valid()) {
 		return meta{}, fmt.Errorf("%w: meta of %d bytes", ErrCorrupt, len(b))
 	}
 	m := meta{
@@ -240,14 +240,15 @@ func decodeState(b []byte) (*state, error) {
 		s.index = append(s.index, indexEntry{Offset: f.int(), Max: f.int()})
 	}
 	s.sinceIndex = f.int()
-	if s.untimed = s.end; format >= formatV2 { // earlier formats trusted batch headers
+	s.untimed = s.end
+	if format >= formatV2 { // earlier formats trusted batch headers
 		s.untimed = f.int()
 	}
 	if format >= formatV3 {
 		f.txns(s, ids)
 	}
 	s.findOpen()
-	if f.bad || len(f.b) != 0 || s.end < 0 || s.lastBase < -1 || s.lastBase >= s.end && s.end > 0 {
+	if f.bad || len(f.b) != 0 || s.end < 0 || s.lastBase < -1 || (s.lastBase >= s.end && s.end > 0) {
 		return nil, fmt.Errorf("%w: checkpoint", ErrCorrupt)
 	}
 	return s, nil

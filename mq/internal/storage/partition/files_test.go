@@ -211,7 +211,8 @@ func errorWalk(t *testing.T, names vfs.NameSync) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if n++; n-1 == at {
+			n++
+			if n-1 == at {
 				image = mem.CrashClone(rng)
 				return vfs.ErrLocked // any error
 			}

@@ -47,7 +47,8 @@ func (p *Partition) GuardSequence(producer int64, producerEpoch int16, sequence 
 		}
 		g = txnGuard{number: p.mu.guardNumber, epoch: producerEpoch, lowest: sequence}
 	}
-	if g.idleSince = 0; later(g.lowest, sequence) {
+	g.idleSince = 0
+	if later(g.lowest, sequence) {
 		g.lowest = sequence
 	}
 	if p.mu.guards == nil {

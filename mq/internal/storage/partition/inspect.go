@@ -126,7 +126,7 @@ func (s *Settings) slack(h *batch.Header, section []byte) int {
 	marked, gained := false, lengthsBytes
 	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
 		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			marked = marked || string(k) == share.LetterGroup || string(k) == share.HeaderQueueTopic && string(v) == s.Topic
+			marked = marked || string(k) == share.LetterGroup || (string(k) == share.HeaderQueueTopic && string(v) == s.Topic)
 			if most, added := share.AddedHeader(string(k)); added {
 				gained += lengthsBytes + len(k) + min(len(v), most)
 			}
@@ -144,7 +144,7 @@ func validateHeader(h *batch.Header, own bool) error {
 		return fmt.Errorf("%w %d", ErrUnsupportedCodec, h.Codec())
 	case h.IsControl():
 		return fmt.Errorf("%w: control batch from a producer", ErrInvalidRecord)
-	case h.IsIdempotent() && (h.BaseSequence < 0 && !(own && h.IsTransactional()) || h.ProducerEpoch < 0):
+	case h.IsIdempotent() && ((h.BaseSequence < 0 && !(own && h.IsTransactional())) || h.ProducerEpoch < 0):
 		return fmt.Errorf("%w: producer id %d, epoch %d, sequence %d", ErrInvalidRecord, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
 	case h.IsTransactional() && !h.IsIdempotent():
 		return fmt.Errorf("%w: transactional without producer id", ErrInvalidRecord)
@@ -196,7 +196,7 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	}
 	var refused []int32
 	for r := batch.NewReader(*h, section); r.Next(); {
-		if rec := r.Record(); s.Compacts && rec.Key == nil || untimely && s.untimely(rec.Timestamp, now) {
+		if rec := r.Record(); (s.Compacts && rec.Key == nil) || (untimely && s.untimely(rec.Timestamp, now)) {
 			refused = append(refused, int32(rec.Offset-h.BaseOffset))
 		}
 	}
@@ -228,7 +228,7 @@ func (s *Settings) untimely(ts, now int64) bool {
 	if s.LogAppendTime || ts == batch.NoTimestamp {
 		return false
 	}
-	return s.TooOld > 0 && ts <= now-s.TooOld || s.TooNew > 0 && ts > now && ts-now >= s.TooNew
+	return (s.TooOld > 0 && ts <= now-s.TooOld) || (s.TooNew > 0 && ts > now && ts-now >= s.TooNew)
 }
 
 // unpacking bounds how many batches of producers are decompressed at once, and so

@@ -32,7 +32,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 	if err := p.may("append", epoch, true); err != nil {
 		return res, err
 	}
-	if producer < 0 || producerEpoch < 0 || m.Type != batch.Abort && m.Type != batch.Commit {
+	if producer < 0 || producerEpoch < 0 || (m.Type != batch.Abort && m.Type != batch.Commit) {
 		return res, fmt.Errorf("%w: marker of type %d for producer id %d, epoch %d", ErrInvalidRecord, m.Type, producer, producerEpoch)
 	}
 	q := p.state().producers[producer]
@@ -95,7 +95,7 @@ func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict boo
 		return false, nil
 	}
 	begun := p.n > 0 || p.txnStart >= 0 // something came in this epoch besides markers
-	if epoch < p.epoch || strict && epoch == p.epoch && begun {
+	if epoch < p.epoch || (strict && epoch == p.epoch && begun) {
 		return false, fmt.Errorf("%w: marker for producer id %d, epoch %d, newest %d", ErrInvalidProducerEpoch, id, epoch, p.epoch)
 	}
 	if m.CoordinatorEpoch < p.coordinatorEpoch {

@@ -61,7 +61,7 @@ func (p *Partition) Move(to Config, mover Mover) error {
 		}
 		p.compacting.lock()
 		rest := m.rest()
-		if rest <= movePiece || rest >= before && rest <= moveRestMax {
+		if rest <= movePiece || (rest >= before && rest <= moveRestMax) {
 			break
 		}
 		p.compacting.unlock()
@@ -208,7 +208,8 @@ func (m *move) finish() error {
 		return p.fail(err)
 	}
 	l, err := m.commit()
-	if p.log.Store(l); errors.Is(err, ErrInDoubt) { // nil has the old one opened again
+	p.log.Store(l)
+	if errors.Is(err, ErrInDoubt) { // nil has the old one opened again
 		return errors.Join(err, p.fail(err))
 	}
 	if err != nil {

@@ -32,7 +32,8 @@ func TestMoveWhileTheLogChanges(t *testing.T) {
 			var want []byte
 			change := func() {
 				var err error
-				switch some := rng.Int64N((b.LEO()-b.LogStart())/4 + 1); rng.IntN(12) {
+				some := rng.Int64N((b.LEO()-b.LogStart())/4 + 1)
+				switch rng.IntN(12) {
 				case 0:
 					_, err = b.TruncateTo(1, b.LEO()-some)
 				case 1:

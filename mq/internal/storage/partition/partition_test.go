@@ -361,7 +361,7 @@ func TestRefused(t *testing.T) {
 				var counted atomic.Bool
 				var count atomic.Int64
 				fsys := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-					takes := op.Kind == vfs.OpCreate || op.Kind == vfs.OpOpen || op.Kind == vfs.OpWrite && cause == syscall.ENOSPC
+					takes := op.Kind == vfs.OpCreate || op.Kind == vfs.OpOpen || (op.Kind == vfs.OpWrite && cause == syscall.ENOSPC)
 					if !takes || !counted.Load() {
 						return nil
 					}

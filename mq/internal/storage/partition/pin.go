@@ -50,7 +50,8 @@ func (p *Partition) pinnedFrom() int64 {
 // cutPinsLocked tells the pins that st is what a truncation has left.
 func (p *Partition) cutPinsLocked(st *state) {
 	for _, k := range p.mu.pins {
-		if k.cutAt = min(k.cutAt, st.end); st.lastBase < 0 {
+		k.cutAt = min(k.cutAt, st.end)
+		if st.lastBase < 0 {
 			k.cutAt = 0
 		}
 	}
@@ -95,12 +96,12 @@ func (k *Pin) Kept() (bytes int64) {
 	from := k.from
 	p.mu.Unlock()
 	l, start, compacts := p.log.Load(), p.logStart.Load(), p.settings.Load().Compacts
-	if l == nil || from >= start && !compacts {
+	if l == nil || (from >= start && !compacts) {
 		return 0
 	}
 	segments := l.Segments()
 	for i := 1; i < len(segments); i++ {
-		if next := int64(segments[i].First); next > from && next <= start || compacts && next > k.end {
+		if next := int64(segments[i].First); (next > from && next <= start) || (compacts && next > k.end) {
 			bytes += segments[i-1].Bytes
 		}
 	}

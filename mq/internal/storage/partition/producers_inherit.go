@@ -96,7 +96,8 @@ func decodeInherited(b []byte) (inherited, error) {
 	in := inherited{f.int(), map[int64]*producer{}}
 	for len(f.b) > 0 {
 		id, p := f.int(), f.producer()
-		if p.marker = f.int(); p.end() > in.below || p.txnStart >= in.below {
+		p.marker = f.int()
+		if p.end() > in.below || p.txnStart >= in.below {
 			return inherited{}, fmt.Errorf("%w: producer id %d is not below offset %d", ErrCorrupt, id, in.below)
 		}
 		in.producers[id] = p

@@ -128,13 +128,14 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 		}
 		if err != nil || h.NextOffset() > upTo {
 			p.dropCursor(c)
-			if err == nil || errors.Is(err, io.EOF) || len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err)) {
+			if err == nil || errors.Is(err, io.EOF) || (len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err))) {
 				return dst, nil // the next read meets the error
 			}
 			return dst[:start], err
 		}
 		if c.next = h.NextOffset(); c.next > from {
-			if dst = out; rest.Len() > 0 {
+			dst = out
+			if rest.Len() > 0 {
 				region(len(dst)-rest.Len(), rest)
 			}
 		}

@@ -112,7 +112,7 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 		}
 	}
 	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
-	if before := p.loadInherited(); len(before.producers) > 0 && (before.below >= st.end || st.lastBase < 0 && before.below >= p.meta.logStart) {
+	if before := p.loadInherited(); len(before.producers) > 0 && (before.below >= st.end || (st.lastBase < 0 && before.below >= p.meta.logStart)) {
 		if err := replay(l, st, min(before.below, end)); err != nil {
 			return st, err
 		}

@@ -81,7 +81,8 @@ func (r *Remnant) Skip(offset, bytesMax int64) (there bool, err error) {
 		err = r.step()
 	}
 	for err == nil && r.raw != nil && r.head.NextOffset() <= offset {
-		if bytesMax -= int64(len(r.raw)); bytesMax < 0 {
+		bytesMax -= int64(len(r.raw))
+		if bytesMax < 0 {
 			return false, r.step()
 		}
 		err = r.step()

@@ -56,7 +56,7 @@ func (r *Remnant) Lacking(log *Partition, lack *Lack, offset, bytesMax int64, co
 		span := Range{max(h.BaseOffset, log.LogStart()), h.NextOffset()}
 		switch epoch := log.EpochAt(span.From); {
 		case span.From >= span.End:
-		case span.End > log.LEO() || epoch >= 0 && epoch != h.LeaderEpoch:
+		case span.End > log.LEO() || (epoch >= 0 && epoch != h.LeaderEpoch):
 			lack.add(span)
 		case h.Count > 0:
 			if has, err = log.Read(has[:0], span.From, 1, math.MaxInt64); err != nil && !errors.Is(err, ErrOffsetOutOfRange) {
@@ -89,7 +89,8 @@ func (l *Lack) accounts(log *Partition, h *batch.Header, want, has []byte, compa
 	if h.IsControl() {
 		marker, _ := batch.ParseMarker(*h, want)
 		reversed := marker.Type == batch.Commit && l.aborted[h.ProducerID]
-		if delete(l.aborted, h.ProducerID); reversed || !there {
+		delete(l.aborted, h.ProducerID)
+		if reversed || !there {
 			return !reversed && compacts && h.BaseOffset < log.Erased()
 		}
 		other, err := batch.ParseMarker(got, has)
@@ -103,7 +104,7 @@ func (l *Lack) accounts(log *Partition, h *batch.Header, want, has []byte, compa
 	switch {
 	case there && got.IsControl():
 		return false
-	case there && (got.Count >= h.Count && !compacts || got.CRC == h.CRC || erased):
+	case there && ((got.Count >= h.Count && !compacts) || got.CRC == h.CRC || erased):
 		return true
 	case !compacts || aborted:
 		return compacts
@@ -148,7 +149,8 @@ func (l *Lack) search(log *Partition, bytesMax int64) (done bool, err error) {
 			if err != nil {
 				return false, err
 			}
-			if rest, l.searched = after, h.NextOffset(); h.IsControl() || isAborted(log, &h) {
+			rest, l.searched = after, h.NextOffset()
+			if h.IsControl() || isAborted(log, &h) {
 				continue
 			}
 			eachRecord(&h, b, func(rec batch.Record) {

@@ -76,7 +76,8 @@ func TestRemnantTellsASalvageFromCompaction(t *testing.T) {
 		var b batch.Builder
 		require.NoError(t, b.Append(0, []byte(key), []byte("value"), nil))
 		spec := batch.NewSpec()
-		if spec.BaseOffset, spec.LeaderEpoch = offset, 1; producer > 0 {
+		spec.BaseOffset, spec.LeaderEpoch = offset, 1
+		if producer > 0 {
 			spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence, spec.Attributes = producer, 0, 0, batch.Transactional
 		}
 		return b.Build(spec)

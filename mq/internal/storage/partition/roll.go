@@ -76,7 +76,8 @@ func (p *Partition) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, er
 		if err != nil {
 			return 0, err
 		}
-		if *d = (firstDirty{at, true, h.MaxTimestamp}); d.timestamp == batch.NoTimestamp {
+		*d = (firstDirty{at, true, h.MaxTimestamp})
+		if d.timestamp == batch.NoTimestamp {
 			d.timestamp = math.MaxInt64
 		}
 	}

@@ -178,7 +178,8 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		}
 	}
 	if s.meta.logStart < 0 {
-		if s.meta.logStart = 0; checkpoint != nil && len(checkpoint.epochs) > 0 {
+		s.meta.logStart = 0
+		if checkpoint != nil && len(checkpoint.epochs) > 0 {
 			s.meta.logStart = checkpoint.epochs[0].Start
 		}
 	}
@@ -202,7 +203,7 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 		end = max(end, s.meta.end)
 	}
 	// What looks like a torn tail is damage if acknowledged records lie behind it.
-	tornTooEarly := found.Guessed && end > 0 || len(scan.gaps) > 0 && scan.gaps[0].From < end
+	tornTooEarly := (found.Guessed && end > 0) || (len(scan.gaps) > 0 && scan.gaps[0].From < end)
 	for _, f := range append(found.Findings, scan.findings...) {
 		name := path.Join(logDir, f.File)
 		switch {
@@ -228,9 +229,10 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 	if checkpoint != nil {
 		end = max(end, checkpoint.end)
 	}
-	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || !closed && (found.Guessed || scan.gap.unbounded)
+	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || (!closed && (found.Guessed || scan.gap.unbounded))
 	scan.finish(s, reached, end)
-	if s.meta.end = s.End; found.Guessed {
+	s.meta.end = s.End
+	if found.Guessed {
 		s.changed, s.meta.compacted = true, compacted{erased: s.meta.erased} // replaced records may be back
 	}
 	return nil
@@ -320,7 +322,8 @@ func (s *Salvage) encodeBegun() []byte {
 		m := s.meta.encode()
 		b = append(binary.AppendUvarint(b, uint64(len(m))), m...)
 		for _, flag := range []bool{s.changed, s.Unbounded} {
-			if b = append(b, 0); flag {
+			b = append(b, 0)
+			if flag {
 				b[len(b)-1] = 1
 			}
 		}

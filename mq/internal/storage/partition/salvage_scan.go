@@ -100,13 +100,14 @@ func (s *salvageScan) lost(l wal.Loss) error {
 			g.From = max(g.From, s.last.NextOffset())
 		}
 	}
-	g.markers = g.markers || err != nil && (l.Payload == nil || len(l.Payload) == markerBytes)
+	g.markers = g.markers || (err != nil && (l.Payload == nil || len(l.Payload) == markerBytes))
 	if err != nil { // a header that agrees with itself and with the wal is probably not where the damage is
 		if h, err = recordHeader(wal.Record{Key: l.First, Payload: l.Payload}); err == nil && h.Count != h.LastOffsetDelta+1 {
 			err = ErrCorrupt
 		}
 	}
-	if g.End, g.unbounded = int64(l.Last)+1, err != nil; err == nil {
+	g.End, g.unbounded = int64(l.Last)+1, err != nil
+	if err == nil {
 		g.End = h.NextOffset()
 	}
 	return nil
@@ -115,7 +116,8 @@ func (s *salvageScan) lost(l wal.Loss) error {
 // closeGap ends the gap, if there is one, at an offset.
 func (s *salvageScan) closeGap(end int64) {
 	g := s.gap
-	if s.gap = (gap{}); !g.found || g.From >= end {
+	s.gap = (gap{})
+	if !g.found || g.From >= end {
 		return
 	}
 	g.End, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp

@@ -70,7 +70,7 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
 	}
-	if t := s.open[h.ProducerID]; t != nil && s.settleTxn(t, h, m) || h.IsControl() {
+	if t := s.open[h.ProducerID]; (t != nil && s.settleTxn(t, h, m)) || h.IsControl() {
 		delete(s.open, h.ProducerID)
 	}
 	if h.IsControl() {
@@ -97,7 +97,8 @@ func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Mark
 	}
 	ends := func(how batch.ControlType) bool { return next != nil && next.IsControl() && m.Type == how }
 	outcome, marker := s.outcome(t.producer, t.span().End-1)
-	switch need.at = marker; {
+	need.at = marker
+	switch {
 	case outcome == outcomeAborted && marker >= need.before, outcome == outcomeOpen && t.doubted <= s.checkpoint.end:
 		return false
 	case outcome == outcomeAborted:
@@ -112,7 +113,8 @@ func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Mark
 		}
 		need.how = batch.Commit
 	default:
-		if s.aborted = append(s.aborted, t.span()); ends(batch.Abort) {
+		s.aborted = append(s.aborted, t.span())
+		if ends(batch.Abort) {
 			return false
 		}
 	}

@@ -28,7 +28,8 @@ func (p *Partition) Shrink() error {
 	r := l.NewReader(key)
 	last, err := r.Next()
 	last.Payload = bytes.Clone(last.Payload)
-	if _ = r.Close(); err != nil || l.Size()-int64(len(last.Payload)) < shrinkBytesMin {
+	_ = r.Close()
+	if err != nil || l.Size()-int64(len(last.Payload)) < shrinkBytesMin {
 		return err
 	}
 	if _, err := p.touch(0); err != nil {

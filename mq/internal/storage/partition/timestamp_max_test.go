@@ -29,7 +29,8 @@ func TestOffsetOfMaxTimestamp(t *testing.T) {
 			for upTo := start; upTo <= b.LEO(); upTo++ {
 				got, ok, err := b.OffsetOfMaxTimestamp(upTo)
 				require.NoError(t, err)
-				if require.Equal(t, upTo > start, ok); ok {
+				require.Equal(t, upTo > start, ok)
+				if ok {
 					require.Equal(t, want, got, "from %d to %d", start, upTo)
 				}
 				if upTo < b.LEO() && times[upTo] > want.Timestamp {

@@ -78,7 +78,8 @@ func seenTxns(tb testing.TB, log []byte) []seenTxn {
 		h, b, after, err := batch.Cut(rest)
 		require.NoError(tb, err)
 		i, ok := open[h.ProducerID]
-		switch rest = after; {
+		rest = after
+		switch {
 		case h.IsControl() && ok:
 			m, err := batch.ParseMarker(h, b)
 			require.NoError(tb, err)
@@ -129,7 +130,7 @@ func (h *history) checkTxns(log []byte) {
 	for _, x := range all {
 		if x.aborted && x.marker >= from && x.First < to {
 			require.True(h.t, slices.ContainsFunc(aborted, func(a batch.AbortedTxn) bool {
-				return a == x.AbortedTxn || a.Producer == x.Producer && a.First < first
+				return a == x.AbortedTxn || (a.Producer == x.Producer && a.First < first)
 			}), "%v is missing from %d to %d: %v", x, from, to, aborted)
 			h.marks["aborted"]++
 		} else if first == 0 {
@@ -349,7 +350,8 @@ func TestLastStableBehind(t *testing.T) {
 		require.GreaterOrEqual(t, got, last)
 		require.LessOrEqual(t, got, hw/2*2)
 		require.GreaterOrEqual(t, got, hw/2*2-behind/8, "readers do not wait for much that is replicated later")
-		if last = got; behind < 2*endedSame {
+		last = got
+		if behind < 2*endedSame {
 			require.Equal(t, hw/2*2, got)
 		}
 	}

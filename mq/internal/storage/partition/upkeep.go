@@ -122,7 +122,7 @@ func (p *Partition) applyRetention(byAge bool, now, upTo int64) (int64, error) {
 	s := p.settings.Load()
 	p.upkeep.lock()
 	defer p.upkeep.unlock()
-	if s.RetentionBytes <= 0 && s.RetentionMillis <= 0 || p.leo.Load() == p.logStart.Load() {
+	if (s.RetentionBytes <= 0 && s.RetentionMillis <= 0) || p.leo.Load() == p.logStart.Load() {
 		return p.logStart.Load(), p.usable()
 	}
 	l, err := p.wal()

@@ -136,7 +136,8 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 		if _, err := out.WriteAt(chunk[:fits], size); err != nil {
 			return size, err
 		}
-		if size += int64(fits); fits < len(chunk) {
+		size += int64(fits)
+		if fits < len(chunk) {
 			break
 		}
 	}
@@ -147,7 +148,8 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 func (s *Store) excess() func(file) bool {
 	total, before := int64(0), int64(0)
 	for i, f := range slices.Backward(s.files) {
-		if total += f.bytes; total > s.bytesMax && i < len(s.files)-1 {
+		total += f.bytes
+		if total > s.bytesMax && i < len(s.files)-1 {
 			before = f.millis + 1
 			break
 		}

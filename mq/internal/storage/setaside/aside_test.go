@@ -95,7 +95,8 @@ func TestErrorWalk(t *testing.T) {
 	for at := 0; ; at++ {
 		disk, ops := vfs.NewMem(), 0
 		failing := vfs.Inject(disk, func(vfs.Op) error {
-			if ops++; ops == at+1 {
+			ops++
+			if ops == at+1 {
 				return injected
 			}
 			return nil

@@ -77,7 +77,8 @@ func (f *Finder) Records() uint64 { return f.records }
 // Add takes the next record. One with a nil key neither supersedes nor is superseded.
 func (f *Finder) Add(key []byte) error {
 	number := f.records
-	if f.records++; key == nil {
+	f.records++
+	if key == nil {
 		return nil
 	}
 	h := f.hasher.Hash(key)

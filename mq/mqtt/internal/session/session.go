@@ -53,7 +53,7 @@ type Delivery struct {
 // Add widens the delivery by a subscription that matches its message.
 func (d *Delivery) Add(sub *Subscription) {
 	d.QoS = max(d.QoS, min(sub.QoS, d.Message.QoS))
-	d.Retain = d.Retain || sub.RetainAsPublished && d.Message.Retain
+	d.Retain = d.Retain || (sub.RetainAsPublished && d.Message.Retain)
 	if sub.ID != 0 {
 		d.SubscriptionIDs = append(d.SubscriptionIDs, sub.ID)
 	}
@@ -160,7 +160,7 @@ func (s *Session) Subscription(filter string) *Subscription { return s.subs[filt
 
 // Fits reports whether the session can take a filter, within a number of subscriptions and their stored size.
 func (s *Session) Fits(filter string, countMax, bytesMax int) bool {
-	return s.subs[filter] != nil || len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= bytesMax
+	return s.subs[filter] != nil || (len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= bytesMax)
 }
 
 func storedSize(filter string) int {
@@ -190,7 +190,8 @@ func (s *Session) Unsubscribe(filter string) bool {
 	delete(s.subs, filter)
 	s.filterBytes -= storedSize(filter)
 	if i := slices.Index(s.owed, sub); i >= 0 {
-		if s.owed = slices.Delete(s.owed, i, i+1); i == 0 {
+		s.owed = slices.Delete(s.owed, i, i+1)
+		if i == 0 {
 			s.retained = nil
 		}
 	}
@@ -331,7 +332,8 @@ func (s *Session) pop() (d Delivery) {
 	}
 	d, s.queue[s.head] = s.queue[s.head], Delivery{}
 	s.queuedBytes -= d.Message.Size
-	if s.head++; s.head == len(s.queue) {
+	s.head++
+	if s.head == len(s.queue) {
 		if s.queue, s.head = s.queue[:0], 0; cap(s.queue) > 64 {
 			s.queue = nil
 		}
@@ -369,7 +371,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now int64) (_ []byte, sent bool)
 	if spare < 0 {
 		spare = s.limits.PacketBytesMax - packet.Size(s.limits.Version, &p)
 	}
-	if spare < 0 || again == nil && m.Expired(now) {
+	if spare < 0 || (again == nil && m.Expired(now)) {
 		s.Skip()
 		return dst, false
 	}
@@ -439,7 +441,8 @@ func (s *Session) refresh(f *flight) {
 func (s *Session) land(i int) {
 	f := &s.flights[i]
 	s.refresh(f)
-	if s.sentBytes -= f.size; f.settle != nil {
+	s.sentBytes -= f.size
+	if f.settle != nil {
 		f.settle(true)
 	}
 	if i == 0 && len(s.flights) > 1 { // the usual case, in constant time

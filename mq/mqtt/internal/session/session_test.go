@@ -89,7 +89,8 @@ func (m *model) read() {
 	case *packet.Publish:
 		m.unacked[p.ID] = true
 		require.LessOrEqual(m, len(m.unacked), m.window)
-		if n, _ := strconv.Atoi(string(p.Payload)); p.QoS == 1 || !m.taken[p.ID] {
+		n, _ := strconv.Atoi(string(p.Payload))
+		if p.QoS == 1 || !m.taken[p.ID] {
 			m.got = append(m.got, n)
 		}
 		if p.QoS == 2 {
@@ -130,7 +131,8 @@ func TestDeliveryThroughCrashes(t *testing.T) {
 		m.reconnect(false)
 		steps := []func(){m.offer, m.write, m.read, m.acknowledge}
 		for i := range 2000 {
-			if steps[m.random.IntN(len(steps))](); i < 600 && m.random.IntN(30) == 0 {
+			steps[m.random.IntN(len(steps))]()
+			if i < 600 && m.random.IntN(30) == 0 {
 				crashed := m.random.IntN(2) == 0
 				if !crashed {
 					m.save()
@@ -140,7 +142,7 @@ func TestDeliveryThroughCrashes(t *testing.T) {
 		}
 		next := 0
 		for _, n := range m.got {
-			require.True(t, n == next || n < next && m.log[n].QoS == 1, "seed %d: %d comes when %d is next", seed, n, next)
+			require.True(t, n == next || (n < next && m.log[n].QoS == 1), "seed %d: %d comes when %d is next", seed, n, next)
 			next = max(next, n+1)
 		}
 		require.Len(t, m.log, next, "seed %d", seed)

@@ -102,7 +102,8 @@ func unescape(s string) (string, bool) {
 	for i := 0; i < len(s); i++ {
 		c := s[i]
 		if c == '\\' {
-			if i++; i == len(s) || strings.IndexByte(escapeLetters, s[i]) < 0 {
+			i++
+			if i == len(s) || strings.IndexByte(escapeLetters, s[i]) < 0 {
 				return s, false
 			}
 			c = escapedBytes[strings.IndexByte(escapeLetters, s[i])]

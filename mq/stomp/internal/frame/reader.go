@@ -163,7 +163,8 @@ func (r *Reader) readToNUL(f *Frame) error {
 		if err := r.reserve(len(part)); err != nil {
 			return err
 		}
-		if f.Body = append(f.Body, part...); !errors.Is(err, bufio.ErrBufferFull) {
+		f.Body = append(f.Body, part...)
+		if !errors.Is(err, bufio.ErrBufferFull) {
 			return err
 		}
 	}

@@ -43,7 +43,7 @@ func (o *Options) Limited() bool { return o.LengthMax != None || o.BytesMax != N
 
 // Exceeded reports whether so many messages with so many bytes are too many.
 func (o *Options) Exceeded(messages, bytes int64) bool {
-	return o.LengthMax != None && messages > o.LengthMax || o.BytesMax != None && bytes > o.BytesMax
+	return (o.LengthMax != None && messages > o.LengthMax) || (o.BytesMax != None && bytes > o.BytesMax)
 }
 
 // Levels returns the number of the queue's topics.
@@ -160,7 +160,8 @@ func (q *Queue) Options() (Options, *ArgumentError) {
 		r.forbid("it needs a quorum queue", "x-delivery-limit", "x-dead-letter-strategy")
 		return o, r.err
 	}
-	if r.forbid("it needs a classic queue", "x-max-priority", "x-queue-mode"); !r.has("x-delivery-limit") {
+	r.forbid("it needs a classic queue", "x-max-priority", "x-queue-mode")
+	if !r.has("x-delivery-limit") {
 		o.DeliveryLimit = quorumDeliveryLimit
 	}
 	if !q.Durable || q.AutoDelete || q.Connection != "" || strings.HasPrefix(q.Name, "amq.") {
@@ -196,10 +197,12 @@ const consumerTimeout = "x-consumer-timeout"
 // ConsumerOptions returns a consumer's x-priority, and its x-consumer-timeout or else that of its queue.
 func (o *Options) ConsumerOptions(arguments amqpfield.Table) (priority, timeoutMillis int64, _ *ArgumentError) {
 	r := reader{Table: arguments}
-	if r.forbid("it needs a stream", "x-stream-offset", "x-stream-filter"); r.has("x-priority") {
+	r.forbid("it needs a stream", "x-stream-offset", "x-stream-filter")
+	if r.has("x-priority") {
 		priority = r.number("x-priority", -1<<63, 1<<63-1)
 	}
-	if timeoutMillis = o.ConsumerTimeoutMillis; r.has(consumerTimeout) {
+	timeoutMillis = o.ConsumerTimeoutMillis
+	if r.has(consumerTimeout) {
 		timeoutMillis = r.number(consumerTimeout, 0, millisMax)
 	}
 	return priority, timeoutMillis, r.err

@@ -57,7 +57,7 @@ func QueueTopic(prefix, vhost, name string, strict bool) string {
 		escaped = "exchange--2e" + rest
 	}
 	// Brokers give these suffixes a meaning.
-	if dot := strings.LastIndexByte(escaped, '.'); escaped[dot+1:] == "replies" || strings.HasPrefix(escaped[dot+1:], "priority") && len(escaped)-dot == len(".priority1") {
+	if dot := strings.LastIndexByte(escaped, '.'); escaped[dot+1:] == "replies" || (strings.HasPrefix(escaped[dot+1:], "priority") && len(escaped)-dot == len(".priority1")) {
 		escaped = fmt.Sprintf("%s--%02x%s", escaped[:dot+1], escaped[dot+1], escaped[dot+2:])
 	}
 	return topicIn(prefix, vhost, escaped)
@@ -92,11 +92,11 @@ func topicIn(prefix, vhost, escaped string) string {
 // could be taken for the start of that.
 func escape(name string, strict bool) string {
 	plain := func(c byte) bool {
-		return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || !strict && (c == '.' || c == '_')
+		return ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || (!strict && (c == '.' || c == '_'))
 	}
 	var out []byte
 	for i := range len(name) {
-		if c := name[i]; plain(c) || c == '-' && (i+1 == len(name) || plain(name[i+1])) {
+		if c := name[i]; plain(c) || (c == '-' && (i+1 == len(name) || plain(name[i+1]))) {
 			out = append(out, c)
 		} else {
 			out = fmt.Appendf(out, "--%02x", c)

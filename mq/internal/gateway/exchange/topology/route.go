@@ -15,7 +15,8 @@ type index[K comparable] map[K]map[*Binding]struct{}
 
 func (x index[K]) set(key K, b *Binding, present bool) {
 	if !present {
-		if delete(x[key], b); len(x[key]) == 0 {
+		delete(x[key], b)
+		if len(x[key]) == 0 {
 			delete(x, key)
 		}
 		return
@@ -63,7 +64,8 @@ func (t *Table) AddVirtualHost(vhost string) {
 func (t *Table) SetBinding(b *Binding, present bool) {
 	t.from.set(b.SourceID, b, present)
 	t.to.set(b.DestinationID, b, present)
-	if t.keyed.set(sourceKey{b.SourceID, b.Key}, b, present); strings.ContainsAny(b.Key, "*#") {
+	t.keyed.set(sourceKey{b.SourceID, b.Key}, b, present)
+	if strings.ContainsAny(b.Key, "*#") {
 		t.patterns.set(b.SourceID, b, present)
 	}
 }
@@ -116,7 +118,7 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 	exchanges, matches := []*Exchange{from}, 0
 	follow := func(h Hop) {
 		switch {
-		case h.Queue == nil && h.Exchange == nil || !open(h):
+		case (h.Queue == nil && h.Exchange == nil) || !open(h):
 			return
 		case h.Queue != nil:
 			queues = append(queues, h.Queue)
@@ -206,7 +208,7 @@ func matchHeaders(arguments, headers amqpfield.Table) bool {
 	mode, _ := v.Text()
 	mode, withX := strings.CutSuffix(mode, "-with-x")
 	for _, e := range arguments {
-		if e.Name == "x-match" || !withX && strings.HasPrefix(e.Name, "x-") {
+		if e.Name == "x-match" || (!withX && strings.HasPrefix(e.Name, "x-")) {
 			continue
 		}
 		got, ok := headers.Get(e.Name)

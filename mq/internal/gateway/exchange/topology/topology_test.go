@@ -24,7 +24,7 @@ func matchWords(pattern, key []string) bool {
 	case len(pattern) == 0:
 		return len(key) == 0
 	case pattern[0] == "#":
-		return matchWords(pattern[1:], key) || len(key) > 0 && matchWords(pattern, key[1:])
+		return matchWords(pattern[1:], key) || (len(key) > 0 && matchWords(pattern, key[1:]))
 	}
 	return len(key) > 0 && (pattern[0] == "*" || pattern[0] == key[0]) && matchWords(pattern[1:], key[1:])
 }
@@ -73,7 +73,7 @@ func TestTopicsAreValidAndDistinct(t *testing.T) {
 		name := draw(random, "", "a", "-", "--", "2d", "40", ".", "@", "exchange.", "replies", "priority1", strings.Repeat("é", 20))
 		for kind, topic := range map[string]string{"queue": QueueTopic("amqp", vhost, name, false), "exchange": ExchangeTopic("amqp", vhost, name)} {
 			owner := [3]string{kind, vhost, name}
-			if former, ok := owners[topic]; ok && former != owner || !valid.MatchString(topic) || kind == "queue" && special.MatchString(topic) {
+			if former, ok := owners[topic]; (ok && former != owner) || !valid.MatchString(topic) || (kind == "queue" && special.MatchString(topic)) {
 				t.Fatalf("%q has the topic %s; before it %q", owner, topic, former)
 			}
 			owners[topic] = owner

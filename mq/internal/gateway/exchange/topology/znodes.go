@@ -46,7 +46,8 @@ func (z Znode) Encode() []byte {
 
 // Decode is the inverse of Encode.
 func Decode(data []byte) (z Znode, err error) {
-	if err = json.Unmarshal(data, &z); z.Format > Format {
+	err = json.Unmarshal(data, &z)
+	if z.Format > Format {
 		return Znode{}, fmt.Errorf("%w: %d", ErrFormat, z.Format)
 	} else if err != nil {
 		return Znode{}, err
