@@ -2,7 +2,8 @@
 // stands on the exported API of mq and zk.
 //
 // Towards clients, an [Endpoint] opens the listener and has the rule for other machines, and a [Server] accepts
-// connections and bounds those that have not logged in.
+// connections and bounds those that have not logged in. A [Budget] bounds the memory of the others, and a [LimitLog]
+// shows the limits that they reach.
 //
 // Towards the cluster, a [Cluster] connects, a [Supervisor] keeps a backend open from one ZooKeeper session to the
 // next, and [Znodes] guards the gateway's znodes and remembers the topics that lack replicas.

@@ -1,0 +1,163 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// The errors of an Account. Their texts are fit for clients.
+var (
+	ErrMemory     = errors.New("the gateway's clients hold all of its MemoryBytesMax")
+	ErrUserMemory = errors.New("the user's clients hold all of the gateway's UserMemoryBytesMax")
+)
+
+// Budget bounds the sum of the memory that clients make a gateway hold, and optionally each user's share of it. It only
+// counts: the callers estimate what they allocate. All methods of it and of its accounts are safe for concurrent use.
+type Budget struct {
+	bytesMax     int
+	userBytesMax int // 0: users have no shares
+	limits       *LimitLog
+
+	// mu also guards the mutable fields of the accounts.
+	mu struct {
+		sync.Mutex
+		bytes     int
+		userBytes map[string]int // without the users who hold nothing
+	}
+}
+
+// NewBudget returns the budget for a Config's MemoryBytesMax and UserMemoryBytesMax, which is 0 for no shares.
+func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
+	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits}
+	b.mu.userBytes = map[string]int{}
+	return b
+}
+
+// Bytes returns the sum of all accounts.
+func (b *Budget) Bytes() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.bytes
+}
+
+// Metrics returns the budget's use and its size.
+func (b *Budget) Metrics() []Metric {
+	return []Metric{
+		Gauge("memory_bytes", int64(b.Bytes()), "Memory that clients make the gateway hold."),
+		Gauge("memory_bytes_max", int64(b.bytesMax), "The bound of that memory."),
+	}
+}
+
+// Account returns an empty account that counts towards a user's share. Clients without a name are one user.
+func (b *Budget) Account(user string) *Account {
+	return &Account{budget: b, user: user, hasShare: b.userBytesMax > 0}
+}
+
+// CommonAccount returns an empty account that counts towards no user's share.
+func (b *Budget) CommonAccount() *Account { return &Account{budget: b} }
+
+// Account is the part of a Budget that one holder has, such as a connection.
+type Account struct {
+	budget   *Budget
+	user     string
+	hasShare bool
+
+	bytes  int
+	closed bool
+}
+
+// Grant counts the bytes of something that stays, such as a connection, a subscription or a binding. It leaves an
+// eighth of the budget and of the share to Reserve, so that the messages of admitted clients still pass when nothing
+// more is granted. If the bytes do not fit, it counts nothing, reports the limit and returns its error.
+func (a *Account) Grant(bytes int) error {
+	b := a.budget
+	return a.report(a.addWithin(bytes, b.bytesMax-b.bytesMax/8, b.userBytesMax-b.userBytesMax/8))
+}
+
+// Reserve is Grant for something that passes, such as an incomplete packet. It may use the whole budget and share.
+func (a *Account) Reserve(bytes int) error {
+	return a.report(a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax))
+}
+
+// Await is Reserve that waits for free space. If ctx ends first, it returns the limit's error.
+func (a *Account) Await(ctx context.Context, bytes int) error {
+	// Waiters poll, because otherwise each message that is released would wake thousands of them.
+	pace := retry.Backoff{First: time.Millisecond, Max: 250 * time.Millisecond}
+
+	err := a.Reserve(bytes)
+	for failures := 1; err != nil; failures++ {
+		if retry.Sleep(ctx, pace.Delay(failures)) != nil {
+			break
+		}
+		err = a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax)
+	}
+	return err
+}
+
+// Charge counts bytes that cannot be refused, such as those of a binding that another gateway has granted.
+func (a *Account) Charge(bytes int) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.addLocked(bytes)
+}
+
+// Release frees bytes that the account has counted.
+func (a *Account) Release(bytes int) { a.Charge(-bytes) }
+
+// Close frees all that the account holds. Later calls count nothing, so a callback may outlive its connection.
+func (a *Account) Close() {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.addLocked(-a.bytes)
+	a.closed = true
+}
+
+func (a *Account) addWithin(bytes, bytesMax, userBytesMax int) error {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	switch {
+	case bytes <= 0: // what does not grow always fits
+	case a.hasShare && bytes > userBytesMax-b.mu.userBytes[a.user]:
+		return ErrUserMemory
+	case bytes > bytesMax-b.mu.bytes:
+		return ErrMemory
+	}
+	a.addLocked(bytes)
+	return nil
+}
+
+func (a *Account) addLocked(bytes int) {
+	if a.closed {
+		return
+	}
+
+	b := a.budget
+	a.bytes += bytes
+	b.mu.bytes += bytes
+	if !a.hasShare {
+		return
+	}
+
+	b.mu.userBytes[a.user] += bytes
+	if b.mu.userBytes[a.user] == 0 {
+		delete(b.mu.userBytes, a.user)
+	}
+}
+
+// report notes the limit that an error of addWithin stands for, and returns the error.
+func (a *Account) report(err error) error {
+	b := a.budget
+	switch err {
+	case ErrMemory:
+		b.limits.Reached("MemoryBytesMax", b.bytesMax, a.user)
+	case ErrUserMemory:
+		b.limits.Reached("UserMemoryBytesMax", b.userBytesMax, a.user)
+	}
+	return err
+}

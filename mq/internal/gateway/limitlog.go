@@ -1,0 +1,68 @@
+package gateway
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
+)
+
+// limitLogPeriod is the least time between two warnings about one limit.
+const limitLogPeriod = time.Minute
+
+// LimitLog shows an operator the limits that clients reach, in the log and the metrics. It is safe for concurrent use.
+type LimitLog struct {
+	protocol string
+	log      *slog.Logger
+
+	mu struct {
+		sync.Mutex
+		times  map[string]int64     // by the limit's name
+		warned map[string]time.Time // likewise
+	}
+}
+
+// NewLimitLog returns the LimitLog of a gateway. protocol is a name such as "MQTT". log is the Logger of the user's
+// Config: if that is nil, the warnings go to slog.Default.
+func NewLimitLog(protocol string, log *slog.Logger) *LimitLog {
+	l := &LimitLog{protocol: protocol, log: cmp.Or(log, slog.Default())}
+	l.mu.times = map[string]int64{}
+	l.mu.warned = map[string]time.Time{}
+	return l
+}
+
+// Reached counts that a limit has refused or delayed a user, and warns once a minute. limit is a constant: the name of
+// the Config's field if there is one. details are further attributes of the warning, such as a remedy.
+func (l *LimitLog) Reached(limit string, value int, user string, details ...any) {
+	l.mu.Lock()
+	l.mu.times[limit]++
+	times := l.mu.times[limit]
+	due := time.Since(l.mu.warned[limit]) >= limitLogPeriod
+	if due {
+		l.mu.warned[limit] = time.Now()
+	}
+	l.mu.Unlock()
+
+	if due {
+		attrs := []any{"limit", limit, "value", value, "user", fmt.Sprintf("%.256s", user), "times", times}
+		l.log.Warn("the "+l.protocol+" gateway has reached a limit", append(attrs, details...)...)
+	}
+}
+
+// Metrics returns a counter for each limit that has been reached.
+func (l *LimitLog) Metrics() (metrics []Metric) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	for _, limit := range slices.Sorted(maps.Keys(l.mu.times)) {
+		m := Counter("limit_reached_total", l.mu.times[limit], "Times that a limit has refused or delayed a client.")
+		m.labels = promtext.NoLabels.With("limit", limit)
+		metrics = append(metrics, m)
+	}
+	return metrics
+}
