@@ -38,9 +38,9 @@ type QueueConfig struct {
 	// have passed, and keep the others whatever their age. It is a setting of the topic, which Receive and Declare
 	// turn on and never off.
 	DeleteFinished bool
-	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic +
-	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. A
-	// receiver reads every level that has a topic, whatever this says. 0: 1.
+	// Priorities is the number of levels of Message.Priority, 16 at most. Level 0 is in Topic, level n in Topic +
+	// ".priority" + n, with A to F for 10 to 15. While several levels have messages, each leaves one turn in nine to
+	// lower levels. A receiver reads every level that has a topic, whatever this says. 0: 1.
 	Priorities int
 	// StrictPriorities makes a receiver leave no turn to a level while a higher one has messages.
 	StrictPriorities bool
@@ -407,6 +407,9 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 		if configs, err = q.groupSettings(ctx); err != nil {
 			return nil, err
 		}
+	}
+	if q.cfg.Priorities > share.EarlierPrioritiesMax && configs.vivarium() && configs[share.KeyQueueLocks].Name == "" {
+		return nil, unsupported("QueueConfig.Priorities above 8")
 	}
 	missing, err := configs.changes(q.settings(configs))
 	if err != nil {

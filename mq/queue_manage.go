@@ -355,10 +355,8 @@ func parseRefs(refs []string) (map[int32][]int64, error) {
 
 // levelOf returns the priority of a topic.
 func levelOf(topic string) int {
-	if share.BaseTopic(topic) == topic {
-		return 0
-	}
-	return int(topic[len(topic)-1] - '0')
+	_, level := share.SplitLevel(topic)
+	return level
 }
 
 // Delayed yields the queue's delayed messages, in no particular order. One that a broker moves meanwhile may come

@@ -360,7 +360,7 @@ func TestQueueBadInput(t *testing.T) {
 			"QueueConfig.LockDuration is 30ns":  {Name: "n", Topic: "t", LockDuration: 30},
 			"HandlerTimeout is negative":        {Name: "n", Topic: "t", HandlerTimeout: -1},
 			`write "orders.>"`:                  {Name: "n", Topic: "t", Filter: Filter{Subjects: []string{"orders.#"}}},
-			"Priorities is 9":                   {Name: "n", Topic: "t", Priorities: 9},
+			"Priorities is 17":                  {Name: "n", Topic: "t", Priorities: 17},
 			"Concurrency is negative":           {Name: "n", Topic: "t", Concurrency: -1},
 			"the queue itself reads":            {Name: "n", Topic: "t", DeadLetters: "t"},
 			`"a.>.b"`:                           {Name: "n", Topic: "t", Filter: Filter{Subjects: []string{"a.>.b"}}},

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -123,7 +122,7 @@ func (v *visit) queueConfig(ctx context.Context, client *mq.Client, name string)
 		return none, refuse(http.StatusNotFound, "there is no queue %q", name)
 	}
 	for level, topic := range g.Topics {
-		if level > 0 && topic != g.Topics[0]+".priority"+strconv.Itoa(level) {
+		if level >= share.PrioritiesMax || topic != share.LevelTopic(g.Topics[0], level) {
 			return none, refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
 		}
 	}

@@ -61,7 +61,7 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 		return topic[:dot], true
 	}
 	if level, ok := strings.CutPrefix(topic[dot:], share.PriorityInfix); ok {
-		if _, err := strconv.ParseUint(level, 10, 31); err == nil {
+		if _, err := strconv.ParseUint(level, 10, 31); err == nil || share.BaseTopic(topic) != topic {
 			return topic[:dot], false
 		}
 	}

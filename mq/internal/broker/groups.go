@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -390,7 +391,10 @@ func (b *parts) consumerGroupSettings(group string) consumergroup.Settings {
 
 // GroupConfigs implements backend.Consumers.
 func (g *groupCoordinator) GroupConfigs(name string) []backend.ConfigValue {
-	return g.cfg.Group(g.view.Image(), name).Describe()
+	img := g.view.Image()
+	return slices.DeleteFunc(g.cfg.Group(img, name).Describe(), func(v backend.ConfigValue) bool {
+		return v.Name == share.KeyQueueLocks && !img.LargeQueues()
+	})
 }
 
 // ConsumerHeartbeat implements backend.Consumers.

@@ -69,10 +69,12 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
 	name := append(make([]byte, 0, 300), topic...)
 	for level := range share.PrioritiesMax {
+		if level > 0 {
+			name = share.AppendLevel(name[:len(topic)], level)
+		}
 		if t := img.Topics.Get(string(name)); t != nil {
 			levels, keepsFinished = level+1, keepsFinished || !share.DeletesFinished(t.Config)
 		}
-		name = share.AppendLevel(name[:len(topic)], level+1)
 	}
 	return levels, keepsFinished
 }

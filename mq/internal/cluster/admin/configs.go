@@ -46,6 +46,9 @@ func (a *Admin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]stri
 	case kmsg.ConfigResourceTypeBroker:
 		return cmp.Or(brokercfg.CheckBroker(config), a.checkBatchLimit(config, "message.max.bytes"))
 	case kmsg.ConfigResourceTypeGroupConfig:
+		if _, set := config[share.KeyQueueLocks]; set && !a.Image().LargeQueues() {
+			return fmt.Errorf("configuration %s cannot be set while a broker of an earlier release runs", share.KeyQueueLocks)
+		}
 		return a.cfg.CheckGroup(config)
 	}
 	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))

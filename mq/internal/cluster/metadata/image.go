@@ -236,6 +236,11 @@ func (img *Image) KeyBacklogs() bool {
 	return img.all(func(a zklayout.Features) bool { return a.KeyBacklogs })
 }
 
+// LargeQueues reports whether every live broker has the feature of that name.
+func (img *Image) LargeQueues() bool {
+	return img.all(func(a zklayout.Features) bool { return a.LargeQueues })
+}
+
 // Backups reports whether every live broker takes part in backups.
 func (img *Image) Backups() bool {
 	return img.all(func(a zklayout.Features) bool { return a.Backups })

@@ -85,6 +85,8 @@ type Features struct {
 	StagedDelays bool `json:"stagedDelays,omitempty"`
 	// KeyBacklogs: it knows that a queue's state may leave out the later records of a busy key.
 	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
+	// LargeQueues: it knows 16 levels of priority, queue.locks.max, and delayed messages of more than 1 MiB.
+	LargeQueues bool `json:"largeQueues,omitempty"`
 	// Backups: it holds appends for the cut of a backup, and serves its reads.
 	Backups bool `json:"backups,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.

@@ -82,6 +82,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
 		wideKey(share.KeyQueueDeliveries, share.KeyDeliveriesMax, 1, share.Unlimited),
 		wideKey(share.KeyQueueLock, share.KeyLockDuration, share.LockMin, share.LockMax),
+		wideKey(share.KeyQueueLocks, shareLocksMax, 1, share.PendingMax),
 		boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
 		boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 		boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
@@ -154,7 +155,7 @@ func wideKey(name, overrides string, least, most int64) groupKey {
 // overrides, it removes the other one, so that the group shows no value that has no effect. It returns an error if
 // they set the two to different values.
 func KeepLaterLimits(config map[string]string, changes map[string]*string) error {
-	for _, pair := range [][2]string{{share.KeyQueueDeliveries, share.KeyDeliveriesMax}, {share.KeyQueueLock, share.KeyLockDuration}} {
+	for _, pair := range [][2]string{{share.KeyQueueDeliveries, share.KeyDeliveriesMax}, {share.KeyQueueLock, share.KeyLockDuration}, {share.KeyQueueLocks, shareLocksMax}} {
 		wide, narrow := pair[0], pair[1]
 		value := func(key string) int64 { return number(strings.TrimSpace(config[key])) }
 		switch setsWide, setsNarrow := changes[wide] != nil && value(wide) != 0, changes[narrow] != nil; {
@@ -366,7 +367,8 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
 	s := &share.Settings{
 		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(cmp.Or(g.number(share.KeyQueueDeliveries), g.number(share.KeyDeliveriesMax))),
-		LockDuration: cmp.Or(g.number(share.KeyQueueLock), g.number(share.KeyLockDuration)), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
+		LockDuration: cmp.Or(g.number(share.KeyQueueLock), g.number(share.KeyLockDuration)),
+		LocksMax:     int(cmp.Or(g.number(share.KeyQueueLocks), g.number(shareLocksMax))), Renew: on(share.KeyRenew),
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}

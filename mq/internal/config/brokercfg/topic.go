@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -112,6 +113,9 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
+	if t.Name == delay.Topic { // its stored value is the one that brokers of earlier releases insist on
+		s.Log.MaxMessageBytes = 2 * delay.LargeMessageBytesMax
+	}
 	s.Log.Topic = t.Name
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)

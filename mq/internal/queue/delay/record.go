@@ -16,6 +16,9 @@ const Topic = "__delayed_messages"
 // again.
 const MessageBytesMax = 1 << 20
 
+// LargeMessageBytesMax replaces MessageBytesMax for a single message once all brokers have the feature LargeQueues.
+const LargeMessageBytesMax = 8 << 20
+
 // The headers that a record of Topic has besides the message's own, as text.
 const (
 	HeaderPrefix    = share.HeaderPrefix + "delay."

@@ -245,6 +245,11 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
 	}
 	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
+	bytesMax := delay.MessageBytesMax
+	if img.LargeQueues() {
+		bytesMax = delay.LargeMessageBytesMax
+	}
+
 	r, changed := batch.NewReader(h, batch.Section(records)), false
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
 		rec := r.Record()
@@ -261,7 +266,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
 		}
 		_, moved := delay.FirstOf(&rec)
-		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, delay.MessageBytesMax); {
+		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, bytesMax); {
 		case !ok:
 			res.Message = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
 		case moved:

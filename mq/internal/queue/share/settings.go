@@ -37,6 +37,10 @@ const (
 	KeyQueueLock       = "queue.lock.duration.ms"
 )
 
+// KeyQueueLocks likewise overrides share.partition.max.record.locks, up to PendingMax. Brokers describe and accept it
+// only when all have the feature LargeQueues, so clients tell that feature by it.
+const KeyQueueLocks = "queue.locks.max"
+
 const (
 	// Unlimited is the Settings.DeliveriesMax of a group that gives no record up for its delivery count.
 	Unlimited = math.MaxInt16

@@ -141,22 +141,33 @@ func LevelTopic(topic string, level int) string {
 	if level == 0 {
 		return topic
 	}
-	return topic + PriorityInfix + strconv.Itoa(level)
+	return topic + PriorityInfix + levelDigits[level:level+1]
 }
 
 // AppendLevel turns the name of a topic of priority 0 into that of a higher priority.
 func AppendLevel(topic []byte, level int) []byte {
-	return strconv.AppendInt(append(topic, PriorityInfix...), int64(level), 10)
+	return append(append(topic, PriorityInfix...), levelDigits[level])
+}
+
+// levelDigits has the last character of each level's topic. Levels above 9 have letters, because released AMQP gateways
+// keep only the suffixes of one character free: "amqp.jobs.priority10" may be a queue of its own.
+const levelDigits = "0123456789ABCDEF"
+
+// SplitLevel is the inverse of LevelTopic. It returns any other name as it is, with the level 0.
+func SplitLevel(topic string) (base string, level int) {
+	last := max(len(topic)-1, 0)
+	base, found := strings.CutSuffix(topic[:last], PriorityInfix)
+	level = strings.Index(levelDigits, topic[last:])
+	if !found || level <= 0 {
+		return topic, 0
+	}
+	return base, level
 }
 
 // BaseTopic returns the topic of priority 0 for that of a higher priority, and any other name as it is.
 func BaseTopic(topic string) string {
-	if n := len(topic) - 1; n > 0 && topic[n] > '0' && topic[n] < '0'+PrioritiesMax {
-		if base, ok := strings.CutSuffix(topic[:n], PriorityInfix); ok {
-			return base
-		}
-	}
-	return topic
+	base, _ := SplitLevel(topic)
+	return base
 }
 
 // reads reports whether a topic is that of one of the wish's priorities.
