@@ -27,7 +27,7 @@ var layers = map[string][]string{
 	"mq/internal/broker":                   {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api/backend":              {"mq/internal/backup/backupwire", "mq/internal/queue/queueadmin", "mq/internal/cluster/acl", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator/consumergroup", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/queue/share", "mq/internal/coordinator/txn", "mq/internal/protocol/wire", "internal/base/wake"},
 	"mq/internal/api":                      {"mq/internal/backup/backupwire", "mq/internal/api/intercept", "mq/internal/queue/queueadmin", "mq/internal/api/backend", "mq/internal/cluster/acl", "mq/internal/cluster/quota", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/batch", "mq/internal/storage/bulkio", "mq/internal/protocol/codec", "mq/internal/coordinator/consumergroup", "mq/internal/queue/delay", "mq/internal/protocol/relay", "mq/internal/queue/share", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/coordinator/txn", "mq/internal/protocol/wire", "internal"},
-	"mq/internal/config/brokercfg":         {"internal/base/clock", "mq/internal/api/backend", "mq/internal/cluster/acl", "mq/internal/coordinator/consumergroup", "mq/internal/config/configkeys", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/storage/partition", "mq/internal/protocol/sasl", "mq/internal/queue/share", "mq/internal/protocol/tlsconn", "mq/internal/cluster/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
+	"mq/internal/config/brokercfg":         {"mq/internal/queue/delay", "internal/base/clock", "mq/internal/api/backend", "mq/internal/cluster/acl", "mq/internal/coordinator/consumergroup", "mq/internal/config/configkeys", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/storage/partition", "mq/internal/protocol/sasl", "mq/internal/queue/share", "mq/internal/protocol/tlsconn", "mq/internal/cluster/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
 	"mq/internal/storage/partition":        {"mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/storage/packfs", "mq/internal/queue/share", "mq/internal/storage/superseded", "wal", "internal"},
 	"mq/internal/storage/dircheck":         {"mq/internal/protocol/batch", "mq/internal/cluster/zklayout", "mq/internal/storage/logdir", "mq/internal/storage/packfs", "mq/internal/storage/partition", "wal", "zk", "internal/base/owner"},
 	"mq/internal/storage/packfs":           {"wal", "internal"},
@@ -82,8 +82,11 @@ var layers = map[string][]string{
 
 	"internal/testtools/gatewaystate": {"internal/amqp/frame", "internal/mqtt/packet", "internal/testtools"},
 
-	"mq/internal/gateway/exchange":          {"mq", "zk", "mq/internal/gateway/exchange/topology", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "internal/base"},
-	"mq/internal/gateway/exchange/topology": {"mq/internal/gateway/amqpfield"},
+	"mq/internal/gateway/exchange":          {"mq", "zk", "mq/internal/gateway/exchange/definitions", "mq/internal/gateway/exchange/topology", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "internal/base"},
+	"mq/internal/gateway/exchange/topology": {"mq/internal/gateway/amqpfield", "mq/internal/gateway/exchange/selector"},
+	"mq/internal/gateway/exchange/selector": {"mq/internal/gateway/amqpfield"},
+
+	"mq/internal/gateway/exchange/definitions": {"mq/internal/gateway/amqpfield", "mq/internal/gateway/exchange/topology", "internal/base/properties"},
 
 	"mq/internal/gateway": {"mq", "zk", "internal/base"},
 

@@ -82,6 +82,15 @@ func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.Queue
 	return cfg, nil
 }
 
+// AddVirtualHost adds a virtual host while the gateway runs, for example one for each test. The cluster stores it, and
+// all gateways with this Config.Name serve it. It is no error if the virtual host exists.
+func (g *Gateway) AddVirtualHost(ctx context.Context, name string) error {
+	if err := g.front.Broker.AddVirtualHost(ctx, name); err != nil {
+		return fmt.Errorf("amqp: %w", err)
+	}
+	return nil
+}
+
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
 // does not block.
 func (g *Gateway) Health() error { return g.front.Health() }

@@ -37,6 +37,13 @@ type Config struct {
 	Name string
 	// VirtualHosts are those that the header "host" may name besides "/".
 	VirtualHosts []string
+	// Definitions is the content of a definitions.json of RabbitMQ. Before its first client the gateway stores the
+	// virtual hosts and policies for all gateways, and declares the exchanges, queues and bindings that are missing. It
+	// deletes nothing. Validate and Start name what cannot be honoured. Nil: none.
+	Definitions []byte
+	// SkipDefinedUsers lets Definitions have users and permissions although the brokers take passwords. They are never
+	// imported: the brokers' users and ACLs apply.
+	SkipDefinedUsers bool
 
 	// Address is the host:port to listen on; port 0 picks a free one. Empty: only Serve and ServeConn bring clients.
 	Address string
@@ -61,7 +68,7 @@ type Config struct {
 	// deliveries, of which one connection may have half. 0: 256 MiB.
 	MemoryBytesMax int
 
-	// Logger receives what an operator should know. Nil: nothing is logged.
+	// Logger receives what an operator should know. Nil: only limits that are reached are logged, to slog.Default.
 	Logger *slog.Logger
 }
 
@@ -74,9 +81,10 @@ func (c Config) Validate() error {
 
 // fill gives the fields that are zero their defaults, and reports what Validate does. It returns the model's part.
 func (c *Config) fill() (exchange.Config, error) {
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	model := exchange.Config{
-		Protocol: "STOMP", Users: c.Users, ACL: c.ACL, Name: c.Name, VirtualHosts: c.VirtualHosts, Logger: c.Logger,
+		Protocol: "STOMP", Users: c.Users, ACL: c.ACL, Name: c.Name, VirtualHosts: c.VirtualHosts,
+		Definitions: c.Definitions, SkipDefinedUsers: c.SkipDefinedUsers,
+		Logger: cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), LimitLogger: c.Logger,
 		Cluster:        gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
 		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
 		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax,

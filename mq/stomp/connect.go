@@ -96,7 +96,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if err != nil {
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
-	if err = c.session.Open(ctx, c.g.virtualHost(header("host", "/")), c.address, header("client-id", "")); err == nil {
+	if err = c.session.Open(ctx, c.virtualHost(header("host", "/")), c.address, header("client-id", "")); err == nil {
 		c.channel = c.session.Channel(c)
 		err = c.channel.SelectConfirms()
 	}
@@ -117,8 +117,8 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 
 // virtualHost returns the virtual host that a header "host" means. Clients put the server's address there by default.
 // Any other name must be configured, or a misspelled one would reach the queues of "/".
-func (g *Gateway) virtualHost(host string) string {
-	if (host == "localhost" || net.ParseIP(host) != nil) && !slices.Contains(g.cfg.VirtualHosts, host) {
+func (c *conn) virtualHost(host string) string {
+	if (host == "localhost" || net.ParseIP(host) != nil) && !c.session.HasVirtualHost(host) {
 		return "/"
 	}
 	return host

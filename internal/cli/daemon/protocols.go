@@ -24,8 +24,8 @@ type protocol struct {
 
 var protocols = [...]protocol{
 	{"mqtt", 1883, "TLS, routes, users, rules and limits", "an -mqtt-config with TLS and users", loadMQTT},
-	{"amqp", 5672, "TLS, virtual hosts and limits", "an -amqp-config with TLS, and brokers with logins", loadAMQP},
-	{"stomp", 61613, "TLS, virtual hosts and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP},
+	{"amqp", 5672, "TLS, virtual hosts, definitions and limits", "an -amqp-config with TLS, and brokers with logins", loadAMQP},
+	{"stomp", 61613, "TLS, virtual hosts, definitions and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP},
 }
 
 // gatewayConfig is what a gateway's file says.
@@ -59,6 +59,9 @@ func (c mqttConfig) start(ctx context.Context, s site) (runningGateway, error) {
 type exchangeSettings struct {
 	virtualHosts                                             *[]string
 	connections, messageBytes, queues, bindings, memoryBytes *int
+
+	definitions      *[]byte
+	skipDefinedUsers *bool
 }
 
 // keywords returns those of the settings. valid checks the configuration that has them.
@@ -70,6 +73,16 @@ func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[
 			}
 			*s.virtualHosts = append(*s.virtualHosts, args[0])
 			return valid()
+		}},
+		// The definitions are checked with the whole configuration, because they depend on later lines.
+		"definitions": {Arguments: "FILE", Apply: func(args []string) error {
+			text, err := f.ReadNamed(args[0])
+			*s.definitions = []byte(text)
+			return err
+		}},
+		"skip-defined-users": {Apply: func([]string) error {
+			*s.skipDefinedUsers = true
+			return nil
 		}},
 		"connections-max":   gatewayfile.Number(s.connections, valid),
 		"message-bytes-max": gatewayfile.Number(s.messageBytes, valid),
@@ -89,8 +102,16 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 		c amqp.Config
 		f gatewayfile.File
 	)
-	valid := func() error { return c.Validate() }
-	keywords := exchangeSettings{&c.VirtualHosts, &c.ConnectionsMax, &c.MessageBytesMax, &c.QueuesMax, &c.BindingsMax, &c.MemoryBytesMax}.keywords(&f, valid)
+	valid := func() error {
+		soFar := c
+		soFar.Definitions, soFar.SkipDefinedUsers = nil, false
+		return soFar.Validate()
+	}
+	keywords := exchangeSettings{
+		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
+		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,
+		memoryBytes: &c.MemoryBytesMax,
+	}.keywords(&f, valid)
 	maps.Copy(keywords, map[string]gatewayfile.Keyword{
 		"channels-max": gatewayfile.Number(&c.ChannelsMax, valid),
 		"heartbeat":    gatewayfile.Duration(&c.Heartbeat, valid),
@@ -120,8 +141,16 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 		c stomp.Config
 		f gatewayfile.File
 	)
-	valid := func() error { return c.Validate() }
-	keywords := exchangeSettings{&c.VirtualHosts, &c.ConnectionsMax, &c.MessageBytesMax, &c.QueuesMax, &c.BindingsMax, &c.MemoryBytesMax}.keywords(&f, valid)
+	valid := func() error {
+		soFar := c
+		soFar.Definitions, soFar.SkipDefinedUsers = nil, false
+		return soFar.Validate()
+	}
+	keywords := exchangeSettings{
+		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
+		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,
+		memoryBytes: &c.MemoryBytesMax,
+	}.keywords(&f, valid)
 	c.TLS, err = f.Load(path, log, func(text string) error { return f.Parse(text, keywords) })
 	return stompConfig(c), err
 }

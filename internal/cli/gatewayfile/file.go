@@ -21,6 +21,7 @@ const fileBytesMax = 64 << 20
 
 // File is the state of reading one file. The zero value is ready for use.
 type File struct {
+	dir    string // of the file, as Load has got it
 	stores mq.TLSStores
 	line   int            // the one being parsed
 	lines  map[string]int // of the first line with a keyword, and of each name given to Once
@@ -56,6 +57,7 @@ func limit[T int | time.Duration](field *T, validate func() error, argument, exa
 // Load hands a file's text to parse, which calls Parse, and then reads the certificates that the file names. Their
 // paths are relative to its directory. The result is nil for a file without TLS. An error names the line.
 func (f *File) Load(path string, log *slog.Logger, parse func(text string) error) (secure *tls.Config, err error) {
+	f.dir = filepath.Dir(path)
 	text, err := read(path)
 	if err == nil {
 		err = parse(text)
@@ -69,6 +71,14 @@ func (f *File) Load(path string, log *slog.Logger, parse func(text string) error
 		return nil, fmt.Errorf("%s%w", properties.Place(path, at.Line, at.Key), at.Err)
 	}
 	return secure, err
+}
+
+// ReadNamed returns the text of another file that a line names. The path is relative to this file's directory.
+func (f *File) ReadNamed(path string) (string, error) {
+	if !filepath.IsAbs(path) {
+		path = filepath.Join(f.dir, path)
+	}
+	return read(path)
 }
 
 func read(path string) (string, error) {

@@ -65,6 +65,9 @@ func Int(n int64) Value { return Value{kind: KindInt64, bits: uint64(n)} }
 // Int32 returns a value of KindInt32.
 func Int32(n int32) Value { return Value{kind: KindInt32, bits: uint64(uint32(n))} }
 
+// Float returns a value of KindFloat64.
+func Float(f float64) Value { return Value{kind: KindFloat64, bits: math.Float64bits(f)} }
+
 // Timestamp returns a value of KindTimestamp, given in seconds since 1970.
 func Timestamp(seconds int64) Value { return Value{kind: KindTimestamp, bits: uint64(seconds)} }
 

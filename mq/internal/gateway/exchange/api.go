@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/definitions"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -29,8 +30,11 @@ type Config struct {
 	Name string
 	// VirtualHosts are those besides "/".
 	VirtualHosts []string
-	// Logger must not be nil.
-	Logger *slog.Logger
+	// Definitions is a definitions.json of RabbitMQ, or nil. SkipDefinedUsers lets it have users on a secured cluster.
+	Definitions      []byte
+	SkipDefinedUsers bool
+	// Logger must not be nil. LimitLogger gets the limits that clients reach; nil stands for slog.Default.
+	Logger, LimitLogger *slog.Logger
 
 	// ConnectionsMax bounds this gateway's connections. 0: 10,000, or half of the file descriptors if that is less.
 	ConnectionsMax int
@@ -44,6 +48,8 @@ type Config struct {
 	// take a quarter. It also bounds the incomplete messages, the unconfirmed publications, and the unacknowledged
 	// deliveries, of which one connection may have half. 0: 256 MiB.
 	MemoryBytesMax int
+
+	defined *definitions.File // Check sets it
 }
 
 // Code is a reply code of AMQP 0-9-1.

@@ -13,7 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -47,9 +46,12 @@ func (cfg *Config) Check() error {
 		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 256 << 20, Least: 4 << 10, Most: 1<<31 - 1},
 	})}
 	for _, vhost := range cfg.VirtualHosts {
-		if vhost == "" || len(vhost) > amqpfield.ShortMax || !utf8.ValidString(vhost) {
+		if vhost == "" || topology.CheckName(vhost) != nil {
 			errs = append(errs, fmt.Errorf("%s: Config.VirtualHosts has %.60q, want 1 to %d bytes of UTF-8", pkg, vhost, amqpfield.ShortMax))
 		}
+	}
+	if err := cfg.parseDefinitions(); err != nil {
+		errs = append(errs, fmt.Errorf("%s: Config.Definitions: %w", pkg, err))
 	}
 	return errors.Join(errs...)
 }
@@ -60,14 +62,17 @@ type Broker struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	backends *gateway.Supervisor[*backend]
+	limits   *gateway.LimitLog
+	imported bool // a backend has applied the definitions
 
 	connections, refusedLogins, published, refused, unroutable atomic.Int64
 	delivered, acknowledged, requeued, deadLettered, dropped   atomic.Int64
+	delayed, postponed                                         atomic.Int64
 }
 
 // New returns a broker that connects to its cluster in the background. Config.Check must have passed.
 func New(cfg Config) *Broker {
-	br := &Broker{cfg: cfg}
+	br := &Broker{cfg: cfg, limits: gateway.NewLimitLog(cfg.Protocol, cfg.LimitLogger)}
 	br.cfg.VirtualHosts = append([]string{"/"}, cfg.VirtualHosts...)
 	br.ctx, br.cancel = context.WithCancel(context.Background())
 	br.backends = gateway.NewSupervisor(cfg.Protocol, cfg.Logger, br.newBackend)
@@ -179,6 +184,8 @@ func (br *Broker) Metrics() []gateway.Metric {
 		gateway.Counter("acknowledged_total", br.acknowledged.Load(), "Deliveries that clients acknowledged."),
 		gateway.Counter("requeued_total", br.requeued.Load(), "Deliveries that went back to their queues."),
 		gateway.Counter("dead_lettered_total", br.deadLettered.Load(), "Dead letters routed to a queue."),
+		gateway.Counter("delayed_total", br.delayed.Load(), "Messages that a delayed exchange has stored."),
+		gateway.Counter("letters_postponed_total", br.postponed.Load(), "Times that a dead letter or a delayed message was stored for another attempt."),
 		gateway.Counter("dropped_total", br.dropped.Load(), "Messages that this gateway gave up, and that no queue took as dead letters."),
 	}
 }
@@ -198,6 +205,7 @@ type backend struct {
 	logins atomic.Pointer[logins]
 	events events
 	peers  peers
+	delays delayWriter
 
 	// mu also guards the mutable fields of connections, channels, consumers, users, queues and sources.
 	mu struct {
@@ -215,9 +223,9 @@ type backend struct {
 		// pendingBytes and unackedBytes are the sums of those of the connections.
 		pendingBytes, unackedBytes int
 		letters                    []*letter
-		// routing and readsLetters say that routeLetters and readLetters run.
-		routing, readsLetters bool
-		countsSlowly          bool // see noteSlowCount
+		// routing says that routeLetters runs. The other two say that the gateway reads those topics of its own.
+		routing, readsLetters, readsDelayed bool
+		countsSlowly                        bool // see noteSlowCount
 	}
 }
 
@@ -245,6 +253,9 @@ func (b *backend) Open() error {
 	if b.own, err = b.connect(ctx, b.cfg.Cluster.Kafka); err != nil {
 		return err
 	}
+	if b.delays.producer, err = newProducer(b.own.kafka); err != nil {
+		return err
+	}
 	if err := b.znodes.Prepare(ctx, append([]string{topology.ConnectionsDir, topology.LocksDir, topology.PasswordsDir}, catalogDirs...)...); err != nil {
 		return err
 	}
@@ -254,8 +265,15 @@ func (b *backend) Open() error {
 	if err := b.openCatalog(ctx); err != nil {
 		return err
 	}
+	b.tendDelayedTopic(ctx)
 	b.wg.Go(b.sweep)
 	b.wg.Go(b.watchBrokers)
+	if b.cfg.defined != nil && !b.br.imported {
+		if err := b.importDefinitions(b.cfg.defined); err != nil {
+			return fmt.Errorf("Config.Definitions: %w", err)
+		}
+		b.br.imported = true
+	}
 	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.cfg.Protocol, b.log) })
 	return nil
 }
@@ -323,6 +341,7 @@ func (b *backend) watchBrokers() {
 		case trouble == nil:
 			reached = time.Now()
 			b.loadQuotas(ctx)
+			b.tendDelayedTopic(ctx)
 			if readsLetters {
 				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
 			}

@@ -23,7 +23,7 @@ const lease = time.Second
 
 // catalogDirs are the directories that the catalog follows. A znode refers only to those of later directories, so a
 // listing in this order has all that a listed znode refers to.
-var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology.QueuesDir, topology.ExchangesDir, topology.GatewaysDir}
+var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology.QueuesDir, topology.ExchangesDir, topology.HostsDir, topology.GatewaysDir}
 
 // entry is a znode of the catalog. It is empty if this release cannot read the znode.
 type entry struct {
@@ -87,7 +87,7 @@ func (b *backend) openCatalog(ctx context.Context) error {
 		return err
 	}
 	// The gateway is listed before it reads, so a change is either read here or announced to it.
-	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{}, zk.Ephemeral); err != nil {
+	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{Reads: topology.Format}, zk.Ephemeral); err != nil {
 		return err
 	}
 	if err := b.znodes.Client.AddWatch(ctx, b.znodes.Root, zk.WatchRecursive, b.notice); err != nil {
@@ -257,12 +257,18 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	b.doubtLocked(n, before)
 	table := b.mu.table
 	switch n.dir {
+	case topology.HostsDir:
+		b.applyHostLocked(before.Host, after.Host)
 	case topology.ExchangesDir:
 		if x := before.Exchange; x != nil {
 			delete(table.Exchanges, topology.Name{VirtualHost: x.VirtualHost, Name: x.Name})
 		}
 		if x := after.Exchange; x != nil {
 			table.Exchanges[topology.Name{VirtualHost: x.VirtualHost, Name: x.Name}] = x
+			table.AddVirtualHost(x.VirtualHost) // this gateway routes delayed messages even if it does not serve it
+			if x.Type == topology.Delayed {
+				b.readDelayedLocked()
+			}
 		}
 	case topology.BindingsDir:
 		if before.Binding != nil {
@@ -298,17 +304,17 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 	}
 	q := b.mu.queues[after.ID]
 	if q == nil {
-		q = b.newQueue(after)
+		q = b.newQueue(after, b.mu.table.Hosts[after.VirtualHost])
+		if !q.exclusive() && after.State == topology.Ready {
+			b.noteTwinLocked(after)
+		}
 	}
 	if after.State == topology.Ready {
 		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}], b.mu.queues[after.ID] = after, q
 		q.closing = after.Closing
 		q.reportWithheldLocked()
 	}
-	if !q.exclusive() && q.options.DeadLetterExchange != nil && !b.mu.readsLetters {
-		b.mu.readsLetters = true
-		b.goLocked(b.readLetters)
-	}
+	q.readLettersLocked()
 }
 
 func (b *backend) applyConsumerLocked(name string, before, after *topology.Consumer) {
@@ -326,7 +332,7 @@ func (b *backend) applyConsumerLocked(name string, before, after *topology.Consu
 		}
 		b.mu.consumers[id][name] = after
 	}
-	if q := b.mu.queues[id]; q != nil && q.options.SingleActive {
+	if q := b.mu.queues[id]; q != nil && q.options().SingleActive {
 		for _, s := range q.sources {
 			s.dispatchLocked()
 		}

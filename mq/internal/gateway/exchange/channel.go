@@ -206,7 +206,7 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 		it.s.acceptLocked([]*item{it}, waits)
 		return d
 	}
-	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options.ConsumerTimeoutMillis
+	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options().ConsumerTimeoutMillis
 	if k != nil {
 		timeout = k.timeoutMillis
 	}

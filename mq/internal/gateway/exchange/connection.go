@@ -66,12 +66,18 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 		b.releaseLocked(u)
 		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
 	}
-	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
-	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.Protocol, Gateway: b.cfg.Gateway, User: who.User, Since: time.Now()}
-	c.ctx, c.cancel = context.WithCancel(b.ctx)
+	c := b.newConnection(u, principal, who.User)
 	b.mu.conns[c] = struct{}{}
 	br.connections.Add(1)
 	return c, nil
+}
+
+// newConnection returns a connection that the backend does not count yet. name is the one that the client has given.
+func (b *backend) newConnection(u *user, principal, name string) *Connection {
+	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
+	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.Protocol, Gateway: b.cfg.Gateway, User: name, Since: time.Now()}
+	c.ctx, c.cancel = context.WithCancel(b.ctx)
+	return c
 }
 
 var errLeft = Refuse(ConnectionForced, "the gateway has left its cluster")
@@ -109,7 +115,10 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 
 // Open enters a virtual host. name is what the client calls the connection.
 func (c *Connection) Open(ctx context.Context, vhost, address, name string) error {
-	if !slices.Contains(c.b.cfg.VirtualHosts, vhost) {
+	if err := c.b.fresh(ctx); err != nil {
+		return c.reply(err)
+	}
+	if !c.HasVirtualHost(vhost) {
 		return Refuse(NotAllowed, "vhost %.255s not found", vhost)
 	}
 	c.b.mu.Lock()

@@ -39,7 +39,7 @@ func (k *consumer) creditLocked() int {
 		return 0
 	}
 	switch {
-	case c.paused || (k.q.options.SingleActive && !k.activeLocked()):
+	case c.paused || (k.q.options().SingleActive && !k.activeLocked()):
 		return 0
 	case ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
 		return 0
@@ -131,7 +131,7 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 			return err
 		}
 		var invalid *topology.ArgumentError
-		if k.priority, k.timeoutMillis, invalid = k.q.options.ConsumerOptions(spec.Arguments); invalid != nil {
+		if k.priority, k.timeoutMillis, invalid = k.q.options().ConsumerOptions(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, k.q.String())
 		}
 		if !k.q.exclusive() {
@@ -176,6 +176,17 @@ var errStopped = Refuse(ChannelError, "the channel is closed")
 
 func inExclusiveUse(q *queue) error { return Refuse(AccessRefused, "%s in exclusive use", q) }
 
+func (q *queue) hasExclusiveConsumer() bool {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	for _, other := range q.b.mu.consumers[q.def.ID] {
+		if other.Exclusive {
+			return true
+		}
+	}
+	return false
+}
+
 // changeQueue is backend.change for a shared queue that must be Ready.
 func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*entry) error) error {
 	return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
@@ -193,7 +204,13 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 		return err
 	}
 	return b.changeQueue(ctx, q, func(e *entry) error {
-		conflict := k.exclusive && q.options.SingleActive
+		if k.exclusive || q.options().SingleActive || q.hasExclusiveConsumer() {
+			if err := b.reclaimConsumers(ctx, q); err != nil {
+				return err
+			}
+		}
+
+		conflict := k.exclusive && q.options().SingleActive
 		b.mu.Lock()
 		for _, other := range b.mu.consumers[q.def.ID] {
 			k.turn, conflict = max(k.turn, other.Turn+1), conflict || k.exclusive || other.Exclusive
@@ -202,7 +219,7 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 		if conflict {
 			return inExclusiveUse(q)
 		}
-		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options.ExpiresMillis != topology.None) {
+		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options().ExpiresMillis != topology.None) {
 			def.Consumed = true
 			if err := b.setState(def, topology.Ready); err != nil {
 				return err
@@ -233,7 +250,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 		q.awaitSurplus(ctx)
 	}
 	err := b.remove(topology.ConsumersDir, k.znode)
-	if err == nil && (q.def.AutoDelete || q.options.ExpiresMillis != topology.None) && b.queue(q.def.VirtualHost, q.def.Name) == q {
+	if err == nil && (q.def.AutoDelete || q.options().ExpiresMillis != topology.None) && b.queue(q.def.VirtualHost, q.def.Name) == q {
 		return b.tendQueue(ctx, q.znode())
 	}
 	return err
@@ -243,7 +260,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 // consumer, which has ended. Otherwise the next one would get the messages out of order.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
-	until, last := q.unsettledUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options.SingleActive) && !q.gone
+	until, last := q.unsettledUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()
 	if last && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
@@ -325,7 +342,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 			return nil, err
 		}
 	}
-	return q.take(ctx, c.user, 1)
+	return q.takeDespiteLocks(ctx, c.user)
 }
 
 // replyTo is the name of the pseudo-queue of direct replies. A channel that consumes it gets an exclusive queue without
@@ -358,7 +375,7 @@ func (b *backend) replyQueue(vhost, name string) *queue {
 	if !isReply || !ok {
 		return nil
 	}
-	q := b.newQueue(&topology.Queue{ID: topology.Key(vhost, name), VirtualHost: vhost, Name: name, Gateway: gateway})
+	q := b.newQueue(&topology.Queue{ID: topology.Key(vhost, name), VirtualHost: vhost, Name: name, Gateway: gateway}, nil)
 	q.resource = topology.QueueTopic(b.cfg.Name, vhost, replyTo, false)
 	return q
 }

@@ -4,10 +4,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
+	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
@@ -16,16 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// argumentsBytesMax bounds the arguments of a declaration or a binding, which every gateway keeps.
-const argumentsBytesMax = 4 << 10
-
 // checkStorable returns an error if a znode cannot hold a name and arguments.
 func checkStorable(name string, arguments amqpfield.Table) error {
-	if len(name) > amqpfield.ShortMax || !utf8.ValidString(name) {
-		return Refuse(PreconditionFailed, "%.60q is not %d bytes of UTF-8 at most", name, amqpfield.ShortMax)
-	}
-	if size := arguments.Size(); size > argumentsBytesMax {
-		return Refuse(PreconditionFailed, "the arguments have %d bytes, want %d at most", size, argumentsBytesMax)
+	if err := cmp.Or(topology.CheckName(name), topology.Arguments{Table: arguments}.CheckSize()); err != nil {
+		return Refuse(PreconditionFailed, "%v", err)
 	}
 	return nil
 }
@@ -61,7 +54,7 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 		AutoDelete: spec.AutoDelete, Internal: spec.Internal, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
 	}
 	switch {
-	case !spec.Passive && x.Type != topology.Direct && x.Type != topology.Fanout && x.Type != topology.Topic && x.Type != topology.Headers:
+	case !spec.Passive && !slices.Contains(topology.ExchangeTypes, x.Type):
 		return Refuse(PreconditionFailed, "unknown exchange type '%s'", x.Type)
 	case x.Name == "":
 		return errDefaultExchange
@@ -102,6 +95,9 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 		return err
 	}
 	return b.change(ctx, topology.ExchangesDir, key, func(*entry) error {
+		if err := b.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
+			return err
+		}
 		if err := b.create(topology.ExchangesDir, key, topology.Znode{Exchange: x}, zk.Persistent); err != nil {
 			return err
 		}
@@ -206,7 +202,10 @@ func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*q
 	case q == nil:
 		return nil, cmp.Or(c.needName(ctx, op, name), error(missing("queue", name, c.info.VirtualHost)))
 	case q.exclusive() && q.def.Connection != c.info.ID:
-		return nil, cmp.Or(c.needQueue(ctx, op, q), lockedByOwner(q))
+		if err := c.needQueue(ctx, op, q); err != nil {
+			return nil, err
+		}
+		return nil, cmp.Or(c.b.reclaimQueue(ctx, q), q.missing())
 	case q.exclusive() && op == mq.ACLDelete:
 		return q, nil
 	case op == mq.ACLRead:
@@ -235,6 +234,10 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 		if def.Name == replyTo || strings.HasPrefix(def.Name, replyTo+".") {
 			status, err = c.declareReplies(ctx, def.Name)
 			return err
+		}
+		// A classic queue that is older than its host's default keeps its type.
+		if q := b.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
+			b.host(def.VirtualHost).ApplyQueueType(&def)
 		}
 		for attempts := 1; ; attempts++ {
 			if b.queue(def.VirtualHost, def.Name) == nil && !spec.Passive {
@@ -281,7 +284,7 @@ func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive b
 		err = lockedByOwner(q)
 	default:
 		err = inequivalent(def.Differs(q.def), q.String())
-		if _, invalid := def.Options(); err == nil && invalid != nil {
+		if _, invalid := def.Options(nil); err == nil && invalid != nil {
 			err = invalidArgument(invalid, q.String())
 		}
 	}
@@ -301,13 +304,13 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 	if !generated {
 		err = cmp.Or(err, checkPrefix("queue", def.Name))
 	}
-	o, invalid := def.Options()
+	o, invalid := def.Options(c.b.host(def.VirtualHost))
 	switch {
 	case err != nil:
 		return err
 	case invalid != nil:
 		return invalidArgument(invalid, describe("queue", def.Name, def.VirtualHost))
-	case o.DeadLetterExchange != nil:
+	case o.DeadLetterExchange != nil && !o.LettersByPolicy:
 		err = cmp.Or(c.needName(ctx, mq.ACLRead, def.Name), c.needExchange(ctx, mq.ACLWrite, *o.DeadLetterExchange))
 		if *o.DeadLetterExchange == "" && o.DeadLetterKey != nil {
 			err = cmp.Or(err, c.needName(ctx, mq.ACLWrite, *o.DeadLetterKey))
@@ -338,13 +341,13 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 			}
 			return b.remove(topology.QueuesDir, key)
 		}
-		def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
-		err := c.createShared(ctx, def)
-		if errors.Is(err, mq.ErrInvalidTopicException) { // another topic differs only in dots and underscores
-			def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, true)
-			return c.createShared(ctx, def)
+		if err := b.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
+			return err
 		}
-		return err
+		if err := b.chooseLevels(ctx, &def); err != nil {
+			return err
+		}
+		return c.createUnderFreeTopic(ctx, def)
 	})
 	if err == nil {
 		err = b.announce(ctx)
@@ -356,8 +359,8 @@ func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
 	b := c.b
 	def.State = topology.Ready
 	// The queue has its owner before any gateway can route to it.
-	q := b.newQueue(&def)
 	b.mu.Lock()
+	q := b.newQueue(&def, b.mu.table.Hosts[def.VirtualHost])
 	b.mu.queues[def.ID] = q
 	q.ownLocked(c)
 	b.mu.Unlock()
@@ -376,7 +379,7 @@ func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
 
 // touch restarts the count of a queue's x-expires.
 func (b *backend) touch(ctx context.Context, q *queue) error {
-	if q.options.ExpiresMillis == topology.None {
+	if q.options().ExpiresMillis == topology.None {
 		return nil
 	}
 	b.mu.Lock()
@@ -391,7 +394,7 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 
 // touchPeriod is how long the time in a shared queue's znode may lag its last use.
 func (q *queue) touchPeriod() time.Duration {
-	return min(millis(q.options.ExpiresMillis)/10, time.Minute)
+	return min(millis(q.options().ExpiresMillis)/10, time.Minute)
 }
 
 // DeleteQueue deletes a queue if it exists, and returns the number of its ready messages.
@@ -404,6 +407,11 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 		}
 		q, err := ch.use(ctx, name, mq.ACLDelete)
 		remove := func(e *entry) (err error) {
+			if ifUnused {
+				if err := b.reclaimConsumers(ctx, q); err != nil {
+					return err
+				}
+			}
 			switch messages, err = q.count(ctx, true); {
 			case err != nil:
 				return err
@@ -457,117 +465,4 @@ func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ erro
 		return nil
 	})
 	return messages, err
-}
-
-// binding resolves what Bind or Unbind asks for, and checks the rights.
-func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
-	c, vhost := ch.c, ch.c.info.VirtualHost
-	binding := &topology.Binding{
-		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
-		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
-	}
-	if !spec.ToExchange {
-		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
-			return nil, nil, 0, err
-		} else if spec.Destination == "" && spec.Key == "" {
-			binding.Key = binding.Destination
-		}
-	}
-	if binding.Source == "" || binding.Destination == "" {
-		return nil, nil, 0, errDefaultExchange
-	}
-	if err := cmp.Or(checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
-		return nil, nil, 0, err
-	}
-	if source = c.b.exchange(vhost, binding.Source); source == nil {
-		return nil, nil, 0, missing("exchange", binding.Source, vhost)
-	}
-	binding.SourceID = source.ID
-	if spec.ToExchange {
-		x := c.b.exchange(vhost, binding.Destination)
-		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
-			return nil, nil, 0, cmp.Or(err, error(missing("exchange", binding.Destination, vhost)))
-		}
-		binding.DestinationID = x.ID
-		return binding, source, zk.Persistent, nil
-	}
-	q, err := ch.use(ctx, binding.Destination, mq.ACLWrite)
-	if err != nil {
-		return nil, nil, 0, err
-	}
-	binding.DestinationID, mode = q.def.ID, zk.Persistent
-	if q.exclusive() {
-		mode = zk.Ephemeral
-	}
-	return binding, source, mode, nil
-}
-
-// Bind adds a binding, or makes one that exists the user's. When it returns, every gateway routes by it.
-func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
-	b := ch.c.b
-	return ch.c.do(ctx, func(ctx context.Context) error {
-		binding, source, mode, err := ch.binding(ctx, spec)
-		if err != nil {
-			return err
-		}
-		if invalid := topology.CheckHeadersBinding(spec.Arguments); invalid != nil && source.Type == topology.Headers {
-			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
-		}
-		former, z := b.entry(topology.BindingsDir, binding.Znode()), topology.Znode{Binding: binding}
-		create := func() error {
-			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
-				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
-					return err
-				}
-			}
-			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
-		}
-		if former == nil {
-			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
-		}
-		key := topology.Key(source.VirtualHost, source.Name)
-		if err == nil && source.AutoDelete {
-			err = b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
-				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
-					return missing("exchange", source.Name, source.VirtualHost)
-				}
-				x := *e.Exchange
-				if err := create(); err != nil || x.Bound {
-					return err
-				}
-				x.Bound = true
-				return b.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
-			})
-		} else if err == nil {
-			err = create()
-		}
-		if err != nil {
-			return err
-		}
-		return b.announce(ctx)
-	})
-}
-
-// Unbind removes a binding if it exists. When it returns, no gateway routes by it.
-func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
-	b := ch.c.b
-	return ch.c.do(ctx, func(ctx context.Context) error {
-		if _, err := ch.queueName(spec.Destination); err != nil && !spec.ToExchange {
-			return err
-		}
-		binding, _, _, err := ch.binding(ctx, spec)
-		if isNotFound(err) {
-			return nil
-		}
-		if err == nil {
-			err = b.remove(topology.BindingsDir, binding.Znode())
-		}
-		if err == nil {
-			err = b.announce(ctx)
-		}
-		if err != nil {
-			return err
-		}
-		return b.autoDelete(ctx, binding.VirtualHost, binding.Source)
-	})
 }

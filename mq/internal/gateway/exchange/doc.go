@@ -14,6 +14,7 @@
 //	amqp.properties                   all properties, as a content header of AMQP encodes them
 //	amqp.bcc                          one for each routing key of the header BCC
 //	amqp.dead                         present if a gateway has written the header x-death
+//	amqp.envelope                     only in the topic NAME--delayed: how to route the message, as JSON
 //	amqp.content-type, amqp.content-encoding, amqp.correlation-id, amqp.reply-to, amqp.message-id, amqp.type, amqp.app-id
 //	the message's own headers         as text, up to 16 KiB
 //	vivarium.ttl.ms                   the time to live

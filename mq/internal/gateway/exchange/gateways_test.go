@@ -371,7 +371,7 @@ func TestHalfDoneAndUnreadableZnodes(t *testing.T) {
 		defer client.Close()
 		data, _, err := client.Get(s.ctx, "/amqp/queues/%2F:old")
 		require.NoError(s, err)
-		const later = `{"format":2,"queue":"else"}`
+		const later = `{"format":3,"queue":"else"}`
 		_, err = client.Multi(s.ctx,
 			zk.SetOp("/amqp/queues/%2F:old", []byte(strings.Replace(string(data), "ready", "deleting", 1)), zk.AnyVersion),
 			zk.CreateOp("/amqp/queues/%2F:new", []byte(`{"format":1,"queue":{"id":"1","vhost":"/","name":"new","state":"creating","topic":"amqp.new"}}`), zk.Persistent),
@@ -464,4 +464,62 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 		return true
 	})
 	require.Greater(s, len(finished), 5*rounds)
+}
+
+func TestKilledGatewayLocksNobodyOut(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var cfg exchange.Config
+		cfg.Cluster.Zookeeper.SessionTimeout = 15 * time.Second
+		inbox, jobs := exchange.QueueSpec{Name: "inbox", Exclusive: true}, exchange.ConsumerSpec{Queue: "jobs", Exclusive: true}
+		g := s.startWith(cfg)
+		before := g.connect()
+		before.declareAs(inbox)
+		before.declare("jobs")
+		before.consumeAs(jobs)
+		before.declare("unused")
+		before.consume("unused")
+		c := s.start().connect()
+		_, err := c.DeclareQueue(s.ctx, inbox)
+		s.refused(exchange.ResourceLocked, "exclusive access", err)
+
+		g.kill()
+		c.declareAs(inbox)
+		c.consumeAs(jobs)
+		_, err = c.DeleteQueue(s.ctx, "unused", true, false)
+		require.NoError(s, err)
+
+		s.awaitZnodes(1, "connections") // the former owner's session has expired
+		c.send("inbox", "a")
+		require.Equal(s, []string{"a"}, c.drain("inbox"))
+	})
+}
+
+func TestLaterFeaturesAwaitTheLastGateway(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		earlier := s.start()
+		client, err := s.cluster.Ensemble().Connect(s.ctx)
+		require.NoError(s, err)
+		defer client.Close()
+		ids, _, err := client.Children(s.ctx, "/amqp/gateways")
+		require.NoError(s, err)
+		asReleased := zk.SetOp("/amqp/gateways/"+ids[0], []byte(`{"format":1}`), zk.AnyVersion)
+		_, err = client.Multi(s.ctx, asReleased, asReleased) // the version stays even
+		require.NoError(s, err)
+
+		c := s.start().connect()
+		s.refused(exchange.PreconditionFailed, "earlier release", c.DeclareExchange(s.ctx, exchange.ExchangeSpec{Name: "x", Type: "x-jms-topic"}))
+		c.declare("before", "x-max-priority", 10)
+		earlier.Close()
+		c.exchange("x", "x-jms-topic")
+
+		for queue, want := range map[string]string{"before": "9 10 8 6 7 5 3 4 2 1 0", "after": "10 9 8 7 6 5 4 3 2 1 0"} {
+			c.declare(queue, "x-max-priority", 10)
+			for priority, m := range messages("", queue, numbered(11)...) {
+				m.Properties.Priority = uint8(priority)
+				c.publish(m)
+			}
+			require.Equal(s, 11, c.status(queue).Messages)
+			require.Equal(s, strings.Fields(want), c.drain(queue))
+		}
+	})
 }

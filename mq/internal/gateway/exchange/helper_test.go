@@ -95,6 +95,13 @@ type gateway struct {
 func (s *stage) start() *gateway { return s.startWith(exchange.Config{}) }
 
 func (s *stage) startWith(cfg exchange.Config) *gateway {
+	g := s.launch(cfg)
+	require.NoError(s, g.AwaitStart(s.ctx))
+	return g
+}
+
+// launch is startWith that does not wait.
+func (s *stage) launch(cfg exchange.Config) *gateway {
 	s.gateways++
 	host := fmt.Sprint("gw-", s.gateways)
 	network := s.cluster.Network.Host(host)
@@ -104,10 +111,10 @@ func (s *stage) startWith(cfg exchange.Config) *gateway {
 	if *verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Output(), nil)).With("host", host)
 	}
+	cfg.LimitLogger = cfg.Logger
 	require.NoError(s, cfg.Check())
 	br := exchange.New(cfg)
 	s.Cleanup(br.Close)
-	require.NoError(s, br.AwaitStart(s.ctx))
 	return &gateway{br, s, host}
 }
 

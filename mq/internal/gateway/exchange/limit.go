@@ -37,7 +37,7 @@ func (q *queue) admitLocked(p put) {
 }
 
 func (q *queue) requeuedLocked() {
-	if q.options.Limited() && q.options.Overflow == topology.DropHead && !q.gone {
+	if q.options().Limited() && q.options().Overflow == topology.DropHead && !q.gone {
 		q.limiter.check = true
 		q.limitLocked()
 	}
@@ -46,9 +46,9 @@ func (q *queue) requeuedLocked() {
 // refusedLocked follows the refusal of a message under x-overflow.
 func (q *queue) refusedLocked(m *sealed) {
 	b := q.b
-	if q.options.Overflow == topology.RejectPublishDLX && b.mu.memory+m.size <= b.cfg.MemoryBytesMax {
+	if q.options().Overflow == topology.RejectPublishDLX && b.mu.memory+m.size <= b.cfg.MemoryBytesMax {
 		b.mu.memory += m.size
-		b.postLocked(&letter{q: q, Message: m.Message, reason: topology.MaxLength, done: func() { b.mu.memory -= m.size }})
+		q.deadLetterLocked(m.Message, topology.MaxLength, true, func() { b.mu.memory -= m.size })
 	}
 }
 
@@ -80,7 +80,7 @@ func (q *queue) limit(batch []put) {
 	var outcomes []error
 	var err error
 	name := "limit:" + q.def.ID
-	if q.options.Overflow != topology.DropHead {
+	if q.options().Overflow != topology.DropHead {
 		err = b.locked(ctx, name, func() (err error) {
 			outcomes, err = q.storeWhatFits(ctx, batch)
 			return err
@@ -214,7 +214,7 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 // a consumer who takes one of them meanwhile does not make the head fit, and get it out of order.
 func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
 	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
-	if err != nil || len(ends) > 1 || q.options.Levels() > 1 {
+	if err != nil || len(ends) > 1 || q.options().Levels() > 1 {
 		return q.measure(ctx)
 	}
 	l := &q.limiter
@@ -225,7 +225,7 @@ func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, byt
 }
 
 func (q *queue) exceeded(messages int, bytes int64) bool {
-	return q.options.Exceeded(int64(messages), bytes) || (q.options.BytesMax != topology.None && messages > sizesMax)
+	return q.options().Exceeded(int64(messages), bytes) || (q.options().BytesMax != topology.None && messages > sizesMax)
 }
 
 // excess returns how many of the oldest messages are beyond the limits.
@@ -243,7 +243,7 @@ func (q *queue) excess(ctx context.Context) (n int, _ error) {
 // it takes the ready messages for the last ones in the topic, which they are unless some were requeued.
 func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err error) {
 	l := &q.limiter
-	if messages, err = q.count(ctx, true); err != nil || q.options.BytesMax == topology.None {
+	if messages, err = q.count(ctx, true); err != nil || q.options().BytesMax == topology.None {
 		return messages, 0, err
 	}
 	if err := q.readSizes(ctx, messages); err != nil {

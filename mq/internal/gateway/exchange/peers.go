@@ -83,7 +83,7 @@ func (b *backend) peerChangedLocked(id string, e *entry) {
 	case id == b.id && e == nil:
 		b.cancel(errors.New("another gateway has taken this one for dead"))
 	case id == b.id && e.stat.Version%2 == 1:
-		b.goLocked(func() { _ = b.toggle(id, e.stat.Version) }) // otherwise the gateway ends
+		b.goLocked(func() { _ = b.toggle(id, e) }) // otherwise the gateway ends
 	case e == nil:
 		delete(b.peers.links, id)
 		delete(b.peers.inboxes, id)
@@ -103,8 +103,12 @@ const (
 	silenceMax = 8 * time.Second
 )
 
-func (b *backend) toggle(id string, version int32) error {
-	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(topology.GatewaysDir, id), topology.Znode{}.Encode(), version))
+func (b *backend) toggle(id string, e *entry) error {
+	z := e.Znode
+	if id == b.id { // a gateway of an earlier release drops this field
+		z.Reads = topology.Format
+	}
+	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(topology.GatewaysDir, id), z.Encode(), e.stat.Version))
 	return err
 }
 
@@ -149,7 +153,7 @@ func (b *backend) evict(id string) bool {
 		case e == nil:
 			return false
 		case e.stat.Version%2 == 0:
-			_ = b.toggle(id, e.stat.Version) // another gateway has been faster
+			_ = b.toggle(id, e) // another gateway has been faster
 		case min(time.Since(asked), time.Since(e.seen)) > suspectTime && client.Delete(b.ctx, path, e.stat.Version) == nil:
 			return true
 		}

@@ -43,7 +43,7 @@ func seal(m *Message) *sealed {
 
 // ttlIn returns the message's time to live in a queue, or None.
 func (m *sealed) ttlIn(q *queue) int64 {
-	if ttl := q.options.TTLMillis; ttl != topology.None && (m.expiration == topology.None || ttl < m.expiration) {
+	if ttl := q.options().TTLMillis; ttl != topology.None && (m.expiration == topology.None || ttl < m.expiration) {
 		return ttl
 	}
 	return m.expiration
@@ -54,6 +54,7 @@ type publication struct {
 	*sealed
 	mandatory bool
 	targets   []target
+	delaying  []*topology.Exchange
 
 	number uint64 // 0 without confirms
 	left   int    // copies without an outcome
@@ -73,17 +74,17 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	if err := ch.prepare(m); err != nil {
 		return err
 	}
-	targets, err := c.route(ctx, m)
+	p, err := c.route(ctx, m)
 	if err != nil {
 		return c.reply(err)
 	}
-	p := &publication{sealed: seal(m), mandatory: mandatory, targets: targets}
+	p.mandatory = mandatory
 	if !ch.transactional {
 		return c.reply(ch.send(ctx, p))
 	}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	size := p.size + 16*len(targets)
+	size := p.size + 16*(len(p.targets)+len(p.delaying))
 	if !c.reserveLocked(size) {
 		return Refuse(PreconditionFailed, "the transaction exceeds the connection's share of the gateway's MemoryBytesMax")
 	}
@@ -122,8 +123,8 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	return nil
 }
 
-// route returns the queues of a client's message. It routes again without the hops that it finds closed to the user.
-func (c *Connection) route(ctx context.Context, m *Message) ([]target, error) {
+// route makes a publication of a client's message. It routes again without the hops that it finds closed to the user.
+func (c *Connection) route(ctx context.Context, m *Message) (*publication, error) {
 	if err := c.b.fresh(ctx); err != nil {
 		return nil, err
 	}
@@ -131,7 +132,7 @@ func (c *Connection) route(ctx context.Context, m *Message) ([]target, error) {
 		return nil, err
 	}
 	for w := (way{c: c, m: m}); ; {
-		x, queues := c.b.route(c.info.VirtualHost, m, w.openLocked)
+		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, w.openLocked)
 		if x == nil {
 			return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
 		} else if x.Internal {
@@ -140,20 +141,23 @@ func (c *Connection) route(ctx context.Context, m *Message) ([]target, error) {
 		if open, err := w.check(ctx); err != nil {
 			return nil, err
 		} else if open {
-			return w.targets(ctx, queues)
+			targets, err := w.targets(ctx, queues)
+			return &publication{sealed: seal(m), targets: targets, delaying: delaying}, err
 		}
 	}
 }
 
-// route returns a message's exchange, which may be nil, and its queues. It calls open under the mutex.
-func (b *backend) route(vhost string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue) {
+// route returns the exchange with a name, which may be nil, and where a message gets from there: to queues, and to
+// exchanges that delay it. It calls open under the mutex.
+func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue, delaying []*topology.Exchange) {
 	keys := append(m.visibleKeys(), m.bcc...)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: m.Exchange}]; x == nil {
-		return nil, nil
+	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]; x == nil {
+		return nil, nil, nil
 	}
-	for _, def := range b.mu.table.Route(x, keys, m.Properties.Headers, open) {
+	defs, delaying := b.mu.table.Route(x, keys, m.Properties.Headers, open)
+	for _, def := range defs {
 		if q := b.mu.queues[def.ID]; q != nil {
 			targets = append(targets, q)
 		}
@@ -167,7 +171,7 @@ func (b *backend) route(vhost string, m *Message, open func(topology.Hop) bool) 
 			targets = append(targets, q)
 		}
 	}
-	return x, targets
+	return x, targets, delaying
 }
 
 // send puts a publication into its queues.
@@ -199,9 +203,9 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		ch.published++
 		p.number = ch.published
 	}
-	p.left, ch.pending = len(targets)+1, append(ch.pending, p)
+	p.left, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
 	c.pending, c.pendingBytes, b.mu.pendingBytes = c.pending+1, c.pendingBytes+p.size, b.mu.pendingBytes+p.size
-	if len(targets) == 0 {
+	if len(targets)+len(p.delaying) == 0 {
 		b.br.unroutable.Add(1)
 		if p.mandatory && !ch.closed {
 			ch.h.Return(p.Message)
@@ -221,6 +225,9 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 			writer = b.own
 		}
 		t.q.put(ctx, put{writer, p.sealed, done})
+	}
+	for _, x := range p.delaying {
+		b.delay(ctx, x, c.principal, p.Message, done)
 	}
 	return nil
 }
@@ -293,8 +300,8 @@ func (q *queue) put(ctx context.Context, p put) {
 	case q.exclusive():
 		p.done(q.keepLocked(p.sealed))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
-		b.postLocked(&letter{q: q, Message: p.Message, reason: topology.Expired, since: time.Now(), done: func() { p.done(nil) }})
-	case q.options.Limited():
+		q.deadLetterLocked(p.Message, topology.Expired, false, func() { p.done(nil) })
+	case q.options().Limited():
 		q.admitLocked(p)
 	default:
 		defer q.store(ctx, p)
@@ -327,7 +334,7 @@ func (q *queue) reportWithheldLocked() {
 
 // keepLocked appends a message to an exclusive queue of this gateway.
 func (q *queue) keepLocked(m *sealed) error {
-	s, o := q.memoryLocked(), &q.options
+	s, o := q.memoryLocked(), q.options()
 	if s == nil {
 		return nil
 	}
@@ -357,7 +364,7 @@ func (q *queue) keepLocked(m *sealed) error {
 // store appends a message to a shared queue's topic.
 func (q *queue) store(ctx context.Context, p put) {
 	b := q.b
-	r := &mq.Record{Topic: topology.LevelTopic(q.def.Topic, q.options.Level(p.Properties.Priority)), Value: p.Body, Headers: p.headers}
+	r := &mq.Record{Topic: topology.LevelTopic(q.def.Topic, q.options().Level(p.Properties.Priority)), Value: p.Body, Headers: p.headers}
 	if r.Value == nil {
 		r.Value = []byte{}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -20,9 +21,9 @@ import (
 type queue struct {
 	b *backend
 	// def is the queue as the gateway first saw it, so its State, Consumed and Closing mean nothing.
-	def      *topology.Queue
-	options  topology.Options
-	resource string // the topic by which ACLs name the queue
+	def       *topology.Queue
+	effective atomic.Pointer[topology.Options] // see options
+	resource  string                           // the topic by which ACLs name the queue
 
 	sources map[sourceKey]*source
 	owner   *Connection // of an exclusive queue in this gateway
@@ -35,8 +36,10 @@ type queue struct {
 	counted   int
 	countedAt time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
-	used    time.Time
-	limiter limiter
+	used          time.Time
+	limiter       limiter
+	outlet        outlet
+	nextLockCheck time.Time // see watchLocksLocked
 	// expiries are the times at which messages that this gateway has stored expire, in order.
 	expiries []time.Time
 	expiry   *time.Timer
@@ -48,13 +51,22 @@ type sourceKey struct {
 	polls bool
 }
 
-func (b *backend) newQueue(def *topology.Queue) *queue {
+// newQueue returns a queue under the policies of a host, which may be nil.
+func (b *backend) newQueue(def *topology.Queue, host *topology.Host) *queue {
 	q := &queue{b: b, def: def, resource: def.Topic, used: time.Now()}
-	q.options, _ = def.Options() // its declaration has checked them
+	q.applyPolicies(host)
 	if q.exclusive() {
 		q.resource = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
 	}
 	return q
+}
+
+// options returns what the queue's arguments and its policy mean now. They change only under the mutex.
+func (q *queue) options() *topology.Options { return q.effective.Load() }
+
+func (q *queue) applyPolicies(host *topology.Host) {
+	options, _ := q.def.Options(host) // its declaration or prepareForPolicies has reported any error
+	q.effective.Store(&options)
 }
 
 func (q *queue) String() string  { return describe("queue", q.def.Name, q.def.VirtualHost) }
@@ -67,7 +79,7 @@ const lockDuration = 15 * time.Second
 
 // config returns the mq.Queue of a shared queue. Gateways apply x-delivery-limit themselves, to give the reason.
 func (q *queue) config() mq.QueueConfig {
-	return mq.QueueConfig{Name: q.def.Topic, Topic: q.def.Topic, Priorities: q.options.Levels(), DeliveriesMax: -1, LockDuration: lockDuration}
+	return mq.QueueConfig{Name: q.def.Topic, Topic: q.def.Topic, Priorities: q.options().Levels(), DeliveriesMax: -1, LockDuration: lockDuration}
 }
 
 // with calls fn with an mq.Queue that lasts for the call.
@@ -173,7 +185,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		if fetched <= 0 || time.Until(until) <= 0 {
 			return ready, nil
 		} else if !exact { // a poll has fetched one message of each other level
-			return ready + min(fetched, q.options.Levels()-1), nil
+			return ready + min(fetched, q.options().Levels()-1), nil
 		}
 		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
 			return 0, err
@@ -262,7 +274,7 @@ func (q *queue) left(ctx context.Context, taken *item) (n int, err error) {
 // estimate asks only the queue's leaders, for the records behind a message and on the lower levels. Some of those may
 // not be ready.
 func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
-	for level := range q.options.Levels() {
+	for level := range q.options().Levels() {
 		kafka, topic := q.b.own.kafka, topology.LevelTopic(q.def.Topic, level)
 		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
 		if err != nil {
@@ -339,7 +351,7 @@ func (q *queue) provision(ctx context.Context, u *user) error {
 			return err
 		}
 	}
-	if q.options.DeadLetterExchange != nil {
+	if q.options().DeadLetterExchange != nil {
 		cfg.DeadLetters = b.lettersTopic()
 		if err := b.ensureLetters(ctx); err != nil {
 			return err
@@ -358,7 +370,7 @@ func (b *backend) setState(def topology.Queue, state topology.State) error {
 // gateway ends halfway, a sweeper goes on.
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
-	b, q := c.b, c.b.newQueue(&def)
+	b, q := c.b, c.b.newQueue(&def, nil)
 	adopts, err := c.adopts(ctx, q)
 	if err == nil {
 		err = b.sync(ctx)
@@ -374,6 +386,7 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || e == nil || e.Queue == nil || e.Queue.ID != def.ID {
 		return err // an exclusive queue has come first
 	}
+	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
 	switch err = q.provision(ctx, c.user); {
 	case err == nil:
 		return b.setState(def, topology.Ready)
@@ -388,7 +401,7 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 // adopts reports whether a topic of a new queue exists already. It will lose what is acknowledged, and end with the
 // queue, so the user must have the rights for that. The others are checked here because a sweeper may create them.
 func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
-	for level := range q.options.Levels() {
+	for level := range q.options().Levels() {
 		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
 		exists, err := c.b.topicExists(ctx, topic)
 		if exists {
@@ -468,7 +481,7 @@ func (b *backend) removeExclusive(q *queue) error {
 			}
 		}
 		again = true
-		return gateway.Ignore(b.znodes.Client.Delete(b.ctx, b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion), zk.ErrNoNode)
+		return b.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
 	})
 }
 
@@ -478,8 +491,8 @@ const leaveTime = 200 * time.Millisecond
 // destroy deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller holds
 // the lock of the znode.
 func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
-	q := b.newQueue(def)
-	cfg, letters := q.config(), q.options.DeadLetterExchange != nil
+	q := b.newQueue(def, b.host(def.VirtualHost))
+	cfg, letters := q.config(), q.options().DeadLetterExchange != nil
 	if def.State != topology.Deleted {
 		if letters {
 			if err := b.awaitLetters(ctx, cfg.Name); err != nil {

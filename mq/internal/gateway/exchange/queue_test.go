@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
@@ -349,5 +350,25 @@ func TestDeletedQueueMakesNoDeadLetter(t *testing.T) {
 		require.NoError(s, c.Nack(s.ctx, held.Tag, false, false))
 		s.pass(time.Second)
 		require.Empty(s, c.drain("dead"))
+	})
+}
+
+func TestQueueCarriesTwentyThousandUnacknowledgedMessages(t *testing.T) {
+	skipIfShort(t)
+	withStage(t, 1, func(s *stage) {
+		var log testlog.Buffer
+		c := s.startWith(exchange.Config{Logger: log.Logger()}).connect()
+		c.declare("q")
+		c.send("q", numbered(20_001)...)
+		c.consume("q")
+		c.expect(numbered(20_000)...)
+		s.pass(20 * time.Second) // longer than a lock lasts without its renewal
+		c.expectNothing()
+		require.Contains(s, log.String(), `limit="unacknowledged messages of a queue" value=20000`)
+
+		_, err := c.another().Get(s.ctx, "q", false, nil)
+		s.refused(exchange.PreconditionFailed, "20000 unacknowledged messages", err)
+		require.NoError(s, c.Ack(s.ctx, 7, false))
+		c.expect("20000")
 	})
 }

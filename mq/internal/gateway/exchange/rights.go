@@ -123,7 +123,7 @@ func (c *Connection) needToTake(ctx context.Context, q *queue) error {
 	if err := c.needQueue(ctx, mq.ACLRead, q); err != nil || q.exclusive() || !c.borrowsLogin() {
 		return err
 	}
-	for level := 1; level < q.options.Levels(); level++ {
+	for level := 1; level < q.options().Levels(); level++ {
 		if err := c.need(ctx, mq.ACLRead, "queue", q.def.Name, topology.LevelTopic(q.resource, level)); err != nil {
 			return err
 		}
@@ -272,5 +272,5 @@ func (q *queue) resourceFor(m *Message) string {
 	if q.exclusive() {
 		return q.resource
 	}
-	return topology.LevelTopic(q.resource, q.options.Level(m.Properties.Priority))
+	return topology.LevelTopic(q.resource, q.options().Level(m.Properties.Priority))
 }

@@ -13,10 +13,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // withUsers runs a cluster whose second listener takes the passwords of ann, who may do all to the queues and exchanges
@@ -419,5 +421,30 @@ func TestDeadLettersPassQueuesWithoutTimeToLive(t *testing.T) {
 		c.send("a", "m")
 		c.consume("c")
 		require.Regexp(s, `"queue":"b".*"queue":"a"`, c.expect("m")[0].Properties.Headers.String())
+	})
+}
+
+func TestTwinNameCannotLeaveItsACLs(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		root := g.connectAs("root", "/")
+		root.declare("hr_pay")
+		root.send("hr_pay", "a")
+		_, err := root.DeclareQueue(s.ctx, exchange.QueueSpec{Name: "hr.pay"})
+		s.refused(exchange.PreconditionFailed, `"amqp.hr.pay" collides with "amqp.hr_pay"`, err)
+		require.Equal(s, []string{"a"}, root.drain("hr_pay"))
+		s.awaitZnodes(1, "queues")
+
+		// An earlier release has allowed the name.
+		client, err := s.cluster.Ensemble().Connect(s.ctx)
+		require.NoError(s, err)
+		defer client.Close()
+		const twin = `{"format":1,"queue":{"id":"1","vhost":"/","name":"hr.pay","durable":true,"state":"creating","topic":"amqp.hr--2epay"}}`
+		_, err = client.Create(s.ctx, "/amqp/queues/%2F:hr.pay", []byte(twin), zk.Persistent)
+		require.NoError(s, err)
+		var log testlog.Buffer
+		root = s.startWith(exchange.Config{Logger: log.Logger()}).connectAs("root", "/")
+		root.declare("hr.pay")
+		root.send("hr.pay", "b")
+		s.eventually("the gateway warns", func() bool { return log.Count("topic=amqp.hr--2epay") == 1 })
 	})
 }

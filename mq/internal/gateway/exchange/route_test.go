@@ -101,3 +101,18 @@ func TestClientLearnsThatABrokerIsTooOld(t *testing.T) {
 	require.Equal(t, exchange.NotImplemented, refusal.Code)
 	require.ErrorContains(t, refusal, "a broker is of an earlier release")
 }
+
+func TestSelectorsOfJMS(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.exchange("x", "x-jms-topic")
+		c.declare("q")
+		s.refused(exchange.PreconditionFailed, "rjms_erlang_selector", c.Bind(s.ctx, exchange.BindingSpec{Source: "x", Destination: "q"}))
+		c.bind("x", "q", "news", "rjms_erlang_selector", `{'>',{'ident',<<"size">>},1}.`)
+		for size, m := range messages("x", "any key", numbered(4)...) {
+			m.Properties.Headers = table("size", size)
+			c.publish(m)
+		}
+		require.Equal(s, []string{"2", "3"}, c.drain("q"))
+	})
+}

@@ -59,10 +59,11 @@ type source struct {
 	ended     bool
 	expiry    *time.Timer
 
-	receiver *mq.Queue
-	cancel   context.CancelFunc
-	granted  int64
-	held     int // locks
+	receiver        *mq.Queue
+	cancel          context.CancelFunc
+	granted         int64
+	held            int   // locks
+	receivedAtCheck int64 // see watchLocksLocked
 	// rejected has the messages that a client has got, while their dead letters are routed.
 	rejected map[*item]struct{}
 	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
@@ -165,7 +166,7 @@ func (s *source) receive(ctx context.Context) {
 }
 
 func (s *source) receivedLocked(it *item) {
-	o, stored := &s.q.options, it.stored
+	o, stored := s.q.options(), it.stored
 	s.received++
 	s.held++
 	it.number, it.deliveries = s.received, stored.Deliveries-1
@@ -259,7 +260,7 @@ func (s *source) nextLocked() *consumer {
 		return nil
 	}
 	k := s.consumers[best]
-	if !s.q.options.SingleActive {
+	if !s.q.options().SingleActive {
 		s.consumers = append(slices.Delete(s.consumers, best, best+1), k)
 	}
 	return k
@@ -276,7 +277,7 @@ func (s *source) expireLocked() (some bool) {
 
 // trimLocked applies the limits of an exclusive queue, and sets the timer for its head.
 func (s *source) trimLocked() {
-	o := &s.q.options
+	o := s.q.options()
 	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.bytes); s.expireLocked() {
 		s.buryLocked(s.popLocked(), topology.MaxLength, nil)
 	}
@@ -390,6 +391,7 @@ func (s *source) purgeLocked() int {
 
 // tendLocked gives back what no consumer takes, and ends a receiver that is not used.
 func (s *source) tendLocked() {
+	s.watchLocksLocked()
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
 		for _, k := range s.consumers {
 			k.ch.favourLocked(k)
@@ -421,7 +423,7 @@ func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(al
 
 // requeueLocked returns delivered messages to their places.
 func (s *source) requeueLocked(all []*item, c *Connection) {
-	limit := s.q.options.DeliveryLimit
+	limit := s.q.options().DeliveryLimit
 	all = slices.DeleteFunc(all, func(it *item) bool {
 		over := limit != topology.None && int64(it.deliveries) > limit
 		if over {
@@ -534,7 +536,7 @@ func sendVerdicts(ctx context.Context, batch []settlement) {
 // deliveryLocked counts a delivery of the item, and returns it without its tags.
 func (it *item) deliveryLocked() Delivery {
 	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || (it.stored != nil && it.stored.Suspect)}
-	if it.deliveries > 0 && it.s.q.options.Quorum {
+	if it.deliveries > 0 && it.s.q.options().Quorum {
 		d.Message = new(*it.Message)
 		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", amqpfield.Int(int64(it.deliveries)))
 	}

@@ -91,13 +91,13 @@ func (w *sweeper) sweepQueuesLocked() {
 			if e.olderThan(graceTime) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q == nil || (!q.broken && !e.Queue.Consumed && q.options.ExpiresMillis == topology.None):
+		case q == nil || (!q.broken && !e.Queue.Consumed && q.options().ExpiresMillis == topology.None):
 			delete(b.mu.watched, key)
 		case !q.exclusive():
 			if q.broken || q.dueLocked(e) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q.owner != nil && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options.ExpiresMillis):
+		case q.owner != nil && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options().ExpiresMillis):
 			w.beginLocked(n, func(ctx context.Context) error { return b.retire(ctx, q) })
 		}
 	}
@@ -105,11 +105,11 @@ func (w *sweeper) sweepQueuesLocked() {
 
 // dueLocked reports whether a shared queue has just lost its last consumer or has expired, as far as that matters.
 func (q *queue) dueLocked(e *entry) bool {
-	if (!e.Queue.Consumed && q.options.ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
+	if (!e.Queue.Consumed && q.options().ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
 		return false
 	}
-	life := millis(q.options.ExpiresMillis) + q.touchPeriod()
-	if q.options.DeadLetterExchange != nil {
+	life := millis(q.options().ExpiresMillis) + q.touchPeriod()
+	if q.options().DeadLetterExchange != nil {
 		life += expiryLag
 	}
 	return e.Queue.Consumed || e.olderThan(life)
@@ -156,7 +156,7 @@ func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
 		}
 		return b.destroy(ctx, def)
 	}
-	switch err := b.newQueue(def).provision(ctx, b.own); {
+	switch err := b.newQueue(def, b.host(def.VirtualHost)).provision(ctx, b.own); {
 	case err == nil:
 		return b.setState(*def, topology.Ready)
 	case AsError(err).Code == InternalError:

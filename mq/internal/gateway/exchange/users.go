@@ -52,12 +52,16 @@ func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, erro
 	if err != nil {
 		return nil, err
 	}
-	// All records go to partition 0, which keeps their order in a topic that somebody has given more.
-	producer, err := kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, Partitioner: mq.ManualPartitioner, DisableHooks: true})
+	producer, err := newProducer(kafka)
 	if err != nil {
 		return nil, errors.Join(err, kafka.Close())
 	}
 	return &user{kafka: kafka, producer: producer, usage: &usage{}}, nil
+}
+
+// newProducer returns a producer for partition 0, which keeps the order in a topic that somebody has given more.
+func newProducer(kafka *mq.Client) (*mq.Producer, error) {
+	return kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, Partitioner: mq.ManualPartitioner, DisableHooks: true})
 }
 
 // logins is how users reach the brokers. Without mechanisms the brokers take no passwords.

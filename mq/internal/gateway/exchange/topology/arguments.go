@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/selector"
 )
 
 // None is the value of a number in Options that is not set.
@@ -24,10 +26,16 @@ const (
 	RejectPublishDLX = "reject-publish-dlx"
 )
 
-// levelsMax is how many levels of priority a queue has at most, unless it is exclusive.
-const levelsMax = 8
+// The argument x-queue-type, and its values.
+const (
+	queueType = "x-queue-type"
+	Classic   = "classic"
+	Quorum    = "quorum"
+)
 
-// Options are what a queue's arguments mean.
+const atLeastOnce = "at-least-once"
+
+// Options are what a queue's arguments and its policy mean.
 type Options struct {
 	TTLMillis, ExpiresMillis, LengthMax, BytesMax, DeliveryLimit, PriorityMax int64
 	// ConsumerTimeoutMillis is how long a delivery may stay unacknowledged.
@@ -36,6 +44,12 @@ type Options struct {
 	// DeadLetterExchange and DeadLetterKey are nil if they are not set.
 	DeadLetterExchange, DeadLetterKey *string
 	SingleActive, Quorum              bool
+	// KeepsLetters says that a dead letter waits for as long as it has no route, or its next queue is full.
+	KeepsLetters bool
+	// LettersByPolicy says that DeadLetterExchange is a policy's, so the queue's user needs no right to it.
+	LettersByPolicy bool
+
+	levels []int // see Queue.Levels
 }
 
 // Limited reports whether the queue has a limit of length.
@@ -44,20 +58,6 @@ func (o *Options) Limited() bool { return o.LengthMax != None || o.BytesMax != N
 // Exceeded reports whether so many messages with so many bytes are too many.
 func (o *Options) Exceeded(messages, bytes int64) bool {
 	return (o.LengthMax != None && messages > o.LengthMax) || (o.BytesMax != None && bytes > o.BytesMax)
-}
-
-// Levels returns the number of the queue's topics.
-func (o *Options) Levels() int { return int(min(max(o.PriorityMax, 0)+1, levelsMax)) }
-
-// Priority returns what a message's priority counts as.
-func (o *Options) Priority(p uint8) int { return int(min(int64(p), max(o.PriorityMax, 0))) }
-
-// Level returns the level of a message's priority. If there are too few levels, neighbours share one.
-func (o *Options) Level(p uint8) int {
-	if most := int(o.PriorityMax); most >= levelsMax {
-		return (o.Priority(p)*(levelsMax-1) + most - 1) / most
-	}
-	return o.Priority(p)
 }
 
 // An ArgumentError is an argument that a declaration cannot have.
@@ -116,6 +116,11 @@ func (r *reader) text(name string, choices ...string) *string {
 	return nil
 }
 
+// choice is text with the first choice as its default.
+func (r *reader) choice(name string, choices ...string) string {
+	return *cmp.Or(r.text(name, choices...), &choices[0])
+}
+
 func (r *reader) forbid(reason string, names ...string) {
 	for _, name := range names {
 		if r.has(name) {
@@ -127,55 +132,93 @@ func (r *reader) forbid(reason string, names ...string) {
 // quorumDeliveryLimit is the default of x-delivery-limit.
 const quorumDeliveryLimit = 20
 
-// Options interprets the queue's arguments. Unknown ones mean nothing, as in RabbitMQ.
-func (q *Queue) Options() (Options, *ArgumentError) {
-	const most = 1<<63 - 1
-	r := reader{Table: q.Arguments.Table}
+// queueOptions reads each argument of a queue by itself. Unknown ones mean nothing, as in RabbitMQ.
+func (r *reader) queueOptions() Options {
+	const most = math.MaxInt64
 	o := Options{
-		TTLMillis: r.number("x-message-ttl", 0, millisMax), ExpiresMillis: r.number("x-expires", 1, millisMax),
-		LengthMax: r.number("x-max-length", 0, most), BytesMax: r.number("x-max-length-bytes", 0, most),
-		DeliveryLimit: max(r.number("x-delivery-limit", -most, most), None), PriorityMax: r.number("x-max-priority", 0, 255),
+		TTLMillis:             r.number("x-message-ttl", 0, millisMax),
+		ExpiresMillis:         r.number("x-expires", 1, millisMax),
+		LengthMax:             r.number("x-max-length", 0, most),
+		BytesMax:              r.number("x-max-length-bytes", 0, most),
+		DeliveryLimit:         max(r.number("x-delivery-limit", -most, most), None),
+		PriorityMax:           r.number("x-max-priority", 0, 255),
 		ConsumerTimeoutMillis: r.number(consumerTimeout, 0, millisMax),
-		Overflow:              *cmp.Or(r.text("x-overflow", DropHead, RejectPublish, RejectPublishDLX), new(DropHead)),
-		DeadLetterExchange:    r.text("x-dead-letter-exchange"), DeadLetterKey: r.text("x-dead-letter-routing-key"),
-		Quorum: *cmp.Or(r.text("x-queue-type", "classic", "quorum"), new("")) == "quorum",
+		Overflow:              r.choice("x-overflow", DropHead, RejectPublish, RejectPublishDLX),
+		DeadLetterExchange:    r.text("x-dead-letter-exchange"),
+		DeadLetterKey:         r.text("x-dead-letter-routing-key"),
+		Quorum:                r.choice(queueType, Classic, Quorum) == Quorum,
 	}
-	r.number("x-quorum-initial-group-size", 1, most)
-	r.text("x-queue-mode", "default", "lazy")
-	r.text("x-dead-letter-strategy", "at-most-once") // the other one would keep the dead letters that no queue takes
+	strategy := r.choice("x-dead-letter-strategy", "at-most-once", atLeastOnce)
+	o.KeepsLetters = strategy == atLeastOnce && o.Overflow == RejectPublish // RabbitMQ needs both too
+	if o.Quorum && !r.has("x-delivery-limit") {
+		o.DeliveryLimit = quorumDeliveryLimit
+	}
 	if v, ok := r.Get("x-single-active-consumer"); ok {
 		if o.SingleActive, ok = v.Bool(); !ok {
 			r.fail("x-single-active-consumer", "expected a boolean, got %s", v.Kind())
 		}
 	}
+
+	r.number("x-quorum-initial-group-size", 1, most)
+	r.choice("x-queue-mode", "default", "lazy")
 	r.forbid("it is not supported", "x-max-age", "x-stream-max-segment-size-bytes", "x-stream-filter-size-bytes", "x-message-deduplication",
 		"x-delayed-retry-type", "x-delayed-retry-min", "x-delayed-retry-max")
-	if o.DeadLetterExchange == nil {
+	return o
+}
+
+// Options interprets the queue's arguments under the policies of its host, which may be nil. With an error it returns
+// the options that can be honoured.
+func (q *Queue) Options(host *Host) (Options, *ArgumentError) {
+	r := reader{Table: q.Arguments.Table}
+	declared := r.queueOptions()
+	if declared.DeadLetterExchange == nil {
 		r.forbid("routing_key_but_no_dlx_defined", "x-dead-letter-routing-key")
 	}
-	if q.Connection == "" && o.Levels() > 1 {
-		r.forbid("only an exclusive queue can have it together with x-max-priority", "x-max-length-bytes")
-	}
-	if !o.Quorum {
+	if declared.Quorum {
+		r.forbid("it needs a classic queue", "x-max-priority", "x-queue-mode")
+	} else {
 		r.forbid("it needs a quorum queue", "x-delivery-limit", "x-dead-letter-strategy")
-		return o, r.err
 	}
-	r.forbid("it needs a classic queue", "x-max-priority", "x-queue-mode")
-	if !r.has("x-delivery-limit") {
-		o.DeliveryLimit = quorumDeliveryLimit
+	if declared.Quorum && !q.canBeQuorum() {
+		r.fail(queueType, "a quorum queue is durable and has a name, and is neither exclusive nor auto-delete")
 	}
-	if !q.Durable || q.AutoDelete || q.Connection != "" || strings.HasPrefix(q.Name, "amq.") {
-		r.fail("x-queue-type", "a quorum queue is durable and has a name, and is neither exclusive nor auto-delete")
+
+	r.Table = host.effectiveArguments(q)
+	o := r.queueOptions()
+	o.levels = q.Levels
+	o.LettersByPolicy = declared.DeadLetterExchange == nil && o.DeadLetterExchange != nil
+	if q.Connection == "" && o.Levels() > 1 {
+		r.forbid("only an exclusive queue can have it, as an argument or by a policy, together with x-max-priority", "x-max-length-bytes")
+		o.BytesMax = None
 	}
 	return o, r.err
 }
 
-const alternateExchange = "alternate-exchange"
+// Type returns the queue's x-queue-type.
+func (q *Queue) Type() string {
+	v, _ := q.Arguments.Get(queueType)
+	return cmp.Or(v.String(), Classic)
+}
+
+func (q *Queue) canBeQuorum() bool {
+	lasts := q.Durable && !q.AutoDelete && q.Connection == ""
+	return lasts && !strings.HasPrefix(q.Name, "amq.")
+}
+
+// The arguments of exchanges and bindings.
+const (
+	alternateExchange = "alternate-exchange"
+	delayedType       = "x-delayed-type"
+	selectorArgument  = "rjms_erlang_selector"
+)
 
 // Check checks the exchange's arguments.
 func (x *Exchange) Check() *ArgumentError {
 	r := reader{Table: x.Arguments.Table}
 	r.text(alternateExchange)
+	if x.Type == Delayed && r.text(delayedType, Direct, Fanout, Topic, Headers, JMSTopic) == nil {
+		r.fail(delayedType, "it must name the type that routes the messages")
+	}
 	return r.err
 }
 
@@ -185,11 +228,55 @@ func (x *Exchange) Alternate() (string, bool) {
 	return v.Text()
 }
 
-// CheckHeadersBinding checks the arguments of a binding from a headers exchange.
-func CheckHeadersBinding(arguments amqpfield.Table) *ArgumentError {
+// routingType returns the type by which the exchange matches its bindings.
+func (x *Exchange) routingType() string {
+	if x.Type != Delayed {
+		return x.Type
+	}
+	v, _ := x.Arguments.Get(delayedType)
+	return v.String()
+}
+
+// CheckBinding checks the arguments of a binding from the exchange.
+func (x *Exchange) CheckBinding(arguments amqpfield.Table) *ArgumentError {
 	r := reader{Table: arguments}
-	r.text("x-match", "all", "any", "all-with-x", "any-with-x")
+	switch x.routingType() {
+	case Headers:
+		r.text("x-match", "all", "any", "all-with-x", "any-with-x")
+	case JMSTopic:
+		if _, err := selectorOf(arguments); err != nil {
+			r.fail(selectorArgument, "%v", err)
+		}
+	}
 	return r.err
+}
+
+func selectorOf(arguments amqpfield.Table) (*selector.Selector, error) {
+	v, _ := arguments.Get(selectorArgument)
+	text, ok := v.Text()
+	if !ok {
+		return nil, errors.New("expected a string with the selector")
+	}
+	return selector.Parse(text)
+}
+
+// DelayHeader has the milliseconds for which an exchange of the type Delayed holds a message.
+const DelayHeader = "x-delay"
+
+// DelayMillis returns a message's DelayHeader, or 0 if RabbitMQ's plugin would route the message at once.
+func DelayMillis(headers amqpfield.Table) int64 {
+	v, _ := headers.Get(DelayHeader)
+	millis, _ := v.Int()
+	if text, ok := v.Text(); ok {
+		millis, _ = strconv.ParseInt(text, 10, 64)
+	}
+	if f, ok := v.Float(); ok && math.Abs(f) <= math.MaxUint32 {
+		millis = int64(f)
+	}
+	if millis < 0 || millis > math.MaxUint32 {
+		return 0
+	}
+	return millis
 }
 
 const consumerTimeout = "x-consumer-timeout"
@@ -255,10 +342,6 @@ func (x *Exchange) Differs(current *Exchange) *Difference {
 
 // Differs returns how a declaration differs from the current queue, or nil.
 func (q *Queue) Differs(current *Queue) *Difference {
-	kind := func(q *Queue) string {
-		v, _ := q.Arguments.Get("x-queue-type")
-		return cmp.Or(v.String(), "classic")
-	}
 	var timeout *Difference // a declaration may leave it out
 	if _, ok := q.Arguments.Get(consumerTimeout); ok {
 		timeout = argumentsDiffer(q.Arguments, current.Arguments, consumerTimeout)
@@ -268,5 +351,5 @@ func (q *Queue) Differs(current *Queue) *Difference {
 		argumentsDiffer(q.Arguments, current.Arguments, "x-expires", "x-message-ttl", "x-dead-letter-exchange", "x-dead-letter-routing-key",
 			"x-dead-letter-strategy", "x-max-length", "x-max-length-bytes", "x-max-priority", "x-overflow", "x-queue-mode",
 			"x-single-active-consumer", "x-delivery-limit"),
-		differs("x-queue-type", kind(q), kind(current)), timeout)
+		differs(queueType, q.Type(), current.Type()), timeout)
 }

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
@@ -22,11 +23,24 @@ func (b *Binding) Znode() string {
 
 // The types of exchanges.
 const (
-	Direct  = "direct"
-	Fanout  = "fanout"
-	Topic   = "topic"
-	Headers = "headers"
+	Direct   = "direct"
+	Fanout   = "fanout"
+	Topic    = "topic"
+	Headers  = "headers"
+	Delayed  = "x-delayed-message"
+	JMSTopic = "x-jms-topic"
 )
+
+// ExchangeTypes lists the types of exchanges.
+var ExchangeTypes = []string{Direct, Fanout, Topic, Headers, Delayed, JMSTopic}
+
+// CheckName returns an error if a znode cannot hold a name or a routing key.
+func CheckName(name string) error {
+	if len(name) > amqpfield.ShortMax || !utf8.ValidString(name) {
+		return fmt.Errorf("%.60q is not %d bytes of UTF-8 at most", name, amqpfield.ShortMax)
+	}
+	return nil
+}
 
 // BuiltinNames are the exchanges that every virtual host has.
 var BuiltinNames = []string{"", "amq.direct", "amq.fanout", "amq.headers", "amq.match", "amq.topic"}
@@ -49,8 +63,8 @@ const (
 )
 
 // QueueTopic returns the topic of a queue, by which ACLs name it too: PREFIX.NAME in the virtual host "/", else
-// PREFIX-VHOST.NAME. Brokers refuse a topic that differs from another only in dots and underscores. Such a queue gets
-// the topic with strict set, in which both are escaped.
+// PREFIX-VHOST.NAME. Brokers refuse a topic that differs from another only in dots and underscores. On a cluster
+// without ACLs such a queue gets the topic with strict set, in which both are escaped.
 func QueueTopic(prefix, vhost, name string, strict bool) string {
 	escaped := escape(name, strict)
 	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok {
@@ -73,7 +87,7 @@ func LevelTopic(topic string, level int) string {
 	if level == 0 {
 		return topic
 	}
-	return topic + ".priority" + strconv.Itoa(level)
+	return topic + ".priority" + strings.ToUpper(strconv.FormatInt(int64(level), 16))
 }
 
 func topicIn(prefix, vhost, escaped string) string {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/selector"
 )
 
 // Name names an exchange or a queue.
@@ -29,20 +30,23 @@ func (x index[K]) set(key K, b *Binding, present bool) {
 
 type sourceKey struct{ sourceID, key string }
 
-// Table routes messages. Its owner keeps Exchanges and Queues up to date, the latter with those that are Ready.
+// Table routes messages. Its owner keeps Hosts, Exchanges and Queues up to date, the last with those that are Ready.
 type Table struct {
+	Hosts     map[string]*Host
 	Exchanges map[Name]*Exchange
 	Queues    map[Name]*Queue
 
 	from, to, patterns index[string] // by id; patterns has the bindings with a wildcard in their key
 	keyed              index[sourceKey]
+	selectors          map[*Binding]*selector.Selector
 }
 
 // NewTable returns a table that has only the built-in exchanges of some virtual hosts.
 func NewTable(vhosts []string) *Table {
 	t := &Table{
-		Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
+		Hosts: map[string]*Host{}, Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
 		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
+		selectors: map[*Binding]*selector.Selector{},
 	}
 	for _, vhost := range vhosts {
 		t.AddVirtualHost(vhost)
@@ -68,6 +72,26 @@ func (t *Table) SetBinding(b *Binding, present bool) {
 	if strings.ContainsAny(b.Key, "*#") {
 		t.patterns.set(b.SourceID, b, present)
 	}
+
+	if !present {
+		delete(t.selectors, b)
+	} else if s, err := selectorOf(b.Arguments.Table); err == nil {
+		t.selectors[b] = s
+	}
+}
+
+// WithIDs returns a binding with the ids of its source and its destination, as far as those exist.
+func (t *Table) WithIDs(b Binding) *Binding {
+	if x := t.Exchanges[Name{b.VirtualHost, b.Source}]; x != nil {
+		b.SourceID = x.ID
+	}
+	if x := t.Exchanges[Name{b.VirtualHost, b.Destination}]; x != nil && b.ToExchange {
+		b.DestinationID = x.ID
+	}
+	if q := t.Queues[Name{b.VirtualHost, b.Destination}]; q != nil && !b.ToExchange {
+		b.DestinationID = q.ID
+	}
+	return &b
 }
 
 // Bindings returns the bindings from and to the exchange or queue with an id.
@@ -113,8 +137,8 @@ func (t *Table) hop(b *Binding) Hop {
 }
 
 // Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
-// CC and BCC. The message takes only the hops that are open.
-func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, open func(Hop) bool) (queues []*Queue) {
+// CC and BCC. The message takes only the hops that are open. It stops at the exchanges that delay it.
+func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, open func(Hop) bool) (queues []*Queue, delaying []*Exchange) {
 	exchanges, matches := []*Exchange{from}, 0
 	follow := func(h Hop) {
 		switch {
@@ -129,21 +153,49 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 	}
 	for i := 0; i < len(exchanges); i++ {
 		x := exchanges[i]
+		if x.Type == Delayed && DelayMillis(headers) > 0 {
+			delaying = append(delaying, x)
+			continue
+		}
+
 		matches = 0
 		t.match(x, keys, headers, follow)
-		if name, ok := x.Alternate(); ok && matches == 0 {
-			follow(Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true, Principal: x.Principal})
+		if matches == 0 {
+			follow(t.alternate(x))
 		}
 	}
 	slices.SortFunc(queues, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
-	return slices.Compact(queues)
+	return slices.Compact(queues), delaying
+}
+
+// alternate returns the hop to an exchange's alternate exchange, which may lead nowhere.
+func (t *Table) alternate(x *Exchange) Hop {
+	if name, ok := x.Alternate(); ok {
+		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true, Principal: x.Principal}
+	}
+	if name, ok := t.Hosts[x.VirtualHost].alternate(x.Name); ok {
+		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true}
+	}
+	return Hop{}
+}
+
+// selects applies a binding of a type of exchange that ignores routing keys.
+func (t *Table) selects(routingType string, b *Binding, headers amqpfield.Table) bool {
+	switch routingType {
+	case Headers:
+		return matchHeaders(b.Arguments.Table, headers)
+	case JMSTopic:
+		return t.selectors[b] != nil && t.selectors[b].Matches(headers)
+	}
+	return routingType == Fanout
 }
 
 // match calls follow with the hop of each binding from x that a message matches.
 func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follow func(Hop)) {
-	if x.Type == Fanout || x.Type == Headers {
+	routingType := x.routingType()
+	if routingType != Direct && routingType != Topic {
 		for b := range t.from[x.ID] {
-			if x.Type == Fanout || matchHeaders(b.Arguments.Table, headers) {
+			if t.selects(routingType, b, headers) {
 				follow(t.hop(b))
 			}
 		}
@@ -157,7 +209,7 @@ func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follo
 		for b := range t.keyed[sourceKey{x.ID, key}] {
 			follow(t.hop(b))
 		}
-		if x.Type != Topic {
+		if routingType != Topic {
 			continue
 		}
 		for b := range t.patterns[x.ID] {

@@ -91,7 +91,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil || z.Queue == nil {
 			return
 		}
-		o, _ := z.Queue.Options()
+		o, _ := z.Queue.Options(nil)
 		require.Equal(t, o.Levels()-1, o.Level(255))
 		again, err := Decode(z.Encode())
 		require.NoError(t, err)

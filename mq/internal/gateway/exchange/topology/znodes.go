@@ -11,6 +11,7 @@ import (
 
 // The directories under the gateways' root.
 const (
+	HostsDir       = "hosts"
 	ExchangesDir   = "exchanges"
 	QueuesDir      = "queues"
 	BindingsDir    = "bindings"
@@ -21,15 +22,19 @@ const (
 	PasswordsDir   = "passwords"
 )
 
-// Format is the format of the znodes that this release writes, and the highest that it reads.
-const Format = 1
+// Format is the highest format of a znode that this release reads.
+const Format = 2
 
 // ErrFormat means that a later release has written a znode.
 var ErrFormat = errors.New("the znode has a later format")
 
 // Znode is the data of a znode. One of its pointers is set, as the directory says.
 type Znode struct {
-	Format   int       `json:"format"`
+	Format int `json:"format"`
+	// Reads is the Format of a gateway, in its own znode. It is 0 for one that reads only the format 1.
+	Reads int `json:"reads,omitempty"`
+
+	Host     *Host     `json:"host,omitempty"`
 	Exchange *Exchange `json:"exchange,omitempty"`
 	Queue    *Queue    `json:"queue,omitempty"`
 	Binding  *Binding  `json:"binding,omitempty"`
@@ -37,9 +42,32 @@ type Znode struct {
 	Client   *Client   `json:"client,omitempty"`
 }
 
-// Encode returns the znode's data, in the present Format.
+// LaterFeature names what the znode has that a gateway of the format 1 would not honour. It is empty if there is none.
+func (z Znode) LaterFeature() string {
+	switch {
+	case z.Host != nil && len(z.Host.Policies) > 0:
+		return "a policy"
+	case z.Host != nil && z.Host.QueueType == Quorum:
+		return "a default type of queue"
+	case z.Exchange != nil && (z.Exchange.Type == Delayed || z.Exchange.Type == JMSTopic):
+		return "the exchange type " + z.Exchange.Type
+	case z.Queue == nil:
+		return ""
+	case len(z.Queue.Levels) > 0:
+		return "more than 8 levels of priority"
+	}
+	if strategy, _ := z.Queue.Arguments.Get("x-dead-letter-strategy"); strategy.String() == atLeastOnce {
+		return "the x-dead-letter-strategy " + atLeastOnce
+	}
+	return ""
+}
+
+// Encode returns the znode's data, in the lowest format that can express it.
 func (z Znode) Encode() []byte {
-	z.Format = Format
+	z.Format = 1
+	if z.LaterFeature() != "" {
+		z.Format = Format
+	}
 	data, _ := json.Marshal(z) // no field can fail
 	return data
 }
@@ -60,6 +88,17 @@ type Arguments struct{ amqpfield.Table }
 
 // IsZero reports whether the table is empty.
 func (a Arguments) IsZero() bool { return len(a.Table) == 0 }
+
+// argumentsBytesMax bounds the arguments of a declaration or a binding, which every gateway keeps.
+const argumentsBytesMax = 4 << 10
+
+// CheckSize returns an error if a znode cannot hold the arguments.
+func (a Arguments) CheckSize() error {
+	if size := a.Size(); size > argumentsBytesMax {
+		return fmt.Errorf("the arguments have %d bytes, want %d at most", size, argumentsBytesMax)
+	}
+	return nil
+}
 
 // MarshalJSON implements json.Marshaler.
 func (a Arguments) MarshalJSON() ([]byte, error) { return json.Marshal(a.Append(nil)) }
@@ -114,6 +153,8 @@ type Queue struct {
 	State       State     `json:"state"`
 	// Topic is also the name of the share group. It is empty for an exclusive queue.
 	Topic string `json:"topic,omitempty"`
+	// Levels has the lowest priority of each of the queue's topics. Empty: see Options.Level.
+	Levels []int `json:"levels,omitempty"`
 	// Gateway and Connection are the ids of an exclusive queue's owner.
 	Gateway    string `json:"gateway,omitempty"`
 	Connection string `json:"connection,omitempty"`

@@ -1,0 +1,124 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// binding resolves what Bind or Unbind asks for, and checks the rights.
+func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
+	c, vhost := ch.c, ch.c.info.VirtualHost
+	binding := &topology.Binding{
+		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
+		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
+	}
+	if !spec.ToExchange {
+		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
+			return nil, nil, 0, err
+		} else if spec.Destination == "" && spec.Key == "" {
+			binding.Key = binding.Destination
+		}
+	}
+	if binding.Source == "" || binding.Destination == "" {
+		return nil, nil, 0, errDefaultExchange
+	}
+	if err := cmp.Or(checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
+		return nil, nil, 0, err
+	}
+	if source = c.b.exchange(vhost, binding.Source); source == nil {
+		return nil, nil, 0, missing("exchange", binding.Source, vhost)
+	}
+	binding.SourceID = source.ID
+	if spec.ToExchange {
+		x := c.b.exchange(vhost, binding.Destination)
+		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
+			return nil, nil, 0, cmp.Or(err, error(missing("exchange", binding.Destination, vhost)))
+		}
+		binding.DestinationID = x.ID
+		return binding, source, zk.Persistent, nil
+	}
+	q, err := ch.use(ctx, binding.Destination, mq.ACLWrite)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	binding.DestinationID, mode = q.def.ID, zk.Persistent
+	if q.exclusive() {
+		mode = zk.Ephemeral
+	}
+	return binding, source, mode, nil
+}
+
+// Bind adds a binding, or makes one that exists the user's. When it returns, every gateway routes by it.
+func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
+	b := ch.c.b
+	return ch.c.do(ctx, func(ctx context.Context) error {
+		binding, source, mode, err := ch.binding(ctx, spec)
+		if err != nil {
+			return err
+		}
+		if invalid := source.CheckBinding(spec.Arguments); invalid != nil {
+			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
+		}
+		former, z := b.entry(topology.BindingsDir, binding.Znode()), topology.Znode{Binding: binding}
+		create := func() error {
+			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
+				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
+					return err
+				}
+			}
+			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
+		}
+		if former == nil {
+			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
+		}
+		key := topology.Key(source.VirtualHost, source.Name)
+		if err == nil && source.AutoDelete {
+			err = b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
+				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
+					return missing("exchange", source.Name, source.VirtualHost)
+				}
+				x := *e.Exchange
+				if err := create(); err != nil || x.Bound {
+					return err
+				}
+				x.Bound = true
+				return b.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
+			})
+		} else if err == nil {
+			err = create()
+		}
+		if err != nil {
+			return err
+		}
+		return b.announce(ctx)
+	})
+}
+
+// Unbind removes a binding if it exists. When it returns, no gateway routes by it.
+func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
+	b := ch.c.b
+	return ch.c.do(ctx, func(ctx context.Context) error {
+		if _, err := ch.queueName(spec.Destination); err != nil && !spec.ToExchange {
+			return err
+		}
+		binding, _, _, err := ch.binding(ctx, spec)
+		if isNotFound(err) {
+			return nil
+		}
+		if err == nil {
+			err = b.remove(topology.BindingsDir, binding.Znode())
+		}
+		if err == nil {
+			err = b.announce(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		return b.autoDelete(ctx, binding.VirtualHost, binding.Source)
+	})
+}

@@ -1,0 +1,137 @@
+package exchange
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// AddVirtualHost stores a virtual host unless it exists. When it returns, all gateways serve it.
+func (br *Broker) AddVirtualHost(ctx context.Context, name string) error {
+	if name == "" || topology.CheckName(name) != nil {
+		return fmt.Errorf("the virtual host is %.60q, want 1 to %d bytes of UTF-8", name, amqpfield.ShortMax)
+	}
+	if br.ctx.Err() != nil {
+		return mq.ErrClosed
+	}
+
+	b, err := br.backends.Await(ctx)
+	if err != nil {
+		return err
+	}
+	return b.updateHost(ctx, &topology.Host{Name: name})
+}
+
+// HasVirtualHost reports whether a virtual host is configured or stored.
+func (c *Connection) HasVirtualHost(name string) bool {
+	return slices.Contains(c.b.cfg.VirtualHosts, name) || c.b.host(name) != nil
+}
+
+// host returns a stored virtual host, or nil.
+func (b *backend) host(name string) *topology.Host {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.table.Hosts[name]
+}
+
+// applyHostLocked puts a virtual host into the catalog, and gives its queues their new options.
+func (b *backend) applyHostLocked(before, after *topology.Host) {
+	changed := cmp.Or(after, before)
+	if changed == nil {
+		return
+	}
+	b.mu.table.Hosts[changed.Name] = after
+	b.mu.table.AddVirtualHost(changed.Name)
+
+	for _, q := range b.mu.queues {
+		if q.def.VirtualHost != changed.Name || strings.HasPrefix(q.def.Name, replyTo) {
+			continue
+		}
+		q.applyPolicies(after)
+		q.used = time.Now()
+		q.readLettersLocked()
+		b.mu.watched[q.znode()] = struct{}{}
+	}
+}
+
+// updateHost stores a virtual host, or merges settings into the stored one.
+func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
+	key := topology.Key(update.Name, "")
+	return b.change(ctx, topology.HostsDir, key, func(e *entry) error {
+		before := b.host(update.Name)
+		after := topology.Znode{Host: before.Updated(update)}
+		if e != nil && bytes.Equal(e.Encode(), after.Encode()) {
+			return nil
+		}
+
+		prepared := map[string]bool{}
+		err := b.prepareForPolicies(ctx, before, after.Host, prepared)
+		switch {
+		case err != nil:
+			return err
+		case e == nil:
+			err = b.create(topology.HostsDir, key, after, zk.Persistent)
+		default:
+			err = b.update(topology.HostsDir, key, after)
+		}
+		if err != nil {
+			return err
+		}
+
+		if err := b.announce(ctx); err != nil {
+			return err
+		}
+		return b.prepareForPolicies(ctx, before, after.Host, prepared) // for the queues that were declared meanwhile
+	})
+}
+
+// prepareForPolicies does for a host's shared queues what must precede new policies. It skips those whose ids are in
+// prepared, and adds the others.
+func (b *backend) prepareForPolicies(ctx context.Context, before, after *topology.Host, prepared map[string]bool) error {
+	b.mu.Lock()
+	shared := slices.Collect(maps.Values(b.mu.byTopic))
+	b.mu.Unlock()
+
+	for _, def := range shared {
+		if def.VirtualHost != after.Name || prepared[def.ID] {
+			continue
+		}
+		prepared[def.ID] = true
+		if _, invalid := def.Options(after); invalid != nil {
+			b.warn("cannot apply all of a policy to a queue", invalid, "vhost", def.VirtualHost, "queue", def.Name)
+		}
+		former, _ := def.Options(before)
+		if err := b.newQueue(def, after).prepareForOptions(ctx, &former); err != nil && !isNotFound(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareForOptions has the brokers keep a queue's dead letters, and restarts the count of its x-expires, as far as its
+// former options had no need of that.
+func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options) error {
+	gainsLetters := former.DeadLetterExchange == nil && q.options().DeadLetterExchange != nil
+	if !gainsLetters && former.ExpiresMillis == q.options().ExpiresMillis {
+		return nil
+	}
+
+	return q.b.changeQueue(ctx, q, func(e *entry) error {
+		def := *e.Queue
+		def.Consumed = def.Consumed || q.consumers() > 0
+		if err := q.b.setState(def, topology.Ready); err != nil {
+			return err
+		}
+		return q.provision(ctx, q.b.own)
+	})
+}

@@ -1,0 +1,186 @@
+package exchange
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/definitions"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// parseDefinitions reads Definitions, if there are any.
+func (cfg *Config) parseDefinitions() (err error) {
+	if cfg.Definitions == nil {
+		if cfg.SkipDefinedUsers {
+			return errors.New("it is nil, and SkipDefinedUsers is set")
+		}
+		return nil
+	}
+
+	cfg.defined, err = definitions.Parse(cfg.Definitions, cfg.VirtualHosts)
+	if err != nil {
+		return err
+	}
+	return cfg.checkCounts(cfg.defined, func(string) int { return 0 })
+}
+
+// checkCounts returns an error if the objects of a file do not fit beside those that each directory has.
+func (cfg *Config) checkCounts(file *definitions.File, existing func(dir string) int) error {
+	check := func(dir string, added int, limit string, most int) error {
+		if total := existing(dir) + added; added > 0 && total > most {
+			return fmt.Errorf("%s: there would be %d, and %s is %d", dir, total, limit, most)
+		}
+		return nil
+	}
+	return errors.Join(
+		check(topology.ExchangesDir, len(file.Exchanges), "QueuesMax", cfg.QueuesMax),
+		check(topology.QueuesDir, len(file.Queues), "QueuesMax", cfg.QueuesMax),
+		check(topology.BindingsDir, len(file.Bindings), "BindingsMax", cfg.BindingsMax),
+	)
+}
+
+// importDefinitions creates what the cluster lacks of a file. Other gateways may be doing the same.
+func (b *backend) importDefinitions(file *definitions.File) error {
+	absent, err := b.absentDefinitions(file)
+	if err := cmp.Or(err, b.checkImport(file)); err != nil {
+		return fmt.Errorf("%w: %w", mq.ErrInvalidConfig, err) // which fails the start
+	}
+
+	b.warnOfSkipped(file)
+	for _, host := range file.Hosts {
+		if err := b.updateHost(b.ctx, host); err != nil {
+			return fmt.Errorf("the virtual host %q: %w", host.Name, err)
+		}
+	}
+	return b.declareAll(absent)
+}
+
+// checkImport returns an error if the brokers' logins or the other gateways rule out a file.
+func (b *backend) checkImport(file *definitions.File) error {
+	if file.HasUsers && len(b.logins.Load().mechanisms) > 0 && !b.cfg.SkipDefinedUsers {
+		return errors.New("users, permissions: the brokers' own users and ACLs apply; " +
+			"create those, and set SkipDefinedUsers (skip-defined-users in the command's file)")
+	}
+
+	byPlace := map[string]topology.Znode{}
+	for name, host := range file.Hosts {
+		byPlace[fmt.Sprintf("the virtual host %q", name)] = topology.Znode{Host: host}
+	}
+	for _, e := range file.Exchanges {
+		byPlace[e.Place] = topology.Znode{Exchange: &e.Object}
+	}
+	for _, e := range file.Queues {
+		byPlace[e.Place] = topology.Znode{Queue: &e.Object}
+	}
+	for place, z := range byPlace {
+		if err := b.checkFormat(b.ctx, z); err != nil {
+			return fmt.Errorf("%s: %w", place, err)
+		}
+	}
+	return nil
+}
+
+// absentDefinitions returns the objects of a file that the cluster lacks, and an error if they exceed a limit. It warns
+// of those that the cluster has in another form.
+func (b *backend) absentDefinitions(file *definitions.File) (*definitions.File, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	table, absent := b.mu.table, &definitions.File{}
+	const conflict = "keeps what exists, which differs from its definition"
+
+	for _, e := range file.Exchanges {
+		x := e.Object
+		if current := table.Exchanges[topology.Name{VirtualHost: x.VirtualHost, Name: x.Name}]; current != nil {
+			b.warn(conflict, inequivalent(x.Differs(current), describe("exchange", x.Name, x.VirtualHost)), "place", e.Place)
+		} else {
+			absent.Exchanges = append(absent.Exchanges, e)
+		}
+	}
+
+	creating := 0 // these queues have a znode, and are not to be counted twice
+	for _, e := range file.Queues {
+		q := e.Object
+		if current := table.Queues[topology.Name{VirtualHost: q.VirtualHost, Name: q.Name}]; current != nil {
+			b.warn(conflict, inequivalent(q.Differs(current), describe("queue", q.Name, q.VirtualHost)), "place", e.Place)
+			continue
+		}
+		absent.Queues = append(absent.Queues, e)
+		if b.mu.znodes[topology.QueuesDir][topology.Key(q.VirtualHost, q.Name)] != nil {
+			creating++
+		}
+	}
+
+	for _, e := range file.Bindings {
+		if b.mu.znodes[topology.BindingsDir][table.WithIDs(e.Object).Znode()] == nil {
+			absent.Bindings = append(absent.Bindings, e)
+		}
+	}
+
+	return absent, b.cfg.checkCounts(absent, func(dir string) int {
+		if dir == topology.QueuesDir {
+			return len(b.mu.znodes[dir]) - creating
+		}
+		return len(b.mu.znodes[dir])
+	})
+}
+
+func (b *backend) warnOfSkipped(file *definitions.File) {
+	subject := "the " + b.cfg.Protocol + " gateway "
+	if file.HasUsers && !b.cfg.SkipDefinedUsers {
+		b.log.Warn(subject + "skips the users and permissions of its definitions")
+	}
+	for _, place := range file.Skipped {
+		b.log.Warn(subject+"skips the limits of a virtual host in its definitions", "place", place)
+	}
+	for name, host := range file.Hosts {
+		for _, stored := range b.host(name).Updated(host).Policies {
+			if !slices.ContainsFunc(host.Policies, func(p topology.Policy) bool { return p.Name == stored.Name }) {
+				b.log.Warn(subject+"keeps a policy that its definitions lack; an empty definition removes it", "vhost", name, "policy", stored.Name)
+			}
+		}
+	}
+}
+
+// declareAll declares the objects of a file as a client would, with the gateway's own login.
+func (b *backend) declareAll(file *definitions.File) error {
+	c := b.newConnection(b.own, "", "")
+	defer c.cancel()
+	ch := c.Channel(nil) // declarations call no handler
+
+	for _, e := range file.Exchanges {
+		x := e.Object
+		c.info.VirtualHost = x.VirtualHost
+		spec := ExchangeSpec{Name: x.Name, Type: x.Type, Durable: x.Durable, AutoDelete: x.AutoDelete, Internal: x.Internal, Arguments: x.Arguments.Table}
+		if err := ch.DeclareExchange(b.ctx, spec); err != nil {
+			return fmt.Errorf("%s: %w", e.Place, err)
+		}
+	}
+
+	for _, e := range file.Queues {
+		q := e.Object
+		c.info.VirtualHost = q.VirtualHost
+		spec := QueueSpec{Name: q.Name, Durable: q.Durable, AutoDelete: q.AutoDelete, Arguments: q.Arguments.Table}
+		if _, err := ch.DeclareQueue(b.ctx, spec); err != nil {
+			return fmt.Errorf("%s: %w", e.Place, err)
+		}
+	}
+
+	for _, e := range file.Bindings {
+		binding := e.Object
+		c.info.VirtualHost = binding.VirtualHost
+		spec := BindingSpec{
+			Source: binding.Source, Destination: binding.Destination, ToExchange: binding.ToExchange,
+			Key: binding.Key, Arguments: binding.Arguments.Table,
+		}
+		err := ch.Bind(b.ctx, spec)
+		if err != nil && AsError(err).Code == ResourceLocked {
+			b.warn("skips a binding of its definitions, because a client has an exclusive queue of that name", err, "place", e.Place)
+		} else if err != nil {
+			return fmt.Errorf("%s: %w", e.Place, err)
+		}
+	}
+	return nil
+}

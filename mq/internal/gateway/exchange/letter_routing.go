@@ -1,0 +1,264 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
+type letter struct {
+	envelope
+	message *Message
+	// transient says that the message was only in memory. It does not wait for space in an exclusive queue.
+	transient bool
+	// done is called under the mutex, when the letter's origin need not keep it any longer.
+	done func()
+}
+
+// envelope has what routing a letter needs besides its message. It is stored as JSON with a letter that waits.
+type envelope struct {
+	VirtualHost string `json:"vhost"`
+	Exchange    string `json:"exchange"` // where routing begins
+	// ExchangeID is that of the exchange that has delayed the message, and whose deletion ends it.
+	ExchangeID string `json:"exchangeId,omitempty"`
+	// Principal is whose rights apply. Admitted says that it needs none to Exchange.
+	Principal string `json:"principal,omitempty"`
+	Admitted  bool   `json:"admitted,omitempty"`
+	// Origin is the name of a dead letter's queue. KeptFor is its id, if it has Options.KeepsLetters.
+	Origin  string `json:"origin,omitempty"`
+	KeptFor string `json:"keptFor,omitempty"`
+	// Failures counts the earlier attempts. Pending has the destinations that the last one missed. Empty: all.
+	Failures int           `json:"failures,omitempty"`
+	Pending  []destination `json:"pending,omitempty"`
+}
+
+// destination names a queue or a delaying exchange. One that is deleted and declared again still gets its letters.
+type destination struct {
+	Queue    string `json:"queue,omitempty"`
+	Exchange string `json:"exchange,omitempty"`
+}
+
+func (e *envelope) isFor(d destination) bool {
+	return len(e.Pending) == 0 || slices.Contains(e.Pending, d)
+}
+
+// letterBackoff paces the attempts to route a letter. Each of them writes the letter anew.
+var letterBackoff = retry.Backoff{First: time.Second, Max: 3 * time.Minute}
+
+var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
+
+// postLocked has a letter routed. Letters keep their order, unless one fails.
+func (b *backend) postLocked(l *letter) {
+	b.mu.letters = append(b.mu.letters, l)
+	if !b.mu.routing {
+		b.mu.routing = true
+		b.goLocked(b.routeLetters)
+	}
+}
+
+func (b *backend) routeLetters() {
+	for {
+		b.mu.Lock()
+		letters := b.mu.letters
+		b.mu.letters, b.mu.routing = nil, len(letters) > 0
+		b.mu.Unlock()
+		if len(letters) == 0 {
+			return
+		}
+		for _, l := range letters {
+			b.routeLetter(l)
+		}
+	}
+}
+
+// attempt gathers the outcomes of one attempt to route a letter. The mutex guards it.
+type attempt struct {
+	*letter
+	kept    bool // the queue of KeptFor exists
+	left    int  // outcomes
+	reached int
+	missed  []destination
+	failure error
+}
+
+// routeLetter begins an attempt. It waits for no destination.
+func (b *backend) routeLetter(l *letter) {
+	m := seal(l.message)
+	queues, delaying, err := b.destinations(b.ctx, l)
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	a := &attempt{letter: l, kept: b.mu.queues[l.KeptFor] != nil, left: len(queues) + len(delaying)}
+	if a.left == 0 {
+		if err != nil {
+			a.failure, a.missed = err, l.Pending
+		} else if a.kept {
+			a.failure = errNoRoute
+		}
+		b.endAttemptLocked(a)
+	}
+
+	for _, q := range queues {
+		q.offerLocked(put{b.own, m, func(err error) {
+			if err == nil {
+				b.chargeLetterLocked(l.Principal, m.size-m.overhead())
+			}
+			b.noteOutcomeLocked(a, destination{Queue: q.def.Name}, err)
+		}})
+	}
+	for _, x := range delaying {
+		b.goLocked(func() {
+			b.delay(b.ctx, x, l.Principal, l.message, func(err error) { b.noteOutcomeLocked(a, destination{Exchange: x.Name}, err) })
+		})
+	}
+}
+
+func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
+	switch {
+	case err == nil:
+		a.reached++
+	case errors.Is(err, errOversized):
+		b.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
+	case errors.Is(err, errOverflow) && !a.kept, errors.Is(err, errMemory) && a.transient:
+	// The queue is full, and goes without the letter.
+	default:
+		a.missed = append(a.missed, to)
+		a.failure = fmt.Errorf("to '%s': %w", cmp.Or(to.Queue, to.Exchange), err)
+	}
+
+	a.left--
+	if a.left == 0 {
+		b.endAttemptLocked(a)
+	}
+}
+
+func (b *backend) endAttemptLocked(a *attempt) {
+	switch {
+	case a.failure != nil:
+		b.warn("cannot route a dead letter or a delayed message, and tries again later", a.failure,
+			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.Origin)
+		a.Failures++
+		a.Pending = a.missed
+		b.goLocked(func() { b.postpone(a.letter) })
+		return
+	case a.reached == 0:
+		b.br.dropped.Add(1)
+	case a.Origin != "":
+		b.br.deadLettered.Add(1)
+	}
+	a.done()
+}
+
+// postpone stores a letter until its next attempt, so that it holds up no other. If that fails, it waits in memory.
+func (b *backend) postpone(l *letter) {
+	b.storeDelayed(b.ctx, l.envelope, l.message, letterBackoff.Delay(l.Failures), func(err error) {
+		if err == nil {
+			b.br.postponed.Add(1)
+			l.done()
+			return
+		}
+
+		b.warn("cannot store a letter for a later attempt", err, "topic", b.delayedTopic())
+		b.goLocked(func() {
+			if retry.Sleep(b.ctx, letterBackoff.First) == nil {
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				b.postLocked(l)
+			}
+		})
+	})
+}
+
+// destinations returns the queues and the delaying exchanges that are to get a letter. It leaves out the queues of a
+// cycle, and what the letter's principal may neither write nor reach through the bindings of others.
+func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
+	if err := b.fresh(ctx); err != nil {
+		return nil, nil, err
+	}
+
+	var entered []string // the exchanges that the letter enters by its principal's own right
+	if !l.Admitted {
+		entered = append(entered, l.Exchange)
+	}
+	lent := map[string]bool{} // the ids of the queues that others have bound
+	x, routed, reachedDelays := b.route(l.VirtualHost, l.Exchange, l.message, func(h topology.Hop) bool {
+		byOthers := h.Lent && h.Principal != l.Principal
+		if h.Queue != nil {
+			lent[h.Queue.ID] = lent[h.Queue.ID] || byOthers
+		} else if !byOthers {
+			entered = append(entered, h.Exchange.Name)
+		}
+		return true
+	})
+	if x == nil || cmp.Or(l.ExchangeID, x.ID) != x.ID {
+		return nil, nil, nil
+	}
+
+	permitted := func(topic string, borrows bool) (bool, error) {
+		ok, err := b.decide(ctx, b.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
+		if err == nil && !ok && borrows {
+			ok, err = b.mayWriteExchanges(ctx, &l.envelope, entered)
+		}
+		if err == nil && !ok {
+			b.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
+				mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal)
+		}
+		return ok, err
+	}
+
+	for _, q := range routed {
+		cycles := l.message.dead && topology.Cycles(l.message.Properties.Headers, q.def.Name)
+		if cycles || !l.isFor(destination{Queue: q.def.Name}) {
+			continue
+		}
+		if ok, err := permitted(q.resource, lent[q.def.ID]); err != nil {
+			return nil, nil, err
+		} else if ok {
+			queues = append(queues, q)
+		}
+	}
+	for _, x := range reachedDelays {
+		if ok, err := permitted(topology.ExchangeTopic(b.cfg.Name, x.VirtualHost, x.Name), true); err != nil {
+			return nil, nil, err
+		} else if ok && l.isFor(destination{Exchange: x.Name}) {
+			delaying = append(delaying, x)
+		}
+	}
+	return queues, delaying, nil
+}
+
+// mayWriteExchanges reports whether a letter's principal may write all of some exchanges.
+func (b *backend) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
+	for _, name := range names {
+		if name == "" { // the default exchange needs no right, and lends none
+			continue
+		}
+		ok, err := b.permits(ctx, b.own, env.Principal, mq.ACLWrite, topology.ExchangeTopic(b.cfg.Name, env.VirtualHost, name))
+		if !ok {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// chargeLetterLocked counts a letter against the quota of its principal, who then publishes that much less.
+func (b *backend) chargeLetterLocked(principal string, bytes int) {
+	if len(b.mu.quotas) == 0 {
+		return
+	}
+	for key, u := range b.mu.users {
+		if key.name == strings.TrimPrefix(principal, "User:") {
+			b.chargeProducedLocked(u, bytes)
+			return
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Each unacknowledged message of a shared queue is a lock at the brokers, whose default allows 2,000. A gateway raises
+// that limit for the queues that hold many, so all others are spared the write.
+
+const (
+	// locksKey is Kafka's setting of a share group. wideLocksKey overrides it, up to locksMax.
+	locksKey     = "share.partition.max.record.locks"
+	wideLocksKey = "queue.locks.max"
+	locksMax     = 20_000
+	// manyLocks is how many locks a source holds before it checks the limit, at most once in a lockCheckPeriod.
+	manyLocks       = 50
+	lockCheckPeriod = time.Second
+)
+
+// lockLimit is the bound on the locks in each topic of a queue.
+type lockLimit struct {
+	value           int
+	isDefault       bool // neither an operator nor a gateway has set it
+	brokersUpgraded bool // all know wideLocksKey, and 16 levels of priority
+}
+
+func (b *backend) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {
+	entries, err := b.own.kafka.DescribeGroupConfigs(ctx, group)
+	var narrow, wide mq.ConfigEntry
+	for _, e := range entries {
+		switch e.Name {
+		case locksKey:
+			narrow = e
+		case wideLocksKey:
+			wide = e
+		}
+	}
+
+	narrowValue, _ := strconv.Atoi(narrow.Value)
+	wideValue, _ := strconv.Atoi(wide.Value) // 0 if it is not set
+	return lockLimit{value: cmp.Or(wideValue, narrowValue), isDefault: narrow.Default && wideValue == 0, brokersUpgraded: wide.Name != ""}, err
+}
+
+// checkLocks counts the queue's messages, and raises its limit if that is near. If the limit is reached and cannot be
+// raised, checkLocks reports that, and returns what Get tells a client.
+func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, error) {
+	b := q.b
+	info, err := q.info(ctx)
+	if err != nil || info.Locked == 0 {
+		return info, err
+	}
+	limit, err := b.describeLockLimit(ctx, q.def.Topic)
+	if err != nil || int(info.Locked) < limit.value/2 {
+		return info, err
+	}
+
+	if limit.isDefault && limit.brokersUpgraded {
+		err := b.changeQueue(ctx, q, func(*entry) error {
+			return b.own.kafka.AlterGroupConfigs(ctx, q.def.Topic, mq.ConfigChange{Name: wideLocksKey, Value: strconv.Itoa(locksMax)})
+		})
+		if !errors.Is(err, mq.ErrInvalidConfig) { // which means that an operator has set a lower bound
+			return info, err
+		}
+	}
+	if int(info.Locked) < limit.value {
+		return info, nil
+	}
+
+	b.br.limits.Reached("unacknowledged messages of a queue", limit.value, user, "vhost", q.def.VirtualHost, "queue", q.def.Name)
+	return info, Refuse(PreconditionFailed, "%s has %d unacknowledged messages, which is its limit", q, info.Locked)
+}
+
+// watchLocksLocked starts checkLocks if the source holds many locks, and has got more since the last check.
+func (s *source) watchLocksLocked() {
+	q := s.q
+	grows := s.held >= manyLocks && s.received != s.receivedAtCheck
+	if !grows || time.Until(q.nextLockCheck) > 0 {
+		return
+	}
+
+	received := s.received
+	q.nextLockCheck = time.Now().Add(stepTimeout)
+	q.b.goLocked(func() {
+		ctx, cancel := context.WithTimeout(q.b.ctx, stepTimeout)
+		defer cancel()
+		_, err := q.checkLocks(ctx, s.user.key.name)
+
+		q.b.mu.Lock()
+		defer q.b.mu.Unlock()
+		q.nextLockCheck = time.Now().Add(lockCheckPeriod)
+		if err == nil || !AsError(err).Fatal() { // otherwise the check is repeated
+			s.receivedAtCheck = received
+		}
+	})
+}
+
+// takeDespiteLocks polls a shared queue again, whose last poll has found nothing although messages are ready.
+func (q *queue) takeDespiteLocks(ctx context.Context, u *user) ([]*item, error) {
+	for deadline := time.Now().Add(time.Second); ; {
+		taken, err := q.take(ctx, u, 1)
+		if len(taken) > 0 || err != nil || q.b.countsSlowly() {
+			return taken, err
+		}
+
+		// A raised limit takes a moment to reach the queue's leader.
+		info, err := q.checkLocks(ctx, u.key.name)
+		mayBeLimited := info.Ready > 0 && info.Locked >= manyLocks && time.Until(deadline) > 0
+		if err != nil || !mayBeLimited {
+			return nil, err
+		}
+		if err := retry.Sleep(ctx, lockBackoff.Max); err != nil {
+			return nil, err
+		}
+	}
+}

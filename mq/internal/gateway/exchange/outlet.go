@@ -1,0 +1,104 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+)
+
+// outlet puts letters into one queue, in order and one batch at a time. So a queue that does not respond has only that
+// batch in the gateway's producer, and its other letters fail at once.
+type outlet struct {
+	waiting []put
+	running bool
+	stalled bool // the batch under way is older than stallTime
+}
+
+const (
+	// stallTime outlasts the usual change of a leader, because the letters of a stalled batch may arrive twice.
+	stallTime = 5 * time.Second
+	// outletBatchBytes is the size at which a batch takes no further letter.
+	outletBatchBytes = 256 << 10
+)
+
+var errStalled = errors.New("the queue does not respond")
+
+// offerLocked is put for a letter. It does not block, and fails if the queue takes nothing for stallTime.
+func (q *queue) offerLocked(p put) {
+	o := &q.outlet
+	if o.stalled {
+		p.done(errStalled)
+		return
+	}
+
+	o.waiting = append(o.waiting, p)
+	if !o.running {
+		o.running = true
+		q.b.goLocked(func() {
+			for batch := q.nextLetters(); len(batch) > 0; batch = q.nextLetters() {
+				q.putLetters(batch)
+			}
+		})
+	}
+}
+
+// nextLetters takes the next batch. If there is none, the caller must end.
+func (q *queue) nextLetters() []put {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	o := &q.outlet
+
+	n := 0
+	for size := 0; n < len(o.waiting) && size < outletBatchBytes; n++ {
+		size += o.waiting[n].size
+	}
+	batch := o.waiting[:n]
+	*o = outlet{waiting: o.waiting[n:], running: true}
+	if n == 0 {
+		*o = outlet{}
+	}
+	return batch
+}
+
+// putLetters returns when the queue has responded to a whole batch, however late.
+func (q *queue) putLetters(batch []put) {
+	b := q.b
+	reported := make([]bool, len(batch))
+	reportLocked := func(i int, err error) {
+		if !reported[i] {
+			reported[i] = true
+			batch[i].done(err)
+		}
+	}
+
+	stall := time.AfterFunc(stallTime, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if !slices.Contains(reported, false) {
+			return
+		}
+		for i := range batch {
+			reportLocked(i, errStalled)
+		}
+		for _, p := range q.outlet.waiting {
+			p.done(errStalled)
+		}
+		q.outlet.waiting, q.outlet.stalled = nil, true
+	})
+	defer stall.Stop()
+
+	ctx, cancel := context.WithCancel(b.ctx)
+	defer cancel()
+	left := len(batch)
+	for i, p := range batch {
+		q.put(b.ctx, put{p.user, p.sealed, func(err error) {
+			reportLocked(i, err)
+			left--
+			if left == 0 {
+				cancel()
+			}
+		}})
+	}
+	<-ctx.Done()
+}

@@ -1,0 +1,83 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The znodes of a killed gateway's exclusive queues and consumers last until its session expires, and its clients are
+// back sooner. So before a gateway refuses a client because of such a znode, it checks that the znode's gateway runs.
+
+// gatewayRuns reports whether the gateway with a ZooKeeper session runs. For a dead one it waits until that is evicted.
+// If ctx ends first, it returns true.
+func (b *backend) gatewayRuns(ctx context.Context, session int64) bool {
+	var owner string
+	b.mu.Lock()
+	for id, e := range b.mu.znodes[topology.GatewaysDir] {
+		if e.stat.EphemeralOwner == session {
+			owner = id
+		}
+	}
+	b.mu.Unlock()
+	if owner == b.id {
+		return true
+	}
+
+	_, err := b.call(ctx, owner, &request{Probe: owner})
+	return !errors.Is(err, errPeerGone)
+}
+
+// reclaimQueue deletes another connection's exclusive queue if its gateway is dead. Otherwise it returns the refusal.
+func (b *backend) reclaimQueue(ctx context.Context, q *queue) error {
+	isQueue := func(e *entry) bool { return e != nil && e.Queue != nil && e.Queue.ID == q.def.ID }
+	if e := b.entry(topology.QueuesDir, q.znode()); isQueue(e) && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
+		return lockedByOwner(q)
+	}
+
+	return gateway.Again(ctx, func() error {
+		return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
+			if !isQueue(e) {
+				return nil
+			}
+			// If the session expires right now, a new queue may take the name. The owner's znode is then gone too.
+			if err := b.removeQueueWhile(b.znodes.Path(topology.ConnectionsDir, q.def.Connection), q); err != nil {
+				return err
+			}
+			return b.sync(ctx)
+		})
+	})
+}
+
+// removeQueueWhile makes one attempt to delete the znode of an exclusive queue, provided that another znode exists.
+func (b *backend) removeQueueWhile(path string, q *queue) error {
+	_, err := b.znodes.Client.Multi(b.ctx,
+		zk.CheckOp(path, zk.AnyVersion), zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion))
+	return gateway.Ignore(err, zk.ErrNoNode)
+}
+
+// reclaimConsumers removes the consumers that dead gateways have left on a queue.
+func (b *backend) reclaimConsumers(ctx context.Context, q *queue) error {
+	bySession := map[int64][]string{}
+	b.mu.Lock()
+	for name := range b.mu.consumers[q.def.ID] {
+		session := b.mu.znodes[topology.ConsumersDir][name].stat.EphemeralOwner
+		bySession[session] = append(bySession[session], name)
+	}
+	b.mu.Unlock()
+
+	for session, names := range bySession {
+		if b.gatewayRuns(ctx, session) {
+			continue
+		}
+		for _, name := range names {
+			if err := b.remove(topology.ConsumersDir, name); err != nil {
+				return err
+			}
+		}
+	}
+	return b.sync(ctx)
+}

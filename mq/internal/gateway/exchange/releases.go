@@ -1,0 +1,46 @@
+package exchange
+
+import (
+	"context"
+	"maps"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// allGatewaysUpgraded reports whether every running gateway reads this release's format. The caller has synced.
+func (b *backend) allGatewaysUpgraded(ctx context.Context) bool {
+	b.mu.Lock()
+	gateways := maps.Clone(b.mu.znodes[topology.GatewaysDir])
+	b.mu.Unlock()
+
+	for _, e := range gateways {
+		if e.Reads < topology.Format && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
+			return false
+		}
+	}
+	return true
+}
+
+// checkFormat refuses a znode that a running gateway could not read. The caller has synced.
+func (b *backend) checkFormat(ctx context.Context, z topology.Znode) error {
+	if feature := z.LaterFeature(); feature != "" && !b.allGatewaysUpgraded(ctx) {
+		return Refuse(PreconditionFailed, "%s cannot be used while a gateway of an earlier release runs", feature)
+	}
+	return nil
+}
+
+// chooseLevels gives a new shared queue more than the default levels of priority, if it needs them and all gateways
+// and brokers know them.
+func (b *backend) chooseLevels(ctx context.Context, def *topology.Queue) error {
+	options, _ := def.Options(nil) // its declaration has checked them
+	levels := options.NewLevels()
+	if levels == nil || !b.allGatewaysUpgraded(ctx) {
+		return nil
+	}
+
+	limit, err := b.describeLockLimit(ctx, topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false))
+	if limit.brokersUpgraded {
+		def.Levels = levels
+	}
+	return err
+}

@@ -1,0 +1,57 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// Two queues are twins if their names differ only in dots and underscores. Brokers refuse the second one's topic. That
+// queue can get a topic in which both characters are escaped, but no ACL on its name or a prefix would cover that.
+
+// createUnderFreeTopic is createShared for a queue without a topic. It refuses a twin on a cluster with ACLs.
+func (c *Connection) createUnderFreeTopic(ctx context.Context, def topology.Queue) error {
+	b := c.b
+	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	collision := c.createShared(ctx, def)
+	if !errors.Is(collision, mq.ErrInvalidTopicException) {
+		return collision
+	}
+
+	hasACLs, err := b.hasACLs(ctx)
+	if err != nil {
+		return err
+	}
+	if hasACLs {
+		return Refuse(PreconditionFailed, "on a cluster with ACLs, names must differ in more than dots and underscores: %v", collision)
+	}
+
+	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, true)
+	return c.createShared(ctx, def)
+}
+
+// hasACLs reports whether the brokers have an authorizer.
+func (b *backend) hasACLs(ctx context.Context) (bool, error) {
+	_, err := b.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: b.cfg.Name})
+	if errors.Is(err, mq.ErrSecurityDisabled) {
+		return false, nil
+	}
+	return true, gateway.Ignore(err, mq.ErrClusterAuthorizationFailed)
+}
+
+// noteTwinLocked warns if a shared queue has an escaped topic although the cluster has ACLs.
+func (b *backend) noteTwinLocked(def *topology.Queue) {
+	usual := topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	if def.Topic == usual {
+		return
+	}
+	b.goLocked(func() {
+		if hasACLs, err := b.hasACLs(b.ctx); hasACLs && err == nil {
+			b.log.Warn("the "+b.cfg.Protocol+" gateway has a queue that the ACLs on its usual topic do not cover, because that name collides with another",
+				"vhost", def.VirtualHost, "queue", def.Name, "topic", def.Topic, "usual", usual)
+		}
+	})
+}
