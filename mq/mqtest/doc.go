@@ -13,15 +13,18 @@
 // # Faults
 //
 //   - Requests: [Cluster.Inject] fails, delays, holds, drops or rewrites them, or loses their responses.
-//   - Roles: [Cluster.MoveLeader], [Cluster.MoveCoordinator].
+//   - Roles: [Cluster.MoveLeader], [Cluster.MoveCoordinator], [Cluster.MoveAllLeaders].
 //   - Brokers: [Cluster.Kill], [Cluster.Stop], [Cluster.Restart], [Cluster.Isolate].
 //   - Disks: [Cluster.HangDisk], [Cluster.FillDisk].
 //   - Links: the methods of Cluster.Network, such as Partition(mqtest.Host(1), mqtest.Host(2)).
+//   - Your own service: package crashtest crashes and restarts it.
 //
 // # Other clients
 //
 // A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
-// process, needs [RealPorts]. Inside a testing/synctest bubble franz-go and kafka-go work; sarama does not.
+// process, needs [RealPorts]. Inside a testing/synctest bubble kafka-go works, and so does franz-go with go test -tags
+// synctests; sarama does not. [MaxVersions] makes the brokers look like an older Kafka.
+//
 // [Cluster.MQTT], [Cluster.AMQP] and [Cluster.STOMP] add gateways for those protocols, on the same terms, and
 // [Cluster.AMQPURL] stands in for a RabbitMQ.
 //
@@ -29,4 +32,7 @@
 //
 // Inside a bubble, a cluster in which nothing has happened for a minute dozes: its periodic timers slow down, so that
 // time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
+//
+// A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
+// about 10 s of real time, and after 45 s more the test binary ends.
 package mqtest

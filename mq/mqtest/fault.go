@@ -81,6 +81,8 @@ type Fault struct {
 type Request struct {
 	Broker   int32
 	ClientID string
+	// Host is the client's host on Cluster.Network.
+	Host string
 	// Body is the decoded request, such as a *kmsg.ProduceRequest. Topics that it names by id have their names too. An
 	// incremental Fetch lists all partitions of its session.
 	Body kmsg.Request
@@ -198,7 +200,10 @@ func (f *Fault) matches(r *Request) bool {
 }
 
 // hook implements intercept.Hook.
-type hook struct{ c *Cluster }
+type hook struct {
+	c        *Cluster
+	versions *versionLimits // nil: none
+}
 
 // Started implements intercept.Hook.
 func (h hook) Started(broker int32, endFetches func(context.Context)) {
@@ -206,14 +211,25 @@ func (h hook) Started(broker int32, endFetches func(context.Context)) {
 }
 
 // Watching implements intercept.Hook.
-func (h hook) Watching() bool { return h.c.faults.Armed() }
+func (h hook) Watching() bool { return h.versions != nil || h.c.faults.Armed() }
 
 // Intercept implements intercept.Hook.
-func (h hook) Intercept(in *intercept.Request) func(context.Context, intercept.Serve) kmsg.Response {
-	if in.ClientID == ownClientID {
+func (h hook) Intercept(in *intercept.Request) responder {
+	switch {
+	case in.ClientID == ownClientID:
 		return nil
+	case h.versions != nil:
+		return h.versions.intercept(in, h.faultFor)
 	}
+	return h.faultFor(in)
+}
+
+// faultFor returns the effect of the fault that a request hits, or nil.
+func (h hook) faultFor(in *intercept.Request) responder {
 	r := Request{Broker: in.Broker, ClientID: in.ClientID, Body: in.Body, topicID: in.TopicID}
+	if in.Host != "localhost" { // the address of the host ""
+		r.Host = in.Host
+	}
 	hit := h.c.faults.Hit(new(r))
 	if hit == nil {
 		return nil

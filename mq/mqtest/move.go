@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -27,15 +28,71 @@ func (c *Cluster) MoveLeader(topic string, partition, to int32) {
 		if partition < 0 || int(partition) >= len(info.Partitions) {
 			return fmt.Errorf("the topic has %d partitions", len(info.Partitions))
 		}
-		replicas := slices.Clone(info.Partitions[partition].Replicas)
-		replicas[max(slices.Index(replicas, to), 0)] = replicas[0]
-		replicas[0] = to
-		return client.Reassign(ctx, map[mq.TopicPartition][]int32{tp: replicas})
+		return client.Reassign(ctx, map[mq.TopicPartition][]int32{tp: ledBy(to, info.Partitions[partition].Replicas)})
 	})
-	c.await(fmt.Sprintf("broker %d to lead %v", to, tp), func(ctx context.Context, client *mq.Client) error {
-		err := client.ElectLeaders(ctx, mq.ElectPreferred, tp)
-		if leader := c.Leader(topic, partition); leader != to {
-			return errors.Join(fmt.Errorf("the leader is %d, and %v are in sync", leader, c.InSync(topic, partition)), err)
+	c.elect(fmt.Sprintf("broker %d to lead %v", to, tp), map[mq.TopicPartition]int32{tp: to})
+}
+
+// MoveAllLeaders is MoveLeader for all partitions at once, and so moves all coordinators too. Each goes to another
+// running broker, to one with a replica if there is any. A partition without a leader stays as it is.
+func (c *Cluster) MoveAllLeaders() {
+	c.t.Helper()
+	running := slices.DeleteFunc(slices.Clone(c.IDs()), func(id int32) bool { return c.Broker(id) == nil })
+	if len(running) < 2 {
+		c.t.Fatalf("mqtest: MoveAllLeaders needs two running brokers, and has %v", running)
+	}
+
+	leaders := map[mq.TopicPartition]int32{}
+	c.do("move all leaders", func(ctx context.Context, client *mq.Client) error {
+		topics, err := client.Topics(ctx)
+		assignments := map[mq.TopicPartition][]int32{}
+		for _, topic := range topics {
+			for _, p := range topic.Partitions {
+				if leader := c.Leader(topic.Name, p.Partition); leader >= 0 {
+					tp := mq.TopicPartition{Topic: topic.Name, Partition: p.Partition}
+					leaders[tp] = successor(leader, p.Replicas, running)
+					assignments[tp] = ledBy(leaders[tp], p.Replicas)
+				}
+			}
+		}
+		if len(assignments) == 0 {
+			return err
+		}
+		return client.Reassign(ctx, assignments)
+	})
+	c.elect("all leaders to move", leaders)
+}
+
+// successor picks the next running broker after a leader, in the circle of ids, so that the load stays as even as it
+// is. It prefers one of the replicas.
+func successor(leader int32, replicas, running []int32) int32 {
+	at := slices.Index(running, leader)
+	others := slices.Concat(running[at+1:], running[:max(at, 0)])
+	for _, id := range others {
+		if slices.Contains(replicas, id) {
+			return id
+		}
+	}
+	return others[0]
+}
+
+// ledBy returns an assignment in which a broker has taken the place of the preferred leader.
+func ledBy(leader int32, replicas []int32) []int32 {
+	replicas = slices.Clone(replicas)
+	replicas[max(slices.Index(replicas, leader), 0)] = replicas[0]
+	replicas[0] = leader
+	return replicas
+}
+
+// elect holds elections until the preferred leaders of some partitions lead them.
+func (c *Cluster) elect(what string, preferred map[mq.TopicPartition]int32) {
+	c.t.Helper()
+	c.await(what, func(ctx context.Context, client *mq.Client) error {
+		err := client.ElectLeaders(ctx, mq.ElectPreferred, slices.Collect(maps.Keys(preferred))...)
+		for tp, wanted := range preferred {
+			if leader := c.Leader(tp.Topic, tp.Partition); leader != wanted {
+				return errors.Join(fmt.Errorf("the leader is %d, and %v are in sync in %v", leader, c.InSync(tp.Topic, tp.Partition), tp), err)
+			}
 		}
 		return nil
 	})

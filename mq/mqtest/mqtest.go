@@ -22,7 +22,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cluster is a test's cluster. Call its methods only from the test's goroutine, or from Fault.Handle.
+// Cluster is a test's cluster. Call its methods only from the goroutine of the test or of a subtest, or from
+// Fault.Handle. A method that fails ends the subtest that has called it, even a parallel one.
 type Cluster struct {
 	*mq.Cluster
 	// Network is what everything runs on: broker N is the host mq-N, server N of the ensemble the host zk-N, and
@@ -54,17 +55,26 @@ type realPorts struct{ mq.Network }
 // cannot be used inside a synctest bubble.
 func RealPorts() mq.ClusterConfig { return mq.ClusterConfig{Network: realPorts{}} }
 
-// configOf returns the first configuration that says more than RealPorts, and whether any says that.
-func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, exposed bool) {
+// options are what RealPorts and MaxVersions ask for.
+type options struct {
+	realPorts bool
+	versions  *versionLimits // nil: none
+}
+
+// configOf returns the first configuration that is more than an option, and the options of all.
+func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, opts options) {
 	for _, c := range slices.Backward(all) {
-		if _, marked := c.Network.(realPorts); marked {
-			exposed, c.Network = true, nil
+		switch mark := c.Network.(type) {
+		case realPorts:
+			opts.realPorts, c.Network = true, nil
+		case *versionLimits:
+			opts.versions, c.Network = mark, nil
 		}
 		if !reflect.ValueOf(c).IsZero() {
 			cfg = c
 		}
 	}
-	return cfg, exposed
+	return cfg, opts
 }
 
 // Start starts a cluster, by default of three brokers and three servers. A Network in the configuration must be a
@@ -72,8 +82,12 @@ func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, exposed bool) {
 // first warnings. Leaks that CheckClosed would find are logged too.
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
-	c, exposed := configOf(cfg)
-	tc := &Cluster{t: t, faults: new(inject.Set[*Request, Fault]), fetchEnders: new(sync.Map)}
+	c, opts := configOf(cfg)
+	if opts.versions != nil && opts.versions.lookup == nil {
+		t.Fatalf("mqtest: MaxVersions needs a function")
+	}
+
+	tc := &Cluster{t: inject.Shared{TB: t}, faults: new(inject.Set[*Request, Fault]), fetchEnders: new(sync.Map)}
 	switch n := c.Network.(type) {
 	case nil:
 		tc.Network = zk.NewMemoryNetwork()
@@ -83,8 +97,8 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	default:
 		t.Fatalf("mqtest: Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
 	}
-	inject.Prepare(t, memnet.Of(tc.Network), exposed)
-	memnet.Attach[intercept.Hook](memnet.Of(tc.Network), hook{tc})
+	inject.Prepare(t, memnet.Of(tc.Network), opts.realPorts)
+	memnet.Attach[intercept.Hook](memnet.Of(tc.Network), hook{tc, opts.versions})
 	testwatch.Watch(t, false)
 	log, mute := testwatch.Logger(t)
 	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test

@@ -103,7 +103,7 @@ type disks struct {
 func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Helper()
 	c, exposed := configOf(cfg)
-	e := &Ensemble{t: t, clients: make(map[*zk.Client]string)}
+	e := &Ensemble{t: inject.Shared{TB: t}, clients: make(map[*zk.Client]string)}
 	e.disks.slow = make(map[int64]time.Duration)
 	e.disks.fail = make(map[int64]error)
 	e.disks.next = c.DiskHook

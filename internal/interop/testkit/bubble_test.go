@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -37,6 +38,19 @@ func TestFranzInABubble(t *testing.T) {
 
 		c.Inject(kmsg.Fetch, mqtest.Fault{Topic: "orders", Err: mq.ErrTopicAuthorizationFailed})
 		require.ErrorContains(t, client.PollFetches(t.Context()).Err(), "TOPIC_AUTHORIZATION_FAILED")
+	})
+}
+
+func TestFranzOnAnOlderKafka(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mqtest.MaxVersions(kversion.V2_8_0().LookupMaxKeyVersion))
+		c.Produce("orders", "tea")
+		fetches := c.Inject(kmsg.Fetch, mqtest.Fault{})
+		client, err := kgo.NewClient(kgo.SeedBrokers(c.Addrs()...), kgo.Dialer(c.Network.DialContext), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("orders"))
+		require.NoError(t, err)
+		defer client.Close()
+		require.Equal(t, 1, client.PollFetches(t.Context()).NumRecords())
+		require.EqualValues(t, 12, fetches.Requests()[0].Body.GetVersion())
 	})
 }
 

@@ -102,14 +102,14 @@ func Started(what string, ended, close func() error) {
 	}
 	for _, id := range goroutines() {
 		if w := watches.m[id]; w != nil {
-			w.started = append(w.started, started{what, caller(), ended, close})
+			w.started = append(w.started, started{what, Caller(), ended, close})
 			return
 		}
 	}
 }
 
-// caller returns the innermost call site outside the libraries.
-func caller() string {
+// Caller returns the innermost call site outside the libraries.
+func Caller() string {
 	pcs := make([]uintptr, 32)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
 	for {

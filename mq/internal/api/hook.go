@@ -109,7 +109,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	img := r.s.backend.Metadata.Image()
 	intercept.NameTopics(req, func(id [16]byte) string { return topicName(img, id) })
 	respond := hook.Intercept(&intercept.Request{
-		Broker: r.s.backend.Metadata.Self(), ClientID: cl.clientID, Body: req,
+		Broker: r.s.backend.Metadata.Self(), ClientID: cl.clientID, Host: r.host, Body: req,
 		TopicID: func(name string) [16]byte {
 			id, _, _ := img.Topic(name)
 			return id

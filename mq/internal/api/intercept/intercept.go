@@ -30,6 +30,7 @@ type Serve func(kmsg.Request) kmsg.Response
 type Request struct {
 	Broker   int32
 	ClientID string
+	Host     string // the client's address without its port
 	Body     kmsg.Request
 	// TopicID returns the id of a topic as of the request's arrival, or zero.
 	TopicID func(name string) [16]byte

@@ -1,0 +1,166 @@
+package inject
+
+import (
+	"fmt"
+	"hash/fnv"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
+)
+
+// Virtual time advances only while every goroutine of a bubble is durably blocked. One that waits for a mutex or a
+// socket is not, so if its wait needs time to pass, the test hangs. The watchdog notices that from outside, in real
+// time: the bubble's stacks stay the same from one look to the next.
+const (
+	lookPeriod = 3 * time.Second
+	// A bubble in which nothing runs is reported after blockedLooks looks without a change. After fatalLooks the test
+	// binary ends, since go test may show no output before that.
+	blockedLooks, fatalLooks = 1, 15
+	// A bubble in which a goroutine runs may just have much to do. It is reported later, and never ended.
+	busyLooks = 10
+	// culpritsShownMax bounds the stacks in a report.
+	culpritsShownMax = 3
+)
+
+// bubbles watches the bubbles in which a test has started servers.
+var bubbles watchdog
+
+// The timer starts here, because one that is started inside a bubble runs in virtual time.
+func init() { time.AfterFunc(lookPeriod, patrol) }
+
+func patrol() {
+	if test := bubbles.look(os.Stderr); test != "" {
+		fmt.Fprintf(os.Stderr, "--- FAIL: %s (its virtual time has stood still for %v)\n", test, fatalLooks*lookPeriod)
+		os.Exit(1)
+	}
+	time.AfterFunc(lookPeriod, patrol)
+}
+
+// watchdog finds bubbles that stand still. Any goroutine may call watch, and one at a time may call look.
+type watchdog struct {
+	mu struct {
+		sync.Mutex
+		added []*bubble // since the last look
+	}
+	watched map[string]*bubble // by id
+}
+
+// bubble is what the watchdog knows of one bubble.
+type bubble struct {
+	id, test  string
+	blocked   uint64 // a hash of the stacks of its blocked goroutines
+	unchanged int    // how many looks in a row have found the same hash
+}
+
+func (w *watchdog) watch(id, test string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.added = append(w.mu.added, &bubble{id: strings.Clone(id), test: test})
+}
+
+// adopt takes over the bubbles that were added, and reports whether there were any.
+func (w *watchdog) adopt() bool {
+	w.mu.Lock()
+	added := w.mu.added
+	w.mu.added = nil
+	w.mu.Unlock()
+
+	if w.watched == nil {
+		w.watched = map[string]*bubble{}
+	}
+	for _, b := range added {
+		w.watched[b.id] = b
+	}
+	return len(added) > 0
+}
+
+// look reports the bubbles that stand still, each once. It returns the name of a test that is beyond hope, or "". It
+// does not stop the world while tests keep starting.
+func (w *watchdog) look(out io.Writer) (hopeless string) {
+	if w.adopt() || len(w.watched) == 0 {
+		return ""
+	}
+	members := map[string][]stacks.Goroutine{}
+	for _, g := range stacks.All() {
+		members[g.Bubble] = append(members[g.Bubble], g)
+	}
+
+	for id, b := range w.watched {
+		b.compare(members[id])
+		culprits := slices.DeleteFunc(members[id], isDurablyBlocked)
+		busy := slices.ContainsFunc(culprits, isBusy)
+		switch {
+		case len(culprits) == 0 && b.unchanged > 0: // the bubble has ended
+			delete(w.watched, id)
+		case busy && b.unchanged == busyLooks, !busy && b.unchanged == blockedLooks:
+			report(out, b.test, culprits)
+		case !busy && b.unchanged >= fatalLooks:
+			hopeless = b.test
+		}
+	}
+	return hopeless
+}
+
+// compare notes whether the same goroutines are blocked at the same places as at the last look.
+func (b *bubble) compare(members []stacks.Goroutine) {
+	hash := fnv.New64a()
+	for _, g := range members {
+		if !isBusy(g) {
+			fmt.Fprint(hash, g.ID, g.Frames)
+		}
+	}
+
+	b.unchanged++
+	if hash.Sum64() != b.blocked {
+		b.blocked, b.unchanged = hash.Sum64(), 0
+	}
+}
+
+func isDurablyBlocked(g stacks.Goroutine) bool { return strings.Contains(g.State, "(durable)") }
+
+// isBusy reports whether a goroutine can go on without the help of another.
+func isBusy(g stacks.Goroutine) bool {
+	waits := []string{"sync.", "chan ", "select", "IO wait"}
+	return !isDurablyBlocked(g) && !slices.ContainsFunc(waits, func(w string) bool { return strings.HasPrefix(g.State, w) })
+}
+
+func report(out io.Writer, test string, culprits []stacks.Goroutine) {
+	fmt.Fprintf(out, "%s: virtual time stands still in its synctest bubble.\n", test)
+	for _, g := range culprits[:min(len(culprits), culpritsShownMax)] {
+		fmt.Fprintf(out, "Goroutine %s %s.\n%v\n\n", g.ID, diagnose(g), g)
+	}
+}
+
+// diagnose says why a goroutine stops virtual time, and what cures that.
+func diagnose(g stacks.Goroutine) string {
+	switch {
+	case isBusy(g):
+		return "keeps running. If it is in a loop, make the loop wait, and end with its context"
+	case strings.Contains(g.Frames, "/sarama") || strings.Contains(g.Frames, "rcrowley/go-metrics"):
+		return "belongs to sarama, which does not work in a bubble. Use RealPorts outside of one"
+	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "twmb/franz-go"):
+		return "waits for a mutex of franz-go. Run go test with -tags synctests, which gives franz-go locks that work in a bubble"
+	case strings.Contains(g.State, "Mutex"):
+		return "waits for a mutex. Do not hold that across a sleep or a request, or use a channel as the lock"
+	case g.State == "IO wait":
+		return "waits for a real socket or pipe. Dial through the test's network and use fakes, or use RealPorts outside a bubble"
+	}
+	return "waits for a channel or a WaitGroup from outside the bubble. Create that inside"
+}
+
+// waiter returns the innermost function of a goroutine that is not the runtime's or package sync's.
+func waiter(g stacks.Goroutine) string {
+	for line := range strings.Lines(g.Frames) {
+		pkg, _, _ := strings.Cut(line, ".")
+		isLocation := strings.HasPrefix(line, "\t")
+		if !isLocation && !slices.Contains([]string{"runtime", "sync", "internal/sync"}, pkg) {
+			return line
+		}
+	}
+	return ""
+}

@@ -1,0 +1,79 @@
+package inject
+
+import (
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
+)
+
+// watchStuck runs stuck in a bubble, and looks at that until it is reported and fatalLooks times more.
+func watchStuck(t *testing.T, stuck, release func(), want string) (said, hopeless string) {
+	var w watchdog
+	var out strings.Builder
+	var looking sync.WaitGroup
+	looking.Go(func() {
+		defer release()
+		for !strings.Contains(out.String(), want) {
+			out.Reset()
+			w.look(&out)
+			runtime.Gosched()
+		}
+		for range 3 * fatalLooks { // the collector may move a stack, which starts the count again
+			hopeless = w.look(new(strings.Builder))
+		}
+	})
+	synctest.Test(t, func(t *testing.T) {
+		w.watch(stacks.Current().Bubble, t.Name())
+		stuck()
+	})
+	looking.Wait()
+
+	said = out.String()
+	w.look(&out)
+	w.look(&out)
+	require.Empty(t, w.watched)
+	require.Equal(t, said, out.String())
+	return said, hopeless
+}
+
+func TestBubbleThatWaitsForAMutex(t *testing.T) {
+	var mu sync.Mutex
+	mu.Lock()
+	said, hopeless := watchStuck(t, mu.Lock, mu.Unlock, "waits for a mutex. Do not")
+	require.Regexp(t, `(?s)^TestBubbleThatWaitsForAMutex: virtual time stands still.*\[sync.Mutex.Lock\].*standstill_test.go`, said)
+	require.Equal(t, t.Name(), hopeless)
+}
+
+func TestBubbleThatWaitsForAnOuterChannel(t *testing.T) {
+	outer := make(chan struct{})
+	_, hopeless := watchStuck(t, func() { <-outer }, func() { close(outer) }, "from outside the bubble")
+	require.Equal(t, t.Name(), hopeless)
+}
+
+func TestBusyBubbleIsReportedButNotEnded(t *testing.T) {
+	var released atomic.Bool
+	spin := func() {
+		for !released.Load() {
+			runtime.Gosched()
+		}
+	}
+	_, hopeless := watchStuck(t, spin, func() { released.Store(true) }, "keeps running")
+	require.Empty(t, hopeless)
+}
+
+func TestOnlyAMutexOfFranzGoNeedsItsTag(t *testing.T) {
+	const (
+		lock  = "sync.(*RWMutex).RLock(...)\n\tsync/rwmutex.go:74\n"
+		user  = "shop.onRevoked()\n\tshop/billing.go:12\n"
+		franz = "github.com/twmb/franz-go/pkg/kgo.(*Client).CommitOffsetsSync()\n\tkgo/consumer_group.go:1\n"
+	)
+	require.Contains(t, diagnose(stacks.Goroutine{State: "sync.RWMutex.RLock", Frames: lock + franz + user}), "-tags synctests")
+	require.NotContains(t, diagnose(stacks.Goroutine{State: "sync.RWMutex.RLock", Frames: lock + user + franz}), "synctests")
+}

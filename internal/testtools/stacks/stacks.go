@@ -1,0 +1,57 @@
+// Package stacks reads the runtime's stack traces, which alone tell what a goroutine waits for and in which synctest
+// bubble it runs.
+package stacks
+
+import (
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"strings"
+)
+
+// Goroutine is one goroutine at one moment.
+type Goroutine struct {
+	ID     string
+	State  string // such as "running", "sync.Mutex.Lock" or "select (durable)"
+	Bubble string // the number of its bubble, or ""
+	Frames string
+}
+
+// String returns the goroutine's stack trace.
+func (g Goroutine) String() string {
+	return fmt.Sprintf("goroutine %s [%s]:\n%s", g.ID, g.State, g.Frames)
+}
+
+// Current returns the calling goroutine.
+func Current() Goroutine { return parse(string(debug.Stack())) }
+
+// All returns all goroutines. It stops the world meanwhile.
+func All() []Goroutine {
+	buffer := make([]byte, 4096*runtime.NumGoroutine())
+	n := runtime.Stack(buffer, true)
+	for n == len(buffer) {
+		buffer = make([]byte, 2*n)
+		n = runtime.Stack(buffer, true)
+	}
+
+	var all []Goroutine
+	for trace := range strings.SplitSeq(string(buffer[:n]), "\n\n") {
+		all = append(all, parse(trace))
+	}
+	return all
+}
+
+// parse reads a trace that begins like "goroutine 7 [select (durable), 2 minutes, synctest bubble 1]:".
+func parse(trace string) (g Goroutine) {
+	header, frames, _ := strings.Cut(trace, "\n")
+	g.Frames = strings.TrimSpace(frames)
+	g.ID, _, _ = strings.Cut(strings.TrimPrefix(header, "goroutine "), " ")
+
+	_, status, _ := strings.Cut(header, "[")
+	status, _, _ = strings.Cut(status, "]")
+	g.State, _, _ = strings.Cut(status, ",")
+
+	_, bubble, _ := strings.Cut(status, "synctest bubble ")
+	g.Bubble, _, _ = strings.Cut(bubble, " ")
+	return g
+}
