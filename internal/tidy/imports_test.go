@@ -70,6 +70,8 @@ var layers = map[string][]string{
 
 	"internal/mqtt": {"internal/mqtt", "internal/base/invariant"},
 
+	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
+
 	"mq/periodic": {"mq", "internal/base/retry"},
 
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},

@@ -1,0 +1,21 @@
+// Package crashtest crashes your service in a test, to find where it loses, repeats or reorders records.
+//
+//	crashtest.Run(t, crashtest.Config{}, func(t *testing.T, r *crashtest.Round) {
+//		r.CreateTopic("orders", 3)
+//		r.CreateTopic("invoices", 3)
+//		r.Service("billing", 2, billing) // a func(context.Context, *crashtest.Process) error
+//		r.Disturb(func(n int) { r.Produce("orders", fmt.Sprint("order-", n)) })
+//		r.CheckAtLeastOnce(crashtest.Flow{From: "orders", To: "invoices"})
+//	})
+//
+// Each seed is a subtest with its own cluster, in the virtual time of a testing/synctest bubble. While the load runs,
+// processes of the service are crashed, deployed and cut off, their requests fail, and brokers die. A failure prints
+// these faults, and the command that runs the seed again. A seed fixes the plan of faults but not Go's scheduling, so a
+// failure that depends on a race may take several runs to come again.
+//
+// Go cannot kill goroutines. A crashed process loses its network and its context, but it can still write to a fake
+// database in the test's memory. Make such a fake refuse the write unless [Process.Alive] is true.
+//
+// The service may use package mq, kafka-go, or franz-go with go test -tags synctests. sarama, librdkafka and real
+// databases do not work in virtual time. The manual is mq/docs/crash-tests.md.
+package crashtest

@@ -1,0 +1,235 @@
+package crashtest
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+const (
+	// cutOffTime exceeds the usual session timeout, so that the group goes on without the process.
+	cutOffTime = time.Minute
+	// unreplicatedTime is how long a broker is cut off from its followers before it dies. It is too short for the
+	// broker to resign.
+	unreplicatedTime = 100 * time.Millisecond
+)
+
+// kinds lists the faults. One with an aim begins when it holds such a request. The others begin while the service works
+// on a burst of inputs.
+var kinds = []struct {
+	aim   *target
+	apply func(*fault)
+}{
+	{nil, (*fault).crashOne},
+	{nil, (*fault).crashOne}, // twice, since a handler has many places for it
+	{nil, (*fault).crashAll},
+	{nil, (*fault).deploy},
+	{nil, (*fault).cutOff},
+	{nil, (*fault).killBroker},
+	{nil, (*fault).moveLeaders},
+	{outputs, (*fault).crashBeforeRequest},
+	{outputs, (*fault).crashAfterRequest},
+	{outputs, (*fault).deployDuringRequest},
+	{outputs, (*fault).delayRequest},
+	{outputs, (*fault).refuseRequest},
+	{outputs, (*fault).refuseRequest}, // twice, since nothing else reaches the code that handles errors
+	{outputs, (*fault).loseResponse},
+	{outputs, (*fault).killBrokerBeforeReplication},
+	{commits, (*fault).crashBeforeRequest},
+	{commits, (*fault).crashAfterRequest},
+	{commits, (*fault).loseResponse},
+}
+
+// fault carries out one step of a plan, on the round's goroutine. It leaves brokers and links as it has found them.
+type fault struct {
+	step
+	cluster *mqtest.Cluster
+	service *service
+	story   *story
+	fed     <-chan struct{} // see feeder
+
+	victim  *Process
+	request *heldRequest // nil unless the kind has an aim
+}
+
+func (f *fault) run() {
+	kind := kinds[f.kindIndex]
+	if kind.aim == nil {
+		f.victim = f.awaitBusyProcess()
+		kind.apply(f)
+		return
+	}
+
+	f.request = holdNext(f.cluster, f.service, kind.aim, f.skip)
+	if f.request == nil {
+		f.story.add("no hit: a fault has waited %v for a %s of %s", recoveryTime, kind.aim.name, f.service.name)
+		return
+	}
+	f.victim = f.request.sender
+	kind.apply(f)
+}
+
+// awaitBusyProcess waits until the service works and has just got inputs, and picks a process.
+func (f *fault) awaitBusyProcess() *Process {
+	if request := holdNext(f.cluster, f.service, work, 0); request != nil {
+		request.pass()
+	}
+	select {
+	case <-f.fed:
+	case <-time.After(recoveryTime):
+	}
+	time.Sleep(f.offset)
+
+	candidates := f.service.living()
+	if len(candidates) == 0 { // all wait for their restart
+		candidates = f.service.processes()
+	}
+	slices.SortFunc(candidates, func(a, b *Process) int { return cmp.Compare(a.Name, b.Name) })
+	return candidates[f.choice%len(candidates)]
+}
+
+// crashOne aims at a write to a fake database, if the service makes any.
+func (f *fault) crashOne() {
+	if p := f.service.crashPoint.crashAfter(f.skip); p != nil {
+		f.story.add("%s crashes as it calls Alive", p.Name)
+		return
+	}
+	f.story.add("%s crashes", f.victim.Name)
+	f.victim.kill()
+}
+
+func (f *fault) crashAll() {
+	f.story.add("every process of %s crashes", f.service.name)
+	for _, p := range f.service.living() {
+		p.kill()
+	}
+}
+
+func (f *fault) deploy() {
+	f.story.add("%s is told to stop, for a deploy", f.victim.Name)
+	f.victim.cancel()
+	f.awaitStop()
+}
+
+func (f *fault) awaitStop() {
+	if !f.victim.task.wait(gracePeriod) {
+		f.story.add("%s has not stopped within %v, and is killed", f.victim.Name, gracePeriod)
+		f.victim.kill()
+	}
+}
+
+func (f *fault) cutOff() {
+	f.story.add("%s is cut off from the brokers", f.victim.Name)
+	join := f.partition(f.victim.host)
+	time.Sleep(cutOffTime)
+
+	f.story.add("%s reaches the brokers again", f.victim.Name)
+	join()
+}
+
+// partition cuts a host off from all other brokers, until join is called.
+func (f *fault) partition(host string) (join func()) {
+	brokers := f.cluster.IDs()
+	for _, id := range brokers {
+		f.cluster.Network.Isolate(host, mqtest.Host(id))
+	}
+	return func() {
+		for _, id := range brokers {
+			f.cluster.Network.Join(host, mqtest.Host(id))
+		}
+	}
+}
+
+func (f *fault) killBroker() {
+	brokers := f.cluster.IDs()
+	id := brokers[f.choice%len(brokers)]
+	f.story.add("broker %d is killed", id)
+	f.cluster.Kill(id)
+	f.restartLater(id)
+}
+
+func (f *fault) restartLater(broker int32) {
+	time.Sleep(f.hold)
+	f.cluster.Restart(broker)
+	f.story.add("broker %d is back", broker)
+}
+
+func (f *fault) moveLeaders() {
+	if len(f.cluster.IDs()) == 1 {
+		f.story.add("no hit: leaders cannot move in a cluster of one broker")
+		return
+	}
+	f.story.add("all leaders and coordinators move")
+	f.cluster.MoveAllLeaders()
+}
+
+func (f *fault) crashBeforeRequest() {
+	f.story.add("%v is held", f.request)
+	time.Sleep(f.hold)
+
+	f.story.add("%s crashes, and that request is lost", f.victim.Name)
+	f.victim.kill()
+	f.request.drop()
+}
+
+func (f *fault) crashAfterRequest() {
+	f.request.Serve()
+	f.story.add("%v is executed, and %s crashes before the response", f.request, f.victim.Name)
+	f.victim.kill()
+	f.request.drop()
+}
+
+func (f *fault) deployDuringRequest() {
+	f.story.add("%v is held, and %s is told to stop, for a deploy", f.request, f.victim.Name)
+	f.victim.cancel()
+	if f.victim.task.wait(f.hold) {
+		f.story.add("%s has stopped, and that request is lost", f.victim.Name)
+		f.request.drop()
+		return
+	}
+
+	f.story.add("that request goes on")
+	f.request.pass()
+	f.awaitStop()
+}
+
+func (f *fault) delayRequest() {
+	f.story.add("%v is delayed by %.1fs", f.request, f.hold.Seconds())
+	time.Sleep(f.hold)
+	f.request.pass()
+}
+
+// refuseRequest uses an error that clients do not retry, and that does not blame the record. It waits first, so that
+// there are later inputs that could overtake the failed one.
+func (f *fault) refuseRequest() {
+	f.story.add("%v is held", f.request)
+	time.Sleep(f.hold)
+
+	f.story.add("that request is refused with TOPIC_AUTHORIZATION_FAILED")
+	f.request.respond(f.request.Refuse(mq.ErrTopicAuthorizationFailed))
+}
+
+func (f *fault) loseResponse() {
+	f.request.Serve()
+	f.story.add("%v is executed, and its response is lost", f.request)
+	f.request.drop()
+}
+
+// killBrokerBeforeReplication loses a record that only its leader has acknowledged.
+func (f *fault) killBrokerBeforeReplication() {
+	id := f.request.Broker
+	f.story.add("%v is executed, and the broker is killed before another has a copy", f.request)
+	join := f.partition(mqtest.Host(id))
+	go f.request.pass() // with acks=all it returns when the broker dies
+	time.Sleep(unreplicatedTime)
+
+	f.cluster.Kill(id)
+	for _, other := range f.cluster.IDs() { // or the bytes that the partition has held back would still arrive
+		f.cluster.Network.Reset(mqtest.Host(id), mqtest.Host(other))
+	}
+	join()
+	f.restartLater(id)
+}

@@ -1,0 +1,90 @@
+package crashtest
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// target is a class of requests that faults aim at.
+type target struct {
+	name    string
+	matches func(kmsg.Request) bool
+}
+
+var (
+	outputs = &target{"Produce", isOutput}
+	commits = &target{"commit", isCommit}
+	// work shows that a service has recovered from the last fault.
+	work = &target{"Produce or commit", func(req kmsg.Request) bool { return isOutput(req) || isCommit(req) }}
+)
+
+func isOutput(req kmsg.Request) bool { return req.Key() == kmsg.Produce.Int16() }
+
+// isCommit reports whether a request stores a consumer's progress.
+func isCommit(req kmsg.Request) bool {
+	switch req := req.(type) {
+	case *kmsg.OffsetCommitRequest, *kmsg.EndTxnRequest, *kmsg.ShareAcknowledgeRequest:
+		return true
+	case *kmsg.ShareFetchRequest:
+		for _, topic := range req.Topics {
+			for _, partition := range topic.Partitions {
+				if len(partition.AcknowledgementBatches) > 0 {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// heldRequest is a request that has reached its broker, and waits there for one call of pass, drop or respond.
+type heldRequest struct {
+	*mqtest.Request
+	sender   *Process
+	response chan kmsg.Response
+}
+
+// holdNext lets skip matching requests of a service pass, and holds the next. It returns nil if none comes within
+// recoveryTime.
+func holdNext(cluster *mqtest.Cluster, s *service, aim *target, skip int) *heldRequest {
+	held, tooLate := make(chan *heldRequest), make(chan struct{})
+	defer close(tooLate)
+
+	injected := cluster.Inject(mqtest.AnyRequest, mqtest.Fault{
+		Optional: true,
+		Skip:     skip,
+		When:     func(r *mqtest.Request) bool { return aim.matches(r.Body) && s.processOn(r.Host) != nil },
+		Handle: func(r *mqtest.Request) kmsg.Response {
+			h := &heldRequest{Request: r, sender: s.processOn(r.Host), response: make(chan kmsg.Response)}
+			select {
+			case held <- h:
+				return <-h.response
+			case <-tooLate:
+				return r.Serve()
+			}
+		},
+	})
+	defer injected.Remove()
+
+	select {
+	case h := <-held:
+		return h
+	case <-time.After(recoveryTime):
+		return nil
+	}
+}
+
+func (h *heldRequest) respond(resp kmsg.Response) { h.response <- resp }
+
+// pass lets the request go on as if nothing had happened.
+func (h *heldRequest) pass() { h.respond(h.Serve()) }
+
+// drop closes the request's connection.
+func (h *heldRequest) drop() { h.respond(nil) }
+
+// String names the sender and the request.
+func (h *heldRequest) String() string { return fmt.Sprintf("%s's %v", h.sender.Name, h.Request) }

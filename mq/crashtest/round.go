@@ -1,0 +1,111 @@
+package crashtest
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+const (
+	// settleTime lets a group form before the load begins, so that a member's arrival is no unplanned fault.
+	settleTime = 10 * time.Second
+	// recoveryTime exceeds the usual timeouts of a dead member's session (45 s) and transaction (60 s).
+	recoveryTime = 75 * time.Second
+)
+
+// Round is the run of one seed. Only the round's goroutine may call its own methods; the load may call the Cluster's.
+type Round struct {
+	// Cluster has the fixtures and checks of mqtest. Its Patience starts at three minutes.
+	*mqtest.Cluster
+	// Seed is the round's seed, from which a test can draw its own random choices.
+	Seed uint64
+
+	t            *testing.T
+	story        *story
+	services     []*service
+	faults       int    // for each call of Disturb
+	disturbances uint64 // the calls of Disturb so far
+}
+
+// Service starts some instances of a service. run is its main function: it connects through p, works until ctx ends,
+// and returns. ctx ends at a deploy, after a crash, and with the round.
+//
+// A second after a process has crashed or returned, a new one takes its place, as under a supervisor. So run may return
+// any error that it cannot handle. The test fails if run panics, or does not return at the end of the round.
+func (r *Round) Service(name string, instances int, run func(ctx context.Context, p *Process) error) {
+	r.t.Helper()
+	switch {
+	case name == "" || run == nil:
+		r.t.Fatal("crashtest: Service needs a name and a function")
+	case instances < 1:
+		r.t.Fatalf("crashtest: service %s has %d instances, want 1 or more", name, instances)
+	case slices.ContainsFunc(r.services, func(s *service) bool { return s.name == name }):
+		r.t.Fatalf("crashtest: there is a service %s already", name)
+	}
+
+	s := &service{name: name, run: run, t: r.t, cluster: r.Cluster, addrs: r.Addrs(), story: r.story}
+	s.start(instances)
+	r.services = append(r.services, s)
+}
+
+// Disturb makes the seed's faults, one after another, which takes a few minutes of virtual time. Meanwhile it calls
+// load with n = 0, 1, 2, …, in bursts and once or twice a second on average. Each call should give the services one
+// input, and return. The calls come from one goroutine, and faults of requests spare them.
+//
+// Disturb returns 75 s after the last fault, when dead processes have lost their sessions. The services keep running.
+func (r *Round) Disturb(load func(n int)) {
+	r.t.Helper()
+	if len(r.services) == 0 || load == nil {
+		r.t.Fatal("crashtest: Disturb needs a load, and an earlier call of Service")
+	}
+	position := int(r.Seed-1+r.disturbances) * r.faults
+	r.disturbances++
+	random := rand.New(rand.NewPCG(r.Seed, r.disturbances))
+	plan := drawPlan(random, position, r.faults, len(r.services))
+
+	r.pass(settleTime)
+	feed := startFeeder(random, load)
+	defer feed.stop()
+	for _, step := range plan {
+		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, fed: feed.fed}
+		f.run()
+		r.pass(step.pause)
+	}
+
+	feed.stop()
+	if !feed.task.wait(r.patience()) {
+		r.t.Fatalf("crashtest: a call of the load has not returned for %v:\n%s", r.patience(), feed.task.stack())
+	}
+	for _, s := range r.services {
+		if !s.hasDialed() {
+			r.t.Fatalf("crashtest: no fault hit %s: it never connected by Process.Connect or Process.DialContext", s.name)
+		}
+	}
+
+	r.story.add("the faults and the load end, after %d inputs", feed.calls)
+	r.pass(recoveryTime)
+}
+
+// pass lets virtual time pass. It ends the round if the load or a service has failed the test.
+func (r *Round) pass(d time.Duration) {
+	time.Sleep(d)
+	if r.t.Failed() {
+		r.t.FailNow()
+	}
+}
+
+func (r *Round) patience() time.Duration { return cmp.Or(r.Patience, patience) }
+
+func (r *Round) stopServices() {
+	for _, s := range r.services {
+		s.stop()
+	}
+	for _, s := range r.services {
+		s.wait(r.patience())
+	}
+}

@@ -1,0 +1,131 @@
+package crashtest
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+const (
+	// restartDelay is the time from the end of a process to the start of its successor.
+	restartDelay = time.Second
+	// gracePeriod is how long a deploy waits for a process before it kills it, as in Kubernetes.
+	gracePeriod = 30 * time.Second
+)
+
+// service keeps the instances of one service running.
+type service struct {
+	name    string
+	run     func(context.Context, *Process) error
+	t       *testing.T
+	cluster *mqtest.Cluster
+	addrs   []string
+	story   *story
+
+	stop        context.CancelFunc // ends the supervisors, and the contexts of their processes
+	supervisors sync.WaitGroup
+	crashPoint  crashPoint
+
+	mu struct {
+		sync.Mutex
+		processes []*Process // including the dead ones
+	}
+}
+
+func (s *service) start(instances int) {
+	ctx, stop := context.WithCancel(context.Background())
+	s.stop = stop
+	s.crashPoint.crashed = make(chan *Process, 1)
+	for i := range instances {
+		s.supervisors.Go(func() { s.supervise(ctx, fmt.Sprintf("%s-%d", s.name, i+1)) })
+	}
+}
+
+// supervise runs one process of an instance after another, until ctx ends.
+func (s *service) supervise(ctx context.Context, instance string) {
+	for generation := 1; ctx.Err() == nil; generation++ {
+		p := s.startProcess(ctx, instance, generation)
+		select {
+		case <-p.dead:
+			_ = retry.Sleep(ctx, restartDelay)
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (s *service) startProcess(ctx context.Context, instance string, generation int) *Process {
+	ctx, cancel := context.WithCancel(ctx)
+	p := &Process{
+		Name:       instance,
+		Addrs:      slices.Clone(s.addrs),
+		cluster:    s.cluster,
+		host:       fmt.Sprintf("%s.%d", url.QueryEscape(instance), generation),
+		crashPoint: &s.crashPoint,
+		cancel:     cancel,
+		dead:       make(chan struct{}),
+	}
+	p.task = startTask(func() { s.runProcess(ctx, p) })
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.processes = append(s.mu.processes, p)
+	return p
+}
+
+// runProcess calls the service's function. What that returns or panics with after a crash does not count.
+func (s *service) runProcess(ctx context.Context, p *Process) {
+	defer p.kill()
+	defer func() {
+		if reason := recover(); reason != nil && !p.killed.Load() {
+			s.t.Errorf("crashtest: %s panics: %v\n%s", p.Name, reason, debug.Stack())
+		}
+	}()
+
+	err := s.run(ctx, p)
+	if !p.killed.Load() && ctx.Err() == nil {
+		s.story.addExit(p.Name, err)
+	}
+}
+
+func (s *service) processes() []*Process {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.mu.processes)
+}
+
+func (s *service) living() []*Process {
+	return slices.DeleteFunc(s.processes(), func(p *Process) bool { return p.killed.Load() })
+}
+
+// processOn returns the service's process on a host, or nil.
+func (s *service) processOn(host string) *Process {
+	for _, p := range s.processes() {
+		if p.host == host {
+			return p
+		}
+	}
+	return nil
+}
+
+func (s *service) hasDialed() bool {
+	return slices.ContainsFunc(s.processes(), func(p *Process) bool { return p.dialed.Load() })
+}
+
+// wait follows stop. It fails the test if a living process does not return. It does not wait for the crashed ones.
+func (s *service) wait(patience time.Duration) {
+	s.supervisors.Wait()
+	for _, p := range s.living() {
+		if !p.task.wait(patience) {
+			s.t.Errorf("crashtest: %s has not returned %v after its context ended:\n%s", p.Name, patience, p.task.stack())
+			p.kill()
+		}
+	}
+}
