@@ -227,6 +227,7 @@ func (ch *channel) forget() {
 	ch.closing = true
 	ch.takeContent()
 	delete(ch.c.channels, ch.number)
+	ch.c.channelMemory.Release(exchange.ChannelBytes)
 	ch.c.g.channels.Add(-1)
 }
 

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -216,24 +218,27 @@ func TestIncompleteMessagesAreBounded(t *testing.T) {
 }
 
 func TestIncompleteMessagesOfAllConnectionsAreBounded(t *testing.T) {
-	withStage(t, amqp.Config{MemoryBytesMax: 2 << 20, MessageBytesMax: 500 << 10}, func(s *stage) {
-		begin := func() *testamqp.Client {
-			c := s.connect()
+	withStage(t, amqp.Config{MemoryBytesMax: 4 << 20, MessageBytesMax: 500 << 10, Logger: slog.New(slog.DiscardHandler)}, func(s *stage) {
+		begin := func(c *testamqp.Client) *testamqp.Client {
 			c.Write(wire(method(1, &frame.Publish{}), header(1, 500<<10), payload(frame.TypeBody, 1, strings.Repeat("x", 64<<10))))
 			synctest.Wait()
 			return c
 		}
-		first, _, _, _ := begin(), begin(), begin(), begin()
-		s.expectClose(begin(), 506, "incomplete messages of all connections")
-		small := s.connect()
+		small, refused, waiting := s.connect(), s.connect(), s.connect()
 		small.Declare("q")
+		first := begin(s.connect())
+		for range 5 {
+			begin(s.connect())
+		}
+		s.expectClose(begin(refused), 506, "no memory is left")
 		small.Publish("", "q", strings.Repeat("x", 60<<10))
 		require.Equal(s, 1, small.Declare("q"))
 
 		first.Write(wire(method(1, &frame.Publish{})))
 		s.expectClose(first, 505, "expected content body")
-		begin()
-		require.Len(s, s.Clients(), 5)
+		begin(waiting)
+		time.Sleep(10 * time.Second)
+		require.Len(s, s.Clients(), 7)
 	})
 }
 

@@ -71,10 +71,13 @@ type Config struct {
 	QueuesMax int
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
-	// MemoryBytesMax bounds the messages in this gateway's exclusive queues and open transactions. One connection may
-	// take a quarter. It also bounds the incomplete messages, the unconfirmed publications, and the unacknowledged
-	// deliveries, of which one connection may have half. 0: 256 MiB.
+	// MemoryBytesMax bounds the sum of what clients make this gateway hold: connections, channels, consumers,
+	// declarations and messages. Near it the gateway refuses new ones, and ends connections whose messages stay
+	// incomplete. Declarations may take half. One connection may take a quarter for its exclusive queues and open
+	// transactions, and half for its unacknowledged deliveries. 0: 512 MiB.
 	MemoryBytesMax int
+	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
+	UserMemoryBytesMax int
 
 	// Logger receives what an operator should know. Nil: only limits that are reached are logged, to slog.Default.
 	Logger *slog.Logger
@@ -95,7 +98,7 @@ func (c *Config) fill() (exchange.Config, error) {
 		Logger: cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), LimitLogger: c.Logger,
 		Cluster:        gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
 		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
-		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax,
+		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax, UserMemoryBytesMax: c.UserMemoryBytesMax,
 	}
 	errs := []error{c.endpoint().Check(), model.Check(), gateway.FillLimits("amqp", []gateway.Limit{
 		{Name: "ChannelsMax", Value: &c.ChannelsMax, Default: 2047, Least: 1, Most: math.MaxUint16},

@@ -33,20 +33,22 @@ type conn struct {
 
 	// turn is the right to call the model, and guards what follows. The reading goroutine has it except while it waits
 	// for input. That is when others can close a channel or the connection. Unlike a mutex it is fair to them.
-	turn     chan struct{}
-	reader   frame.Reader
-	channels map[uint16]*channel
-	closing  bool // only the closing handshake is left
-	intake   exchange.Intake
-	blocking blocking
+	turn          chan struct{}
+	reader        frame.Reader
+	channels      map[uint16]*channel
+	closing       bool // only the closing handshake is left
+	intake        *exchange.Intake
+	channelMemory exchange.Holding
+	blocking      blocking
 }
 
 func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
 	c := &conn{peer: h.peer, g: g, socket: socket, model: h.model, reader: h.reader, channels: map[uint16]*channel{}}
-	c.turn, c.intake.Front = make(chan struct{}, 1), &g.front
-	c.reader.Source, c.reader.SizeMax = c, c.frameMax
+	c.turn = make(chan struct{}, 1)
 	c.ctx, c.cancel = context.WithCancelCause(g.waiting)
-	c.out = newOutbox(socket, c.frameMax, c.model.Resume)
+	c.intake, c.channelMemory = c.model.NewIntake(c.ctx), c.model.NewHolding()
+	c.reader.Source, c.reader.SizeMax, c.reader.Buffers = c, c.frameMax, readBuffers{c.intake}
+	c.out = newOutbox(socket, c.frameMax, c.model.NewAccount(), c.model.Resume)
 	c.out.reply(0, &frame.OpenOK{})
 	return c
 }
@@ -62,8 +64,9 @@ func (c *conn) run() {
 	defer context.AfterFunc(c.g.front.Context, func() { gateway.HangUp(c.socket) })()
 	defer context.AfterFunc(c.g.front.Server.Open(), func() { c.inTurn(func() { c.fail(errShutdown, 0) }) })()
 	defer context.AfterFunc(c.model.Context(), func() {
-		c.cancel(errLost)
-		c.inTurn(func() { c.fail(errLost, 0) })
+		cause := c.model.Cause(errLost)
+		c.cancel(cause)
+		c.inTurn(func() { c.fail(cause, 0) })
 	})()
 
 	err := c.read()
@@ -120,6 +123,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	if c.heartbeat > 0 && !c.closing {
 		_ = c.socket.SetReadDeadline(time.Now().Add(2 * c.heartbeat)) // if it fails, so does the read
 	}
+	c.intake.BeginRead()
+	defer c.intake.EndRead()
 	c.yieldTurn()
 	defer c.takeTurn()
 	return c.socket.Read(p)
@@ -130,7 +135,7 @@ func (c *conn) read() error {
 	for {
 		f, err := c.reader.Read()
 		if err != nil {
-			if _, ok := errors.AsType[*frame.Error](err); ok {
+			if isRefusal(err) {
 				c.fail(refusal(err), 0)
 			}
 			return err
@@ -216,8 +221,14 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 	case !opens:
 		return exchange.Refuse(exchange.ChannelError, "expected 'channel.open'")
 	case len(c.channels) >= c.channelsMax:
+		c.model.Reached("ChannelsMax", c.channelsMax)
 		return exchange.Refuse(exchange.NotAllowed, "number of channels opened (%d) has reached the negotiated channel_max (%d)", len(c.channels), c.channelsMax)
 	}
+	if err := c.channelMemory.Grant(exchange.ChannelBytes); err != nil { // the connection keeps its other channels
+		c.out.reply(number, (*frame.ChannelClose)(closing(refusal(err), frame.IDOf(m))))
+		return nil
+	}
+
 	ch := &channel{c: c, number: number}
 	ch.model = c.model.Channel(ch)
 	c.channels[number] = ch

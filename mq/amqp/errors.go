@@ -11,6 +11,11 @@ import (
 
 var errShutdown = exchange.Refuse(exchange.ConnectionForced, "broker forced connection closure with reason 'shutdown'")
 
+// isRefusal reports whether a client can be told of an error, which is so unless the connection itself has failed.
+func isRefusal(err error) bool {
+	return errors.As(err, new(*exchange.Error)) || errors.As(err, new(*frame.Error))
+}
+
 // refusal returns what a client is told of an error.
 func refusal(err error) *exchange.Error {
 	if e, ok := errors.AsType[*frame.Error](err); ok {

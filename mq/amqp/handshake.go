@@ -253,7 +253,7 @@ func expect[M frame.Method](h *handshake, state string) (none M, _ error) {
 
 // refuse tells the client why the handshake has failed, unless the connection itself has.
 func (h *handshake) refuse(err error) {
-	if !errors.As(err, new(*exchange.Error)) && !errors.As(err, new(*frame.Error)) {
+	if !isRefusal(err) {
 		return
 	}
 	e := refusal(err)

@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
@@ -21,6 +22,8 @@ const (
 	replyBytesMax = 4 << 20
 	// itemBytes is what an item counts besides its message.
 	itemBytes = 128
+	// spareItemsMax bounds the capacity that an idle connection keeps of a burst.
+	spareItemsMax = 64
 	// writeBytes is about how much one write takes, and writeTimeout how long it may wait for the client.
 	writeBytes   = 64 << 10
 	writeTimeout = time.Minute
@@ -45,21 +48,23 @@ func (it *item) size() int {
 type outbox struct {
 	socket   net.Conn
 	frameMax int
-	resume   func()        // lets the model deliver again
-	ready    chan struct{} // wakes the writer
-	room     chan struct{} // wakes the reader
+	account  *gateway.Account // has the items until they are written
+	resume   func()           // lets the model deliver again
+	ready    chan struct{}    // wakes the writer
+	room     chan struct{}    // wakes the reader
 
 	replyBytes atomic.Int64 // changes only under the mutex
 	mu         struct {
 		sync.Mutex
 		items         []item
 		deliveryBytes int
+		paused        bool // the model awaits resume
 		ended         bool // nothing more is taken
 	}
 }
 
-func newOutbox(socket net.Conn, frameMax int, resume func()) *outbox {
-	return &outbox{socket: socket, frameMax: frameMax, resume: resume, ready: make(chan struct{}, 1), room: make(chan struct{}, 1)}
+func newOutbox(socket net.Conn, frameMax int, account *gateway.Account, resume func()) *outbox {
+	return &outbox{socket: socket, frameMax: frameMax, account: account, resume: resume, ready: make(chan struct{}, 1), room: make(chan struct{}, 1)}
 }
 
 func (o *outbox) reply(channel uint16, m frame.Method) { o.replyWith(channel, m, nil) }
@@ -88,17 +93,25 @@ func (o *outbox) deliver(channel uint16, d exchange.Delivery) (more bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.addLocked(item{channel: channel, delivery: d})
-	return o.mu.deliveryBytes < deliveryBytesMax && !o.mu.ended
+	o.mu.paused = o.mu.paused || o.exceeds(o.mu.deliveryBytes, deliveryBytesMax)
+	return !o.mu.paused && !o.mu.ended
+}
+
+// exceeds reports whether so many waiting bytes have reached a limit, which is low while memory is tight.
+func (o *outbox) exceeds(bytes, limit int) bool {
+	return bytes >= limit || (bytes >= exchange.SmallBytes && o.account.Tight())
 }
 
 func (o *outbox) addLocked(it item) {
 	if o.mu.ended {
 		return
 	}
+	size := it.size()
+	o.account.Charge(size)
 	if it.method == nil {
-		o.mu.deliveryBytes += it.size()
+		o.mu.deliveryBytes += size
 	} else {
-		o.replyBytes.Add(int64(it.size()))
+		o.replyBytes.Add(int64(size))
 	}
 	if o.mu.items = append(o.mu.items, it); len(o.mu.items) == 1 {
 		wake.Up(o.ready)
@@ -106,7 +119,7 @@ func (o *outbox) addLocked(it item) {
 }
 
 // overfull reports whether the client leaves too many replies unread.
-func (o *outbox) overfull() bool { return o.replyBytes.Load() >= replyBytesMax }
+func (o *outbox) overfull() bool { return o.exceeds(int(o.replyBytes.Load()), replyBytesMax) }
 
 // awaitRoom waits while the outbox is overfull.
 func (o *outbox) awaitRoom(ctx context.Context) error {
@@ -129,23 +142,25 @@ func (o *outbox) end() {
 }
 
 // take returns what has gathered, and goes on in the memory of spare.
-func (o *outbox) take(spare []item) (items []item, ended bool) {
+func (o *outbox) take(spare []item) (items []item, bytes int, ended bool) {
 	o.mu.Lock()
 	items, o.mu.items, ended = o.mu.items, spare[:0], o.mu.ended
-	paused := o.mu.deliveryBytes >= deliveryBytesMax
-	o.mu.deliveryBytes = 0
-	if o.replyBytes.Swap(0) >= replyBytesMax {
+	paused, replyBytes := o.mu.paused, int(o.replyBytes.Swap(0))
+	bytes = o.mu.deliveryBytes + replyBytes
+	o.mu.deliveryBytes, o.mu.paused = 0, false
+	if replyBytes >= exchange.SmallBytes {
 		wake.Up(o.room)
 	}
 	o.mu.Unlock()
 	if paused && !ended {
 		o.resume()
 	}
-	return items, ended
+	return items, bytes, ended
 }
 
 // run writes until the outbox has ended or a write fails. It sends a heartbeat in each period, unless that is zero.
 func (o *outbox) run(period time.Duration) error {
+	defer o.account.Close()
 	var beats <-chan time.Time
 	if period > 0 {
 		ticker := time.NewTicker(period)
@@ -161,13 +176,18 @@ func (o *outbox) run(period time.Duration) error {
 		case <-beats:
 			beat = true
 		}
-		items, ended = o.take(items)
+		var bytes int
+		items, bytes, ended = o.take(items)
 		if err := o.write(items, beat); err != nil {
 			o.end()
 			o.take(nil) // frees a reader that waits for room
 			return err
 		}
+		o.account.Release(bytes)
 		clear(items)
+		if cap(items) > spareItemsMax {
+			items = nil
+		}
 	}
 	return nil
 }

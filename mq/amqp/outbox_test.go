@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
@@ -27,7 +28,7 @@ func (r *recorder) Write(p []byte) (int, error) {
 
 func TestOutboxJoinsNeighbouringConfirms(t *testing.T) {
 	socket := new(recorder)
-	o := newOutbox(socket, frameMax, nil)
+	o := newOutbox(socket, frameMax, gateway.NewBudget(1<<30, 0, nil).CommonAccount(), nil)
 	o.confirm(1, 1, false)
 	o.confirm(1, 2, false)
 	o.reply(1, &frame.Nack{Tag: 3})
@@ -46,7 +47,7 @@ func TestOutboxJoinsNeighbouringConfirms(t *testing.T) {
 
 func TestOutboxWritesDeliveriesInFewBoundedPieces(t *testing.T) {
 	socket := new(recorder)
-	o := newOutbox(socket, frameMax, nil)
+	o := newOutbox(socket, frameMax, gateway.NewBudget(1<<30, 0, nil).CommonAccount(), nil)
 	for o.deliver(1, exchange.Delivery{Message: &exchange.Message{Body: make([]byte, 128)}}) {
 	}
 	require.InDelta(t, 1000, len(o.mu.items), 50)

@@ -63,6 +63,7 @@ func (ch *channel) takeHeader(f frame.Frame) error {
 	case header.Class != frame.ClassBasic:
 		return unexpectedFrame("expected content header for class 60, got one for class %d instead", header.Class)
 	case header.BodySize > uint64(limit):
+		ch.c.model.Reached("MessageBytesMax", limit)
 		return exchange.Refuse(exchange.PreconditionFailed, "message size %d is larger than configured max size %d", header.BodySize, limit)
 	}
 	in := &ch.content
@@ -96,11 +97,12 @@ func (ch *channel) takeBody(f frame.Frame) error {
 
 // reserve counts memory for the incomplete message.
 func (ch *channel) reserve(bytes int) error {
-	ch.content.counted += bytes
 	if err := ch.c.intake.Reserve(bytes); err != nil {
 		return err
 	}
-	if ch.c.intake.Bytes > assemblingBytesMax {
+	ch.content.counted += bytes
+	if ch.c.intake.Bytes() > assemblingBytesMax {
+		ch.c.model.Reached("incomplete bytes of a connection", assemblingBytesMax)
 		return exchange.Refuse(exchange.ResourceError, "the incomplete messages of this connection take more than %d bytes", assemblingBytesMax)
 	}
 	return nil

@@ -14,6 +14,8 @@ const (
 	// model bounds their messages.
 	transactionsMax = 1000
 	pendingAcksMax  = 100_000
+	// ackBytes estimates the memory of such a frame.
+	ackBytes = 48
 
 	badTransaction = "Bad transaction"
 )
@@ -48,7 +50,11 @@ func (c *conn) acknowledge(f *frame.Frame) error {
 	case tx == nil:
 		return c.settle(a)
 	case c.pendingAcks >= pendingAcksMax:
+		c.session.Reached("acknowledgements in transactions", pendingAcksMax)
 		return fatal(limitExceeded, "the connection's transactions have %d acknowledgements", pendingAcksMax)
+	}
+	if err := c.txMemory.Grant(ackBytes); err != nil {
+		return err
 	}
 	tx.acks = append(tx.acks, a)
 	a.subscription.pendingAcks++
@@ -141,7 +147,11 @@ func (c *conn) begin(f *frame.Frame) error {
 	case len(name) > idBytesMax:
 		return refusal(badTransaction, "the name of transaction %.64q has more than %d bytes", name, idBytesMax)
 	case len(c.transactions) >= transactionsMax:
+		c.session.Reached("transactions of a connection", transactionsMax)
 		return refusal(limitExceeded, "the connection has %d open transactions", transactionsMax)
+	}
+	if err := c.txMemory.Grant(exchange.ChannelBytes + len(name)); err != nil {
+		return refusal(limitExceeded, "%v", err)
 	}
 	c.transactions[name] = &transaction{}
 	return nil
@@ -168,6 +178,7 @@ func (c *conn) end(f *frame.Frame) error {
 		return err
 	}
 	delete(c.transactions, name)
+	c.txMemory.Release(exchange.ChannelBytes + len(name) + ackBytes*len(tx.acks))
 	c.pendingAcks -= len(tx.acks)
 	for _, a := range tx.acks {
 		a.subscription.pendingAcks--

@@ -49,16 +49,20 @@ type conn struct {
 	channel         *exchange.Channel // for all but the publications of transactions
 	ctx             context.Context   // ends drainTimeout after a stop
 	cancel          context.CancelFunc
-	writable        chan struct{} // capacity 1: there is output
-	written         chan struct{} // capacity 1: the writer has taken the output
+	outputMemory    *gateway.Account // has the output until it is written
+	writable        chan struct{}    // capacity 1: there is output
+	written         chan struct{}    // capacity 1: the writer has taken the output
 
 	// These belong to the reading goroutine.
-	reader       frame.Reader
-	published    uint64   // counts the channel's publications
-	deferred     []string // the receipts for sendReceipts
-	declared     map[string]exchange.QueueSpec
-	transactions map[string]*transaction
-	pendingAcks  int // of all transactions
+	reader         frame.Reader
+	intake         *exchange.Intake
+	declaredMemory exchange.Holding
+	published      uint64   // counts the channel's publications
+	deferred       []string // the receipts for sendReceipts
+	declared       map[string]exchange.QueueSpec
+	transactions   map[string]*transaction
+	pendingAcks    int              // of all transactions
+	txMemory       exchange.Holding // likewise, without their messages
 
 	mu struct {
 		sync.Mutex
@@ -100,9 +104,10 @@ func (c *conn) run() {
 	defer gateway.HangUp(c.socket)
 	c.ctx, c.cancel = context.WithCancel(c.g.front.Context)
 	defer c.cancel()
+	defer c.outputMemory.Close()
 	defer context.AfterFunc(c.g.front.Context, func() { gateway.HangUp(c.socket) })()
 	defer context.AfterFunc(c.g.front.Server.Open(), c.drain)()
-	defer context.AfterFunc(c.session.Context(), func() { c.stop(errLostCluster) })()
+	defer context.AfterFunc(c.session.Context(), func() { c.stop(c.session.Cause(errLostCluster)) })()
 	var writing sync.WaitGroup
 	writing.Go(c.write)
 	last, err := c.read()
@@ -113,11 +118,13 @@ func (c *conn) run() {
 
 // read handles frames until the connection must end. It returns the frame that has ended it, or an empty one.
 func (c *conn) read() (last *frame.Frame, _ error) {
-	intake := exchange.Intake{Front: &c.g.front}
-	c.reader.Reserve = intake.Reserve
+	c.intake = c.session.NewIntake(c.ctx)
+	c.reader.Reserve = c.intake.Reserve
 	for {
 		f, err := c.reader.Read()
-		intake.Release(intake.Bytes)
+		if e, ok := errors.AsType[*frame.Error](err); ok && e.TooLarge {
+			c.session.Reached("MessageBytesMax", c.reader.BodyBytesMax)
+		}
 		if reason := c.stopped(); reason != nil {
 			return &frame.Frame{}, reason
 		} else if err != nil {
@@ -127,6 +134,10 @@ func (c *conn) read() (last *frame.Frame, _ error) {
 			return &frame.Frame{}, err
 		}
 		err = c.handle(f)
+		c.intake.Release(c.intake.Bytes())
+		if e, ok := errors.AsType[*exchange.Error](err); ok && e.NoMemory { // the connection keeps what it has
+			err = refusal(limitExceeded, "%s", e.Text)
+		}
 		// A refusal within a transaction is fatal, or the client could commit the rest.
 		if e, ok := errors.AsType[*failure](err); ok && !e.fatal && c.transactionOf(f) == nil {
 			err = c.refuse(f, e)
@@ -199,7 +210,9 @@ func (in input) Read(p []byte) (int, error) {
 		_ = c.socket.SetReadDeadline(time.Now().Add(silenceMax)) // if it fails, so does the read
 	}
 	c.mu.Unlock()
+	c.intake.BeginRead()
 	n, err := c.socket.Read(p)
+	c.intake.EndRead()
 	switch {
 	case n > 0 || err == nil:
 		return n, nil // an error comes again
@@ -215,7 +228,7 @@ func (c *conn) awaitWritten() error {
 		c.mu.Lock()
 		waiting := c.mu.replyBytes
 		c.mu.Unlock()
-		if waiting < outputBytes {
+		if !c.isBacklog(waiting) {
 			return nil
 		}
 		select {
@@ -264,10 +277,22 @@ func (c *conn) reply(f *frame.Frame) {
 }
 
 func (c *conn) replyLocked(f *frame.Frame) {
+	c.mu.replyBytes += c.outputLocked(f)
+}
+
+// outputLocked queues a frame, and returns its size.
+func (c *conn) outputLocked(f *frame.Frame) int {
 	before := len(c.mu.out)
 	c.mu.out = f.Append(c.mu.out, c.version)
-	c.mu.replyBytes += len(c.mu.out) - before
+	size := len(c.mu.out) - before
+	c.outputMemory.Charge(size)
 	wake.Up(c.writable)
+	return size
+}
+
+// isBacklog reports whether so much waiting output must pause its source. That takes less while memory is tight.
+func (c *conn) isBacklog(bytes int) bool {
+	return bytes >= outputBytes || (bytes >= exchange.SmallBytes && c.outputMemory.Tight())
 }
 
 // write writes the output, and heartbeats while there is none, until the connection is done.
@@ -295,6 +320,7 @@ func (c *conn) write() {
 		if resume && !broken {
 			c.session.Resume()
 		}
+		counted := len(out)
 		if beat && len(out) == 0 {
 			out = append(out, '\n')
 		}
@@ -303,7 +329,8 @@ func (c *conn) write() {
 				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(errGone) })
 			}
 		}
-		if cap(out) > 4*outputBytes {
+		c.outputMemory.Release(counted)
+		if cap(out) > exchange.SmallBytes/2 { // an idle connection keeps two of these
 			out = nil
 		}
 	}

@@ -104,6 +104,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		c.session.Close(ctx)
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
+	c.outputMemory, c.declaredMemory, c.txMemory = c.session.NewAccount(), c.session.NewHolding(), c.session.NewHolding()
 	c.id = "session-" + rand.Text()
 	c.reader.Version, c.reader.BodyBytesMax = c.version, c.g.cfg.MessageBytesMax
 	c.reply(&frame.Frame{Command: "CONNECTED", Headers: []frame.Header{

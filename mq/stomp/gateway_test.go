@@ -3,6 +3,7 @@ package stomp_test
 import (
 	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http/httptest"
 	"path/filepath"
@@ -137,15 +138,18 @@ func TestRightsAndQuotasOverTLS(t *testing.T) {
 
 func TestIncompleteFramesOfAllConnectionsAreBounded(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, stomp.Config{MemoryBytesMax: 4 << 10, MessageBytesMax: 256 << 10}) // which leaves 1.5 MiB
+		g := s.start(1, stomp.Config{MemoryBytesMax: 4 << 10, MessageBytesMax: 256 << 10, Logger: slog.New(slog.DiscardHandler)}) // which leaves 1.5 MiB
 		begin := func() *client {
 			c := g.connect()
 			c.send("SEND|destination:a|content-length:262144||" + strings.Repeat("x", 128<<10))
 			synctest.Wait()
 			return c
 		}
-		first := begin()
-		for range 5 {
+		small, first := g.connect(), begin()
+		small.do("SEND|destination:a||s")
+		g.connect()
+		g.connect()
+		for range 3 {
 			begin()
 		}
 		require.Contains(s, begin().fails("resource_error"), "MemoryBytesMax")

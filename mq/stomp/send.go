@@ -43,6 +43,7 @@ func (c *conn) send(f *frame.Frame) error {
 		return err
 	}
 	id, wantsReceipt := f.Get("receipt")
+	m.Retain(len(id))
 	if tx != nil {
 		if wantsReceipt {
 			tx.receipts = append(tx.receipts, id)
@@ -113,12 +114,32 @@ func (c *conn) declare(f *frame.Frame, name string) error {
 	if _, err := c.channel.DeclareQueue(c.ctx, spec); err != nil {
 		return err
 	}
-	if len(c.declared) >= declaredMax {
-		clear(c.declared)
-	}
-	c.declared[name] = spec
+	c.remember(spec)
 	return nil
 }
+
+// remember notes a declared queue. Without space for it, the connection forgets the others.
+func (c *conn) remember(spec exchange.QueueSpec) {
+	c.forget(spec.Name)
+	if len(c.declared) >= declaredMax || c.declaredMemory.Grant(specBytes(spec)) != nil {
+		c.declared = map[string]exchange.QueueSpec{}
+		c.declaredMemory.Release(c.declaredMemory.Bytes())
+		if c.declaredMemory.Grant(specBytes(spec)) != nil {
+			return
+		}
+	}
+	c.declared[spec.Name] = spec
+}
+
+func (c *conn) forget(queue string) {
+	if spec, known := c.declared[queue]; known {
+		c.declaredMemory.Release(specBytes(spec))
+		delete(c.declared, queue)
+	}
+}
+
+// specBytes estimates the memory of a remembered queue.
+func specBytes(spec exchange.QueueSpec) int { return 128 + len(spec.Name) + 4*spec.Arguments.Size() }
 
 // queueSpec returns a queue as the headers of a frame change it. A queue that is not durable is by default exclusive
 // and auto-delete, unless the defaults name one of these.

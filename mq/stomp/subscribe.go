@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
@@ -71,7 +70,7 @@ func (c *conn) subscription(key string) *subscription {
 	return c.mu.subscriptions[key]
 }
 
-func (c *conn) subscribe(f *frame.Frame) error {
+func (c *conn) subscribe(f *frame.Frame) (err error) {
 	s, prefetch, err := subscriptionOf(f)
 	if err != nil {
 		return err
@@ -89,6 +88,9 @@ func (c *conn) subscribe(f *frame.Frame) error {
 	switch s.destination.kind {
 	case kindTopic, kindExchange:
 		s.queue, err = c.bindOwnQueue(f, s.destination)
+		if _, findable := findableQueue(f, s.destination); !findable && s.queue != "" {
+			defer func() { c.dropIfRefused(s.queue, err) }()
+		}
 	case kindQueue:
 		err = c.declare(f, s.queue)
 	default:
@@ -109,6 +111,13 @@ func (c *conn) subscribe(f *frame.Frame) error {
 			c.receiptLocked(id)
 		}
 	})
+}
+
+// dropIfRefused deletes the new queue of a subscription that has failed, since the connection may go on.
+func (c *conn) dropIfRefused(queue string, err error) {
+	if err != nil {
+		_, _ = c.channel.DeleteQueue(c.ctx, queue, false, false) // the client is told the first error
+	}
 }
 
 func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
@@ -150,6 +159,7 @@ func (c *conn) checkSubscriptions() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.mu.subscriptions) >= subscriptionsMax {
+		c.session.Reached("subscriptions of a connection", subscriptionsMax)
 		return refusal(limitExceeded, "the connection has %d subscriptions and temporary queues", subscriptionsMax)
 	}
 	return nil
@@ -213,7 +223,9 @@ func (c *conn) resolveReplyTo(replyTo string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return queue.Name, c.consume(&subscription{key: keyOfID + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
+	err = c.consume(&subscription{key: keyOfID + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
+	c.dropIfRefused(queue.Name, err)
+	return queue.Name, err
 }
 
 func (c *conn) unsubscribe(f *frame.Frame) error {
@@ -270,7 +282,7 @@ func (c *conn) requeueEnded() error {
 	c.mu.Lock()
 	c.mu.ended = slices.DeleteFunc(c.mu.ended, func(s *subscription) bool {
 		if s.deleted || c.declared[s.queue].AutoDelete {
-			delete(c.declared, s.queue)
+			c.forget(s.queue)
 		}
 		if s.pendingAcks == 0 {
 			tags = append(tags, s.unsettled...)
@@ -310,8 +322,7 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 		}
 	}
 	addProperties(&f, d.Properties)
-	c.mu.out = f.Append(c.mu.out, c.version)
-	c.mu.paused = c.mu.closing || len(c.mu.out) >= outputBytes
-	wake.Up(c.writable)
+	c.outputLocked(&f)
+	c.mu.paused = c.mu.closing || c.mu.paused || c.isBacklog(len(c.mu.out))
 	return !c.mu.paused
 }

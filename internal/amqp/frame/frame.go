@@ -18,8 +18,6 @@ const (
 
 	headBytes = 7
 	end       = 0xCE
-	// readBytesMax is how far a Reader's buffer grows merely because input is waiting.
-	readBytesMax = 64 << 10
 )
 
 // Type is the type of a frame.
@@ -70,31 +68,18 @@ type Reader struct {
 	// RabbitMQ allows that.
 	SizeMax int
 
-	buffer      []byte
+	// Buffers may be nil, and the Reader then allocates what a frame needs. Read fails with its error.
+	Buffers Buffers
+
+	buffer      []byte // own, or a larger one while it has unread bytes
+	own         []byte
+	borrowed    bool
 	start, stop int // the unread part of the buffer
 
 	// Busy connections send little but these, so each is decoded into the same place.
 	publish Publish
 	ack     Ack
 	coder   coder
-}
-
-// fill reads until n bytes are unread. After an error, such as a timeout, it can be called again.
-func (r *Reader) fill(n int) error {
-	if r.stop-r.start >= n {
-		return nil
-	}
-	unread, size := r.buffer[r.start:r.stop], max(len(r.buffer), n, SizeMin)
-	if r.stop == len(r.buffer) && r.stop > 0 { // the last read took all it could
-		size = max(size, min(2*len(r.buffer), readBytesMax))
-	}
-	if size > len(r.buffer) {
-		r.buffer = make([]byte, (size+SizeMin-1)/SizeMin*SizeMin)
-	}
-	r.start, r.stop = 0, copy(r.buffer, unread)
-	read, err := io.ReadAtLeast(r.Source, r.buffer[r.stop:], n-r.stop)
-	r.stop += read
-	return err
 }
 
 // Protocol reads the first eight bytes of a connection.

@@ -57,14 +57,16 @@ func (c mqttConfig) start(ctx context.Context, s site) (runningGateway, error) {
 
 // exchangeSettings are the fields that amqp.Config and stomp.Config have in common.
 type exchangeSettings struct {
-	virtualHosts                                             *[]string
-	connections, messageBytes, queues, bindings, memoryBytes *int
+	virtualHosts                                *[]string
+	connections, messageBytes, queues, bindings *int
+	memoryBytes, userMemoryBytes                *int
 
 	definitions      *[]byte
 	skipDefinedUsers *bool
 }
 
-// keywords returns those of the settings. valid checks the configuration that has them.
+// keywords returns those of the settings. valid checks the configuration that has them, but for the definitions and
+// the user's share, which may depend on later lines.
 func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[string]gatewayfile.Keyword {
 	return map[string]gatewayfile.Keyword{
 		"virtual-host": {Arguments: "NAME", Repeats: true, Apply: func(args []string) error {
@@ -74,7 +76,6 @@ func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[
 			*s.virtualHosts = append(*s.virtualHosts, args[0])
 			return valid()
 		}},
-		// The definitions are checked with the whole configuration, because they depend on later lines.
 		"definitions": {Arguments: "FILE", Apply: func(args []string) error {
 			text, err := f.ReadNamed(args[0])
 			*s.definitions = []byte(text)
@@ -84,11 +85,12 @@ func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[
 			*s.skipDefinedUsers = true
 			return nil
 		}},
-		"connections-max":   gatewayfile.Number(s.connections, valid),
-		"message-bytes-max": gatewayfile.Number(s.messageBytes, valid),
-		"queues-max":        gatewayfile.Number(s.queues, valid),
-		"bindings-max":      gatewayfile.Number(s.bindings, valid),
-		"memory-bytes-max":  gatewayfile.Number(s.memoryBytes, valid),
+		"connections-max":       gatewayfile.Number(s.connections, valid),
+		"message-bytes-max":     gatewayfile.Number(s.messageBytes, valid),
+		"queues-max":            gatewayfile.Number(s.queues, valid),
+		"bindings-max":          gatewayfile.Number(s.bindings, valid),
+		"memory-bytes-max":      gatewayfile.Number(s.memoryBytes, valid),
+		"user-memory-bytes-max": gatewayfile.Number(s.userMemoryBytes, valid),
 	}
 }
 
@@ -104,13 +106,13 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	)
 	valid := func() error {
 		soFar := c
-		soFar.Definitions, soFar.SkipDefinedUsers = nil, false
+		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
 		return soFar.Validate()
 	}
 	keywords := exchangeSettings{
 		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
 		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,
-		memoryBytes: &c.MemoryBytesMax,
+		memoryBytes: &c.MemoryBytesMax, userMemoryBytes: &c.UserMemoryBytesMax,
 	}.keywords(&f, valid)
 	maps.Copy(keywords, map[string]gatewayfile.Keyword{
 		"channels-max": gatewayfile.Number(&c.ChannelsMax, valid),
@@ -143,13 +145,13 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	)
 	valid := func() error {
 		soFar := c
-		soFar.Definitions, soFar.SkipDefinedUsers = nil, false
+		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
 		return soFar.Validate()
 	}
 	keywords := exchangeSettings{
 		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
 		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,
-		memoryBytes: &c.MemoryBytesMax,
+		memoryBytes: &c.MemoryBytesMax, userMemoryBytes: &c.UserMemoryBytesMax,
 	}.keywords(&f, valid)
 	c.TLS, err = f.Load(path, log, func(text string) error { return f.Parse(text, keywords) })
 	return stompConfig(c), err

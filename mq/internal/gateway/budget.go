@@ -98,6 +98,26 @@ func (a *Account) Await(ctx context.Context, bytes int) error {
 	return err
 }
 
+// ReserveLarge is Reserve that leaves a sixteenth of the budget and of the share, so that large messages do not stop
+// ordinary ones.
+func (a *Account) ReserveLarge(bytes int) error {
+	b := a.budget
+	return a.report(a.addWithin(bytes, b.bytesMax-b.bytesMax/16, b.userBytesMax-b.userBytesMax/16))
+}
+
+// Tight reports whether three quarters of the budget or of the share are in use. The holder should then buffer no more
+// than it must, which leaves space for Grant.
+func (a *Account) Tight() bool {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	if a.hasShare && b.mu.userBytes[a.user] >= b.userBytesMax/4*3 {
+		return true
+	}
+	return b.mu.bytes >= b.bytesMax/4*3
+}
+
 // Charge counts bytes that cannot be refused, such as those of a binding that another gateway has granted.
 func (a *Account) Charge(bytes int) {
 	a.budget.mu.Lock()

@@ -44,10 +44,10 @@ type Config struct {
 	QueuesMax int
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
-	// MemoryBytesMax bounds the messages in this gateway's exclusive queues and open transactions. One connection may
-	// take a quarter. It also bounds the incomplete messages, the unconfirmed publications, and the unacknowledged
-	// deliveries, of which one connection may have half. 0: 256 MiB.
+	// MemoryBytesMax bounds the sum of what clients make this gateway hold: see memory.go. 0: 512 MiB.
 	MemoryBytesMax int
+	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
+	UserMemoryBytesMax int
 
 	defined *definitions.File // Check sets it
 }
@@ -90,6 +90,8 @@ type Error struct {
 	Code Code
 	// Text is the reply text, such as "NOT_FOUND - no queue 'a' in vhost '/'". It may exceed 255 bytes.
 	Text string
+	// NoMemory says that the budget has refused the request. The channel may go on.
+	NoMemory bool
 }
 
 // Error returns the Text.
@@ -100,7 +102,13 @@ func (e *Error) Fatal() bool { return e.Code == ConnectionForced || e.Code >= 50
 
 // Refuse returns an error whose text begins with the name of its code.
 func Refuse(code Code, format string, args ...any) *Error {
-	return &Error{code, code.String() + " - " + fmt.Sprintf(format, args...)}
+	return &Error{Code: code, Text: code.String() + " - " + fmt.Sprintf(format, args...)}
+}
+
+func noMemory(reason string) *Error {
+	e := Refuse(PreconditionFailed, "%s", reason)
+	e.NoMemory = true
+	return e
 }
 
 // AsError returns what a client is told of an error that is not nil.
@@ -109,6 +117,8 @@ func AsError(err error) *Error {
 		return e
 	}
 	switch {
+	case gateway.Ignore(err, gateway.ErrMemory, gateway.ErrUserMemory) == nil:
+		return noMemory(err.Error())
 	case errors.Is(err, errors.ErrUnsupported):
 		return Refuse(NotImplemented, "a broker is of an earlier release than the gateway needs, or is Apache Kafka: %v", err)
 	case gateway.Ignore(err, mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrClusterAuthorizationFailed) == nil:
@@ -135,9 +145,9 @@ type Message struct {
 	Properties           amqpfield.Properties
 	Body                 []byte
 
-	bcc     []string // the routing keys of the header BCC, which is removed
-	removed int      // see setHeaders
-	dead    bool     // a gateway has written the header x-death
+	bcc      []string // the routing keys of the header BCC, which is removed
+	retained int      // see setHeaders and Retain
+	dead     bool     // a gateway has written the header x-death
 }
 
 // Delivery is a message on its way to a client.

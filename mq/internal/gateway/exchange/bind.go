@@ -74,7 +74,7 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
 		}
 		if former == nil {
-			err = b.checkSpace(topology.BindingsDir, b.cfg.BindingsMax, "BindingsMax")
+			err = ch.c.checkSpace(topology.BindingsDir, z)
 		}
 		key := topology.Key(source.VirtualHost, source.Name)
 		if err == nil && source.AutoDelete {

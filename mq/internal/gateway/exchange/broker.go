@@ -43,8 +43,12 @@ func (cfg *Config) Check() error {
 		{Name: "MessageBytesMax", Value: &cfg.MessageBytesMax, Default: messageBytesMax, Least: 1, Most: messageBytesMax},
 		{Name: "QueuesMax", Value: &cfg.QueuesMax, Default: 20_000, Least: 1, Most: 1 << 30},
 		{Name: "BindingsMax", Value: &cfg.BindingsMax, Default: 100_000, Least: 1, Most: 1 << 30},
-		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 256 << 20, Least: 4 << 10, Most: 1<<31 - 1},
+		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 512 << 20, Least: 4 << 10, Most: 1<<31 - 1},
 	})}
+	if cfg.UserMemoryBytesMax != 0 {
+		share := gateway.Limit{Name: "UserMemoryBytesMax", Value: &cfg.UserMemoryBytesMax, Least: 1 << 20, Most: cfg.MemoryBytesMax}
+		errs = append(errs, gateway.FillLimits(pkg, []gateway.Limit{share}))
+	}
 	for _, vhost := range cfg.VirtualHosts {
 		if vhost == "" || topology.CheckName(vhost) != nil {
 			errs = append(errs, fmt.Errorf("%s: Config.VirtualHosts has %.60q, want 1 to %d bytes of UTF-8", pkg, vhost, amqpfield.ShortMax))
@@ -151,13 +155,14 @@ func (br *Broker) Queue(ctx context.Context, vhost, name string) (mq.QueueConfig
 
 // Metrics returns the model's metrics.
 func (br *Broker) Metrics() []gateway.Metric {
-	var up, clients, consumers, queues, exchanges, bindings, memory, unacknowledged int
+	var up, clients, consumers, queues, exchanges, bindings, unacknowledged int
+	budget := br.newBudget()
 	if br.Health() == nil {
 		up = 1
 	}
 	if b, _ := br.backends.Current(); b != nil {
 		b.mu.Lock()
-		clients, memory, queues = len(b.mu.conns), b.mu.memory, len(b.mu.table.Queues)
+		clients, budget, queues = len(b.mu.conns), b.budget, len(b.mu.table.Queues)
 		exchanges, bindings = len(b.mu.znodes[topology.ExchangesDir]), len(b.mu.znodes[topology.BindingsDir])
 		for c := range b.mu.conns {
 			for ch := range c.channels {
@@ -166,12 +171,11 @@ func (br *Broker) Metrics() []gateway.Metric {
 		}
 		b.mu.Unlock()
 	}
-	return []gateway.Metric{
+	return slices.Concat(budget.Metrics(), br.limits.Metrics(), []gateway.Metric{
 		gateway.Gauge("up", int64(up), "1 while the gateway is healthy."),
 		gateway.Gauge("clients", int64(clients), "Connected clients."),
 		gateway.Gauge("consumers", int64(consumers), "Consumers of connected clients."),
 		gateway.Gauge("unacknowledged_messages", int64(unacknowledged), "Deliveries that await a client's verdict."),
-		gateway.Gauge("memory_bytes", int64(memory), "Messages in exclusive queues and open transactions."),
 		gateway.Gauge("queues", int64(queues), "Queues of all gateways."),
 		gateway.Gauge("exchanges", int64(exchanges), "Declared exchanges of all gateways."),
 		gateway.Gauge("bindings", int64(bindings), "Bindings of all gateways."),
@@ -187,7 +191,11 @@ func (br *Broker) Metrics() []gateway.Metric {
 		gateway.Counter("delayed_total", br.delayed.Load(), "Messages that a delayed exchange has stored."),
 		gateway.Counter("letters_postponed_total", br.postponed.Load(), "Times that a dead letter or a delayed message was stored for another attempt."),
 		gateway.Counter("dropped_total", br.dropped.Load(), "Messages that this gateway gave up, and that no queue took as dead letters."),
-	}
+	})
+}
+
+func (br *Broker) newBudget() *gateway.Budget {
+	return gateway.NewBudget(br.cfg.budgetBytes(), br.cfg.UserMemoryBytesMax, br.limits)
 }
 
 // backend is all that a broker has for the life of one ZooKeeper session.
@@ -206,11 +214,14 @@ type backend struct {
 	events events
 	peers  peers
 	delays delayWriter
+	budget *gateway.Budget
 
 	// mu also guards the mutable fields of connections, channels, consumers, users, queues and sources.
 	mu struct {
 		sync.Mutex
 		catalog
+		catalogMemory catalogMemory
+
 		closed  bool
 		trouble error // of the last look at the brokers
 		conns   map[*Connection]struct{}
@@ -219,10 +230,7 @@ type backend struct {
 		rights  map[rightsKey]rights
 		quotas  []mq.Quota
 		sources map[*source]struct{} // those with a receiver
-		memory  int                  // see Config.MemoryBytesMax
-		// pendingBytes and unackedBytes are the sums of those of the connections.
-		pendingBytes, unackedBytes int
-		letters                    []*letter
+		letters []*letter
 		// routing says that routeLetters runs. The other two say that the gateway reads those topics of its own.
 		routing, readsLetters, readsDelayed bool
 		countsSlowly                        bool // see noteSlowCount
@@ -236,6 +244,11 @@ func (br *Broker) newBackend() *backend {
 	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}
+	b.budget = br.newBudget()
+	b.mu.catalogMemory = catalogMemory{
+		budget: b.budget, limits: br.limits, userBytes: map[string]int{},
+		bytesMax: br.cfg.budgetBytes() / 2, userBytesMax: br.cfg.UserMemoryBytesMax / 2,
+	}
 	b.mu.usages = map[string]*usage{}
 	return b
 }

@@ -28,8 +28,9 @@ var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology
 // entry is a znode of the catalog. It is empty if this release cannot read the znode.
 type entry struct {
 	topology.Znode
-	stat zk.Stat
-	seen time.Time // when this gateway read it
+	stat    zk.Stat
+	seen    time.Time // when this gateway read it
+	charged int       // see catalogMemory
 }
 
 // trustedAfter is how long clients have to come back before the time in a znode counts against it.
@@ -228,7 +229,7 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 			}
 			z, err := topology.Decode(r.Data)
 			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path)
-			entries = append(entries, &entry{z, r.Stat, time.Now()})
+			entries = append(entries, &entry{Znode: z, stat: r.Stat, seen: time.Now()})
 		}
 	}
 	b.mu.Lock()
@@ -254,6 +255,7 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	default:
 		b.mu.znodes[n.dir][n.name], after = e, e.Znode
 	}
+	b.mu.catalogMemory.replace(old, e)
 	b.doubtLocked(n, before)
 	table := b.mu.table
 	switch n.dir {
@@ -363,14 +365,24 @@ func (b *backend) queue(vhost, name string) *queue {
 	return nil
 }
 
-// checkSpace returns an error if a directory has as many znodes as a limit allows.
-func (b *backend) checkSpace(dir string, most int, limit string) error {
+// checkSpace returns an error if a new znode would exceed the count of its directory, or the memory.
+func (c *Connection) checkSpace(dir string, z topology.Znode) error {
+	b := c.b
+	limit, most := "QueuesMax", b.cfg.QueuesMax
+	if dir == topology.BindingsDir || dir == topology.ConsumersDir {
+		limit, most = "BindingsMax", b.cfg.BindingsMax
+	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if n := len(b.mu.znodes[dir]); n >= most {
+		c.Reached(limit, most)
 		return Refuse(PreconditionFailed, "there are %d %s, which is the gateway's %s", n, dir, limit)
 	}
-	return nil
+	if dir == topology.ConsumersDir { // others' declarations must not keep a client from a queue that exists
+		return nil
+	}
+	return b.mu.catalogMemory.admit(z)
 }
 
 // Writes last until they have an outcome or the session ends, whatever becomes of the client that asked for them.

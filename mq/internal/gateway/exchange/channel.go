@@ -221,6 +221,9 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 	}
 	ch.unacked = append(ch.unacked, held)
 	ch.countLocked(held, 1)
+	if it.stored != nil && c.fullLocked() {
+		c.Reached("unacknowledged bytes within MemoryBytesMax", c.unackedBytes)
+	}
 	return d
 }
 
@@ -230,7 +233,6 @@ func (ch *Channel) countLocked(d *delivery, n int) {
 	}
 	if d.stored != nil {
 		ch.c.unackedBytes += n * d.size
-		ch.c.b.mu.unackedBytes += n * d.size
 	}
 }
 
@@ -373,7 +375,7 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	tx := ch.tx
 	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
 		ch.tx = transaction{}
-		c.reserveLocked(-tx.bytes)
+		c.messages.Release(tx.bytes)
 		for _, j := range tx.judgements {
 			ch.judgeLocked(j)
 		}
@@ -401,6 +403,6 @@ func (ch *Channel) rollbackLocked() {
 		ch.unacked = append(ch.unacked, j.deliveries...)
 	}
 	slices.SortFunc(ch.unacked, func(a, b *delivery) int { return cmp.Compare(a.tag, b.tag) })
-	ch.c.reserveLocked(-ch.tx.bytes)
+	ch.c.messages.Release(ch.tx.bytes)
 	ch.tx = transaction{}
 }

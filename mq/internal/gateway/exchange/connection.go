@@ -1,15 +1,18 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -26,10 +29,13 @@ type Connection struct {
 	user      *user
 	principal string
 	ctx       context.Context
-	cancel    context.CancelFunc
+	cancel    context.CancelCauseFunc
 	closing   wake.Once
 	busy      wake.Mutex // held by do, so that Close cleans up after it
 	info      ClientInfo
+	account   *gateway.Account
+	// incompleteSince is set while the Intake waits for the rest of a message.
+	incompleteSince atomic.Pointer[time.Time]
 
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
@@ -38,7 +44,7 @@ type Connection struct {
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved
 	unackedBytes          int           // of messages in topics
-	memory                int           // see Config.MemoryBytesMax
+	messages              Holding       // of exclusive queues and open transactions
 	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
 }
 
@@ -64,9 +70,15 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 		return nil, errLeft
 	} else if len(b.mu.conns) >= b.cfg.ConnectionsMax {
 		b.releaseLocked(u)
+		br.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, who.User)
 		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
 	}
 	c := b.newConnection(u, principal, who.User)
+	if err := c.account.Grant(connectionBytes); err != nil {
+		c.cancel(nil)
+		b.releaseLocked(u)
+		return nil, Refuse(NotAllowed, "%v", err)
+	}
 	b.mu.conns[c] = struct{}{}
 	br.connections.Add(1)
 	return c, nil
@@ -76,7 +88,9 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 func (b *backend) newConnection(u *user, principal, name string) *Connection {
 	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
 	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.Protocol, Gateway: b.cfg.Gateway, User: name, Since: time.Now()}
-	c.ctx, c.cancel = context.WithCancel(b.ctx)
+	c.ctx, c.cancel = context.WithCancelCause(b.ctx)
+	c.account = c.NewAccount()
+	c.messages = c.NewHolding()
 	return c
 }
 
@@ -131,8 +145,14 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 	})
 }
 
-// Context ends with the connection, and when the gateway loses its cluster.
+// Context ends with the connection, when the gateway loses its cluster, and when an incomplete message times out.
 func (c *Connection) Context() context.Context { return c.ctx }
+
+// Cause returns what a client is told when the Context has ended. That is lost unless the model has a reason.
+func (c *Connection) Cause(lost *Error) *Error {
+	reason, _ := errors.AsType[*Error](context.Cause(c.ctx))
+	return cmp.Or(reason, lost)
+}
 
 // Resume lets deliveries go on after Handler.Deliver has returned false.
 func (c *Connection) Resume() {
@@ -157,7 +177,7 @@ func (c *Connection) Close(ctx context.Context) {
 		channels := slices.Collect(maps.Keys(c.channels))
 		b.mu.Unlock()
 		c.closeChannels(ctx, channels)
-		c.cancel()
+		c.cancel(nil)
 		c.finish(ctx, func(ctx context.Context) error {
 			c.busy.Lock()
 			defer c.busy.Unlock()
@@ -178,6 +198,7 @@ func (c *Connection) Close(ctx context.Context) {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			delete(b.mu.conns, c)
+			c.account.Close()
 			b.releaseLocked(c.user)
 			return errors.Join(errs...)
 		})
@@ -244,20 +265,4 @@ func (c *Connection) endSettlingLocked() {
 		c.settling--
 		c.changedLocked()
 	}
-}
-
-// fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
-func (c *Connection) fullLocked() bool {
-	most := c.b.cfg.MemoryBytesMax
-	return c.unackedBytes >= most/2 || (c.unackedBytes > 0 && c.b.mu.unackedBytes >= most)
-}
-
-// reserveLocked takes memory for messages, or frees it if bytes is negative. It reports whether there is enough.
-func (c *Connection) reserveLocked(bytes int) bool {
-	b := c.b
-	if most := b.cfg.MemoryBytesMax; bytes > 0 && (bytes > most/4-c.memory || bytes > most-b.mu.memory) {
-		return false
-	}
-	c.memory, b.mu.memory = c.memory+bytes, b.mu.memory+bytes
-	return true
 }

@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -30,6 +31,9 @@ type consumer struct {
 	lastTag uint64    // of its latest delivery
 	checked time.Time // when the gateway last checked the user's right to the queue
 }
+
+// bytes estimates the consumer's memory.
+func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 
 // creditLocked returns how many messages the consumer takes now.
 func (k *consumer) creditLocked() int {
@@ -91,6 +95,7 @@ func (k *consumer) deliverLocked(it *item) {
 func (k *consumer) endLocked() {
 	s := k.s
 	delete(k.ch.consumers, k.tag)
+	k.ch.c.account.Release(k.bytes())
 	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
 	k.q.used = time.Now()
 	if k.ch.replies == k.q {
@@ -117,10 +122,14 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 			consumers += len(other.consumers)
 		}
 		b.mu.Unlock()
+		if err := c.admitConsumer(k, spec.Queue); err != nil {
+			return err
+		}
 		switch {
 		case taken:
 			return Refuse(NotAllowed, "attempt to reuse consumer tag '%s'", k.tag)
 		case consumers >= consumersMax:
+			c.Reached("consumers of a connection", consumersMax)
 			return Refuse(PreconditionFailed, "the connection has %d consumers, which is the limit", consumers)
 		case spec.Queue == replyTo:
 			k.q, err = ch.openReplies(ctx, spec.NoAck)
@@ -149,6 +158,19 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 	})
 }
 
+// admitConsumer returns an error if the budget has no space for a consumer and its receiver. A refusal after its
+// registration would delete an auto-delete queue.
+func (c *Connection) admitConsumer(k *consumer, queue string) error {
+	bytes := k.bytes()
+	if q := c.b.queue(c.info.VirtualHost, cmp.Or(oneLine(queue), k.ch.lastQueue)); q != nil && !q.exclusive() {
+		bytes += q.receiverBytes()
+	}
+
+	trial := c.NewAccount()
+	defer trial.Close()
+	return trial.Grant(bytes)
+}
+
 // consumersMax bounds the consumers of a connection.
 const consumersMax = 10_000
 
@@ -165,6 +187,7 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 	if others := k.s.consumers; q.exclusive() && len(others) > 0 && (k.exclusive || others[0].exclusive) {
 		return inExclusiveUse(q)
 	}
+	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
 	q.counted = 0
 	ok(k.tag)
@@ -200,7 +223,7 @@ func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*entry) err
 // register makes the consumer of a shared queue known to all gateways.
 func (b *backend) register(ctx context.Context, k *consumer) error {
 	q := k.q
-	if err := b.checkSpace(topology.ConsumersDir, b.cfg.BindingsMax, "BindingsMax"); err != nil {
+	if err := k.ch.c.checkSpace(topology.ConsumersDir, topology.Znode{}); err != nil {
 		return err
 	}
 	return b.changeQueue(ctx, q, func(e *entry) error {

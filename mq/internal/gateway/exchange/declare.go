@@ -87,7 +87,7 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
 	}
 	err := cmp.Or(checkPrefix("exchange", x.Name), checkStorable(x.Name, x.Arguments.Table),
-		c.needExchange(ctx, mq.ACLCreate, x.Name), b.checkSpace(topology.ExchangesDir, b.cfg.QueuesMax, "QueuesMax"))
+		c.needExchange(ctx, mq.ACLCreate, x.Name), c.checkSpace(topology.ExchangesDir, topology.Znode{Exchange: x}))
 	if alternate, ok := x.Alternate(); ok && err == nil {
 		err = cmp.Or(c.needExchange(ctx, mq.ACLRead, x.Name), c.needExchange(ctx, mq.ACLWrite, alternate))
 	}
@@ -316,7 +316,7 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 			err = cmp.Or(err, c.needName(ctx, mq.ACLWrite, *o.DeadLetterKey))
 		}
 	}
-	return cmp.Or(err, c.b.checkSpace(topology.QueuesDir, c.b.cfg.QueuesMax, "QueuesMax"))
+	return cmp.Or(err, c.checkSpace(topology.QueuesDir, topology.Znode{Queue: def}))
 }
 
 // createQueue creates a queue unless another client is faster. It reports whether the queue is new and empty.

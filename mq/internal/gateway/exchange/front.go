@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
 // DrainTimeout is how long the connections of a gateway that shuts down may wait for the cluster. They have two
@@ -31,34 +29,6 @@ type Front struct {
 	pkg     string
 	cancel  context.CancelFunc
 	stopLog func()
-	// incomplete is the sum of the bytes of all Intakes.
-	incomplete atomic.Int64
-}
-
-// smallIntake is how much a connection may always have of incomplete messages, so that large ones stop no small one.
-const smallIntake = 128 << 10
-
-// An Intake counts the memory of a connection's incomplete messages. It is not safe for concurrent use.
-type Intake struct {
-	Front *Front
-	Bytes int
-}
-
-// Reserve counts bytes. It fails if the gateway's connections then have too many, and counts them all the same.
-func (in *Intake) Reserve(bytes int) error {
-	cfg := &in.Front.Broker.cfg
-	in.Bytes += bytes
-	most := max(cfg.MemoryBytesMax, 2*cfg.MessageBytesMax+amqpfield.SizeMax)
-	if in.Front.incomplete.Add(int64(bytes)) > int64(most) && in.Bytes > smallIntake {
-		return Refuse(ResourceError, "the incomplete messages of all connections exceed the gateway's MemoryBytesMax")
-	}
-	return nil
-}
-
-// Release frees bytes that Reserve has counted.
-func (in *Intake) Release(bytes int) {
-	in.Bytes -= bytes
-	in.Front.incomplete.Add(-int64(bytes))
 }
 
 // Start listens and connects, and returns when the cluster serves or after 3 s. cfg and the endpoint must have passed

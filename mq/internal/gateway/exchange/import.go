@@ -147,7 +147,7 @@ func (b *backend) warnOfSkipped(file *definitions.File) {
 // declareAll declares the objects of a file as a client would, with the gateway's own login.
 func (b *backend) declareAll(file *definitions.File) error {
 	c := b.newConnection(b.own, "", "")
-	defer c.cancel()
+	defer c.cancel(nil)
 	ch := c.Channel(nil) // declarations call no handler
 
 	for _, e := range file.Exchanges {

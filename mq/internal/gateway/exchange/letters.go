@@ -99,8 +99,13 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 				return err
 			}
 
+			account := b.budget.CommonAccount()
+			account.Charge(overheadBytes + len(stored.Value))
 			b.mu.Lock()
-			takeLocked(stored, func() { _ = stored.Settle(cancelled, nil) })
+			takeLocked(stored, func() {
+				account.Close()
+				_ = stored.Settle(cancelled, nil)
+			})
 			b.mu.Unlock()
 		}
 		return nil

@@ -45,10 +45,11 @@ func (q *queue) requeuedLocked() {
 
 // refusedLocked follows the refusal of a message under x-overflow.
 func (q *queue) refusedLocked(m *sealed) {
-	b := q.b
-	if q.options().Overflow == topology.RejectPublishDLX && b.mu.memory+m.size <= b.cfg.MemoryBytesMax {
-		b.mu.memory += m.size
-		q.deadLetterLocked(m.Message, topology.MaxLength, true, func() { b.mu.memory -= m.size })
+	if q.options().Overflow != topology.RejectPublishDLX {
+		return
+	}
+	if account := q.b.budget.CommonAccount(); account.ReserveLarge(m.size) == nil {
+		q.deadLetterLocked(m.Message, topology.MaxLength, true, account.Close)
 	}
 }
 

@@ -85,8 +85,8 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	size := p.size + 16*(len(p.targets)+len(p.delaying))
-	if !c.reserveLocked(size) {
-		return Refuse(PreconditionFailed, "the transaction exceeds the connection's share of the gateway's MemoryBytesMax")
+	if err := c.holdLocked(size, false); err != nil {
+		return AsError(err)
 	}
 	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+size
 	return nil
@@ -177,18 +177,21 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 // send puts a publication into its queues.
 func (ch *Channel) send(ctx context.Context, p *publication) error {
 	c, b, targets := ch.c, ch.c.b, p.targets
+	c.account.Charge(p.size) // the Intake or the transaction has admitted it
 	var debt time.Duration
 	err := c.await(ctx, func() bool {
 		debt = time.Until(c.user.producedUntil)
 		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.lent}] > 0 }) {
 			return false // the user's right has changed, and two producers keep no order
 		}
-		return c.pending == 0 || (c.pending < pendingMax && c.pendingBytes < pendingBytesMax && b.mu.pendingBytes < b.cfg.MemoryBytesMax)
+		withinLimits := c.pending < pendingMax && c.pendingBytes < pendingBytesMax
+		return c.pendingBytes < SmallBytes || (withinLimits && !c.account.Tight())
 	})
 	if err == nil && debt > 0 {
 		err = retry.Sleep(ctx, debt)
 	}
 	if err != nil {
+		c.account.Release(p.size)
 		return err
 	}
 	done := func(err error) {
@@ -204,7 +207,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		p.number = ch.published
 	}
 	p.left, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
-	c.pending, c.pendingBytes, b.mu.pendingBytes = c.pending+1, c.pendingBytes+p.size, b.mu.pendingBytes+p.size
+	c.pending, c.pendingBytes = c.pending+1, c.pendingBytes+p.size
 	if len(targets)+len(p.delaying) == 0 {
 		b.br.unroutable.Add(1)
 		if p.mandatory && !ch.closed {
@@ -238,7 +241,8 @@ func (ch *Channel) confirmLocked() {
 	for run := 0; len(ch.pending) > 0 && ch.pending[0].left == 0; {
 		p := ch.pending[0]
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
-		c.pending, c.pendingBytes, c.b.mu.pendingBytes = c.pending-1, c.pendingBytes-p.size, c.b.mu.pendingBytes-p.size
+		c.pending, c.pendingBytes = c.pending-1, c.pendingBytes-p.size
+		c.account.Release(p.size)
 		for _, t := range p.targets {
 			ch.copies[t]--
 			if ch.copies[t] == 0 {
@@ -344,7 +348,8 @@ func (q *queue) keepLocked(m *sealed) error {
 		q.refusedLocked(m)
 		return errOverflow
 	}
-	if !q.owner.reserveLocked(m.size) {
+	passes := len(s.ready) == 0 && s.wantedLocked()
+	if q.owner.holdLocked(m.size, passes) != nil {
 		return errMemory
 	}
 	s.received++
@@ -352,7 +357,7 @@ func (q *queue) keepLocked(m *sealed) error {
 	if ttl := m.ttlIn(q); ttl != topology.None {
 		it.expires = time.Now().Add(millis(ttl))
 	}
-	if len(s.ready) == 0 && s.wantedLocked() { // even if its time to live is 0
+	if passes { // even if its time to live is 0
 		s.nextLocked().deliverLocked(it)
 		return nil
 	}

@@ -372,3 +372,39 @@ func TestQueueCarriesTwentyThousandUnacknowledgedMessages(t *testing.T) {
 		c.expect("20000")
 	})
 }
+
+func TestDeclarationsLeaveMemoryForTheirDeletion(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q")
+		spec := exchange.BindingSpec{Source: "amq.headers", Destination: "q", Arguments: make(amqpfield.Table, 1000)}
+		for _, spec.Key = range numbered(30) {
+			require.NoError(s, c.Bind(s.ctx, spec))
+		}
+
+		c = s.startWith(exchange.Config{MemoryBytesMax: 2 << 20, MessageBytesMax: 1 << 10}).connect()
+		require.NoError(s, c.Bind(s.ctx, spec), "it exists")
+		s.refused(exchange.PreconditionFailed, "half of MemoryBytesMax", c.DeclareExchange(s.ctx, exchange.ExchangeSpec{Name: "x", Type: "topic"}))
+		c.consume("q")
+		_, err := c.DeleteQueue(s.ctx, "q", false, false)
+		require.NoError(s, err)
+		c.exchange("x", "topic")
+	})
+}
+
+func TestMessageWaitsInItsQueueForMemory(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.startWith(exchange.Config{MemoryBytesMax: 4 << 20, MessageBytesMax: 1 << 20}).connect()
+		large := strings.Repeat("x", 1<<20)
+		c.declare("q")
+		c.send("q", "first", large, "last")
+		others := c.conn.NewAccount()
+		others.Charge(2900 << 10)
+
+		c.consume("q")
+		c.expect("first")
+		c.expectNothing()
+		others.Close()
+		require.False(s, c.expect(large, "last")[0].Redelivered)
+	})
+}

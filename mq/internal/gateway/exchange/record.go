@@ -92,12 +92,15 @@ func (m *Message) Bytes() int {
 
 // overhead returns the message's memory beyond what its record has. Quotas do not count it.
 func (m *Message) overhead() int {
-	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.removed
+	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.retained
 }
+
+// Retain counts bytes that the caller keeps for as long as the publication has no outcome.
+func (m *Message) Retain(bytes int) { m.retained += bytes }
 
 // setHeaders replaces the table. The bytes of the former one stay in memory, since the other properties share them.
 func (m *Message) setHeaders(headers amqpfield.Table) {
-	m.removed += max(m.Properties.Headers.Size()-headers.Size(), 0)
+	m.retained += max(m.Properties.Headers.Size()-headers.Size(), 0)
 	m.Properties.Headers = headers
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
@@ -25,6 +26,13 @@ type item struct {
 	// deliveries counts those that were made, without one that is about to be.
 	deliveries int
 	expires    time.Time // zero: never
+}
+
+func bytesOf(all []*item) (bytes int) {
+	for _, it := range all {
+		bytes += it.size
+	}
+	return bytes
 }
 
 // items is a heap, with the next one to deliver first.
@@ -64,6 +72,10 @@ type source struct {
 	granted         int64
 	held            int   // locks
 	receivedAtCheck int64 // see watchLocksLocked
+	// account has the receiver, and the messages until their verdicts. After it has refused one, the source takes none
+	// before pausedUntil.
+	account     *gateway.Account
+	pausedUntil time.Time
 	// rejected has the messages that a client has got, while their dead letters are routed.
 	rejected map[*item]struct{}
 	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
@@ -105,6 +117,13 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	} else if q.gone || q.exclusive() {
 		return nil, q.missing()
 	}
+	account := accountOf(b.budget, u.key.name)
+	if !polls { // admitConsumer has checked it
+		account.Charge(q.receiverBytes())
+	} else if err := account.Reserve(q.receiverBytes()); err != nil {
+		return nil, err
+	}
+
 	cfg := q.config()
 	cfg.Credit, cfg.IgnoreSuspects, cfg.StrictPriorities = 1<<20, true, true
 	if polls {
@@ -115,10 +134,11 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		err = receiver.Grant(0)
 	}
 	if err != nil {
+		account.Close()
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
-	s := &source{q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now()}
+	s := &source{q: q, sourceKey: key, receiver: receiver, account: account, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now()}
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}
 	}
@@ -127,6 +147,8 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	b.goLocked(func() { s.receive(ctx) })
 	return s, nil
 }
+
+func (q *queue) receiverBytes() int { return receiverBytes * q.options().Levels() }
 
 // ownLocked gives an exclusive queue its owner and its source.
 func (q *queue) ownLocked(c *Connection) {
@@ -175,6 +197,8 @@ func (s *source) receivedLocked(it *item) {
 	}
 	switch {
 	case s.ended:
+	case !s.admitLocked(it):
+		s.giveBackLocked([]*item{it}, nil)
 	case stored.TTL == 0 && o.TTLMillis != topology.None && time.Since(stored.Timestamp) > max(millis(o.TTLMillis), transitTime):
 		s.buryLocked(it, topology.Expired, nil) // a Kafka client has written it
 	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
@@ -184,6 +208,26 @@ func (s *source) receivedLocked(it *item) {
 	default:
 		s.pushLocked(it)
 	}
+}
+
+// admitLocked counts the memory of a fetched message, and reports whether it fits. Those behind one that does not are
+// refused too, which keeps their order.
+func (s *source) admitLocked(it *item) bool {
+	if s.pausedUntil.IsZero() {
+		message := Holding{account: s.account}
+		err := message.reserve(it.size)
+		if err == nil {
+			return true
+		}
+
+		s.pausedUntil = time.Now().Add(time.Second)
+		if s.poll != nil && len(s.poll.taken) > 0 {
+			err = nil
+		}
+		s.endPollLocked(err)
+	}
+	s.account.Charge(it.size) // until its verdict, like any other
+	return false
 }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
@@ -228,10 +272,13 @@ func (s *source) dispatchLocked() {
 	for _, k := range s.consumers {
 		demand += k.creditLocked()
 	}
+	if demand > 1 && s.account.Tight() {
+		demand = 1
+	}
 	if s.poll != nil {
 		demand = s.poll.want - len(s.poll.taken)
 	}
-	if s.releasing > 0 {
+	if s.releasing > 0 || !s.pausedUntil.IsZero() {
 		demand = 0
 	}
 	if total := s.received + int64(demand); total != s.granted {
@@ -367,6 +414,7 @@ func (s *source) endLocked(err error) {
 			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))
 		}
 		s.cancel()
+		s.account.Release(s.q.receiverBytes() + bytesOf(s.drainLocked()))
 	}
 	if s.expiry != nil {
 		s.expiry.Stop()
@@ -392,6 +440,10 @@ func (s *source) purgeLocked() int {
 // tendLocked gives back what no consumer takes, and ends a receiver that is not used.
 func (s *source) tendLocked() {
 	s.watchLocksLocked()
+	if !s.pausedUntil.IsZero() && time.Until(s.pausedUntil) <= 0 {
+		s.pausedUntil = time.Time{}
+		s.dispatchLocked()
+	}
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
 		for _, k := range s.consumers {
 			k.ch.favourLocked(k)
@@ -402,134 +454,6 @@ func (s *source) tendLocked() {
 		s.active = time.Now()
 	} else if time.Since(s.active) > lingerTime {
 		s.endLocked(nil)
-	}
-}
-
-// The following methods settle items of the source. c, unless it is nil, can wait until the brokers have saved that.
-
-// acceptLocked finishes messages.
-func (s *source) acceptLocked(all []*item, c *Connection) {
-	if s.receiver != nil {
-		s.settleLocked(all, nil, c)
-		return
-	}
-	for _, it := range all {
-		s.q.owner.reserveLocked(-it.size)
-	}
-}
-
-// giveBackLocked returns messages that no client has seen.
-func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(all, mq.Postpone(0), c) }
-
-// requeueLocked returns delivered messages to their places.
-func (s *source) requeueLocked(all []*item, c *Connection) {
-	limit := s.q.options().DeliveryLimit
-	all = slices.DeleteFunc(all, func(it *item) bool {
-		over := limit != topology.None && int64(it.deliveries) > limit
-		if over {
-			s.buryLocked(it, topology.DeliveryLimit, c)
-		}
-		return over
-	})
-	s.q.b.br.requeued.Add(int64(len(all)))
-	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
-}
-
-func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
-	switch {
-	case s.receiver != nil:
-		s.settleLocked(all, verdict, c)
-	case s.ended:
-		s.acceptLocked(all, c)
-	default:
-		for _, it := range all {
-			s.pushLocked(it)
-		}
-	}
-	s.dispatchLocked()
-}
-
-// cancelled makes Settle send its verdict and return.
-var cancelled = func() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}()
-
-// settlement is a verdict on stored messages.
-type settlement struct {
-	items   []*item
-	verdict error
-	c       *Connection
-}
-
-// settleLocked has a verdict sent to the brokers. If that fails the locks are lost, and the messages come again.
-func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
-	if len(all) == 0 {
-		return
-	}
-	if verdict != nil {
-		s.releasing, s.q.counted = s.releasing+len(all), 0
-		s.unsettledUntil = time.Now().Add(giveBackTime)
-	}
-	c.beginSettlingLocked()
-	s.settlements = append(s.settlements, settlement{all, verdict, c})
-	if !s.settling {
-		s.settling = true
-		s.q.b.goLocked(s.settle)
-	}
-}
-
-// settle sends the verdicts that have gathered, and waits until they are saved, for as long as there are any.
-func (s *source) settle() {
-	b := s.q.b
-	for {
-		b.mu.Lock()
-		batch := s.settlements
-		s.settling = len(batch) > 0
-		b.mu.Unlock()
-		if len(batch) == 0 {
-			return
-		}
-		sendVerdicts(b.ctx, batch)
-		b.mu.Lock()
-		released := 0
-		for _, v := range batch {
-			s.held -= len(v.items)
-			if v.verdict != nil {
-				released += len(v.items)
-			}
-			v.c.endSettlingLocked()
-		}
-		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
-		s.releasing -= released
-		if released > 0 {
-			s.dispatchLocked()
-			s.q.requeuedLocked()
-		}
-		b.mu.Unlock()
-	}
-}
-
-// sendVerdicts waits within ctx for the last verdict on each partition, since those on one are saved in order.
-func sendVerdicts(ctx context.Context, batch []settlement) {
-	var last []settlement
-	for _, v := range batch {
-		for n, it := range v.items {
-			next := settlement{items: v.items[n : n+1], verdict: v.verdict}
-			i := slices.IndexFunc(last, func(l settlement) bool {
-				return l.items[0].stored.Topic == it.stored.Topic && l.items[0].stored.Partition == it.stored.Partition
-			})
-			if i < 0 {
-				last = append(last, next)
-				continue
-			}
-			_ = last[i].items[0].stored.Settle(cancelled, last[i].verdict)
-			last[i] = next
-		}
-	}
-	for _, l := range last {
-		_ = l.items[0].stored.Settle(ctx, l.verdict)
 	}
 }
 

@@ -34,6 +34,7 @@ func (b *backend) sweep() {
 			s.tendLocked()
 		}
 		for c := range b.mu.conns {
+			c.timeOutIncomplete()
 			if c.throttled && time.Until(c.user.consumedUntil) <= 0 {
 				c.throttled = false
 				c.dispatchLocked()

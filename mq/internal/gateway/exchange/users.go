@@ -25,6 +25,7 @@ type user struct {
 	key      userKey // zero for the gateway itself
 	kafka    *mq.Client
 	producer *mq.Producer
+	account  *gateway.Account // nil for the gateway itself
 
 	refs int // connections and sources
 	*usage
@@ -265,6 +266,8 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	b.mu.users[u.key] = shared
 	shared.refs++
 	if shared == u {
+		u.account = b.budget.Account(who.User)
+		u.account.Charge(loginBytes) // if that is too much, Login refuses the connection
 		u.usage = cmp.Or(b.mu.usages[who.User], u.usage)
 		b.mu.usages[who.User] = u.usage
 	}
@@ -279,6 +282,7 @@ func (b *backend) releaseLocked(u *user) {
 	u.refs--
 	if u.refs == 0 && u != b.own && !b.mu.closed {
 		delete(b.mu.users, u.key)
+		u.account.Close()
 		b.goLocked(func() { _ = u.kafka.Close() })
 	}
 }

@@ -16,19 +16,25 @@ const (
 	HeadersMax   = 256
 )
 
+// headStepBytes is how much of a head a Reader reserves at a time. The first step is free.
+const headStepBytes = 4 << 10
+
 // Error says why bytes are not a frame, or which limit they exceed. The stream cannot be read any further.
-type Error struct{ Text string }
+type Error struct {
+	Text     string
+	TooLarge bool // the body exceeds Reader.BodyBytesMax
+}
 
 func (e *Error) Error() string { return e.Text }
 
-func errorf(format string, args ...any) error { return &Error{fmt.Sprintf(format, args...)} }
+func errorf(format string, args ...any) error { return &Error{Text: fmt.Sprintf(format, args...)} }
 
 // Reader reads frames from a stream. Its fields may change between two frames.
 type Reader struct {
 	Source       *bufio.Reader
 	Version      Version
 	BodyBytesMax int
-	// Reserve, unless it is nil, is called before a body grows by some bytes. Read fails with its error.
+	// Reserve, unless it is nil, is called before a body or a long head grows by some bytes. Read fails with its error.
 	Reserve func(bytes int) error
 }
 
@@ -85,6 +91,9 @@ func (r *Reader) readLine(budget *int) (string, error) {
 	for {
 		c, err := r.Source.ReadByte()
 		*budget--
+		if err == nil && *budget%headStepBytes == 0 {
+			err = r.reserve(headStepBytes)
+		}
 		switch {
 		case err != nil:
 			return "", err
@@ -177,4 +186,6 @@ func (r *Reader) reserve(bytes int) error {
 	return r.Reserve(bytes)
 }
 
-func (r *Reader) tooLarge() error { return errorf("the body has more than %d bytes", r.BodyBytesMax) }
+func (r *Reader) tooLarge() error {
+	return &Error{Text: fmt.Sprintf("the body has more than %d bytes", r.BodyBytesMax), TooLarge: true}
+}

@@ -209,7 +209,7 @@ func (q *Queue) canBeQuorum() bool {
 const (
 	alternateExchange = "alternate-exchange"
 	delayedType       = "x-delayed-type"
-	selectorArgument  = "rjms_erlang_selector"
+	SelectorArgument  = "rjms_erlang_selector"
 )
 
 // Check checks the exchange's arguments.
@@ -245,14 +245,14 @@ func (x *Exchange) CheckBinding(arguments amqpfield.Table) *ArgumentError {
 		r.text("x-match", "all", "any", "all-with-x", "any-with-x")
 	case JMSTopic:
 		if _, err := selectorOf(arguments); err != nil {
-			r.fail(selectorArgument, "%v", err)
+			r.fail(SelectorArgument, "%v", err)
 		}
 	}
 	return r.err
 }
 
 func selectorOf(arguments amqpfield.Table) (*selector.Selector, error) {
-	v, _ := arguments.Get(selectorArgument)
+	v, _ := arguments.Get(SelectorArgument)
 	text, ok := v.Text()
 	if !ok {
 		return nil, errors.New("expected a string with the selector")

@@ -1,0 +1,61 @@
+package frame
+
+import "io"
+
+// Buffers lends a Reader the buffers of more than SizeMin bytes.
+type Buffers interface {
+	// Borrow returns a buffer of at least n bytes. If it is not needed but only saves reads, Borrow may return nil.
+	Borrow(n int, needed bool) ([]byte, error)
+	Return([]byte)
+}
+
+// fill reads until n bytes are unread. After an error, such as a timeout, it can be called again.
+func (r *Reader) fill(n int) error {
+	if r.stop-r.start >= n {
+		return nil
+	}
+	if err := r.makeSpace(n); err != nil {
+		return err
+	}
+
+	read, err := io.ReadAtLeast(r.Source, r.buffer[r.stop:], n-r.stop)
+	r.stop += read
+	return err
+}
+
+// makeSpace moves the unread bytes to the start of a buffer of at least n bytes.
+func (r *Reader) makeSpace(n int) error {
+	if r.own == nil {
+		r.own = make([]byte, SizeMin)
+	}
+
+	var next []byte
+	var err error
+	needed := n > len(r.buffer)
+	busy := !r.borrowed && r.stop == len(r.buffer) // the last read took all that it could
+	switch {
+	case r.start == r.stop: // so n is the size of a head, and the connection may stay idle
+		r.replaceBuffer(r.own, false)
+		return nil
+	case r.Buffers != nil && (needed || busy):
+		next, err = r.Buffers.Borrow(n, needed)
+	case needed:
+		next = make([]byte, n)
+	}
+
+	if next == nil {
+		r.start, r.stop = 0, copy(r.buffer, r.buffer[r.start:r.stop])
+	} else {
+		r.replaceBuffer(next, r.Buffers != nil)
+	}
+	return err
+}
+
+// replaceBuffer moves the unread bytes to another buffer, and gives a borrowed one back.
+func (r *Reader) replaceBuffer(next []byte, borrowed bool) {
+	r.start, r.stop = 0, copy(next, r.buffer[r.start:r.stop])
+	if r.borrowed {
+		r.Buffers.Return(r.buffer)
+	}
+	r.buffer, r.borrowed = next, borrowed
+}

@@ -1,0 +1,2 @@
+// Package testheap measures the memory of a test's process.
+package testheap

@@ -1,0 +1,199 @@
+package amqp_test
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
+	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/amqp"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+)
+
+// greedy is a client that asks for more until it is refused. It is on a pipe, which has no buffer to be measured.
+type greedy struct {
+	*testamqp.Client
+	queue string // its exclusive one
+}
+
+// connectGreedy returns nil if the gateway refuses the connection.
+func (s *stage) connectGreedy(user string) *greedy {
+	near, far := net.Pipe()
+	go s.ServeConn(far)
+	c := testamqp.New(s, near)
+	if refusal := c.Open(testamqp.Plain(user, "secret"), "/"); refusal != nil {
+		require.Contains(s, refusal.Text, "MemoryBytesMax")
+		require.NoError(s, near.Close())
+		return nil
+	}
+	c.OpenChannel(1)
+	return &greedy{Client: c}
+}
+
+// granted reports whether the next response is no refusal.
+func (g *greedy) granted(requests ...frame.Method) bool {
+	for _, request := range requests {
+		g.Send(request)
+	}
+	switch g.Next().Method.(type) {
+	case *frame.Close, *frame.ChannelClose, *frame.Nack:
+		return false
+	}
+	return true
+}
+
+// offer writes as much as the gateway reads at once, and reports whether that is all.
+func (g *greedy) offer(data []byte) bool {
+	_ = g.Conn.SetWriteDeadline(time.Now().Add(time.Millisecond)) // if it fails, so does the write
+	_, err := g.Conn.Write(data)
+	return err == nil
+}
+
+var (
+	largeBody     = strings.Repeat("x", 120<<10)
+	tinyArguments = make(amqpfield.Table, 1000).Append(nil)
+)
+
+// greeds has a step for each way to make a gateway hold memory. It returns false when the client gets no more.
+var greeds = map[string]func(g *greedy, i int) bool{
+	"channels": func(g *greedy, i int) bool {
+		g.Channel++
+		return i < 2000 && g.granted(&frame.ChannelOpen{})
+	},
+	"consumers": func(g *greedy, i int) bool {
+		return i < 300 && g.granted(&frame.Consume{Queue: g.queue, Consumer: fmt.Sprintf("%255d", i)})
+	},
+	"bindings": func(g *greedy, i int) bool {
+		return g.granted(&frame.QueueBind{Queue: g.queue, Exchange: "amq.headers", Key: fmt.Sprint(i), Arguments: tinyArguments})
+	},
+	"an exclusive queue": func(g *greedy, i int) bool { return i < 40 && g.offer(publication(g.queue, largeBody)) },
+	"a transaction": func(g *greedy, i int) bool {
+		if i == 0 {
+			return g.granted(frame.TxSelect)
+		}
+		return i < 30 && g.offer(publication("nowhere", largeBody))
+	},
+	"unacknowledged deliveries": func(g *greedy, _ int) bool { return g.granted(&frame.Get{Queue: "backlog"}) },
+	"unread returns": func(g *greedy, _ int) bool {
+		return g.offer(wire(method(1, &frame.Publish{Mandatory: true}), header(1, len(largeBody)), payload(frame.TypeBody, 1, largeBody)))
+	},
+	"an incomplete message": func(g *greedy, i int) bool {
+		if i == 0 {
+			return g.offer(wire(method(1, &frame.Publish{}), header(1, 2<<20)))
+		}
+		return i < 16 && g.offer(wire(payload(frame.TypeBody, 1, largeBody)))
+	},
+}
+
+func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes")
+	}
+	const budget = 16 << 20
+	var log testlog.Buffer
+	withStage(t, amqp.Config{MemoryBytesMax: budget, Logger: log.Logger()}, func(s *stage) {
+		publisher, worker := s.connect(), s.connect()
+		publisher.Declare("backlog")
+		for range 80 {
+			publisher.Publish("", "backlog", largeBody)
+		}
+		worker.Declare("work")
+		worker.Consume("work")
+		work := func() {
+			for _, body := range []string{"small", largeBody[:5000]} {
+				publisher.Publish("", "work", body)
+				require.Equal(s, body, worker.Receive())
+			}
+		}
+		work()
+		heapBefore, countedBefore := testheap.Live(), s.metric("memory_bytes")
+
+		// Each of these clients could take an eighth of the budget or more. They take turns.
+		var clients []*greedy
+		var steps []func(i int) bool
+		for _, name := range slices.Repeat(slices.Sorted(maps.Keys(greeds)), 6) {
+			g := s.connectGreedy("greedy")
+			g.queue = testamqp.Call[*frame.QueueDeclareOK](g.Client, &frame.QueueDeclare{Exclusive: true}).Queue
+			clients = append(clients, g)
+			steps = append(steps, func(i int) bool { return greeds[name](g, i) })
+		}
+		for i := 0; len(steps) > 0; i++ {
+			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
+		}
+		for g := s.connectGreedy("greedy"); g != nil; g = s.connectGreedy("greedy") {
+			clients = append(clients, g)
+		}
+
+		work()
+		grown := testheap.Live() - heapBefore
+		s.Logf("%d clients: %d bytes counted, and the process has grown by %d", len(clients), s.metric("memory_bytes"), grown)
+		require.Less(s, grown, budget*3/2, "the broker and the clients are in this process too")
+		require.Positive(s, s.metric(`limit_reached_total{limit="MemoryBytesMax"}`))
+		require.Contains(s, log.String(), "limit=MemoryBytesMax")
+
+		for _, g := range clients {
+			require.NoError(s, g.Conn.Close())
+		}
+		testwait.Sleep(15 * time.Second)
+		require.Equal(s, countedBefore, s.metric("memory_bytes"))
+	})
+}
+
+func TestEachKindOfMemoryIsCounted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes")
+	}
+	withStage(t, amqp.Config{MemoryBytesMax: 16 << 20}, func(s *stage) {
+		for name, step := range greeds {
+			if name == "unacknowledged deliveries" { // the broker's cache would be measured too
+				continue
+			}
+			g := s.connectGreedy("greedy")
+			g.queue = testamqp.Call[*frame.QueueDeclareOK](g.Client, &frame.QueueDeclare{Exclusive: true}).Queue
+			counted, heap := s.metric("memory_bytes"), testheap.Live()
+			for i := 0; step(g, i); i++ {
+			}
+			counted, heap = s.metric("memory_bytes")-counted, testheap.Live()-heap
+			s.Logf("%s: %d bytes counted, %d measured", name, counted, heap)
+			require.Greater(s, counted, heap/2, name)
+			require.NoError(s, g.Conn.Close())
+			testwait.Sleep(2 * time.Second)
+		}
+	})
+}
+
+func TestUserTakesOnlyItsShare(t *testing.T) {
+	var log testlog.Buffer
+	withStage(t, amqp.Config{UserMemoryBytesMax: 1 << 20, Logger: log.Logger()}, func(s *stage) {
+		for n := 0; s.connectGreedy("greedy") != nil; n++ {
+			require.Less(s, n, 100)
+		}
+		require.Contains(s, log.String(), "limit=UserMemoryBytesMax value=1048576 user=greedy")
+		require.NotNil(s, s.connectGreedy("modest"))
+	})
+}
+
+func TestIncompleteMessageTimesOutWhenMemoryIsTight(t *testing.T) {
+	withStage(t, amqp.Config{UserMemoryBytesMax: 1 << 20, Logger: slog.New(slog.DiscardHandler)}, func(s *stage) {
+		slow := s.connectGreedy("guest")
+		slow.Write(publication("q", largeBody)[:100<<10])
+		testwait.Sleep(time.Minute)
+		require.Len(s, s.Clients(), 1)
+
+		for s.connectGreedy("guest") != nil {
+		}
+		require.Contains(s, testamqp.Expect[*frame.Close](slow.Client).Text, "incomplete for 30s")
+		require.NotNil(s, s.connectGreedy("guest"))
+	})
+}

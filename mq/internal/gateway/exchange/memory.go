@@ -1,0 +1,183 @@
+package exchange
+
+import (
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// These are estimates of what one object makes a gateway hold, with the stacks of its goroutines.
+const (
+	connectionBytes = 32 << 10
+	// ChannelBytes is for a Channel, which its caller counts.
+	ChannelBytes  = 1 << 10
+	consumerBytes = 512
+	loginBytes    = 128 << 10 // a user's client at the brokers
+	receiverBytes = 32 << 10  // for each level of priority
+	znodeBytes    = 1536      // an entry of the catalog, without its data
+	// selectorByteBytes is the size of a parsed selector for each byte of its text.
+	selectorByteBytes = 40
+)
+
+const (
+	// SmallBytes is how much of each kind of memory a connection may have even if the budget is exhausted.
+	SmallBytes = 8 << 10
+	// largeBytes is the size from which a message that passes leaves a part of the budget to smaller ones.
+	largeBytes = 320 << 10
+)
+
+// budgetBytes returns the size of the budget, through which the largest message must be able to pass.
+func (cfg *Config) budgetBytes() int {
+	return max(cfg.MemoryBytesMax, 2*cfg.MessageBytesMax+amqpfield.SizeMax)
+}
+
+// Holding counts one kind of a connection's memory. It is not safe for concurrent use.
+type Holding struct {
+	account *gateway.Account
+	bytes   int
+}
+
+// NewHolding returns a holding that counts until the connection is closed.
+func (c *Connection) NewHolding() Holding { return Holding{account: c.account} }
+
+// NewAccount returns an account of the connection's user, for memory that may outlast it. The caller closes it.
+func (c *Connection) NewAccount() *gateway.Account { return c.b.budget.Account(c.info.User) }
+
+// Reached reports to the operator that the connection has met a limit.
+func (c *Connection) Reached(limit string, value int) {
+	c.b.br.limits.Reached(limit, value, c.info.User)
+}
+
+// Bytes returns what the holding counts.
+func (h *Holding) Bytes() int { return h.bytes }
+
+// Grant counts something that stays, or returns the budget's error.
+func (h *Holding) Grant(bytes int) error { return h.add(bytes, h.account.Grant) }
+
+// reserve counts something that passes, or returns the budget's error.
+func (h *Holding) reserve(bytes int) error {
+	if h.bytes+bytes > largeBytes {
+		return h.add(bytes, h.account.ReserveLarge)
+	}
+	return h.add(bytes, h.account.Reserve)
+}
+
+func (h *Holding) add(bytes int, take func(bytes int) error) error {
+	if h.bytes+bytes <= SmallBytes {
+		h.account.Charge(bytes)
+	} else if err := take(bytes); err != nil {
+		return err
+	}
+	h.bytes += bytes
+	return nil
+}
+
+// Release frees bytes that the holding has counted.
+func (h *Holding) Release(bytes int) {
+	h.bytes -= bytes
+	h.account.Release(bytes)
+}
+
+// holdLocked counts a message of an exclusive queue or a transaction. passes says that a consumer takes it now.
+func (c *Connection) holdLocked(bytes int, passes bool) error {
+	if most := c.b.cfg.MemoryBytesMax / 4; c.messages.bytes+bytes > most {
+		c.Reached("a connection's quarter of MemoryBytesMax", most)
+		return Refuse(PreconditionFailed, "the connection's transactions and exclusive queues exceed its share of the gateway's MemoryBytesMax")
+	}
+	if passes {
+		return c.messages.reserve(bytes)
+	}
+	return c.messages.Grant(bytes)
+}
+
+// fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
+func (c *Connection) fullLocked() bool {
+	if c.unackedBytes >= c.b.cfg.MemoryBytesMax/2 {
+		return true
+	}
+	return c.unackedBytes >= SmallBytes && c.account.Tight()
+}
+
+// accountOf returns an account in the share of a user, or in nobody's for the gateway's own login.
+func accountOf(budget *gateway.Budget, user string) *gateway.Account {
+	if user == "" {
+		return budget.CommonAccount()
+	}
+	return budget.Account(user)
+}
+
+// catalogMemory counts the znodes of the catalog. They outlast their connections, so they get only half of the budget
+// and of a share: a client must always be able to connect and delete them. The backend's mutex guards it.
+type catalogMemory struct {
+	budget                 *gateway.Budget
+	limits                 *gateway.LimitLog
+	bytesMax, userBytesMax int
+
+	bytes     int
+	userBytes map[string]int
+}
+
+// costOf returns the user who has declared a znode, if any, and the memory of the znode with so many bytes of data.
+func costOf(z topology.Znode, dataBytes int) (user string, bytes int) {
+	var arguments topology.Arguments
+	switch {
+	case z.Exchange != nil:
+		user, arguments = z.Exchange.Principal, z.Exchange.Arguments
+	case z.Queue != nil:
+		user, arguments = z.Queue.Principal, z.Queue.Arguments
+	case z.Binding != nil:
+		user, arguments = z.Binding.Principal, z.Binding.Arguments
+	}
+
+	selector, _ := arguments.Get(topology.SelectorArgument)
+	bytes = znodeBytes + dataBytes + entryBytes*len(arguments.Table) + selectorByteBytes*len(selector.String())
+	return strings.TrimPrefix(user, "User:"), bytes
+}
+
+// free returns what is left for a user's znodes, and the name and the value of the limit that decides.
+func (m *catalogMemory) free(user string) (bytes int, limit string, value int) {
+	bytes = m.bytesMax - m.bytes
+	if ofShare := m.userBytesMax - m.userBytes[user]; user != "" && m.userBytesMax > 0 && ofShare < bytes {
+		return ofShare, "the declarations' half of UserMemoryBytesMax", m.userBytesMax
+	}
+	return bytes, "the declarations' half of MemoryBytesMax", m.bytesMax
+}
+
+// admit returns an error if a new znode would not fit.
+func (m *catalogMemory) admit(z topology.Znode) error {
+	user, bytes := costOf(z, len(z.Encode()))
+	if free, limit, value := m.free(user); bytes > free {
+		m.limits.Reached(limit, value, user)
+		return noMemory("the exchanges, queues, bindings and consumers take " + limit)
+	}
+
+	trial := accountOf(m.budget, user)
+	defer trial.Close()
+	return trial.Grant(bytes)
+}
+
+// replace counts an entry in place of another. Either may be nil. What a gateway with a higher limit has admitted
+// counts only up to this one's.
+func (m *catalogMemory) replace(before, after *entry) {
+	if before != nil {
+		user, _ := costOf(before.Znode, 0)
+		m.charge(user, -before.charged)
+	}
+	if after != nil {
+		user, bytes := costOf(after.Znode, int(after.stat.DataLength))
+		free, _, _ := m.free(user)
+		after.charged = min(bytes, free)
+		m.charge(user, after.charged)
+	}
+}
+
+func (m *catalogMemory) charge(user string, bytes int) {
+	accountOf(m.budget, user).Charge(bytes)
+	m.bytes += bytes
+	m.userBytes[user] += bytes
+	if m.userBytes[user] == 0 {
+		delete(m.userBytes, user)
+	}
+}

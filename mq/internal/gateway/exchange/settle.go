@@ -1,0 +1,139 @@
+package exchange
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// The following methods settle items of the source. c, unless it is nil, can wait until the brokers have saved that.
+
+// acceptLocked finishes messages.
+func (s *source) acceptLocked(all []*item, c *Connection) {
+	if s.receiver != nil {
+		s.settleLocked(all, nil, c)
+		return
+	}
+	for _, it := range all {
+		s.q.owner.messages.Release(it.size)
+	}
+}
+
+// giveBackLocked returns messages that no client has seen.
+func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(all, mq.Postpone(0), c) }
+
+// requeueLocked returns delivered messages to their places.
+func (s *source) requeueLocked(all []*item, c *Connection) {
+	limit := s.q.options().DeliveryLimit
+	all = slices.DeleteFunc(all, func(it *item) bool {
+		over := limit != topology.None && int64(it.deliveries) > limit
+		if over {
+			s.buryLocked(it, topology.DeliveryLimit, c)
+		}
+		return over
+	})
+	s.q.b.br.requeued.Add(int64(len(all)))
+	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
+}
+
+func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
+	switch {
+	case s.receiver != nil:
+		s.settleLocked(all, verdict, c)
+	case s.ended:
+		s.acceptLocked(all, c)
+	default:
+		for _, it := range all {
+			s.pushLocked(it)
+		}
+	}
+	s.dispatchLocked()
+}
+
+// cancelled makes Settle send its verdict and return.
+var cancelled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// settlement is a verdict on stored messages.
+type settlement struct {
+	items   []*item
+	verdict error
+	c       *Connection
+}
+
+// settleLocked has a verdict sent to the brokers. If that fails the locks are lost, and the messages come again.
+func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
+	if len(all) == 0 {
+		return
+	}
+	if verdict != nil {
+		s.releasing, s.q.counted = s.releasing+len(all), 0
+		s.unsettledUntil = time.Now().Add(giveBackTime)
+	}
+	s.account.Release(bytesOf(all))
+	c.beginSettlingLocked()
+	s.settlements = append(s.settlements, settlement{all, verdict, c})
+	if !s.settling {
+		s.settling = true
+		s.q.b.goLocked(s.settle)
+	}
+}
+
+// settle sends the verdicts that have gathered, and waits until they are saved, for as long as there are any.
+func (s *source) settle() {
+	b := s.q.b
+	for {
+		b.mu.Lock()
+		batch := s.settlements
+		s.settling = len(batch) > 0
+		b.mu.Unlock()
+		if len(batch) == 0 {
+			return
+		}
+		sendVerdicts(b.ctx, batch)
+		b.mu.Lock()
+		released := 0
+		for _, v := range batch {
+			s.held -= len(v.items)
+			if v.verdict != nil {
+				released += len(v.items)
+			}
+			v.c.endSettlingLocked()
+		}
+		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
+		s.releasing -= released
+		if released > 0 {
+			s.dispatchLocked()
+			s.q.requeuedLocked()
+		}
+		b.mu.Unlock()
+	}
+}
+
+// sendVerdicts waits within ctx for the last verdict on each partition, since those on one are saved in order.
+func sendVerdicts(ctx context.Context, batch []settlement) {
+	var last []settlement
+	for _, v := range batch {
+		for n, it := range v.items {
+			next := settlement{items: v.items[n : n+1], verdict: v.verdict}
+			i := slices.IndexFunc(last, func(l settlement) bool {
+				return l.items[0].stored.Topic == it.stored.Topic && l.items[0].stored.Partition == it.stored.Partition
+			})
+			if i < 0 {
+				last = append(last, next)
+				continue
+			}
+			_ = last[i].items[0].stored.Settle(cancelled, last[i].verdict)
+			last[i] = next
+		}
+	}
+	for _, l := range last {
+		_ = l.items[0].stored.Settle(ctx, l.verdict)
+	}
+}

@@ -1,0 +1,127 @@
+package stomp_test
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq/stomp"
+)
+
+// connectOverPipe returns nil if the gateway refuses the connection. A pipe has no buffer to be measured.
+func (g *gateway) connectOverPipe() *client {
+	near, far := net.Pipe()
+	go g.ServeConn(far)
+	c := g.s.over(near)
+	if !c.granted("CONNECT|accept-version:1.2||") {
+		return nil
+	}
+	return c
+}
+
+// offer writes as much of a text as the gateway reads at once, and reports whether that is all.
+func (c *client) offer(text string) bool {
+	_ = c.conn.SetWriteDeadline(time.Now().Add(time.Millisecond)) // if it fails, so does the write
+	_, err := io.WriteString(c.conn, strings.ReplaceAll(text, "|", "\n"))
+	return err == nil
+}
+
+// granted sends a frame, and reports whether its response is no ERROR.
+func (c *client) granted(f string) bool {
+	c.send(strings.Replace(f, "|", "|receipt:done|", 1))
+	response, err := c.read(time.Minute)
+	require.NoError(c.s, err)
+	return response.Command != "ERROR"
+}
+
+func (g *gateway) metric(name string) string {
+	synctest.Wait()
+	w := httptest.NewRecorder()
+	g.MetricsHandler().ServeHTTP(w, nil)
+	_, rest, found := strings.Cut(w.Body.String(), "\nvivarium_stomp_"+name+" ")
+	require.True(g.s, found, name)
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
+}
+
+var long = strings.Repeat("x", 60<<10)
+
+// greeds has the ways to make a gateway hold memory: a first frame, and a step that is false when it gets no more.
+var greeds = []struct {
+	first string
+	step  func(c *client, i int) bool
+}{
+	{"BEGIN|transaction:t||", func(c *client, i int) bool { return c.granted(fmt.Sprintf("BEGIN|transaction:%01000d||", i)) }},
+	{"BEGIN|transaction:t||", func(c *client, i int) bool {
+		return c.granted(fmt.Sprintf("SUBSCRIBE|id:%01000d|destination:/topic/quiet||", i))
+	}},
+	{"BEGIN|transaction:t||", func(c *client, i int) bool {
+		return i < 60 && c.offer("SEND|transaction:t|destination:/topic/none|receipt:"+long+"||\x00")
+	}},
+	{"SUBSCRIBE|id:1|ack:client|destination:/topic/unread||", func(c *client, i int) bool {
+		return i < 60 && c.offer("SEND|destination:/topic/unread||"+long+"\x00")
+	}},
+	{"BEGIN|transaction:t||", func(c *client, i int) bool { return i < 60 && c.offer("SEND|destination:/topic/unending||"+long) }},
+	{"BEGIN|transaction:t||", func(c *client, i int) bool { return i == 0 && c.offer("SEND|unending:"+long) }},
+}
+
+func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes")
+	}
+	withStage(t, 1, func(s *stage) {
+		const budget = 16 << 20
+		var log testlog.Buffer
+		g := s.start(1, stomp.Config{MemoryBytesMax: budget, Logger: log.Logger()})
+		publisher, worker := g.connect(), g.connect()
+		worker.do("SUBSCRIBE|id:1|destination:/queue/work||")
+		worker.do("SUBSCRIBE|id:2|destination:/topic/news||")
+		work := func() {
+			for _, destination := range []string{"/queue/work", "/topic/news"} {
+				publisher.do("SEND|destination:" + destination + "||" + long[:5000])
+				worker.message(long[:5000])
+			}
+		}
+		work()
+		heapBefore, countedBefore := testheap.Live(), g.metric("memory_bytes")
+
+		var clients []*client
+		var steps []func(i int) bool
+		for _, greed := range slices.Repeat(greeds, 8) {
+			c := g.connectOverPipe()
+			c.do(greed.first)
+			clients = append(clients, c)
+			steps = append(steps, func(i int) bool { return greed.step(c, i) })
+		}
+		for i := 0; len(steps) > 0; i++ {
+			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
+		}
+		for c := g.connectOverPipe(); c != nil; c = g.connectOverPipe() {
+			clients = append(clients, c)
+		}
+
+		require.False(s, worker.granted("SUBSCRIBE|id:3|destination:/queue/work||"))
+		work()
+		grown := testheap.Live() - heapBefore
+		s.Logf("%d clients: %s bytes counted, and the process has grown by %d", len(clients), g.metric("memory_bytes"), grown)
+		require.Less(s, grown, budget*3/2, "the broker and the clients are in this process too")
+		require.NotEqual(s, "0", g.metric(`limit_reached_total{limit="MemoryBytesMax"}`))
+		require.Contains(s, log.String(), "limit=MemoryBytesMax")
+
+		for _, c := range clients {
+			require.NoError(s, c.conn.Close())
+		}
+		time.Sleep(15 * time.Second)
+		require.Equal(s, countedBefore, g.metric("memory_bytes"))
+	})
+}
