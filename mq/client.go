@@ -8,9 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"net"
 	"reflect"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -314,107 +312,4 @@ func ClientConfigFromProperties(properties map[string]string) (ClientConfig, err
 		return ClientConfig{}, err
 	}
 	return c, nil
-}
-
-// Network is how the parties of a cluster reach one another: brokers listen on it, clients and other brokers dial over
-// it. It has the same method set as the Network of package zk, so one value serves both.
-//
-// A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
-// concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and
-// must support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
-// Package zk/networktest checks an implementation, and zk/docs/transports.md has an example.
-type Network interface {
-	// Listen announces on address. network is "tcp" for every call this package makes.
-	Listen(ctx context.Context, network, address string) (net.Listener, error)
-	// DialContext connects to address.
-	DialContext(ctx context.Context, network, address string) (net.Conn, error)
-}
-
-// tcpNetwork is the default Network.
-type tcpNetwork struct {
-	net.Dialer
-	net.ListenConfig
-}
-
-// callback tracks one of the caller's functions that runs on a goroutine of this package: OnAssigned and its siblings,
-// Assignor.Assign, or a callback of Send. Close waits for callbacks, so that none runs after it. When a callback itself
-// calls Close, that must not wait for:
-//
-//   - the same callback: its producer or consumer finishes closing after it has returned;
-//   - another callback that is in a Close, which might be waiting for this one. The last to join such a cycle sees
-//     that.
-type callback struct {
-	closing atomic.Int32 // calls of Close that the callback is inside
-}
-
-// callbacks holds the *callback of each goroutine that runs some, by the goroutine's id.
-var callbacks sync.Map
-
-// run calls fn, and registers this goroutine as running cb meanwhile.
-func (cb *callback) run(fn func()) {
-	id := goroutineID()
-	callbacks.Store(id, cb)
-	defer callbacks.Delete(id)
-	fn()
-}
-
-// currentCallback returns the callback that this goroutine runs, nil if it runs none.
-func currentCallback() *callback {
-	cb, _ := callbacks.Load(goroutineID())
-	current, _ := cb.(*callback)
-	return current
-}
-
-// goroutineID returns the id in the first line of this goroutine's stack trace: "goroutine 18 [running]: …".
-func goroutineID() uint64 {
-	const prefix = len("goroutine ")
-	var b [prefix + 20]byte
-	id := uint64(0)
-	for _, c := range b[prefix:max(runtime.Stack(b[:], false), prefix)] {
-		if c < '0' || c > '9' {
-			break
-		}
-		id = id*10 + uint64(c-'0')
-	}
-	return id
-}
-
-// mayAwait reports whether a Close within cb may wait until others have returned. A nil cb is no callback, and may
-// wait.
-func (cb *callback) mayAwait(others []*callback) bool {
-	return cb == nil || !slices.ContainsFunc(others, func(other *callback) bool { return other == cb || other.closing.Load() > 0 })
-}
-
-// ending tracks the closing of a client, producer or consumer.
-type ending struct {
-	background atomic.Bool   // the first Close returned without waiting
-	done       chan struct{} // closed when the closing is complete
-}
-
-func newEnding() ending { return ending{done: make(chan struct{})} }
-
-// end calls finish, which waits for the awaited callbacks. If that could deadlock, finish runs in the background.
-func (e *ending) end(awaited []*callback, finish func()) {
-	cb := currentCallback()
-	if cb != nil {
-		cb.closing.Add(1)
-		defer cb.closing.Add(-1)
-	}
-	if cb.mayAwait(awaited) {
-		defer close(e.done)
-		finish()
-		return
-	}
-	e.background.Store(true)
-	go func() {
-		defer close(e.done)
-		finish()
-	}()
-}
-
-// again makes a repeated Close wait for a closing that runs in the background, unless it is called from a callback.
-func (e *ending) again() {
-	if e.background.Load() && currentCallback() == nil {
-		<-e.done
-	}
 }
