@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,14 +12,21 @@ import (
 
 const module = "github.com/vivarium-go/vivarium/"
 
+var serverPackages = []string{
+	"zk/internal/server", "zk/internal/zab", "zk/internal/txnlog", "zk/internal/session", "zk/internal/watch",
+	"mq/internal/api", "mq/internal/broker", "mq/internal/queue/queuehost", "mq/internal/replication/replicahost",
+	"mq/internal/cluster/admin", "mq/internal/cluster/controller", "mq/internal/cluster/zksession",
+	"mq/internal/coordinator", "mq/internal/coordinator/txn",
+	"mq/internal/coordinator/classicgroup", "mq/internal/coordinator/consumergroup",
+	"mq/internal/storage/logdir", "mq/internal/storage/partition",
+}
+
 // serverCode returns prefixes of the names of functions that no client needs.
-func serverCode() []string {
+func serverCode(t *testing.T) []string {
 	names := []string{module + "wal.(*Log).", "kmsg.RequestForKey"}
-	for name := range strings.FieldsSeq("server zab txnlog session watch") {
-		names = append(names, module+"zk/internal/"+name+".(*")
-	}
-	for name := range strings.FieldsSeq("admin api broker consumergroup controller coordinator group logdir partition queues replicas txn zksession") {
-		names = append(names, module+"mq/internal/"+name+".(*")
+	for _, dir := range serverPackages {
+		require.DirExists(t, filepath.Join("../../..", dir))
+		names = append(names, module+dir+".(*")
 	}
 	return names
 }
@@ -38,7 +44,7 @@ func TestClientsLinkNoServer(t *testing.T) {
 		program, err := os.ReadFile(file)
 		require.NoError(t, err)
 		require.True(t, bytes.Contains(program, []byte(module+name+".(*Client).")), "the binary has no names of functions")
-		for _, prefix := range serverCode() {
+		for _, prefix := range serverCode(t) {
 			if _, rest, kept := bytes.Cut(program, []byte(prefix)); kept {
 				rest, _, _ = bytes.Cut(rest, []byte{0})
 				t.Errorf("the client of %s links %s%.80s", name, prefix, rest)
