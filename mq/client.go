@@ -93,12 +93,23 @@ type Client struct {
 	handed    atomic.Int64
 	renewals  renewals
 
+	accepting     context.Context // ends when Shutdown begins
+	stopAccepting context.CancelFunc
+	loops         loopSet
+	embedded      embeddedCluster // nil unless Open has started a cluster
+
 	mu struct {
 		sync.Mutex
 		closed   bool
 		release  func() bool              // undoes endWith; may be nil
 		children map[clientChild]struct{} // producers and consumers, closed with the client
 	}
+}
+
+// embeddedCluster is a *Cluster. A field of that type would link the broker into programs that only connect.
+type embeddedCluster interface {
+	Shutdown(ctx context.Context) error
+	Close() error
 }
 
 // clientChild is what Client.Close closes first.
@@ -134,6 +145,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	c.warnOfUnits(reflect.ValueOf(cfg))
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.accepting, c.stopAccepting = context.WithCancel(context.Background())
 	c.random.seed()
 	c.pool, c.cluster = transport.Open(c.ctx, transport.Config{
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
@@ -262,12 +274,19 @@ func (c *Client) disown(child clientChild) {
 
 // Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is
 // idempotent. From a callback of a producer or consumer it returns at once, and the client closes after that callback.
+// The cluster that Open has started ends too. Use Shutdown to let handlers finish and producers flush.
 func (c *Client) Close() error {
+	c.close(func(cluster embeddedCluster) { _ = cluster.Close() })
+	return nil
+}
+
+// close implements Close. Its last step calls endCluster, if the client has an embedded cluster.
+func (c *Client) close(endCluster func(embeddedCluster)) {
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
 		c.end.again()
-		return nil
+		return
 	}
 	c.mu.closed = true
 	if c.mu.release != nil {
@@ -289,8 +308,10 @@ func (c *Client) Close() error {
 		c.cancel()
 		c.pool.Close()
 		c.stopLog()
+		if c.embedded != nil {
+			endCluster(c.embedded)
+		}
 	})
-	return nil
 }
 
 // ClientConfigFromProperties builds a ClientConfig from a Java client's properties: bootstrap.servers, client.id,

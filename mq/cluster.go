@@ -70,6 +70,8 @@ type Cluster struct {
 
 // StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
 // bounds the start only. On an error nothing is left running.
+//
+// A service that keeps its data on one disk should use [Open]: three brokers would write each record there three times.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	c, err := broker.StartCluster(ctx, cfg.internal())
 	if err != nil {

@@ -42,7 +42,8 @@ type ConsumerConfig struct {
 	Rack string
 	// AutoCommitInterval is how often the consumer calls Commit in the background. It also commits before partitions
 	// are revoked, and in Close. These commits exclude a record whose loop body was left by break or return; only an
-	// explicit Commit covers that. 0: off, and the caller must commit.
+	// explicit Commit covers that. 0: off, and the caller must commit or use Handle; the log warns of one that never
+	// does.
 	AutoCommitInterval time.Duration
 
 	// GroupProtocol selects the rebalance protocol. 0: GroupProtocolAuto.
@@ -171,6 +172,7 @@ type Consumer struct {
 	txn        consumerTxn   // guarded by mu, too
 	committing chan struct{} // a lock: holds a value while no commit is in progress
 	callback   callback      // of the configuration's functions
+	reminder   commitReminder
 	end        ending
 }
 
@@ -204,6 +206,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	k.noteTopicsLocked(c.cluster.View(), true)
 	k.mu.fetchers = make(map[int32]*consumerFetcher)
 	k.committing <- struct{}{}
+	k.reminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, dismissed: cfg.Group == "" || cfg.AutoCommitInterval > 0}
 	if cfg.Group != "" {
 		k.group = newConsumerGroup(k)
 	}
@@ -313,6 +316,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Unlock()
 	wake.Up(c.more)
 
+	c.reminder.remind()
 	c.stop()
 	err := c.commitLast(ctx)
 	c.cancel()
@@ -331,6 +335,14 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 		c.c.disown(c)
 	})
 	return err
+}
+
+// name identifies the consumer in an error.
+func (c *Consumer) name() string {
+	if c.group != nil {
+		return "group " + c.cfg.Group
+	}
+	return "a consumer without a group"
 }
 
 func (c *Consumer) called() *callback { return &c.callback }

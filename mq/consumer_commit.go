@@ -67,6 +67,7 @@ func (c *Consumer) Commit(ctx context.Context) error {
 	if on {
 		return &OpError{Op: "commit", Err: errors.New("mq: a transaction consumes, and commits the offsets itself")}
 	}
+	c.reminder.dismiss()
 	return c.commit(ctx, commitAll)
 }
 

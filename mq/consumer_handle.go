@@ -28,9 +28,10 @@ type HandleConfig struct {
 // handleCommitPeriod is how often Handle commits.
 const handleCommitPeriod = time.Second
 
-// Handle calls handle for one record at a time until ctx ends, and then returns nil. The handler's result has the same
-// meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its partition pauses and the others
-// continue. With a Group, handled and dead-lettered records are committed every second, and when Handle returns.
+// Handle calls handle for one record at a time until ctx ends or Client.Shutdown begins, and then returns nil. The
+// handler's result has the same meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its
+// partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second,
+// and when Handle returns.
 //
 // Handle returns the first error that Records yields, the error of a record that is given up and cannot be
 // dead-lettered, or the error of the last commit. It may be called again afterwards.
@@ -44,6 +45,15 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
 	c.c.warnOfUnits(reflect.ValueOf(cfg))
+	c.reminder.dismiss()
+
+	running := c.c.loops.begin(ctx, "the handler of "+c.name())
+	defer c.c.loops.end(running)
+	return c.c.unlessShutDown(c.handleAndCommit(running, cfg, handle))
+}
+
+func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(context.Context, *Record) error) error {
+	ctx := running.work
 	producer, err := c.c.NewProducer(ProducerConfig{DisableHooks: true})
 	if err != nil {
 		return err
@@ -51,7 +61,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	defer producer.Close()
 	h := &recordHandler{c: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
 	if c.cfg.Group == "" {
-		return h.run(ctx)
+		return h.run(ctx, running.intake)
 	}
 	committing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -60,7 +70,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 			_ = c.Commit(committing) // after a failure, the next commit covers the same records
 		}
 	})
-	err = h.run(ctx)
+	err = h.run(ctx, running.intake)
 	stop()
 	wg.Wait()
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
@@ -85,8 +95,9 @@ type failingRecord struct {
 	due        time.Time
 }
 
-func (h *recordHandler) run(ctx context.Context) (failure error) {
-	h.c.records(ctx, false, func(r *Record, err error) bool {
+// run handles records until intake ends. ctx is for the handler.
+func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
+	h.c.records(intake, false, func(r *Record, err error) bool {
 		if err == nil {
 			err = h.one(ctx, r)
 		}

@@ -68,14 +68,24 @@ type abortedTxn struct{ producer, first int64 }
 // Records yields records as they arrive, in offset order within each partition, until the loop is left, ctx ends or the
 // consumer is closed. When ctx ends the loop just ends. When the consumer is closed, it yields ErrClosed and ends.
 // Other errors come with a nil record and concern one partition or the group; the consumer keeps trying, so the loop
-// may continue.
+// may continue. Client.Shutdown says how it ends the loop.
+//
+// Records commits nothing by itself: use Handle, set ConsumerConfig.AutoCommitInterval, or call Commit.
 //
 // For Commit, a record counts as consumed once its loop body has ended. If the body was left by break or return it may
 // have failed, so only an explicit Commit or the next call of Records covers that record, not auto commit or Close.
 //
 // A Consumer has one loop at a time; a second one gets an error.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
-	return func(yield func(*Record, error) bool) { c.records(ctx, false, c.hooked(ctx, yield)) }
+	return func(yield func(*Record, error) bool) {
+		intake := ctx
+		if c.group != nil || len(c.cfg.Topics) > 0 { // other consumers may serve handlers during Client.Shutdown
+			running := c.c.loops.begin(ctx, "the loop of "+c.name())
+			defer c.c.loops.end(running)
+			intake = running.intake
+		}
+		c.records(intake, false, c.hooked(ctx, yield))
+	}
 }
 
 // records implements Records, and Transaction.Records, which ends once it has yielded records and no more are buffered.
@@ -275,6 +285,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 			y.pp.epoch.Store(-1) // another goroutine's Seek may have come between
 			return errOutOfDate
 		}
+		y.c.reminder.noteRecords()
 		if err := y.records(h, section); err != nil {
 			return err
 		}

@@ -42,6 +42,7 @@ func (c *Consumer) enlist() error {
 		return errors.New("mq: another transaction consumes with the consumer")
 	}
 	c.txn = consumerTxn{on: true}
+	c.reminder.dismiss()
 	return nil
 }
 

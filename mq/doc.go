@@ -1,56 +1,64 @@
-// Package mq is a replicated message log that lives in a Go program:
+// Package mq is a Kafka inside a Go program, with job queues, and a client of any Kafka cluster.
 //
-//	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{}) // three brokers and three ZooKeeper servers, in memory
-//	if err != nil {
-//		panic(err)
-//	}
-//	defer cluster.Close()
-//	client, err := cluster.Connect(ctx) // or mq.Connect(ctx, mq.ClientConfig{Seeds: …}): any Kafka
-//	if err != nil {
-//		panic(err)
-//	}
-//	defer client.Close()
-//	err = client.CreateTopic(ctx, mq.TopicSpec{Name: "orders", Partitions: 6, Replicas: 3})
-//	if err != nil {
-//		panic(err)
-//	}
+// [Open] returns a client, and [Client.Shutdown] stops all that was made from it:
 //
-// Topics are kept in partitions, each by several brokers, and read by position and
-// by consumer groups. Brokers and client speak the protocol of Apache Kafka: its
-// clients work on these brokers, also with TLS, SASL, ACLs and quotas (docs/security.md),
-// and this client works on Apache Kafka. The brokers keep their metadata in a
+//	client, err := mq.Open(ctx, "mem:") // or "file:DIR", or "kafka://a:9092,b:9092"
+//	defer client.Shutdown(context.Background())
+//
+// A job goes to one receiver, and comes again until its handler returns nil:
+//
+//	jobs, err := client.NewQueue(mq.JobQueue("mail"))
+//	err = jobs.Send(ctx, &mq.Message{Value: []byte("welcome, Ann")})
+//	err = jobs.Receive(ctx, sendMail)
+//
+// An event goes to every group, in the order of its key, and each group remembers how far it has come:
+//
+//	producer, err := client.NewProducer(mq.ProducerConfig{AutoCreateTopics: true})
+//	err = producer.SendSync(ctx, &mq.Record{Topic: "orders", Key: []byte("ann"), Value: []byte("one tea")})
+//	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
+//	err = consumer.Handle(ctx, mq.HandleConfig{}, bill)
+//
+// A test opens "mem:", or takes three brokers from [github.com/vivarium-go/vivarium/mq/mqtest]:
+//
+//	cluster := mqtest.Start(t)
+//	client := cluster.Connect()
+//	cluster.Kill(1)
+//
+// # Which way to consume
+//
+//	for                                       | use              | progress is stored
+//	------------------------------------------|------------------|---------------------------------
+//	jobs, each with its own retries           | Queue.Receive    | by the handler's result
+//	jobs that other goroutines finish         | Queue.Messages   | by Message.Settle
+//	events in order                           | Consumer.Handle  | every second, and at the end
+//	events in your own loop, or a replay      | Consumer.Records | by Commit or AutoCommitInterval
+//	events that become events, exactly once   | Producer.Process | in the output's transaction
+//	the latest value of each key              | package table    | never: each start reads all keys
+//	notices for whoever listens now           | Relay.Subscribe  | never: nothing is stored
+//
+// # Running brokers
+//
+// Topics are kept in partitions, each on one or more brokers. The brokers speak the protocol of Apache Kafka, so its
+// clients work on them, also with TLS, SASL, ACLs and quotas (docs/security.md). They keep their metadata in a
 // ZooKeeper ensemble: package zk's, or any other from 3.6 on.
 //
-// # A cluster in this process
+//   - [Open] starts one broker, which [Client.Embedded] reaches for health, metrics, the console and gateways.
+//   - [StartCluster] starts any number in this process, with every setting.
+//   - [StartNode] starts this machine's broker and ZooKeeper server in a cluster of several (docs/node.md).
+//   - [StartBroker] starts one broker on an existing ensemble. [LoadConfig] reads its server.properties.
 //
-// [StartCluster] starts one, with an ensemble of its own, in memory unless told
-// otherwise, over a network inside the process. [Cluster.Connect] opens a client;
-// [Connect] opens one of a cluster anywhere. Package mqtest does both in a line,
-// for tests, with kill, restart and partition. [StartBroker] starts one broker
-// from a [Config]. A data directory is for one machine at a time: its lock need not
-// reach other machines that mount the same volume.
+// # Calls that only tools need
 //
-// [LoadConfig] reads a server.properties for [StartBroker], which runs one broker
-// of a cluster of several machines: see docs/deploy.md.
+// A service can skip these. The command, the console, backups and the gateways are built on them.
 //
-// # Several machines
-//
-// [StartNode] starts a ZooKeeper server and a broker from an id, the hosts and a
-// directory: see docs/node.md. [Broker.Health], [Broker.Ready], [Broker.Stats],
-// [Broker.MetricsHandler] and [Consumer.Lag] tell how they are doing: see docs/monitoring.md.
+//   - Raw requests and copying: [Client.RoundTrip], [Client.NewProducerID], [Client.SendSequenced],
+//     [Client.ShareStates], [Client.SetShareStates], [Client.DelayedMessages], [Queue.Grant], [DecodeBatch].
+//   - Moving replicas: [Client.Reassign], [Client.ElectLeaders], [Client.DrainBroker], [Client.RemoveNode],
+//     [Client.SpreadPartitions], [Client.LogDirs], [Client.MoveToLogDir].
+//   - Rights and settings: the methods of [Client] for ACLs, quotas, SCRAM users and configs.
+//   - A stopped broker's files: [CheckDataDir], [ListDataDir], [RepairDataDir], [RecoverTopics].
 //
 // # Producing
-//
-// [Client.NewProducer] gives a [Producer]:
-//
-//	producer, err := client.NewProducer(mq.ProducerConfig{}) // idempotent, acks=all
-//	if err != nil {
-//		panic(err)
-//	}
-//	err = producer.SendSync(ctx, &mq.Record{Topic: "orders", Key: []byte("ann"), Value: []byte("one tea")})
-//	if err != nil {
-//		panic(err)
-//	}
 //
 // [Producer.Send] adds a record to its
 // partition's batch and calls back when every in-sync replica has it;
@@ -60,20 +68,7 @@
 //
 // # Consuming
 //
-// [Client.NewConsumer] gives a [Consumer], a member of a group or reader of given
-// partitions, and [Consumer.Records] its records:
-//
-//	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
-//	if err != nil {
-//		panic(err)
-//	}
-//	for record, err := range consumer.Records(ctx) {
-//		if err != nil {
-//			panic(err)
-//		}
-//		fmt.Printf("%s ordered %s\n", record.Key, record.Value) // record and its bytes may be kept
-//		break
-//	}
+// A [Consumer] is a member of a group, or reads given partitions. A record and its bytes may be kept.
 //
 // [Consumer.Commit] covers the records whose loop body has ended. In a rebalance
 // the body that runs is waited for, and nothing more of a partition that was given
@@ -114,7 +109,7 @@
 // A [Queue] is for messages that are handled one by one: one receiver gets each, the handler's result is its verdict,
 // and what fails comes again later and in the end goes to the dead letters. [Message] has delays, priorities and a time
 // to live, [QueueConfig] filters, order by key and a window for duplicates. [Client.Request] asks a queue's receivers,
-// and [Consumer.Handle] has retries and dead letters for streams. [Queue.Shutdown] lets running handlers finish. See
+// and [Consumer.Handle] has retries and dead letters for streams. See
 // docs/queues.md and docs/receivers.md. [Queue.SendIn] sends in a transaction, and package periodic by a schedule.
 // [Client.Queues] counts messages; for that, [Queue.Purge] and [Queue.Delete] see docs/managing-queues.md.
 //

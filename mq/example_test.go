@@ -3,29 +3,55 @@ package mq_test
 import (
 	"context"
 	"fmt"
+	"testing"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
+// A job comes again until its handler returns nil.
 func Example() {
-	ctx := context.Background()
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	client, err := mq.Open(ctx, "mem:") // or "file:DIR", or "kafka://a:9092,b:9092"
+	if err != nil {
+		panic(err)
+	}
+	defer client.Shutdown(context.Background())
 
-	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{}) // three brokers and three ZooKeeper servers, in memory
+	jobs, err := client.NewQueue(mq.JobQueue("mail"))
 	if err != nil {
 		panic(err)
 	}
-	defer cluster.Close()
-	client, err := cluster.Connect(ctx) // or mq.Connect(ctx, mq.ClientConfig{Seeds: …}): any Kafka
-	if err != nil {
-		panic(err)
-	}
-	defer client.Close()
-	err = client.CreateTopic(ctx, mq.TopicSpec{Name: "orders", Partitions: 6, Replicas: 3})
+	err = jobs.Send(ctx, &mq.Message{Value: []byte("welcome, Ann")})
 	if err != nil {
 		panic(err)
 	}
 
-	producer, err := client.NewProducer(mq.ProducerConfig{}) // idempotent, acks=all
+	sendMail := func(_ context.Context, job *mq.Message) error {
+		fmt.Printf("%s\n", job.Value)
+		stop() // a service would go on
+		return nil
+	}
+	err = jobs.Receive(ctx, sendMail)
+	if err != nil {
+		panic(err)
+	}
+	// Output: welcome, Ann
+}
+
+// Every group gets each event, and remembers how far it has come.
+func Example_events() {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	client, err := mq.Open(ctx, "mem:")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Shutdown(context.Background())
+
+	producer, err := client.NewProducer(mq.ProducerConfig{AutoCreateTopics: true})
 	if err != nil {
 		panic(err)
 	}
@@ -38,14 +64,32 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	for record, err := range consumer.Records(ctx) {
-		if err != nil {
-			panic(err)
-		}
-		fmt.Printf("%s ordered %s\n", record.Key, record.Value) // record and its bytes may be kept
-		break
+	bill := func(_ context.Context, order *mq.Record) error {
+		fmt.Printf("%s ordered %s\n", order.Key, order.Value)
+		stop() // a service would go on
+		return nil
+	}
+	err = consumer.Handle(ctx, mq.HandleConfig{}, bill)
+	if err != nil {
+		panic(err)
 	}
 	// Output: ann ordered one tea
+}
+
+// A test's cluster has three brokers, and goes on without one of them.
+func Example_test() {
+	example.Test(func(t *testing.T) {
+		cluster := mqtest.Start(t)
+		client := cluster.Connect()
+		cluster.Kill(1)
+
+		jobs, err := client.NewQueue(mq.JobQueue("mail"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Println(jobs.Send(t.Context(), &mq.Message{Value: []byte("welcome, Ann")}))
+	})
+	// Output: <nil>
 }
 
 // Send does not wait; Flush does.

@@ -126,8 +126,16 @@ func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
 	return cfg
 }
 
-// declareAs is declare for a variant of the queue's configuration.
-func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (configsByName, error) {
+// declareAs is declare for a variant of the queue's configuration. If current is nil, it reads the group's first.
+func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (_ configsByName, err error) {
+	if current == nil {
+		if current, err = q.groupSettings(ctx); err != nil {
+			return nil, err
+		}
+	}
+	cfg, missing := cfg.supportedBy(current)
+	q.warnOfMissingFeatures(missing)
+
 	configs, err := (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx, current)
 	for level := 0; err == nil && cfg.DeleteFinished && level < cfg.Priorities; level++ {
 		err = q.c.deleteFinished(ctx, share.LevelTopic(cfg.Topic, level))
@@ -367,12 +375,12 @@ func (q *Queue) createTopics(ctx context.Context) error {
 		q.created.done.Store(false)
 	}
 	return q.created.do(func() error {
-		var configs map[string]string
+		configs := map[string]string{}
 		if q.deletesFinished.Load() {
-			configs = map[string]string{share.KeyDeleteFinished: "true"}
+			configs[share.KeyDeleteFinished] = "true"
 		}
 		for _, topic := range q.topics {
-			if err := q.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
+			if err := q.ensureTopic(ctx, topic, configs); err != nil {
 				return fmt.Errorf("QueueConfig.Topic: %w", err)
 			}
 		}
@@ -460,7 +468,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}
-	if err := q.c.ensureOwnedTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
+	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	return q.c.retry(ctx, func() error {

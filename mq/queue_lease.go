@@ -155,7 +155,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	defer r.mu.Unlock()
 	switch {
 	case l.state == leaseLost:
-		v.finish(ErrLockLost)
+		r.loseVerdict(&v, nil)
 	case l.state != leaseHanded:
 		if result != nil {
 			result <- errors.New("mq: the message has its verdict already")

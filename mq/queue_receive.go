@@ -26,7 +26,8 @@ import (
 // The message's lock is renewed while handle runs. The handler's context ends with ctx or Close, after
 // QueueConfig.HandlerTimeout, or with the cause ErrLockLost. A failure after ctx has ended, or after Close has begun,
 // releases the message without using up a delivery. Only Reject still gives it up, unless it wraps the context's error
-// or ErrClosed. To let running handlers finish, call Shutdown and keep ctx alive.
+// or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which Receive returns
+// nil, or Queue.Shutdown.
 //
 // After a receiver or a broker has ended without warning, the messages that may have been in flight run one at a time.
 // Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
@@ -117,6 +118,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 type receiver struct {
 	q             *Queue
 	vivarium      bool            // see configsByName.vivarium
+	hasLetters    bool            // the queue names a dead-letter topic, and the brokers support that
 	deliveriesMax atomic.Int32    // 0: not known
 	members       []*shareMember  // by priority; guarded by mu
 	agreed        share.Agreement // belongs to the member of priority 0
@@ -156,13 +158,14 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
 	if q.open.Err() != nil {
 		q.mu.Unlock()
-		return nil, ErrClosed
+		return nil, q.c.unlessShutDown(ErrClosed)
 	}
 	q.wg.Add(1)
 	q.mu.Unlock()
+	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
 	r := &receiver{q: q, caller: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.changed.L = &r.mu
-	r.ctx, r.cancel = context.WithCancel(ctx)
+	r.ctx, r.cancel = context.WithCancel(running.work)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
 	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
@@ -170,8 +173,9 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	r.stop = func() error {
 		once.Do(func() {
 			defer q.wg.Done()
+			defer q.c.loops.end(running)
 			unhook()
-			ended = r.end()
+			ended = q.c.unlessShutDown(r.end())
 			q.mu.Lock()
 			defer q.mu.Unlock()
 			q.mu.receivers = slices.DeleteFunc(slices.Clone(q.mu.receivers), func(other *receiver) bool { return other == r })
@@ -186,6 +190,8 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.combinesWishes()
+	supported, _ := q.cfg.supportedBy(configs)
+	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
 	r.paceLocked() // not shared yet
 	for level := range q.topics {
@@ -201,17 +207,22 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
+	r.watchAfterStop()
+	return r, nil
+}
+
+// watchAfterStop arranges for one call of watch, when the queue begins to drain or the receiver ends.
+func (r *receiver) watchAfterStop() {
 	r.wg.Add(1)
 	watch := sync.OnceFunc(func() {
 		defer r.wg.Done()
 		r.watch()
 	})
-	unhookWatch := context.AfterFunc(q.open, watch)
+	unhookWatch := context.AfterFunc(r.q.open, watch)
 	context.AfterFunc(r.ctx, func() {
 		unhookWatch()
 		watch()
 	})
-	return r, nil
 }
 
 // watch runs when the receiver stops, and wakes the goroutines that wait for messages. After Shutdown has begun, it
@@ -247,6 +258,15 @@ func (r *receiver) settlingLocked() bool {
 func (r *receiver) noteDeliveriesMax(limit int) {
 	if limit > 0 {
 		r.deliveriesMax.Store(int32(limit))
+	}
+}
+
+// loseVerdict fails a verdict that no broker has confirmed. A running Client.Shutdown reports that a finished message
+// may come again. cause may be nil.
+func (r *receiver) loseVerdict(v *verdict, cause error) {
+	v.finish(oneLine(ErrLockLost, cause))
+	if r.q.c.stopping() && (v.kind == share.Accept || v.kind == share.Reject) {
+		r.q.verdictsLost.Store(true)
 	}
 }
 
@@ -300,7 +320,7 @@ func (r *receiver) end() error {
 
 // declareLettersAgain declares the topic of dead letters again, in the background.
 func (r *receiver) declareLettersAgain() {
-	if r.q.cfg.DeadLetters != "" {
+	if r.hasLetters {
 		r.lettersAgain.start(r.ctx, r.q.c, []string{r.q.cfg.DeadLetters}, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.vivarium) })
 	}
 }

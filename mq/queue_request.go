@@ -284,14 +284,7 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 }
 
 func (c *Client) hasQueueOn(topic string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for child := range c.mu.children {
-		if q, ok := child.(*Queue); ok && q.cfg.Topic == topic {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(childrenOf[*Queue](c), func(q *Queue) bool { return q.cfg.Topic == topic })
 }
 
 // open positions the consumer at the end of the reply topic, before the first request is sent.

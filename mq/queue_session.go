@@ -132,7 +132,7 @@ func (s *shareSession) resetLocked(cause error) {
 		}
 	}
 	for i := range s.verdicts {
-		s.verdicts[i].finish(oneLine(ErrLockLost, cause))
+		s.r.loseVerdict(&s.verdicts[i], cause)
 	}
 	s.verdicts, s.known, s.epoch, s.fetch, s.ack, s.expecting = nil, nil, 0, nil, nil, time.Time{}
 	s.suspects, s.mode = false, share.Plain
@@ -413,7 +413,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			}
 			continue
 		}
-		v.finish(oneLine(ErrLockLost, cause))
+		s.r.loseVerdict(v, cause)
 		if i == 0 || call.verdicts[i-1].Part != v.Part {
 			s.partitionFailedLocked(v.Part, cause)
 		}

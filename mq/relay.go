@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -266,7 +267,7 @@ func (r *Relay) changedLocked() {
 // handler, it returns at once and finishes in the background. It is idempotent.
 func (r *Relay) Close() error {
 	r.mu.Lock()
-	again, connected := r.mu.closed, r.mu.link != nil || r.mu.producer != nil
+	again := r.mu.closed
 	r.mu.closed = true
 	r.mu.Unlock()
 	if again {
@@ -274,16 +275,43 @@ func (r *Relay) Close() error {
 		return nil
 	}
 	r.end.end([]*callback{&r.handlers}, func() {
-		if connected {
-			ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
-			defer cancel()
-			_ = r.Flush(ctx) // a caller that needs the result calls Flush itself
-		}
+		ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
+		defer cancel()
+		_ = r.flushIfConnected(ctx) // a caller that needs the result calls Flush itself
 		r.cancel()
 		r.wg.Wait()
 		r.c.disown(r)
 	})
 	return nil
+}
+
+// drain ends each subscription after the messages that it has received, and sends what was published.
+func (r *Relay) drain(ctx context.Context) error {
+	flushed := r.flushIfConnected(ctx) // the relay's own subscriptions get its last messages
+
+	r.mu.Lock()
+	subscriptions := slices.Collect(maps.Values(r.mu.subs))
+	r.mu.Unlock()
+	for _, s := range subscriptions {
+		s.unsubscribe()
+		s.push(arrival{err: errDrained})
+	}
+	for _, s := range subscriptions {
+		if !awaitClosed(ctx, s.done) {
+			return ctx.Err()
+		}
+	}
+	return cmp.Or(flushed, r.flushIfConnected(ctx))
+}
+
+func (r *Relay) flushIfConnected(ctx context.Context) error {
+	r.mu.Lock()
+	connected := r.mu.link != nil || r.mu.producer != nil
+	r.mu.Unlock()
+	if !connected {
+		return nil
+	}
+	return r.Flush(ctx)
 }
 
 func (r *Relay) called() *callback { return &r.handlers }
@@ -346,6 +374,8 @@ var (
 	errHandlerBehind = fmt.Errorf("%w: more than SubscriptionConfig.PendingBytesMax waited for the handler", ErrMessagesLost)
 	errBrokerDropped = fmt.Errorf("%w: the broker had no room for what waited for this client", ErrMessagesLost)
 	errReconnected   = fmt.Errorf("%w: the relay has connected again", ErrMessagesLost)
+	// errDrained follows a subscription's last message, and is not reported.
+	errDrained = errors.New("mq: the client shuts down")
 )
 
 // Subscribe returns once the broker has registered the subscription, which then receives what is published, by this
@@ -486,6 +516,8 @@ func (s *Subscription) run(handle func(context.Context, *Message) error) {
 				}
 			}
 			continue
+		case errors.Is(a.err, errDrained):
+			return
 		case s.cfg.OnError != nil:
 			s.cfg.OnError(r.failed("receive from", a.err))
 		default:
@@ -499,6 +531,10 @@ func (s *Subscription) run(handle func(context.Context, *Message) error) {
 
 func (s *Subscription) stop() {
 	s.cancel()
+	s.unsubscribe()
+}
+
+func (s *Subscription) unsubscribe() {
 	r := s.r
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -56,7 +56,9 @@ type hookedRecord struct {
 // A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier
 // producers with its TransactionalID left open.
 func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error) error {
-	_, err := p.transact(ctx, fn)
+	running := p.beginLoop(ctx)
+	defer p.c.loops.end(running)
+	_, err := p.transact(running.work, fn)
 	return err
 }
 
@@ -66,11 +68,27 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 // Process runs until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error.
 // That aborts the transaction and rewinds the consumer to the transaction's start, so the next call, in any process,
 // consumes those records again. A rebalance does the same, but Process continues by itself. So fn may see a record more
-// than once, and its side effects other than sending are repeated.
+// than once, and its side effects other than sending are repeated. During Client.Shutdown, Process commits its
+// transaction and returns nil.
 //
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
 // without that, the first record of a transaction causes a warning. Process must be the consumer's only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
+	running := p.beginLoop(ctx)
+	defer p.c.loops.end(running)
+
+	err := p.process(running.work, c, fn)
+	if running.work.Err() != nil && ctx.Err() == nil { // Client.Shutdown has cut the transaction short, and reports that
+		return nil
+	}
+	return p.c.unlessShutDown(err)
+}
+
+func (p *Producer) beginLoop(ctx context.Context) *loop {
+	return p.c.loops.begin(ctx, "a transaction of "+p.cfg.TransactionalID)
+}
+
+func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transaction, *Record) error) error {
 	for failures := 0; ; {
 		again, err := p.transact(ctx, func(tx *Transaction) error {
 			var failure error
@@ -84,6 +102,8 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 			return cmp.Or(failure, ctx.Err())
 		})
 		switch {
+		case err == nil && p.c.stopping():
+			return nil
 		case err == nil:
 			failures = 0
 			continue
@@ -204,12 +224,16 @@ func (tx *Transaction) records(c *Consumer, yield func(*Record, error) bool) {
 		yield(nil, err)
 		return
 	}
+
+	intake, cancel := context.WithCancel(tx.ctx)
+	defer cancel()
+	defer context.AfterFunc(c.c.accepting, cancel)()
 	var until time.Time
-	c.records(tx.ctx, true, func(r *Record, err error) bool {
+	c.records(intake, true, func(r *Record, err error) bool {
 		if until.IsZero() {
 			until = time.Now().Add(transactionSpan)
 		}
-		return yield(r, err) && time.Now().Before(until)
+		return yield(r, err) && time.Now().Before(until) && !c.c.stopping()
 	})
 }
 
@@ -222,6 +246,8 @@ func (tx *Transaction) enlist(c *Consumer) error {
 		return &OpError{Op: "consume", Err: errors.New("mq: the transaction has ended")}
 	case slices.Contains(tx.mu.consumers, c):
 		return nil
+	case c.c.stopping():
+		return &OpError{Op: "consume in a transaction", Err: ErrClosed}
 	}
 	if err := c.enlist(); err != nil {
 		return &OpError{Op: "consume in a transaction", Err: err}

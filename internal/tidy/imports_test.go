@@ -72,6 +72,8 @@ var layers = map[string][]string{
 
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
 
+	"mq/internal/client/address": {},
+
 	"mq/periodic": {"mq", "internal/base/retry"},
 
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
@@ -99,6 +101,7 @@ var layers = map[string][]string{
 	"mq/stomp/internal/frame": {},
 
 	"examples/bus":  {"mq", "mq/table", "mq/typed"},
+	"examples/shop": {"mq", "mq/periodic", "mq/table", "mq/typed"},
 	"examples/mqtt": {"mq", "mq/mqtt"},
 
 	"mq/internal/storage/logdir":          {"mq/internal/storage/setaside", "mq/internal/api/backend", "mq/internal/config/brokercfg", "mq/internal/storage/bulkio", "mq/internal/cluster/zklayout", "mq/internal/storage/mountid", "mq/internal/storage/packfs", "mq/internal/storage/partition", "wal", "internal/base", "internal/storage"},
@@ -133,7 +136,7 @@ var layers = map[string][]string{
 
 	"internal/cli/command":  {"internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk"},
+	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},

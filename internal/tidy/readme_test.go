@@ -33,7 +33,8 @@ func TestDocsShowTestedCode(t *testing.T) {
 		require.NoError(t, err)
 		shown := 0
 		for line := range strings.Lines(string(doc)) {
-			if code, ok := strings.CutPrefix(line, "//\t"); ok {
+			isTableRow := strings.Count(line, "|") == 2 && !strings.Contains(line, "||")
+			if code, ok := strings.CutPrefix(line, "//\t"); ok && !isTableRow {
 				require.Contains(t, string(example), "\t"+code)
 				shown++
 			}

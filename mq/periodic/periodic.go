@@ -68,8 +68,9 @@ const (
 	failuresMax = 4
 )
 
-// Run sends cfg.Message to a queue of the client at each tick, until ctx ends, and then returns nil. A new schedule
-// begins with the first tick after the start. Ticks go by the clock of the process that sends them.
+// Run sends cfg.Message to a queue of the client at each tick, until ctx ends or the client's Shutdown begins, and then
+// returns nil. A new schedule begins with the first tick after the start. Ticks go by the clock of the process that
+// sends them.
 //
 // Run survives failures of brokers, and logs them. It checks the configuration and the message at the start, not at the
 // first tick. Errors: an invalid configuration; mq.ErrClosed; those of mq.Queue.SendIn that another attempt cannot
@@ -95,11 +96,26 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	}
 	r.warnOfConfig()
 	defer r.resign()
-	err = r.run(ctx)
-	if ctx.Err() == nil {
+
+	running, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		select {
+		case <-client.Stopping():
+			cancel()
+		case <-running.Done():
+		}
+	}()
+	err = r.run(running)
+
+	select {
+	case <-client.Stopping():
+		return nil
+	case <-ctx.Done():
+		return nil
+	default:
 		return fmt.Errorf("periodic: schedule %s: %w", cfg.Name, err)
 	}
-	return nil
 }
 
 // runner is one call of Run.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -24,7 +26,7 @@ import (
 const (
 	startTimeout    = time.Minute
 	shutdownTimeout = 10 * time.Second
-	membersMax      = 100
+	membersMax      = clusterdir.MembersMax
 )
 
 // upFlags is the command line of up.
@@ -47,7 +49,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.IntVar(&f.brokers, "brokers", 3, "Kafka brokers")
 	set.IntVar(&f.zkPort, "zk-port", 2181, "port of the first server, the others follow; 0: free ones")
 	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
-	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
+	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory. Data of a single server sets the defaults of -servers and -brokers")
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
 	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
 	f.kafka.addFlags(set)
@@ -57,6 +59,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return f, err
 	}
+	f.adoptStoredSize(set)
 	for name, n := range map[string]int{"-servers": f.servers, "-brokers": f.brokers} {
 		if n < 1 || n > membersMax {
 			return f, fmt.Errorf("%w: %s %d is not between 1 and %d", cmdline.ErrUsage, name, n, membersMax)
@@ -68,6 +71,26 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 		}
 	}
 	return f, f.console.validate()
+}
+
+// adoptStoredSize makes the size of the data's cluster the default if that has a single server, as after mq.Open.
+func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
+	given := map[string]bool{}
+	set.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	if f.data == "" || given["servers"] {
+		return
+	}
+
+	names := clusterdir.Names(f.data)
+	stored := clusterdir.SizeOf(names)
+	isWhole := slices.Contains(names, "members") // a node with peers has no such file
+	if !isWhole || stored.Servers != 1 || stored.Brokers == 0 {
+		return
+	}
+	f.servers = 1
+	if !given["brokers"] {
+		f.brokers = stored.Brokers
+	}
 }
 
 // address returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.

@@ -17,10 +17,45 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/cli/command"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 var readyLine = regexp.MustCompile(`^ready zookeeper=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*) kafka=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*)\n$`)
+
+func TestUpServesADirectoryOfOpen(t *testing.T) {
+	ctx, dir := t.Context(), t.TempDir()
+	client, err := mq.Open(ctx, "file:"+dir)
+	require.NoError(t, err)
+	require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "kept"}))
+	_, err = backup.Write(ctx, client, io.Discard, backup.Config{})
+	require.NoError(t, err)
+	require.NoError(t, client.Shutdown(ctx))
+	checkKept := func(address string) {
+		client, err := mq.Open(ctx, address)
+		require.NoError(t, err)
+		_, err = client.ListOffsets(ctx, "kept", mq.OffsetLatest)
+		require.NoError(t, err)
+		require.NoError(t, client.Shutdown(ctx))
+	}
+
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	out, in := io.Pipe()
+	ended := make(chan int, 1)
+	go func() {
+		defer in.Close()
+		ended <- command.Run(serving, []string{"up", "-zk-port", "0", "-kafka-port", "0", "-data", dir}, in, t.Output())
+	}()
+	line, err := bufio.NewReader(out).ReadString('\n')
+	require.NoError(t, err)
+	require.NotContains(t, line, ",", "one server and one broker")
+	checkKept("kafka://" + readyLine.FindStringSubmatch(line)[2])
+	stop()
+	require.Zero(t, <-ended)
+
+	checkKept("file:" + dir)
+}
 
 // up prints its addresses on one line, serves clients there and stops cleanly. A restart on the same directory keeps
 // the data.

@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -76,3 +79,31 @@ func (e ensembleError) Error() string {
 }
 
 func (e ensembleError) Unwrap() error { return e.err }
+
+// StoredSize returns the size of the cluster in dir, which is one broker and one server if dir holds none yet. It
+// refuses a directory with only a part of a cluster, since new members would start empty beside that part.
+func StoredSize(dir string) (clusterdir.Size, error) {
+	members := logdir.Members(vfs.OS, dir)
+	names := append(clusterdir.Names(dir), members...)
+	size := clusterdir.SizeOf(names)
+	hasFirst := slices.Contains(names, hostName(1)) || slices.Contains(names, serverName(1))
+	switch {
+	case slices.ContainsFunc(names, configkeys.IsApacheData):
+		return size, fmt.Errorf("%s is the data of an Apache Kafka: name an empty directory, and move the topics with vivarium copy", dir)
+	case slices.Contains(names, "broker.json"):
+		return size, fmt.Errorf("%s is the directory of one broker: name the directory that holds mq-1 and zk-1", dir)
+	case size.Brokers > 0 && size.Servers == 0:
+		return size, fmt.Errorf("%s has brokers but no directory zk-1: restore that, or give StartCluster the brokers' ensemble", dir)
+	case size.Servers > 0 && !hasFirst, size.Servers == 1 && len(members) == 0 && hasOtherVoters(dir):
+		return size, fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
+	}
+	return clusterdir.Size{Brokers: max(size.Brokers, 1), Servers: max(size.Servers, 1)}, nil
+}
+
+// hasOtherVoters reports whether the files of server 1 in dir say that its ensemble has further voters. It reads the
+// server's whole log, and changes nothing. The start reports files that cannot be read.
+func hasOtherVoters(dir string) bool {
+	serverRoot, _ := dataRoots(vfs.OS, dir)
+	found, _ := zk.RepairDataDir(filepath.Join(serverRoot, serverName(1)), "", false)
+	return found.Voters > 1
+}

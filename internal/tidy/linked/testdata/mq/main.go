@@ -13,7 +13,7 @@ func main() {
 	ctx := context.Background()
 	client, err := mq.Connect(ctx, mq.ClientConfig{Seeds: os.Args[1:]})
 	check(err)
-	defer client.Close()
+	defer client.Shutdown(ctx)
 	producer, err := client.NewProducer(mq.ProducerConfig{})
 	check(err)
 	check(producer.SendSync(ctx, &mq.Record{Topic: "example"}))

@@ -1,0 +1,95 @@
+package mq
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// loop is a running call that passes work to the program's code: Receive, Messages, Handle, Records or a transaction.
+// Client.Shutdown waits for it.
+type loop struct {
+	name      string // for the error of Shutdown
+	goroutine uint64 // the caller's
+
+	// intake ends when the loop must take no more work, and work when its running handlers must give up. Both end with
+	// the caller's context.
+	intake, work           context.Context
+	stopIntake, cancelWork context.CancelFunc
+	done                   chan struct{}
+}
+
+// loopSet holds a client's running loops. The zero value is ready for use.
+type loopSet struct {
+	mu      sync.Mutex
+	stopped bool
+	running map[*loop]struct{}
+}
+
+// begin adds a loop, which the caller must pass to end. After stop, the new loop's intake has ended already.
+func (s *loopSet) begin(ctx context.Context, name string) *loop {
+	l := &loop{name: name, goroutine: goroutineID(), done: make(chan struct{})}
+	l.work, l.cancelWork = context.WithCancel(ctx)
+	l.intake, l.stopIntake = context.WithCancel(l.work)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopped {
+		l.stopIntake()
+	}
+	if s.running == nil {
+		s.running = map[*loop]struct{}{}
+	}
+	s.running[l] = struct{}{}
+	return l
+}
+
+func (s *loopSet) end(l *loop) {
+	l.cancelWork()
+	close(l.done)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.running, l)
+}
+
+// stop ends the intake of all loops, and returns those that are running.
+func (s *loopSet) stop() []*loop {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.stopped = true
+	for l := range s.running {
+		l.stopIntake()
+	}
+	return slices.Collect(maps.Keys(s.running))
+}
+
+// hasCaller reports whether the calling goroutine is inside one of the loops.
+func (s *loopSet) hasCaller() bool {
+	id := goroutineID()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for l := range s.running {
+		if l.goroutine == id {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitClosed waits until done is closed or ctx ends, and reports whether done is closed.
+func awaitClosed(ctx context.Context, done <-chan struct{}) bool {
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,211 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// closingTimeMax bounds the part of its time that Shutdown keeps for the steps after the handlers.
+const closingTimeMax = 2 * time.Second
+
+// Shutdown stops all that was made from the client, in an order that loses and repeats nothing:
+//
+//  1. Loops take no more work. Running handlers and transactions finish, and may still use the whole client. Their
+//     verdicts are stored. Subscriptions then handle the messages that they have received.
+//  2. Producers write what they have buffered.
+//  3. Consumers make their last automatic commit, and leave their groups.
+//  4. The client closes, and then the cluster that [Open] has started.
+//
+// [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, also if they are called late.
+// Give them a context that the stop signal does not end, or the signal cancels the handlers. Loops over
+// [Queue.Messages] and [Consumer.Records] end without an error. But a consumer with neither Group nor Topics, such as a
+// table's, serves the handlers until step 3, and then yields ErrClosed.
+//
+// Shutdown returns by ctx's deadline. If handlers still run when a tenth of the time is left, or 2 s if that is less,
+// it cancels their contexts and goes on; their messages come again. The error names all that was cut short, and wraps
+// the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close] waits for that.
+//
+// A second call waits for the first. From one of the client's handlers or callbacks Shutdown fails at once.
+func (c *Client) Shutdown(ctx context.Context) error {
+	if c.calledFromHandler() {
+		return &OpError{Op: "shut down", Err: errors.New("called from a handler, for which it would wait")}
+	}
+
+	s := shutdown{}
+	if c.beginShutdown() {
+		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
+		s.flush(ctx, childrenOf[*Producer](c))
+		if ctx.Err() != nil {
+			c.cancel() // no commit may cover a record whose output was not flushed
+		}
+		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
+		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
+	}
+	if !awaitClosed(ctx, c.end.done) && s.err == nil {
+		s.noteCut("closing the client", ctx.Err())
+	}
+
+	if s.err != nil {
+		return &OpError{Op: "shut down", Err: s.err}
+	}
+	return nil
+}
+
+// Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too.
+func (c *Client) Stopping() <-chan struct{} { return c.accepting.Done() }
+
+// stopping reports whether Shutdown has begun.
+func (c *Client) stopping() bool { return c.accepting.Err() != nil }
+
+// unlessShutDown returns a loop's error, or nil if the error only says that Shutdown has closed something.
+func (c *Client) unlessShutDown(err error) error {
+	if c.stopping() && errors.Is(err, ErrClosed) {
+		return nil
+	}
+	return err
+}
+
+// beginShutdown returns false if another call of Shutdown or Close came first.
+func (c *Client) beginShutdown() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.closed || c.stopping() {
+		return false
+	}
+	c.stopAccepting()
+	c.end.background.Store(true)
+	return true
+}
+
+// closeWithin is Close with an orderly end of the embedded cluster. That cluster ends with ctx at the latest, so that a
+// callback which never returns does not keep the directory locked.
+func (c *Client) closeWithin(ctx context.Context) (err error) {
+	if c.embedded != nil {
+		defer context.AfterFunc(ctx, func() { _ = c.embedded.Close() })()
+	}
+	c.close(func(cluster embeddedCluster) { err = cluster.Shutdown(ctx) })
+	return err
+}
+
+func (c *Client) calledFromHandler() bool {
+	current := currentCallback()
+	isCurrent := func(child clientChild) bool { return child.called() == current }
+	return c.loops.hasCaller() || slices.ContainsFunc(childrenOf[clientChild](c), isCurrent)
+}
+
+// childrenOf returns the client's open children of one type.
+func childrenOf[T clientChild](c *Client) (children []T) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for child := range c.mu.children {
+		if typed, ok := child.(T); ok {
+			children = append(children, typed)
+		}
+	}
+	return children
+}
+
+// shutdown has the steps of Client.Shutdown, and collects their errors.
+type shutdown struct{ err error }
+
+// shutdownTask is a call that may block on the program's code or on a broker.
+type shutdownTask struct {
+	name string
+	run  func() error
+}
+
+func (s *shutdown) noteCut(name string, cause error) {
+	s.err = oneLine(s.err, fmt.Errorf("%s was cut short: %w", name, cause))
+}
+
+// run runs the tasks concurrently, and waits for them until ctx ends.
+func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) {
+	errs := make([]error, len(tasks))
+	done := make([]chan struct{}, len(tasks))
+	for i, task := range tasks {
+		done[i] = make(chan struct{})
+		go func() {
+			defer close(done[i])
+			errs[i] = task.run()
+		}()
+	}
+
+	for i, task := range tasks {
+		if !awaitClosed(ctx, done[i]) {
+			s.noteCut(task.name, ctx.Err())
+		} else if errs[i] != nil && !errors.Is(errs[i], ErrClosed) { // the program may close things itself meanwhile
+			s.noteCut(task.name, errs[i])
+		}
+	}
+}
+
+// finishHandlers waits for the loops, and then for the subscriptions, which may serve the loops' requests. It keeps
+// some of ctx's time for the later steps, and gives half of that to the handlers that it has to cancel.
+func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*Relay) {
+	finishing := ctx
+	closingTime := time.Duration(0)
+	if deadline, ok := ctx.Deadline(); ok {
+		closingTime = min(time.Until(deadline)/10, closingTimeMax)
+		var cancel context.CancelFunc
+		finishing, cancel = context.WithDeadline(ctx, deadline.Add(-closingTime))
+		defer cancel()
+	}
+
+	for _, l := range loops {
+		if !awaitClosed(finishing, l.done) {
+			s.noteCut(l.name, finishing.Err())
+			l.cancelWork()
+		}
+	}
+
+	var tasks []shutdownTask
+	for _, r := range relays {
+		tasks = append(tasks, shutdownTask{"relay " + r.topic, func() error { return r.drain(finishing) }})
+	}
+	s.run(finishing, tasks...)
+
+	grace, cancel := context.WithTimeout(ctx, closingTime/2)
+	defer cancel()
+	for _, l := range loops {
+		awaitClosed(grace, l.done)
+	}
+}
+
+func (s *shutdown) flush(ctx context.Context, producers []*Producer) {
+	var tasks []shutdownTask
+	for _, p := range producers {
+		if ctx.Err() != nil && p.buffered.used.Load() == 0 {
+			continue // nothing is cut
+		}
+		name := fmt.Sprint("writing to ", slices.Sorted(maps.Keys(*p.topics.Load())))
+		tasks = append(tasks, shutdownTask{name, func() error { return p.Flush(ctx) }})
+	}
+	s.run(ctx, tasks...)
+}
+
+// stopReceiving closes the queues and the groups' consumers. Other consumers have nothing to store.
+func (s *shutdown) stopReceiving(ctx context.Context, queues []*Queue, consumers []*Consumer) {
+	var tasks []shutdownTask
+	for _, q := range queues {
+		tasks = append(tasks, shutdownTask{"closing queue " + q.cfg.Name, func() error {
+			q.close(0) // the handlers have had their time
+			return nil
+		}})
+	}
+	for _, c := range consumers {
+		if c.group != nil {
+			tasks = append(tasks, shutdownTask{"leaving " + c.name(), func() error { return c.Shutdown(ctx) }})
+		}
+	}
+	s.run(ctx, tasks...)
+
+	for _, q := range queues {
+		if q.verdictsLost.Load() {
+			s.noteCut("storing the verdicts of queue "+q.cfg.Name, ErrLockLost)
+		}
+	}
+}

@@ -1,0 +1,238 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+)
+
+// consumingLoop passes the values of the topic "in" to a handler, in one of the ways that store their progress.
+type consumingLoop func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error
+
+var consumingLoops = map[string]consumingLoop{
+	"Receive": func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error {
+		q, err := client.NewQueue(QueueConfig{Name: "worker", Topic: "in"})
+		if err != nil {
+			return err
+		}
+		return q.Receive(ctx, func(ctx context.Context, m *Message) error { return handle(ctx, m.Value) })
+	},
+	"Messages": func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error {
+		q, err := client.NewQueue(QueueConfig{Name: "worker", Topic: "in"})
+		if err != nil {
+			return err
+		}
+		for m, err := range q.Messages(ctx) {
+			if err != nil {
+				return err
+			}
+			_ = m.Settle(ctx, handle(m.Context(), m.Value)) // the tests see a lost verdict as a repeat
+		}
+		return nil
+	},
+	"Handle": func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error {
+		c, err := client.NewConsumer(ConsumerConfig{Group: "worker", Topics: []string{"in"}})
+		if err != nil {
+			return err
+		}
+		return c.Handle(ctx, HandleConfig{}, func(ctx context.Context, r *Record) error { return handle(ctx, r.Value) })
+	},
+	"Records": func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error {
+		c, err := client.NewConsumer(ConsumerConfig{Group: "worker", Topics: []string{"in"}, AutoCommitInterval: time.Hour})
+		if err != nil {
+			return err
+		}
+		for r, err := range c.Records(ctx) {
+			if err != nil || handle(ctx, r.Value) != nil {
+				return err
+			}
+		}
+		return nil
+	},
+	"Process": func(ctx context.Context, client *Client, handle func(context.Context, []byte) error) error {
+		c, consumerErr := client.NewConsumer(ConsumerConfig{Group: "worker", Topics: []string{"in"}})
+		p, producerErr := client.NewProducer(ProducerConfig{TransactionalID: "worker"})
+		if err := errors.Join(consumerErr, producerErr); err != nil {
+			return err
+		}
+		return p.Process(ctx, c, func(_ *Transaction, r *Record) error { return handle(ctx, r.Value) })
+	},
+}
+
+// shutdownRig is a bus on disk whose topic "in" has the values a, b and c, with one way to consume them.
+type shutdownRig struct {
+	t       *testing.T
+	ctx     context.Context
+	address string
+	loop    consumingLoop
+	client  *Client
+	// lingering writes only when it is flushed.
+	lingering *Producer
+}
+
+func forEachConsumingLoop(t *testing.T, test func(t *testing.T, rig *shutdownRig)) {
+	for name, loop := range consumingLoops {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+				rig := &shutdownRig{t: t, ctx: ctx, address: "file:" + t.TempDir(), loop: loop}
+				rig.client, _ = openBus(ctx, t, rig.address)
+				jobQueueWith(ctx, t, rig.client, "in", "a", "b", "c")
+				var err error
+				rig.lingering, err = rig.client.NewProducer(ProducerConfig{Linger: time.Minute, AutoCreateTopics: true})
+				require.NoError(t, err)
+				test(t, rig)
+			})
+		})
+	}
+}
+
+// start runs the loop for a second, and returns the channel of its result.
+func (r *shutdownRig) start(handle func(context.Context, []byte) error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- r.loop(r.ctx, r.client, handle) }()
+	testwait.Sleep(time.Second)
+	return result
+}
+
+// restart opens the bus again, and returns what the loop has left and what the topic "out" holds.
+func (r *shutdownRig) restart() (left string, out []string) {
+	r.client, _ = openBus(r.ctx, r.t, r.address)
+	result := r.start(func(_ context.Context, value []byte) error {
+		left += string(value)
+		return nil
+	})
+	out = takeJobs(r.ctx, r.t, r.client, "out")
+	require.NoError(r.t, r.client.Shutdown(r.ctx))
+	require.NoError(r.t, <-result)
+	return left, out
+}
+
+func TestClientShutdownLetsHandlersFinishAndSend(t *testing.T) {
+	forEachConsumingLoop(t, func(t *testing.T, rig *shutdownRig) {
+		idle := jobQueueWith(rig.ctx, t, rig.client, "out")
+		result := rig.start(func(ctx context.Context, value []byte) error {
+			<-rig.client.Stopping()
+			testwait.Sleep(10 * time.Second)
+			return errors.Join(
+				idle.Send(ctx, &Message{Value: []byte("job")}),
+				rig.lingering.Send(ctx, &Record{Topic: "out", Value: value}, nil),
+			)
+		})
+		concurrent := make(chan error)
+		go func() { concurrent <- rig.client.Shutdown(rig.ctx) }()
+		require.NoError(t, rig.client.Shutdown(rig.ctx))
+		require.NoError(t, <-concurrent)
+		require.NoError(t, <-result)
+		require.ErrorIs(t, idle.Send(rig.ctx, &Message{}), ErrClosed)
+
+		left, out := rig.restart()
+		require.Equal(t, "bc", left)
+		require.Equal(t, []string{"job", "a"}, out)
+	})
+}
+
+func TestClientShutdownCutsAStuckHandlerAndStillFlushes(t *testing.T) {
+	forEachConsumingLoop(t, func(t *testing.T, rig *shutdownRig) {
+		release := make(chan struct{})
+		result := rig.start(func(context.Context, []byte) error {
+			<-release
+			return errors.New("too late")
+		})
+		require.NoError(t, rig.lingering.Send(rig.ctx, &Record{Topic: "out", Value: []byte("buffered")}, nil))
+
+		ctx, cancel := context.WithTimeout(rig.ctx, 5*time.Second)
+		defer cancel()
+		err := rig.client.Shutdown(ctx)
+		inTime := ctx.Err() == nil
+		close(release)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "worker was cut short")
+		require.True(t, inTime, err)
+		require.NoError(t, <-result)
+
+		left, out := rig.restart()
+		require.Equal(t, "abc", left)
+		require.Equal(t, []string{"buffered"}, out)
+	})
+}
+
+func TestClientShutdownReportsWhatADeadBrokerCosts(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		client, _ := openBus(ctx, t, "mem:")
+		q := jobQueueWith(ctx, t, client, "mail", "a")
+		p, err := client.NewProducer(ProducerConfig{Linger: time.Minute})
+		require.NoError(t, err)
+		require.NoError(t, p.Send(ctx, &Record{Topic: "mail"}, nil))
+		result := make(chan error)
+		go func() {
+			result <- q.Receive(ctx, func(context.Context, *Message) error {
+				<-client.Stopping()
+				return client.Embedded().Kill(1)
+			})
+		}()
+		testwait.Sleep(time.Second)
+
+		stopping, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		err = client.Shutdown(stopping)
+		require.NoError(t, <-result)
+		require.ErrorContains(t, err, "writing to [mail] was cut short")
+		require.ErrorIs(t, err, ErrLockLost)
+	})
+}
+
+func TestClientShutdownFromAHandlerFails(t *testing.T) {
+	forEachConsumingLoop(t, func(t *testing.T, rig *shutdownRig) {
+		refusals := make(chan error, 3)
+		result := rig.start(func(ctx context.Context, _ []byte) error {
+			refusals <- rig.client.Shutdown(ctx)
+			return nil
+		})
+		require.ErrorContains(t, <-refusals, "called from a handler")
+		require.NoError(t, rig.client.Shutdown(rig.ctx))
+		require.NoError(t, <-result)
+	})
+}
+
+// A stop signal can overtake the goroutines that a service has just started.
+func TestLoopsThatBeginAfterClientShutdownReturnNil(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		client, _ := openBus(ctx, t, "mem:")
+		q := jobQueueWith(ctx, t, client, "mail", "a")
+		c, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"mail"}})
+		require.NoError(t, err)
+		p, err := client.NewProducer(ProducerConfig{TransactionalID: "t"})
+		require.NoError(t, err)
+		require.NoError(t, client.Shutdown(ctx))
+
+		require.NoError(t, q.Receive(ctx, func(context.Context, *Message) error { return nil }))
+		require.NoError(t, c.Handle(ctx, HandleConfig{}, func(context.Context, *Record) error { return nil }))
+		require.NoError(t, p.Process(ctx, c, func(*Transaction, *Record) error { return nil }))
+	})
+}
+
+func TestClientShutdownDrainsSubscriptions(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		client, _ := openBus(ctx, t, "mem:")
+		relay, err := client.OpenRelay(ctx, "news")
+		require.NoError(t, err)
+		var handled []error
+		_, err = relay.Subscribe(ctx, SubscriptionConfig{}, func(ctx context.Context, _ *Message) error {
+			testwait.Sleep(time.Second)
+			handled = append(handled, ctx.Err())
+			return nil
+		})
+		require.NoError(t, err)
+		for range 3 {
+			require.NoError(t, relay.Publish(ctx, &Message{}))
+		}
+
+		require.NoError(t, client.Shutdown(ctx))
+		require.Equal(t, []error{nil, nil, nil}, handled)
+	})
+}

@@ -1,0 +1,49 @@
+package mq
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+)
+
+// commitPatience is how long a group's consumer may handle records before the log says that it commits none.
+const commitPatience = time.Minute
+
+// commitReminder warns once of a group's consumer that handles records and never commits.
+type commitReminder struct {
+	log   *slog.Logger
+	group string
+
+	mu        sync.Mutex
+	dismissed bool        // the consumer needs no warning, or has had it
+	timer     *time.Timer // nil until the first record
+}
+
+// noteRecords is called when the consumer is about to yield records.
+func (r *commitReminder) noteRecords() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.dismissed && r.timer == nil {
+		r.timer = time.AfterFunc(commitPatience, r.remind)
+	}
+}
+
+// dismiss prevents the warning, and reports whether one was pending.
+func (r *commitReminder) dismiss() (pending bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	pending = !r.dismissed && r.timer != nil
+	if pending {
+		r.timer.Stop()
+	}
+	r.dismissed = true
+	return pending
+}
+
+// remind logs the warning if it is pending.
+func (r *commitReminder) remind() {
+	if r.dismiss() {
+		r.log.Warn("a consumer has handled records and never committed, so its group reads them again at the next start; "+
+			"use Consumer.Handle, set ConsumerConfig.AutoCommitInterval, or call Commit", "group", r.group)
+	}
+}

@@ -1,0 +1,5 @@
+// Package address parses the addresses of mq.Open.
+//
+// A mistyped address can have its password anywhere. So errors say which part is wrong, and quote only text that cannot
+// be a password.
+package address

@@ -1,0 +1,30 @@
+package periodic
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+func TestClientShutdownEndsRun(t *testing.T) {
+	for _, after := range []time.Duration{0, time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			client, err := mq.Open(t.Context(), "mem:")
+			require.NoError(t, err)
+			q := jobs(t, client)
+			result := make(chan error, 1)
+			go func() { result <- Run(t.Context(), client, q, Config{Name: "report", Cron: "@daily"}) }()
+			testwait.Sleep(after)
+
+			require.NoError(t, client.Shutdown(t.Context()))
+			synctest.Wait()
+			require.Len(t, result, 1)
+			require.NoError(t, <-result)
+		})
+	}
+}

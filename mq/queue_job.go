@@ -1,0 +1,125 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// JobQueue returns the configuration of a queue that drops no job. Its fields may be changed before [Client.NewQueue].
+//
+// A job stays in the topic of that name until it is finished, whatever its age. One that fails is tried 150 times in
+// about a day, with waits that double from a second to ten minutes. Then it becomes a dead letter in "dlq." + name,
+// where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns the retention of these topics off, unless
+// a topic has its own setting.
+//
+// Apache Kafka tries a job ten times at most, never deletes finished jobs, and has dead letters only from 4.4 on. The
+// queue runs with what the brokers have, and logs once what is missing.
+func JobQueue(name string) QueueConfig {
+	return QueueConfig{
+		Name:            name,
+		Topic:           name,
+		DeleteFinished:  true,
+		DeadLetters:     "dlq." + name,
+		DeliveriesMax:   150,
+		RetryBackoffMax: 10 * time.Minute,
+		jobQueue:        true,
+	}
+}
+
+// kafkaDeliveriesMax is the highest DeliveriesMax that Apache Kafka allows by default.
+const kafkaDeliveriesMax = 10
+
+// supportedBy returns a job queue's configuration without what the brokers lack, and a sentence for each omission. The
+// keys of the group's configuration tell what the brokers have. Other queues keep their fields, and fail instead.
+func (cfg QueueConfig) supportedBy(group configsByName) (_ QueueConfig, missing []string) {
+	if !cfg.jobQueue {
+		return cfg, nil
+	}
+	has := func(key string) bool { return group[key].Name != "" }
+
+	if cfg.DeleteFinished && !has(share.KeyReceivers) {
+		cfg.DeleteFinished = false
+		missing = append(missing, "finished jobs are not deleted, so the topic grows until you set its retention.ms")
+	}
+
+	beyondKafka := cfg.DeliveriesMax < 0 || cfg.DeliveriesMax > kafkaDeliveriesMax
+	switch {
+	case cfg.DeliveriesMax != 0 && !has(share.KeyDeliveriesMax):
+		cfg.DeliveriesMax = 0
+		missing = append(missing, "a job is given up at the brokers' group.share.delivery.count.limit")
+	case beyondKafka && !has(share.KeyQueueDeliveries):
+		cfg.DeliveriesMax = kafkaDeliveriesMax
+		missing = append(missing, fmt.Sprintf("a job is given up after %d deliveries", kafkaDeliveriesMax))
+	}
+
+	if cfg.DeadLetters != "" && !has(share.KeyDeadLetters) && !has(share.KeyLetterTopic) {
+		cfg.DeadLetters = ""
+		missing = append(missing, "there are no dead letters, so a job that is given up remains only in the topic")
+	}
+	return cfg, missing
+}
+
+// warnOfMissingFeatures logs what supportedBy has left out, once for each queue's name.
+func (q *Queue) warnOfMissingFeatures(missing []string) {
+	if len(missing) > 0 {
+		q.c.warnOnce(mistake("JobQueue "+q.cfg.Name), "does less on these brokers: "+strings.Join(missing, "; "))
+	}
+}
+
+// retentionKeys are the settings of a topic by which brokers delete records that nobody has handled.
+var retentionKeys = []string{"retention.ms", "retention.bytes"}
+
+const unlimitedRetention = "-1"
+
+// ensureTopic creates one of the queue's topics if it is missing. For a job queue it also turns retention off, so that
+// jobs are safe before the first receiver has run. It may add to configs.
+func (q *Queue) ensureTopic(ctx context.Context, topic string, configs map[string]string) error {
+	if !q.cfg.jobQueue {
+		return q.c.ensureOwnedTopic(ctx, topic, configs)
+	}
+
+	for _, key := range retentionKeys {
+		configs[key] = unlimitedRetention
+	}
+	if err := q.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
+		return err
+	}
+
+	err := q.c.retry(ctx, func() error { return q.c.turnRetentionOff(ctx, topic) })
+	if errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrPolicyViolation) {
+		q.c.warnOnce(mistake("topic "+topic), "may lose jobs: this client may not check or turn off its retention", "err", err)
+		return nil
+	}
+	return err
+}
+
+// turnRetentionOff lifts the limits that a topic has from the brokers' defaults, and warns of those that are its own.
+func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
+	entries, err := c.DescribeTopicConfigs(ctx, topic)
+	if err != nil {
+		return err
+	}
+
+	var changes []ConfigChange
+	configs := byName(entries)
+	for _, key := range retentionKeys {
+		switch entry := configs[key]; {
+		case entry.Value == unlimitedRetention:
+		case entry.Source != configSource(kmsg.ConfigSourceDynamicTopicConfig):
+			changes = append(changes, ConfigChange{Name: key, Value: unlimitedRetention})
+		default:
+			c.warnOnce(mistake("topic "+topic), "may lose jobs: it has a retention of its own", key, entry.Value)
+		}
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	return c.AlterTopicConfigs(ctx, topic, changes...)
+}

@@ -1,0 +1,275 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file turns a QueueConfig into the settings of its share group, and brings them to every broker.
+
+// configsByName is the configuration of a group or of a topic.
+type configsByName map[string]ConfigEntry
+
+func byName(entries []ConfigEntry) configsByName {
+	out := make(configsByName, len(entries))
+	for _, e := range entries {
+		out[e.Name] = e
+	}
+	return out
+}
+
+// vivarium reports whether a group's configuration comes from brokers that support delays and share.Remark.
+func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
+
+func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
+	err := q.c.retry(ctx, func() error {
+		conn, err := q.c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		return conn.SetVersion(kmsg.NewPtrShareFetchRequest())
+	})
+	if errors.Is(err, ErrVersion) {
+		err = unsupported("queues, which need the share groups of Kafka 4.2 on every broker")
+	}
+	if err != nil {
+		return nil, err
+	}
+	entries, err := q.c.DescribeGroupConfigs(ctx, q.cfg.Name)
+	return byName(entries), err
+}
+
+// queueSetting is a wanted value of a group's configuration. field names the feature that requires the key, for the
+// error; it is empty if the key is optional.
+type queueSetting struct{ key, value, field string }
+
+// settings returns the wanted configuration of the group, given its current one.
+func (q *Queue) settings(configs configsByName) []queueSetting {
+	cfg := &q.cfg
+	out := append(q.selectionSettings(configs), queueSetting{share.KeyIsolation, "read_committed", "queues"}, queueSetting{share.KeyRenew, "true", ""})
+	if configs[share.KeyReset].Default { // otherwise an administrator has set it
+		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
+	}
+	out = append(out, q.limitSettings(configs)...)
+	switch {
+	case cfg.DeadLetters == "": // a receiver that names no dead-letter topic must not switch it off
+	case configs.vivarium():
+		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
+		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that
+		// has no list does not get one afterwards: its receivers may lack the right to set it.
+		own, list := strings.Join(q.topics, ","), configs[share.KeyLettersFrom].Value
+		if configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
+			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
+		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {
+			out = append(out, queueSetting{share.KeyLettersFrom, joined, ""})
+		}
+	default:
+		out = append(out, queueSetting{share.KeyLetterTopic, cfg.DeadLetters, "QueueConfig.DeadLetters"}, queueSetting{share.KeyLetterCopy, "true", ""})
+	}
+	return out
+}
+
+// changes returns the changes that produce the wanted settings.
+func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err error) {
+	for _, s := range wanted {
+		if e, known := c[s.key]; known && e.Value != s.value {
+			out = append(out, ConfigChange{Name: s.key, Value: s.value})
+		} else if !known && s.field != "" {
+			return nil, unsupported(s.field)
+		}
+	}
+	return out, nil
+}
+
+// declare creates the queue's topics, configures its group, and returns the group's configuration. configs is that
+// configuration as the caller has just read it.
+func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsByName, err error) {
+	if q.cfg.Priorities > share.EarlierPrioritiesMax && configs.vivarium() && configs[share.KeyQueueLocks].Name == "" {
+		return nil, unsupported("QueueConfig.Priorities above 8")
+	}
+	missing, err := configs.changes(q.settings(configs))
+	if err != nil {
+		return nil, err
+	}
+	if err := q.createTopics(ctx); err != nil {
+		return nil, err
+	}
+	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
+		return nil, err
+	}
+	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
+		missing = nil // the other brokers may not know these keys, so they are asked first
+	}
+	spare := configs.combinesWishes() // otherwise a bystander is needed, and must have its time however slow it is
+	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
+	err = q.c.retry(ctx, func() (err error) {
+		defer func() { missing = nil }()
+		if len(missing) == 0 {
+			if configs, missing, err = q.missingSettings(ctx, 1, spare); err != nil || len(missing) == 0 {
+				return err
+			}
+		}
+		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
+			return err
+		}
+		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax, spare); err != nil || len(missing) == 0 {
+			return err
+		}
+		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
+	})
+	return configs, err
+}
+
+// everyQueueSets reports whether a key is one of the three that a new queue needs whatever its configuration.
+func everyQueueSets(key string) bool {
+	return key == share.KeyIsolation || key == share.KeyRenew || key == share.KeyReset
+}
+
+// A broker that lacks a change is asked up to settingsAsksMax times, at pauses that double from settingsPause, before
+// the change is sent again. It is seldom behind for longer than the first pause.
+const (
+	settingsAsksMax = 6
+	settingsPause   = 100 * time.Microsecond
+)
+
+// missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
+// broker up to asks times. With spare it passes over a bystander that does not respond.
+func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (configs configsByName, missing []ConfigChange, err error) {
+	brokers, err := q.c.brokerIDs()
+	if err != nil {
+		return nil, nil, err
+	}
+	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
+	var asking errgroup.Group
+	bystanders := q.c.newBystanders(ctx, q.topics, spare)
+	for i, id := range brokers {
+		asking.Go(func() (err error) {
+			ctx, end := bystanders.ask(ctx, id)
+			defer func() { err = end(err, all[i] != nil) }()
+			for n := range asks {
+				if n > 0 {
+					_ = q.c.sleep(ctx, settingsPause<<(n-1)) // the request reports the error
+				}
+				if all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
+					all[i] = nil
+					return err
+				}
+				if lacks[i], err = all[i].changes(q.settings(all[i])); len(lacks[i]) == 0 {
+					return final(err) // after an error, this broker runs an earlier release
+				}
+			}
+			return nil
+		})
+	}
+	if err := asking.Wait(); err != nil {
+		return nil, nil, err
+	}
+	listKnown := true // a broker of an earlier release would refuse the key
+	for i := range all {
+		if all[i] == nil {
+			continue
+		}
+		configs = all[i]
+		if len(lacks[i]) > 0 {
+			missing = lacks[i]
+		}
+		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
+	}
+	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // it may be of an earlier release
+		return nil, nil, *passed
+	}
+	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil
+}
+
+// configsAt describes a resource's configuration at one broker, without retries.
+func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, name string) (configsByName, error) {
+	entries, err := q.c.describeConfigs(ctx, kind, name, func(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
+		resp, err := q.c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
+		if err != nil {
+			q.c.cluster.RefreshSoon()
+		}
+		return resp, final(err)
+	})
+	return byName(entries), err
+}
+
+// queueLimit is a field of QueueConfig that Kafka's key holds within its default bounds, and our key beyond them.
+type queueLimit struct {
+	field, kafkaKey, wideKey string
+	value, least, most       int64
+}
+
+func (l queueLimit) wide() bool { return l.value < l.least || l.value > l.most }
+
+func (q *Queue) limits() []queueLimit {
+	deliveries := int64(q.cfg.DeliveriesMax)
+	if deliveries < 0 {
+		deliveries = share.Unlimited
+	}
+	return slices.DeleteFunc([]queueLimit{
+		{"QueueConfig.DeliveriesMax", share.KeyDeliveriesMax, share.KeyQueueDeliveries, deliveries, 2, kafkaDeliveriesMax},
+		{"QueueConfig.LockDuration", share.KeyLockDuration, share.KeyQueueLock, millisUp(q.cfg.LockDuration), 15_000, 60_000},
+	}, func(l queueLimit) bool { return l.value == 0 })
+}
+
+// limitSettings returns the wanted limits. It prefers Kafka's keys, which other clients and tools know.
+func (q *Queue) limitSettings(configs configsByName) (out []queueSetting) {
+	for _, l := range q.limits() {
+		if value := strconv.FormatInt(l.value, 10); l.wide() && configs[l.wideKey].Name != "" && configs[l.kafkaKey].Value != value {
+			out = append(out, queueSetting{l.wideKey, value, l.field})
+		} else {
+			out = append(out, queueSetting{l.kafkaKey, value, l.field}, queueSetting{l.wideKey, "0", ""})
+		}
+	}
+	return out
+}
+
+// deliveriesMax returns the limit that a group's configuration sets, or 0 if it does not say.
+func (c configsByName) deliveriesMax() int {
+	wide, _ := strconv.Atoi(c[share.KeyQueueDeliveries].Value)
+	narrow, _ := strconv.Atoi(c[share.KeyDeliveriesMax].Value)
+	return cmp.Or(wide, narrow)
+}
+
+// nameField rewrites a broker's refusal of a key to name the field of QueueConfig instead.
+func (q *Queue) nameField(err error) error {
+	if !errors.Is(err, ErrInvalidConfig) && !errors.Is(err, ErrInvalidRequest) {
+		return err
+	}
+	text := err.Error()
+	rename := func(key, field string) string {
+		return strings.ReplaceAll(strings.ReplaceAll(text, "configuration "+key, field), key, field)
+	}
+	for _, l := range q.limits() {
+		if l.kafkaKey == share.KeyLockDuration {
+			l.field += " in milliseconds"
+		}
+		if l.wide() && strings.Contains(text, l.kafkaKey) { // the brokers lack our key
+			err = errors.Join(err, errors.ErrUnsupported)
+		}
+		text = rename(l.kafkaKey, l.field)
+		text = rename(l.wideKey, l.field)
+	}
+	return &renamedError{rename(share.KeyLetterTopic, "QueueConfig.DeadLetters"), err}
+}
+
+// renamedError is an error with another text.
+type renamedError struct {
+	text string
+	err  error
+}
+
+func (e *renamedError) Error() string { return e.text }
+func (e *renamedError) Unwrap() error { return e.err }
