@@ -1,0 +1,16 @@
+// Package gocloud is a driver for gocloud.dev/pubsub over vivarium's job queues. Code that is written for SQS, Service
+// Bus or Pub/Sub through Go CDK then runs inside a test's process, or on any other address of [mq.Open].
+//
+//	vivarium://orders                       a topic, or its default subscription
+//	vivarium://orders?subscription=billing  a further subscription, which gets every message too
+//	vivarium://orders?create=false          fail with NotFound if the topic is missing, instead of creating it
+//
+// Importing the package registers the scheme, for the bus that the variable VIVARIUM_ADDRESS names. That bus stays open
+// until the process ends. To give each test its own bus, or to stop one in order, use a [URLOpener].
+//
+// A subscription is an [mq.JobQueue], named "orders" or "orders.billing". A message comes again after a Nack, with a
+// growing wait, or when its subscription closes without an Ack. The topic keeps a message until all its subscriptions
+// have finished it, so a new subscription begins with what the others have left.
+//
+// As converts a topic and a subscription to *mq.Queue, a message to *mq.Message, and an error as errors.As does.
+package gocloud
