@@ -1,39 +1,29 @@
-// Orders starts a Kafka cluster in this process, sends an order and reads it back.
 package main
 
 import (
 	"context"
 	"fmt"
-	"log"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
 
 func main() {
-	ctx := context.Background()
-	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{}) // three brokers and three ZooKeeper servers, in memory
+	ctx, stop := context.WithCancel(context.Background())
+	client, err := mq.Open(ctx, "file:data") // or "mem:", or "kafka://a:9092,b:9092"
 	check(err)
-	defer cluster.Close()
-	client, err := cluster.Connect(ctx) // or mq.Connect(ctx, mq.ClientConfig{Seeds: …}): any Kafka
+	jobs, err := client.NewQueue(mq.JobQueue("orders"))
 	check(err)
-	defer client.Close()
-	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders", Partitions: 6, Replicas: 3}))
-
-	producer, err := client.NewProducer(mq.ProducerConfig{}) // idempotent, acks=all
-	check(err)
-	check(producer.SendSync(ctx, &mq.Record{Topic: "orders", Key: []byte("ann"), Value: []byte("one tea")}))
-
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
-	check(err)
-	for record, err := range consumer.Records(ctx) {
-		check(err)
-		fmt.Printf("%s ordered %s\n", record.Key, record.Value)
-		break
-	}
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("one tea")}))
+	check(jobs.Receive(ctx, func(_ context.Context, job *mq.Message) error {
+		fmt.Printf("order %d: %s\n", job.Offset, job.Value)
+		stop()     // a service would go on
+		return nil // after an error the job comes again
+	}))
+	check(client.Shutdown(context.Background()))
 }
 
 func check(err error) {
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 }
