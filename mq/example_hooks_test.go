@@ -114,8 +114,7 @@ func ExampleClientConfig_withoutLogger() {
 	check(jobs.Shutdown(ctx)) // the receiver logs when the broker has confirmed its verdict
 	// Output:
 	// level=ERROR msg="a handler has panicked" err="panic: no address"
-	// level=WARN msg="a message is given up" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no
-	// address"
+	// level=WARN msg="a message is given up" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no address"
 }
 
 func ExampleProducer_Process_uncommitted() {
@@ -132,8 +131,8 @@ func ExampleProducer_Process_uncommitted() {
 	check(err)
 	fmt.Println(producer.Process(ctx, consumer, func(*mq.Transaction, *mq.Record) error { return errors.New("enough") }))
 	// Output:
-	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set
-	// ConsumerConfig.Isolation to ReadCommitted" group=billing topic=orders enough
+	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted" group=billing topic=orders
+	// enough
 }
 
 // logToStdout makes slog's default logger print without times and stacks, until restore is called.
