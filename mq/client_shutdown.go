@@ -12,18 +12,20 @@ import (
 // closingTimeMax bounds the part of its time that Shutdown keeps for the steps after the handlers.
 const closingTimeMax = 2 * time.Second
 
-// Shutdown stops all that was made from the client, in an order that loses and repeats nothing:
+// Shutdown stops all that was made from the client, in this order:
 //
 //  1. Loops take no more work. Running handlers and transactions finish, and may still use the whole client. Their
 //     verdicts are stored. Subscriptions then handle the messages that they have received.
 //  2. Producers write what they have buffered.
-//  3. Consumers make their last automatic commit, and leave their groups.
+//  3. If that has succeeded, consumers with Handle or AutoCommitInterval commit, and all leave their groups.
 //  4. The client closes, and then the cluster that [Open] has started.
 //
 // [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, also if they are called late.
-// Give them a context that the stop signal does not end, or the signal cancels the handlers. Loops over
-// [Queue.Messages] and [Consumer.Records] end without an error. But a consumer with neither Group nor Topics, such as a
-// table's, serves the handlers until step 3, and then yields ErrClosed.
+// Give them a context that the stop signal does not end, or the signal cancels the handlers.
+//
+// A running loop over a group's [Consumer.Records] ends without an error after the current body, and one over
+// [Queue.Messages] when its messages are settled. A loop that begins later gets ErrClosed. A consumer without a group,
+// such as a table's, serves the handlers until step 4, and then yields ErrClosed.
 //
 // Shutdown returns by ctx's deadline. If handlers still run when a tenth of the time is left, or 2 s if that is less,
 // it cancels their contexts and goes on; their messages come again. The error names all that was cut short, and wraps
@@ -38,19 +40,19 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	s := shutdown{}
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
-		s.flush(ctx, childrenOf[*Producer](c))
-		if ctx.Err() != nil {
+		flushed := s.flush(ctx, childrenOf[*Producer](c))
+		if !flushed || ctx.Err() != nil {
 			c.cancel() // no commit may cover a record whose output was not flushed
 		}
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
 	}
-	if !awaitClosed(ctx, c.end.done) && s.err == nil {
+	if !awaitClosed(ctx, c.end.done) && len(s.cuts) == 0 {
 		s.noteCut("closing the client", ctx.Err())
 	}
 
-	if s.err != nil {
-		return &OpError{Op: "shut down", Err: s.err}
+	if len(s.cuts) > 0 {
+		return &OpError{Op: "shut down", Err: oneLine(s.cuts...)}
 	}
 	return nil
 }
@@ -110,7 +112,7 @@ func childrenOf[T clientChild](c *Client) (children []T) {
 }
 
 // shutdown has the steps of Client.Shutdown, and collects their errors.
-type shutdown struct{ err error }
+type shutdown struct{ cuts []error }
 
 // shutdownTask is a call that may block on the program's code or on a broker.
 type shutdownTask struct {
@@ -119,11 +121,12 @@ type shutdownTask struct {
 }
 
 func (s *shutdown) noteCut(name string, cause error) {
-	s.err = oneLine(s.err, fmt.Errorf("%s was cut short: %w", name, cause))
+	s.cuts = append(s.cuts, fmt.Errorf("%s was cut short: %w", name, cause))
 }
 
-// run runs the tasks concurrently, and waits for them until ctx ends.
-func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) {
+// run runs the tasks concurrently, and waits for them until ctx ends. It reports whether all have succeeded.
+func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
+	earlierCuts := len(s.cuts)
 	errs := make([]error, len(tasks))
 	done := make([]chan struct{}, len(tasks))
 	for i, task := range tasks {
@@ -141,6 +144,7 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) {
 			s.noteCut(task.name, errs[i])
 		}
 	}
+	return len(s.cuts) == earlierCuts
 }
 
 // finishHandlers waits for the loops, and then for the subscriptions, which may serve the loops' requests. It keeps
@@ -162,29 +166,33 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 		}
 	}
 
+	grace, cancel := context.WithTimeout(ctx, closingTime/2)
+	defer cancel()
+	if finishing.Err() != nil {
+		finishing = grace
+	}
 	var tasks []shutdownTask
 	for _, r := range relays {
 		tasks = append(tasks, shutdownTask{"relay " + r.topic, func() error { return r.drain(finishing) }})
 	}
 	s.run(finishing, tasks...)
 
-	grace, cancel := context.WithTimeout(ctx, closingTime/2)
-	defer cancel()
 	for _, l := range loops {
 		awaitClosed(grace, l.done)
 	}
 }
 
-func (s *shutdown) flush(ctx context.Context, producers []*Producer) {
+// flush reports whether all buffered records were written.
+func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 	var tasks []shutdownTask
 	for _, p := range producers {
 		if ctx.Err() != nil && p.buffered.used.Load() == 0 {
 			continue // nothing is cut
 		}
 		name := fmt.Sprint("writing to ", slices.Sorted(maps.Keys(*p.topics.Load())))
-		tasks = append(tasks, shutdownTask{name, func() error { return p.Flush(ctx) }})
+		tasks = append(tasks, shutdownTask{name, func() error { return p.flushAll(ctx) }})
 	}
-	s.run(ctx, tasks...)
+	return s.run(ctx, tasks...)
 }
 
 // stopReceiving closes the queues and the groups' consumers. Other consumers have nothing to store.
@@ -198,7 +206,11 @@ func (s *shutdown) stopReceiving(ctx context.Context, queues []*Queue, consumers
 	}
 	for _, c := range consumers {
 		if c.group != nil {
-			tasks = append(tasks, shutdownTask{"leaving " + c.name(), func() error { return c.Shutdown(ctx) }})
+			tasks = append(tasks, shutdownTask{"leaving " + c.name(), func() error {
+				err := c.Shutdown(ctx)
+				<-c.end.done // the program's own Close may have come first, and still be committing
+				return err
+			}})
 		}
 	}
 	s.run(ctx, tasks...)

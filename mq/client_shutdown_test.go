@@ -75,17 +75,21 @@ type shutdownRig struct {
 	lingering *Producer
 }
 
+func newShutdownRig(ctx context.Context, t *testing.T, loop consumingLoop) *shutdownRig {
+	rig := &shutdownRig{t: t, ctx: ctx, address: "file:" + t.TempDir(), loop: loop}
+	rig.client, _ = openBus(ctx, t, rig.address)
+	jobQueueWith(ctx, t, rig.client, "in", "a", "b", "c")
+	var err error
+	rig.lingering, err = rig.client.NewProducer(ProducerConfig{Linger: time.Minute, AutoCreateTopics: true})
+	require.NoError(t, err)
+	return rig
+}
+
 func forEachConsumingLoop(t *testing.T, test func(t *testing.T, rig *shutdownRig)) {
 	for name, loop := range consumingLoops {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-				rig := &shutdownRig{t: t, ctx: ctx, address: "file:" + t.TempDir(), loop: loop}
-				rig.client, _ = openBus(ctx, t, rig.address)
-				jobQueueWith(ctx, t, rig.client, "in", "a", "b", "c")
-				var err error
-				rig.lingering, err = rig.client.NewProducer(ProducerConfig{Linger: time.Minute, AutoCreateTopics: true})
-				require.NoError(t, err)
-				test(t, rig)
+				test(t, newShutdownRig(ctx, t, loop))
 			})
 		})
 	}
@@ -184,6 +188,26 @@ func TestClientShutdownReportsWhatADeadBrokerCosts(t *testing.T) {
 		require.ErrorContains(t, err, "writing to [mail] was cut short")
 		require.ErrorIs(t, err, ErrLockLost)
 	})
+}
+
+func TestClientShutdownCommitsNoRecordWhoseOutputIsRefused(t *testing.T) {
+	for _, name := range []string{"Handle", "Records"} {
+		inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+			rig := newShutdownRig(ctx, t, consumingLoops[name])
+			small := TopicSpec{Name: "out", Configs: map[string]string{"max.message.bytes": "200"}}
+			require.NoError(t, rig.client.CreateTopic(ctx, small))
+			result := rig.start(func(ctx context.Context, _ []byte) error {
+				<-rig.client.Stopping()
+				testwait.Sleep(time.Millisecond)
+				return rig.lingering.Send(ctx, &Record{Topic: "out", Value: make([]byte, 1000)}, nil)
+			})
+			require.ErrorIs(t, rig.client.Shutdown(ctx), ErrMessageTooLarge, name)
+			require.NoError(t, <-result, name)
+
+			left, _ := rig.restart()
+			require.Equal(t, "abc", left, name)
+		})
+	}
 }
 
 func TestClientShutdownFromAHandlerFails(t *testing.T) {

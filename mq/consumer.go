@@ -145,6 +145,8 @@ type Consumer struct {
 	running context.Context
 	stop    context.CancelFunc
 
+	commitsAtClose atomic.Bool // Handle has left its last commit to Shutdown
+
 	iterating atomic.Bool
 	warned    atomic.Bool                       // of uncommitted records in a transaction
 	active    atomic.Pointer[consumerPartition] // whose records are being yielded

@@ -155,7 +155,7 @@ func (c *Consumer) commitFit(items []commitItem) int {
 // commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only
 // start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
-	if c.cfg.AutoCommitInterval > 0 {
+	if c.cfg.AutoCommitInterval > 0 || c.commitsAtClose.Load() {
 		return c.commit(ctx, commitConsumed)
 	}
 	if c.group == nil {

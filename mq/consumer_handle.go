@@ -73,6 +73,11 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 	err = h.run(ctx, running.intake)
 	stop()
 	wg.Wait()
+	if c.c.stopping() { // the client commits after it has flushed what the handler has sent
+		c.commitsAtClose.Store(true)
+		return err
+	}
+
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	return cmp.Or(err, c.Commit(last))

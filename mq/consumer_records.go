@@ -79,7 +79,11 @@ type abortedTxn struct{ producer, first int64 }
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		intake := ctx
-		if c.group != nil || len(c.cfg.Topics) > 0 { // other consumers may serve handlers during Client.Shutdown
+		if c.group != nil { // other consumers may serve handlers during Client.Shutdown
+			if c.c.stopping() {
+				yield(nil, ErrClosed)
+				return
+			}
 			running := c.c.loops.begin(ctx, "the loop of "+c.name())
 			defer c.c.loops.end(running)
 			intake = running.intake

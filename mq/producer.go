@@ -116,11 +116,13 @@ type Producer struct {
 
 	topics   atomic.Pointer[map[string]*producerTopic] // copied on write, under mu
 	buffered producerBuffer
-	finisher producerFinisher
-	identity producerIdentity
-	txns     *transactor // nil without a TransactionalID
-	level    int         // of the compression; 0: the codec's default
-	waits    sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
+	// lastFailure is the error of the latest batch that has failed. Client.Shutdown reads it.
+	lastFailure atomic.Pointer[error]
+	finisher    producerFinisher
+	identity    producerIdentity
+	txns        *transactor // nil without a TransactionalID
+	level       int         // of the compression; 0: the codec's default
+	waits       sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	partitionsByKey bool // the partitioner is DefaultPartitioner
 
@@ -295,6 +297,16 @@ func (p *Producer) Flush(ctx context.Context) error {
 		return err
 	}
 	return p.finisher.barrier(ctx)
+}
+
+// flushAll is Flush, but also returns the error of a batch that fails meanwhile.
+func (p *Producer) flushAll(ctx context.Context) error {
+	p.lastFailure.Store(nil)
+	err := p.Flush(ctx)
+	if failure := p.lastFailure.Load(); failure != nil {
+		return *failure
+	}
+	return err
 }
 
 // written is Flush without waiting for the callbacks.

@@ -329,6 +329,9 @@ func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64
 	if err != nil && pp.p.txns != nil {
 		pp.p.txns.failed(b.sequenced, err)
 	}
+	if err != nil {
+		pp.p.lastFailure.Store(new(err))
+	}
 	b.settle(base, appendTime, err)
 	pp.p.buffered.release(b.size)
 	for i := range b.entries {

@@ -17,7 +17,7 @@ import (
 // A job stays in the topic of that name until it is finished, whatever its age. One that fails is tried 150 times in
 // about a day, with waits that double from a second to ten minutes. Then it becomes a dead letter in "dlq." + name,
 // where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns the retention of these topics off, unless
-// a topic has its own setting.
+// a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
 // Apache Kafka tries a job ten times at most, never deletes finished jobs, and has dead letters only from 4.4 on. The
 // queue runs with what the brokers have, and logs once what is missing.
@@ -121,5 +121,6 @@ func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
 	if len(changes) == 0 {
 		return nil
 	}
+	c.warnOnce(mistake("the retention of topic "+topic), "is being turned off, since a JobQueue uses the topic")
 	return c.AlterTopicConfigs(ctx, topic, changes...)
 }

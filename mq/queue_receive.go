@@ -45,7 +45,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	}
 	r, err := q.receive(ctx, q.cfg.Concurrency)
 	if r == nil {
-		return err
+		return q.c.unlessShutDown(err)
 	}
 	w := &workers{r: r, handle: q.c.hooked(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
 	w.left.Store(int32(q.cfg.Concurrency))
@@ -158,7 +158,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
 	if q.open.Err() != nil {
 		q.mu.Unlock()
-		return nil, q.c.unlessShutDown(ErrClosed)
+		return nil, ErrClosed
 	}
 	q.wg.Add(1)
 	q.mu.Unlock()
@@ -306,7 +306,11 @@ func (r *receiver) end() error {
 	for _, m := range r.members {
 		r.q.c.renewals.resume(m)
 	}
-	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
+	patience := closeTimeout
+	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
+		patience = max(patience, r.q.c.cfg.RequestTimeout)
+	}
+	defer time.AfterFunc(patience, r.cancelNet).Stop()
 	r.wg.Wait()
 	r.cancelNet()
 	if r.alone.on {

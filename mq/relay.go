@@ -293,6 +293,7 @@ func (r *Relay) drain(ctx context.Context) error {
 	subscriptions := slices.Collect(maps.Values(r.mu.subs))
 	r.mu.Unlock()
 	for _, s := range subscriptions {
+		defer s.cancel() // for a handler that outlasts ctx
 		s.unsubscribe()
 		s.push(arrival{err: errDrained})
 	}

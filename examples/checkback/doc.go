@@ -7,7 +7,8 @@
 //  4. The sender cancels the check.
 //
 // If the sender stops before step 4, the check comes due. Its handler asks the database for the outcome, and publishes
-// the message if the transaction has committed. So both may publish, and a duplicate window hides the second copy.
+// the message if the transaction has committed. So both may publish, and a duplicate window hides the second copy
+// unless it comes over two days later.
 //
 // It is tempting to delay the message in its real queue, and to cancel it after a rollback. But an outage that outlasts
 // the delay would then deliver a message whose transaction has never committed.

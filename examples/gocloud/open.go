@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"strings"
 	"sync"
 
 	"gocloud.dev/pubsub"
@@ -14,6 +15,9 @@ import (
 
 // Scheme is the scheme of this driver's URLs.
 const Scheme = "vivarium"
+
+// separator stands between the topic and the subscription in a queue's name.
+const separator = "--"
 
 func init() {
 	opener := new(URLOpener)
@@ -60,6 +64,9 @@ func (o *URLOpener) openEndpoint(ctx context.Context, u *url.URL) (_ *endpoint, 
 	if err != nil || !onlyHost {
 		return nil, fmt.Errorf("%s is not like vivarium://TOPIC?subscription=NAME", u.Redacted())
 	}
+	if strings.Contains(u.Host, separator) {
+		return nil, fmt.Errorf("%s: a topic's name may not contain %s", u, separator)
+	}
 
 	e := new(endpoint)
 	name := u.Host
@@ -68,7 +75,7 @@ func (o *URLOpener) openEndpoint(ctx context.Context, u *url.URL) (_ *endpoint, 
 		case len(values) > 1:
 			return nil, fmt.Errorf("%s has the option %q twice", u, option)
 		case option == "subscription" && value != "":
-			name += "." + value
+			name += separator + value
 		case option == "create" && (value == "true" || value == "false"):
 			e.mustCheckTopic.Store(value == "false")
 		default:

@@ -46,7 +46,7 @@ type shop struct {
 }
 
 func main() {
-	if err := run(); err != nil {
+	if err := run(); err != nil && !errors.Is(err, context.Canceled) { // a signal cancels the start
 		log.Fatal(err)
 	}
 }
@@ -124,7 +124,10 @@ func (s *shop) serve(signaled context.Context, listener net.Listener) error {
 
 	stopping, cancel := context.WithTimeout(ctx, 25*time.Second) // less than the platform waits before it kills
 	defer cancel()
-	return errors.Join(server.Shutdown(stopping), s.bus.Shutdown(stopping), loops.Wait())
+	if err := errors.Join(server.Shutdown(stopping), s.bus.Shutdown(stopping)); err != nil {
+		return err // without waiting for a handler that is stuck
+	}
+	return loops.Wait()
 }
 
 // postOrder makes a single write, from which all else follows. So a kill cannot leave an order without its mail.

@@ -45,13 +45,17 @@ type process struct {
 	url    string
 }
 
-// startShop returns a shop that serves, and sells tea.
-func startShop(t *testing.T, bus string) *process {
+func spawnShop(t *testing.T, bus string) *process {
 	p := &process{Cmd: exec.CommandContext(t.Context(), os.Args[0])}
 	p.Env = append(os.Environ(), "SHOP_TEST_CHILD=1", "BUS="+bus, "LISTEN=127.0.0.1:0")
 	p.Stdout, p.Stderr = &p.output, os.Stderr
 	require.NoError(t, p.Start())
+	return p
+}
 
+// startShop returns a shop that serves, and sells tea.
+func startShop(t *testing.T, bus string) *process {
+	p := spawnShop(t, bus)
 	testwait.Until(t, "the shop listens", func() bool { return listeningLine.MatchString(p.output.String()) })
 	p.url = "http://" + listeningLine.FindStringSubmatch(p.output.String())[1]
 	require.Equal(t, http.StatusOK, p.request("PUT", "/prices/tea", "250"))
@@ -113,6 +117,14 @@ func TestKillsAndStops(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "1-8", "1-8") {
 		random := rand.New(rand.NewPCG(seed, 0))
 		signal := []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM}[random.IntN(2)]
+		if seed%4 == 1 { // another kill falls into the start, or into the recovery from the last one
+			starting := spawnShop(t, bus)
+			time.AfterFunc(time.Duration(random.Int64N(int64(150*time.Millisecond))), func() { _ = starting.Process.Kill() })
+			require.ErrorContains(t, starting.Wait(), "killed")
+			countMails(starting)
+			clear(sinceKill)
+		}
+
 		p := startShop(t, bus)
 		time.AfterFunc(time.Duration(random.Int64N(int64(300*time.Millisecond))), func() { _ = p.Process.Signal(signal) })
 		for i := range 1000 {
