@@ -2,10 +2,11 @@ package console
 
 import (
 	"net/http"
-	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
 // policy lets the page load nothing but its own files, and makes the browser refuse any string as markup.
@@ -27,32 +28,16 @@ func admit(r *http.Request, hosts []string) error {
 	if slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) }) {
 		return nil
 	}
-	if !strings.EqualFold(host, "localhost") && !isLoopback(host) {
+	if !loopback.IsHost(host) {
 		return refuse(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
 	}
-	if isProxied(r.Header) || !isLoopback(hostOf(r.RemoteAddr)) {
+	if loopback.IsProxied(r.Header) || !loopback.IsPeer(r.RemoteAddr) {
 		return refuse(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
 	}
 	return nil
 }
 
-// isProxied reports whether a request has a header that proxies add.
-func isProxied(header http.Header) bool {
-	for name, values := range header {
-		sign := name == "Forwarded" || name == "Via" || name == "X-Real-Ip" || strings.HasPrefix(name, "X-Forwarded-")
-		if sign && strings.Join(values, "") != "" {
-			return true
-		}
-	}
-	return false
-}
-
 func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }
-
-func isLoopback(host string) bool {
-	addr, err := netip.ParseAddr(host)
-	return err == nil && addr.IsLoopback()
-}
 
 // needOwnPage refuses what another site makes a browser ask. That includes reads: they cost work, and their duration
 // tells what a search has found.

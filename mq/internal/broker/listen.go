@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
@@ -57,9 +58,7 @@ func (b *Broker) listen(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)
 		}
-		if at, ok := nl.Addr().(*net.TCPAddr); ok && !at.IP.IsLoopback() && how.SASL != nil && how.SASL.TakesUnsignedTokens() {
-			b.cfg.Logger.Warn("INSECURE: other machines reach a listener that takes unsigned tokens: any client can be any user", "listener", l.Name, "address", at.String())
-		}
+		b.logExposure(&l, how.SASL, nl.Addr())
 		bl := boundListener{cfg: l, how: how, nl: nl}
 		b.bound = append(b.bound, bl)
 		host, port, err := net.SplitHostPort(nl.Addr().String())
@@ -83,6 +82,22 @@ func (b *Broker) listen(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// logExposure reports an unprotected listener that other machines reach. Validation refuses one on the default network.
+// On a program's own network only the bound address tells, and the broker keeps serving. logins may be nil.
+func (b *Broker) logExposure(l *brokercfg.Listener, logins *sasl.Server, at net.Addr) {
+	if !loopback.IsExposed(at) {
+		return
+	}
+
+	log := b.cfg.Logger.With("listener", l.Name, "address", at.String())
+	if logins != nil && logins.TakesUnsignedTokens() {
+		log.Warn("INSECURE: other machines reach a listener that takes unsigned tokens: any client can be any user")
+	}
+	if !b.cfg.IsSecure(l) && !b.cfg.AllowInsecureNonLoopback {
+		log.Error("INSECURE: other machines reach a listener without TLS or authentication; set AllowInsecureNonLoopback if that is meant")
+	}
 }
 
 // secure sets up a listener's TLS and SASL. As in Kafka, the inter-broker listener is exempt from the connection rate

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
@@ -178,7 +179,7 @@ func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 			}
 			taken[at] = i + 1
 		}
-		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !brokercfg.IsLoopback(at) {
+		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !loopback.IsHost(at) {
 			errs = append(errs, fmt.Errorf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at))
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
@@ -53,8 +53,8 @@ func (c *NodeConfig) placeVoter(own nodeHost) error {
 			c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", what, "address", address)
 		}
 		switch {
-		case secure || c.AllowInsecure || c.Network != nil || brokercfg.IsLoopback(host):
-		case host == "" && brokercfg.IsLoopback(announced):
+		case secure || c.AllowInsecure || c.Network != nil || loopback.IsHost(host):
+		case host == "" && loopback.IsHost(announced):
 			host = announced
 			c.Logger.Warn("listening on loopback only: all interfaces, which a container's published port needs, take TLS or AllowInsecure (-allow-insecure)",
 				"for", what, "address", net.JoinHostPort(host, port))

@@ -9,6 +9,7 @@ import (
 	"net"
 	"regexp"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -41,7 +42,7 @@ func (e Endpoint) Check() error {
 	}
 	if host, _, err := net.SplitHostPort(e.Address); err != nil {
 		errs = append(errs, fmt.Errorf("%s: Config.Address: %w", e.Package, err))
-	} else if !e.admits(isLoopbackHost(host), e.TLS != nil) {
+	} else if !e.admits(loopback.IsHost(host), e.TLS != nil) {
 		errs = append(errs, e.insecure())
 	}
 	return errors.Join(errs...)
@@ -71,7 +72,7 @@ func (e Endpoint) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Package, err)
 	}
-	if !e.admits(isLocal(l.Addr()), e.TLS != nil) {
+	if !e.admits(loopback.IsLocal(l.Addr()), e.TLS != nil) {
 		return nil, errors.Join(e.insecure(), l.Close())
 	}
 	if e.TLS != nil {

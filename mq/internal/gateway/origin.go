@@ -5,10 +5,9 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 
-	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
 // Origin is where a connection comes from.
@@ -18,13 +17,19 @@ type Origin struct {
 	TLS     *tls.ConnectionState // nil without TLS
 }
 
+// tlsConn is a *tls.Conn, or a program's type that embeds one.
+type tlsConn interface {
+	HandshakeContext(context.Context) error
+	ConnectionState() tls.ConnectionState
+}
+
 // originOf completes the TLS handshake of a connection that has one.
 func originOf(ctx context.Context, c net.Conn) (Origin, error) {
-	o := Origin{Local: isLocal(c.RemoteAddr())}
+	o := Origin{Local: loopback.IsLocal(c.RemoteAddr())}
 	if addr := c.RemoteAddr(); addr != nil {
 		o.Address = addr.String()
 	}
-	if secure, ok := c.(*tls.Conn); ok {
+	if secure, ok := c.(tlsConn); ok {
 		if err := secure.HandshakeContext(ctx); err != nil {
 			return o, err
 		}
@@ -37,36 +42,12 @@ func originOf(ctx context.Context, c net.Conn) (Origin, error) {
 // forwarded is not from this machine, even if the proxy is. Nor is one that a browser makes for a page from elsewhere.
 // Comparing Origin with Host would not tell that, since any site can point its own name at loopback.
 func OriginOfRequest(r *http.Request) Origin {
-	forwarded := r.Header.Get("Forwarded") != "" || r.Header.Get("X-Forwarded-For") != "" || r.Header.Get("X-Real-Ip") != ""
+	forwarded := loopback.IsProxied(r.Header)
 	if page := r.Header.Get("Origin"); page != "" {
 		u, err := url.Parse(page)
-		forwarded = forwarded || err != nil || !isLoopbackHost(u.Hostname())
+		forwarded = forwarded || err != nil || !loopback.IsHost(u.Hostname())
 	}
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	return Origin{Address: r.RemoteAddr, Local: !forwarded && (isLoopback(r.RemoteAddr) || isPrivate(own)), TLS: r.TLS}
-}
-
-// isLocal reports whether only this machine can have or reach an address.
-func isLocal(addr net.Addr) bool {
-	return addr != nil && (isPrivate(addr) || isLoopback(addr.String()))
-}
-
-// isPrivate reports whether an address belongs to a network that never leaves this machine.
-func isPrivate(addr net.Addr) bool {
-	switch addr.(type) {
-	case nil:
-		return false
-	case memnet.Addr, *net.UnixAddr:
-		return true
-	}
-	return addr.Network() == "pipe"
-}
-
-func isLoopback(hostPort string) bool {
-	addr, err := netip.ParseAddrPort(hostPort)
-	return err == nil && addr.Addr().IsLoopback()
-}
-
-func isLoopbackHost(host string) bool {
-	return host == "localhost" || isLoopback(net.JoinHostPort(host, "0"))
+	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own)
+	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS}
 }

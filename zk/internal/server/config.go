@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -355,18 +356,10 @@ func (c *Config) checkAddress(n Network, address string) error {
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 		return fmt.Errorf("port %q is not a number up to 65535", port)
 	}
-	if _, overTCP := n.(tcp); !overTCP || c.AllowInsecure || isLoopback(host) {
+	if _, overTCP := n.(tcp); !overTCP || c.AllowInsecure || loopback.IsHost(host) {
 		return nil
 	}
 	return errExposed
-}
-
-func isLoopback(host string) bool {
-	if host == "localhost" {
-		return true
-	}
-	ip, err := netip.ParseAddr(host)
-	return err == nil && ip.Unmap().IsLoopback()
 }
 
 // tcp is the Network of the operating system.

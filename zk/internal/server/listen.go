@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
@@ -128,8 +129,8 @@ func (s *Server) listenAt(ctx context.Context, n Network, whose, address string,
 	if err != nil {
 		return listener{}, &AddressError{whose, address, err}
 	}
-	if _, plain := l.(*net.TCPListener); plain && !authenticated {
-		if err := s.checkListener(whose, l.Addr()); err != nil {
+	if !authenticated {
+		if err := s.checkListener(whose, l); err != nil {
 			return listener{}, errors.Join(&AddressError{whose, address, err}, l.Close())
 		}
 	}
@@ -149,16 +150,24 @@ func (e *AddressError) Error() string {
 }
 func (e *AddressError) Unwrap() error { return e.Err }
 
-// checkListener checks the address that a listener really has, whatever its Network is. It logs one warning if other
-// machines can reach that address.
-func (s *Server) checkListener(whose string, at net.Addr) error {
-	if host, _, err := net.SplitHostPort(at.String()); err != nil || isLoopback(host) {
-		return err
+// checkListener checks the address that a listener without authentication really has, whatever its Network is. If other
+// machines can reach that address, it logs one line or returns an error.
+func (s *Server) checkListener(whose string, l net.Listener) error {
+	if !loopback.IsExposed(l.Addr()) {
+		return nil
 	}
-	if !s.cfg.AllowInsecure {
+
+	const insecure = "INSECURE: other machines reach this address without TLS that authenticates them"
+	if s.cfg.AllowInsecure {
+		s.log.Warn(insecure, "of", whose, "address", l.Addr().String())
+		return nil
+	}
+	if _, plain := l.(*net.TCPListener); plain {
 		return errExposed
 	}
-	s.log.Warn("INSECURE: other machines reach this address without TLS that authenticates them", "of", whose, "address", at.String())
+
+	// A program that has wrapped the listener may protect it in a way that the server cannot see.
+	s.log.Error(insecure+"; set AllowInsecure if that is meant", "of", whose, "address", l.Addr().String())
 	return nil
 }
 

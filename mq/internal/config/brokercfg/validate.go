@@ -4,10 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"path/filepath"
 	"reflect"
 	"strconv"
+
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
 // violations collects the errors of one validation.
@@ -84,7 +85,7 @@ func (c Config) validateListeners(v *violations) {
 			}
 		}
 		_, overTCP := l.Network.(*TCPNetwork)
-		if err == nil && overTCP && !IsLoopback(host) && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
+		if err == nil && overTCP && !loopback.IsHost(host) && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}
 	}
@@ -103,16 +104,6 @@ func checkHostPort(addr string) (string, error) {
 		return "", fmt.Errorf("address %q: port %q is not a number below 65536", addr, port)
 	}
 	return host, nil
-}
-
-// IsLoopback reports whether only this machine can reach host. An empty host means all interfaces, so it is not
-// loopback.
-func IsLoopback(host string) bool {
-	if host == "localhost" {
-		return true
-	}
-	ip, err := netip.ParseAddr(host)
-	return err == nil && ip.IsLoopback()
 }
 
 func (c *Config) validateDirs(v *violations) {

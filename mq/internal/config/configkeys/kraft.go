@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
 // This file translates the configuration of a KRaft server that is both broker and controller into that of a node.
@@ -145,7 +146,7 @@ func (f *File) Quorum() (q Quorum) {
 	case len(voters) == 0: // soleVoter has said why
 	case i < 0:
 		f.Fail(key, "lacks this node, whose node.id is %d", q.ID)
-	case int64(voters[i].Port) != number(own.port) && isLoopback(voters[i].Host):
+	case int64(voters[i].Port) != number(own.port) && loopback.IsHost(voters[i].Host):
 		f.Fail(key, "has this node at port %d, but its listener %s is at port %s", voters[i].Port, own.name, own.port)
 	}
 	return q
@@ -234,17 +235,12 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
 		return strings.EqualFold(e.host, host) && (port == own.port || (e.sameName(own) && port == e.port))
 	})
-	local := isLoopback(host) && (own.host == "" || own.isWildcard() || isLoopback(own.host))
+	local := loopback.IsHost(host) && (own.host == "" || own.isWildcard() || loopback.IsHost(own.host))
 	if len(servers) == 1 && (announced || (port == own.port && (local || strings.EqualFold(own.host, host)))) {
 		return []string{fmt.Sprint(id, "@", servers[0])}
 	}
 	f.Fail(bootstrapKey, "can be translated from KRaft only if it names this node alone: list all nodes in %s, as ID@HOST:PORT", votersKey)
 	return nil
-}
-
-func isLoopback(host string) bool {
-	ip, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || (err == nil && ip.IsLoopback())
 }
 
 // SessionTimeout returns how long a node's broker may be silent, or 0 if the file does not say.
