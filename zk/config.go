@@ -61,7 +61,8 @@ type Config struct {
 	// PeerJoinSecret is what a server that is not in the configuration must prove to join (see ReconfigEnabled). Unlike
 	// PeerSecret it can be introduced one server at a time, because members need not prove it. Once a member has, its
 	// id is accepted without the proof only from a certificate with the same subject and alternative names; without
-	// PeerTLS, not at all once every member has. Empty: nobody is asked.
+	// PeerTLS, not at all once every member has. In a zoo.cfg, peerJoinSecretPath names a file that has it. Empty:
+	// nobody is asked.
 	PeerJoinSecret []byte
 
 	// DataDir holds the server's durable state. Empty: memory. On few cores a program that syncs often does better with
@@ -151,6 +152,11 @@ type Config struct {
 	// that scheme. The mechanism is weak (see SASLLogin), so use TLS. Empty: a client that tries gets a null token and
 	// no new identity.
 	SASLUsers map[string]string
+	// SASLPassword changes passwords while the server runs. If ok is true, its password goes before that of SASLUsers,
+	// and an empty one withdraws the user. The server asks at each login and every second, and closes the connections
+	// whose password is another by then. It is called concurrently and must not block. FileConfig.SASLUsers sets one
+	// that follows the JAAS file. Nil: SASLUsers alone count.
+	SASLPassword func(user string) (password string, ok bool)
 	// SASLSuperUsers are those of SASLUsers who pass every ACL (superUser, superUser.N).
 	SASLSuperUsers []string
 	// SASLFailedClients lets a client whose SASL login failed continue unauthenticated (allowSaslFailedClients).
@@ -247,6 +253,7 @@ func (c Config) internal() server.Config {
 		EnsembleNames:          c.EnsembleNames,
 		X509SuperUser:          c.X509SuperUser,
 		SASLUsers:              c.SASLUsers,
+		SASLPassword:           c.SASLPassword,
 		SASLSuperUsers:         c.SASLSuperUsers,
 		SASLFailedClients:      c.SASLFailedClients,
 		RequireAuth:            c.RequireAuth,
@@ -264,11 +271,7 @@ func (c Config) internal() server.Config {
 	if tell := c.OnMembership; tell != nil {
 		out.OnMembership = func(m server.Membership) { tell(membershipOf(m)) }
 	}
-	if may := c.MayWrite; may != nil {
-		out.MayWrite = func(who []jute.ID, perm int32, path string) bool {
-			return may(converted(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
-		}
-	}
+	out.MayWrite = c.internalMayWrite()
 	return out
 }
 
@@ -319,6 +322,7 @@ func configOf(c *server.Config) Config {
 		EnsembleNames:          c.EnsembleNames,
 		X509SuperUser:          c.X509SuperUser,
 		SASLUsers:              c.SASLUsers,
+		SASLPassword:           c.SASLPassword,
 		SASLSuperUsers:         c.SASLSuperUsers,
 		SASLFailedClients:      c.SASLFailedClients,
 		RequireAuth:            c.RequireAuth,
@@ -336,12 +340,30 @@ func configOf(c *server.Config) Config {
 	if tell := c.OnMembership; tell != nil {
 		out.OnMembership = func(m Membership) { tell(m.internal()) }
 	}
-	if may := c.MayWrite; may != nil {
-		out.MayWrite = func(who []ID, perm Perm, path string) bool {
-			return may(converted(who, func(id ID) jute.ID { return jute.ID(id) }), int32(perm), path)
-		}
-	}
+	out.MayWrite = mayWriteOf(c)
 	return out
+}
+
+// internalMayWrite converts MayWrite for package server.
+func (c Config) internalMayWrite() func([]jute.ID, int32, string) bool {
+	may := c.MayWrite
+	if may == nil {
+		return nil
+	}
+	return func(who []jute.ID, perm int32, path string) bool {
+		return may(converted(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
+	}
+}
+
+// mayWriteOf is the inverse of internalMayWrite.
+func mayWriteOf(c *server.Config) func([]ID, Perm, string) bool {
+	may := c.MayWrite
+	if may == nil {
+		return nil
+	}
+	return func(who []ID, perm Perm, path string) bool {
+		return may(converted(who, func(id ID) jute.ID { return jute.ID(id) }), int32(perm), path)
+	}
 }
 
 // converted returns the elements of a slice as another type has them; nil stays nil.

@@ -29,7 +29,7 @@ type Stats struct {
 	ConnectionsDropped    int64 // ended otherwise than by closing the session
 	ConnectionRequests    int64 // clients' hellos
 	SessionsRevalidated   int64 // hellos of sessions that were there
-	AuthFailures          int64
+	AuthFailures          int64 // refused logins, of clients and at the AdminServer
 	TLSFailures           int64 // handshakes of clients
 	LargeRequestsRejected int64
 	SessionsExpired       int64 // by this server as leader

@@ -144,9 +144,12 @@ func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 
 // SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of JAASFile, for Config.SASLUsers; nil
 // without a JAASFile. The error is a *ConfigError with the file, the line and the section. ServerConfig calls it.
+// If Server.SASLPassword is nil, SASLUsers sets it to follow later changes of the section. That function warns of a
+// file that it cannot read through Server.Logger, or else slog.Default.
 func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	m := f.internal()
 	users, err := m.SASLUsers()
+	f.Server.SASLPassword = m.Server.SASLPassword
 	f.Warnings = m.Warnings
 	return users, configErrorOf(err)
 }

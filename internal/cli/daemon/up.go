@@ -273,6 +273,7 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	if err != nil {
 		return zk.Config{}, nil, err
 	}
+	f.Server.Logger = log
 	takeJavaOptions(f)
 	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
 		return zk.Config{}, nil, err

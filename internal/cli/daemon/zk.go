@@ -56,6 +56,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return err
 	}
 	file.JAASFile = cmp.Or(*jaas, file.JAASFile)
+	file.Server.Logger = log
 	takeJavaOptions(file)
 	cfg, err := file.ServerConfig()
 	if err != nil {
@@ -64,7 +65,6 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	for _, w := range file.Warnings {
 		log.Warn(*path, "warning", w)
 	}
-	cfg.Logger = log
 	if *check {
 		_, err := decideBootstrap(file, &cfg, *isNew)
 		return checked(stdout, errors.Join(err, cfg.Validate()))

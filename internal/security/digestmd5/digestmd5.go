@@ -1,7 +1,7 @@
 package digestmd5
 
 import (
-	"crypto/md5" //nolint:gosec // the mechanism is made of it
+	"crypto/md5"
 	"crypto/subtle"
 	"encoding/hex"
 	"errors"
@@ -165,3 +165,9 @@ func CheckProof(token []byte, proof string) error {
 var quoted = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
 func quote(s string) string { return `"` + quoted.Replace(s) + `"` }
+
+// User returns the user that a response claims to be of, or "" if it is malformed. Only Verify proves the claim.
+func User(response []byte) string {
+	d, _ := parse(response, ResponseBytesMax, "username")
+	return d["username"]
+}

@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -377,6 +378,7 @@ func (s *Server) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 		return
 	case !s.mayTakeAll(r.Header.Get("Authorization")):
 		s.stats.auth.Add(1)
+		s.log.Log(s.ctx, s.anonymousLevel(slog.LevelWarn), "login refused", "remote", r.RemoteAddr, "err", errNotAuthorized)
 		w.Header().Set("WWW-Authenticate", "digest")
 		writeAdmin(w, http.StatusUnauthorized, command, errNotAuthorized.Error(), nil)
 		return

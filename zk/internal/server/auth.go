@@ -2,7 +2,7 @@ package server
 
 import (
 	"crypto"
-	_ "crypto/sha1" //nolint:gosec // the digest scheme of ZooKeeper is SHA-1
+	_ "crypto/sha1"
 	_ "crypto/sha256"
 	_ "crypto/sha3"
 	_ "crypto/sha512"
@@ -130,7 +130,7 @@ func (c *Config) validateSASL(fail func(format string, args ...any)) {
 func (c *Config) CanRequire(scheme string) error {
 	_, own := c.AuthSchemes[scheme]
 	switch {
-	case scheme == SchemeSASL && len(c.SASLUsers) == 0:
+	case scheme == SchemeSASL && !c.hasSASL():
 		return errors.New("sasl, but there are no SASL users")
 	case own || slices.Contains([]string{SchemeSASL, "digest", "x509", "ip"}, scheme):
 		return nil
@@ -176,3 +176,6 @@ const (
 	secretProperty = "session-secret"
 	secretBytes    = 32
 )
+
+// hasSASL reports whether clients can log in by SASL.
+func (c *Config) hasSASL() bool { return len(c.SASLUsers) > 0 || c.SASLPassword != nil }

@@ -101,6 +101,7 @@ type Config struct {
 	DisableDigest          bool
 	EnsembleNames          []string
 	X509SuperUser          string
+	SASLPassword           func(user string) (password string, ok bool)
 	SASLUsers              map[string]string
 	SASLSuperUsers         []string
 	SASLFailedClients      bool

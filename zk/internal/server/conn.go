@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -44,6 +45,12 @@ const (
 type sessionID int64
 
 func (id sessionID) String() string { return fmt.Sprintf("0x%x", uint64(id)) }
+
+// saslLogin is what a client has proved by SASL.
+type saslLogin struct {
+	user string
+	key  digestmd5.Key
+}
 
 // conn is one client's connection.
 //
@@ -95,6 +102,7 @@ type conn struct {
 	local    atomic.Bool // see locals; written by the reader
 	heard    atomic.Bool // since the last touch at the leader
 	ids      atomic.Pointer[[]jute.ID]
+	login    atomic.Pointer[saslLogin] // nil without SASL
 	hold     outputHold
 	lease    lease
 	lastSeq  uint64 // of its newest write; the loop owns it

@@ -1,12 +1,15 @@
 package server
 
 import (
+	"context"
 	crand "crypto/rand"
 	"crypto/subtle"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -28,6 +31,7 @@ const (
 var (
 	errAuthRefused    = errors.New("zk: credential refused")
 	errIdentitiesMany = errors.New("zk: client has too many identities")
+	errWithdrawn      = errors.New("zk: password has been withdrawn")
 	errOtherEnsemble  = errors.New("zk: client looks for another ensemble")
 )
 
@@ -45,6 +49,9 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 	}
 	if err != nil {
 		c.s.stats.handshakes.Add(1)
+		if !isHangUp(err) {
+			c.logRefusal(err)
+		}
 		return fmt.Errorf("TLS: %w", err)
 	}
 	c.net, c.tls = t, &state
@@ -64,6 +71,22 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 	return nil
 }
 
+// isHangUp reports whether a TLS handshake has failed only because the connection ended, as with a probe of the port.
+func isHangUp(err error) bool {
+	_, ofNetwork := errors.AsType[net.Error](err)
+	return ofNetwork || errors.Is(err, io.EOF) || errors.Is(err, context.Canceled)
+}
+
+// noteRefusal counts and logs a refused login.
+func (c *conn) noteRefusal(why error) {
+	c.s.stats.auth.Add(1)
+	c.logRefusal(why)
+}
+
+func (c *conn) logRefusal(why error) {
+	c.log.Log(c.s.ctx, c.s.anonymousLevel(slog.LevelWarn), "login refused", "err", why)
+}
+
 // auth adds identities, or ends the connection.
 func (q *requestReader) auth(h *jute.RequestHeader, body *jute.Reader) error {
 	var a jute.AuthRequest
@@ -73,6 +96,7 @@ func (q *requestReader) auth(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 	ids, err := q.c.authenticate(strings.Clone(a.Scheme), a.Auth)
 	if errors.Is(err, errOtherEnsemble) {
+		q.c.noteRefusal(err)
 		return err // no response: after AUTHFAILED clients try no other server
 	}
 	if err != nil {
@@ -132,6 +156,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 
 // refuseAuth sends an error response and ends the connection, for the reason why.
 func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
+	c.noteRefusal(why)
 	c.pauseRefused()
 	c.replyAt(0, h.Xid, jute.CodeAuthFailed, nil)
 	c.finishOutput()
@@ -197,6 +222,33 @@ func (c *Config) saslKeys() map[string]digestmd5.Key {
 	return keys
 }
 
+// saslKey returns the key of a user's present password.
+func (s *Server) saslKey(user string) (_ digestmd5.Key, known bool) {
+	if s.cfg.SASLPassword != nil && user != "" {
+		if password, ok := s.cfg.SASLPassword(user); ok {
+			return digestmd5.NewKey(user, digestmd5.Realm, password), password != ""
+		}
+	}
+	key, known := s.saslUsers[user]
+	return key, known
+}
+
+// closeWithdrawn is the goroutine that closes the connections whose password Config.SASLPassword has changed.
+func (s *Server) closeWithdrawn() {
+	for retry.Sleep(s.ctx, time.Second) == nil {
+		for _, c := range s.stats.connections() {
+			login := c.login.Load()
+			if login == nil || c.ended() {
+				continue
+			}
+			if key, known := s.saslKey(login.user); !known || key != login.key {
+				c.log.Info("client disconnected", "user", login.user, "err", errWithdrawn)
+				c.close(errWithdrawn)
+			}
+		}
+	}
+}
+
 // sasl handles a token after the client's earlier requests, which keep the identity that they were sent with. Without
 // users it responds as a server without a login configuration does, with no token, and the client decides whether to go
 // on.
@@ -207,7 +259,7 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 		return q.answer(h, jute.CodeMarshallingError)
 	}
 	c := q.c
-	if len(c.s.saslUsers) == 0 {
+	if !c.s.cfg.hasSASL() {
 		c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{})
 		return nil
 	}
@@ -215,8 +267,15 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 	if !c.waitIdle() {
 		return io.EOF
 	}
-	answer, user, err := q.attempt.next(token.Token, c.s.saslUsers)
+
+	claimed := digestmd5.User(token.Token)
+	keys := map[string]digestmd5.Key{}
+	if key, known := c.s.saslKey(claimed); known {
+		keys[claimed] = key
+	}
+	answer, user, err := q.attempt.next(token.Token, keys)
 	if err == nil && user != "" {
+		c.login.Store(&saslLogin{user, keys[user]})
 		err = c.addSASLIdentity(user)
 	}
 	if err != nil {
@@ -244,6 +303,7 @@ func (c *conn) addSASLIdentity(user string) error {
 func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	c := q.c
 	why = fmt.Errorf("%w: SASL: %w", errAuthRefused, why)
+	c.noteRefusal(why)
 	c.pauseRefused()
 	code, goesOn := jute.CodeAuthFailed, false
 	if slices.Contains(c.s.cfg.RequireAuth, SchemeSASL) {
@@ -253,7 +313,6 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	}
 	c.replyAt(0, h.Xid, code, &jute.SASLToken{})
 	if goesOn {
-		c.log.Info("client goes on without authentication", "session", sessionID(c.session), "err", why)
 		return nil
 	}
 	c.finishOutput()
@@ -268,6 +327,7 @@ func (q *requestReader) admit(h *jute.RequestHeader) error {
 	if q.unauthenticated = !q.c.s.cfg.isEnough(q.c.identity()); !q.unauthenticated || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
 		return nil
 	}
+	q.c.noteRefusal(errAuthRequired)
 	q.c.replyAt(0, h.Xid, jute.CodeSessionClosedSASL, nil)
 	q.c.finishOutput()
 	return errAuthRequired

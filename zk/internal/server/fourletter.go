@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
@@ -223,7 +224,7 @@ func (i connInfo) interestOps() int {
 func (s *Server) commandMntr(b *strings.Builder) {
 	st := s.Stats()
 	for _, m := range st.metrics() {
-		fmt.Fprintf(b, "zk_%s\t%s\n", m.name, m.value)
+		fmt.Fprintf(b, "zk_%s\t%s\n", escape.Name(m.name), m.value)
 	}
 }
 
@@ -344,7 +345,7 @@ func (s *Server) commandWchc(b *strings.Builder) {
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
 		fmt.Fprintf(b, "0x%x\n", uint64(id))
 		for _, path := range sessions[id] {
-			fmt.Fprintf(b, "\t%s\n", path)
+			fmt.Fprintf(b, "\t%s\n", escape.Name(path))
 		}
 	}
 	b.WriteByte('\n')
@@ -353,7 +354,7 @@ func (s *Server) commandWchc(b *strings.Builder) {
 func (s *Server) commandWchp(b *strings.Builder) {
 	_, paths := s.watching()
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
-		fmt.Fprintf(b, "%s\n", path)
+		fmt.Fprintf(b, "%s\n", escape.Name(path))
 		for _, id := range slices.Sorted(slices.Values(paths[path])) {
 			fmt.Fprintf(b, "\t0x%x\n", uint64(id))
 		}
@@ -426,7 +427,7 @@ func (s *Server) commandDump(b *strings.Builder) {
 	for _, id := range slices.Sorted(maps.Keys(owned)) {
 		fmt.Fprintf(b, "0x%x:\n", uint64(id))
 		for _, path := range owned[id] {
-			fmt.Fprintf(b, "\t%s\n", path)
+			fmt.Fprintf(b, "\t%s\n", escape.Name(path))
 		}
 	}
 	s.dumpConnections(b)

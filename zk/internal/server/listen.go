@@ -101,6 +101,7 @@ func (s *Server) listen(ctx context.Context) error {
 	if s.standalone() {
 		return nil
 	}
+	s.warnOfOpenJoining()
 	for _, address := range s.cfg.peerListens(s.cfg.self()) {
 		l, err := s.listenPeers(ctx, address)
 		if err != nil {
@@ -110,6 +111,16 @@ func (s *Server) listen(ctx context.Context) error {
 		s.listeners.wanted.peers = append(s.listeners.wanted.peers, address)
 	}
 	return nil
+}
+
+// warnOfOpenJoining logs a warning if a certificate is all that a new server needs. The server cannot know to whom else
+// the peers' authority issues certificates, even if its own clients have another.
+func (s *Server) warnOfOpenJoining() {
+	hasSecret := len(s.cfg.PeerJoinSecret) > 0 || len(s.cfg.PeerSecret) > 0
+	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !hasSecret {
+		s.log.Warn("whoever has a certificate of the servers' authority can join the ensemble and read every znode, also a client",
+			"remedy", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
+	}
 }
 
 func (s *Server) listenClients(ctx context.Context, i int, address string) (listener, error) {
@@ -129,10 +140,16 @@ func (s *Server) listenAt(ctx context.Context, n Network, whose, address string,
 	if err != nil {
 		return listener{}, &AddressError{whose, address, err}
 	}
+
 	if !authenticated {
-		if err := s.checkListener(whose, l); err != nil {
+		err = s.checkListener(whose, l.Addr())
+	}
+	if err != nil {
+		if _, plain := l.(*net.TCPListener); plain {
 			return listener{}, errors.Join(&AddressError{whose, address, err}, l.Close())
 		}
+		// A program that has wrapped the listener may protect it in a way that the server cannot see.
+		s.log.Error("INSECURE: the server listens at an open address", "of", whose, "address", l.Addr().String(), "err", err)
 	}
 	s.log.Info("listening", "for", whose+"s", "address", l.Addr().String())
 	return listener{address, l}, nil
@@ -150,24 +167,16 @@ func (e *AddressError) Error() string {
 }
 func (e *AddressError) Unwrap() error { return e.Err }
 
-// checkListener checks the address that a listener without authentication really has, whatever its Network is. If other
-// machines can reach that address, it logs one line or returns an error.
-func (s *Server) checkListener(whose string, l net.Listener) error {
-	if !loopback.IsExposed(l.Addr()) {
+// checkListener checks the address that a listener really has, whatever its Network is. It logs one warning if other
+// machines can reach that address.
+func (s *Server) checkListener(whose string, at net.Addr) error {
+	if !loopback.IsExposed(at) {
 		return nil
 	}
-
-	const insecure = "INSECURE: other machines reach this address without TLS that authenticates them"
-	if s.cfg.AllowInsecure {
-		s.log.Warn(insecure, "of", whose, "address", l.Addr().String())
-		return nil
-	}
-	if _, plain := l.(*net.TCPListener); plain {
+	if !s.cfg.AllowInsecure {
 		return errExposed
 	}
-
-	// A program that has wrapped the listener may protect it in a way that the server cannot see.
-	s.log.Error(insecure+"; set AllowInsecure if that is meant", "of", whose, "address", l.Addr().String())
+	s.log.Warn("INSECURE: other machines reach this address without TLS that authenticates them", "of", whose, "address", at.String())
 	return nil
 }
 

@@ -61,6 +61,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, errors.Join(err, s.release())
 	}
 	s.hearClients()
+	if cfg.SASLPassword != nil {
+		s.goroutines.Go(s.closeWithdrawn)
+	}
 	if trouble != nil {
 		s.goroutines.Go(s.startLate)
 	} else {

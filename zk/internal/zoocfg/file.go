@@ -56,6 +56,8 @@ type FileConfig struct {
 	// reloadClientTLS and reloadPeerTLS are true unless the file says false.
 	reloadClientTLS, reloadPeerTLS bool
 
+	joinSecretPath string
+
 	sasl     saslConfig
 	ensemble struct {
 		asks  bool // there is an EnsembleAuthenticationProvider

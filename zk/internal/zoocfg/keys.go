@@ -96,6 +96,8 @@ var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configK
 		"metricsProvider.httpPort":  intKey(func(f *FileConfig) *int { return &f.Metrics.Port }, 1, math.MaxUint16),
 		"metricsProvider.httpHost":  hostKey(func(f *FileConfig) *string { return &f.Metrics.Host }),
 
+		joinSecretKey: textKey(func(f *FileConfig) *string { return &f.joinSecretPath }), // ours
+
 		"sslQuorum":              boolKey(func(f *FileConfig) *bool { return &f.sslQuorum }),
 		"portUnification":        forbidden("true", "one port is either with TLS or without"),
 		"client.portUnification": forbidden("true", "one port is either with TLS or without"),

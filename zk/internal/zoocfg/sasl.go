@@ -3,10 +3,12 @@ package zoocfg
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -105,19 +107,39 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		f.warn("%s has no section %s: clients cannot authenticate by SASL", f.JAASFile, section)
 		return nil, nil
 	}
-	users, err := j.users(section)
+	users, err := f.usersOf(j, section)
 	if err != nil {
 		return nil, err
 	}
 	if len(users) == 0 {
 		f.warn("%s: section %s has no %sNAME: clients cannot authenticate by SASL", f.JAASFile, section, jaasUserPrefix)
 	}
-	if password, set := f.Properties[superPasswordKey]; set {
-		if _, there := users[saslSuper]; there { // as there: who is not in the file is nobody
-			users[saslSuper] = password
-		}
+	if len(users) > 0 && f.Server.SASLPassword == nil {
+		f.Server.SASLPassword = jaas.Follow(users, func() (map[string]string, error) { return f.rereadUsers(section) }, f.Server.Logger)
 	}
 	return users, nil
+}
+
+// usersOf returns the passwords of a section, with that of the super user from its property.
+func (f *FileConfig) usersOf(j *jaasFile, section string) (map[string]string, error) {
+	users, err := j.users(section)
+	password, set := f.Properties[superPasswordKey]
+	if _, there := users[saslSuper]; there && set { // as in ZooKeeper, the property adds no user
+		users[saslSuper] = password
+	}
+	return users, err
+}
+
+// rereadUsers returns the present users of a section, for a running server.
+func (f *FileConfig) rereadUsers(section string) (map[string]string, error) {
+	j, err := loadJAAS(f.JAASFile)
+	if err != nil {
+		return nil, err
+	}
+	if _, there := j.sections[section]; !there {
+		return nil, fmt.Errorf("%s has no section %.60q", f.JAASFile, section)
+	}
+	return f.usersOf(j, section)
 }
 
 // setAuth fills in the users, and refuses schemes that nobody can have.
@@ -128,6 +150,7 @@ func (f *FileConfig) setAuth(c *server.Config) error {
 	}
 	if users != nil {
 		c.SASLUsers = users
+		c.SASLPassword = f.Server.SASLPassword
 	}
 	key := "enforce.auth.schemes"
 	if f.sasl.required {

@@ -1,6 +1,7 @@
 package zoocfg
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -47,12 +49,33 @@ func (f *FileConfig) ServerConfig() (server.Config, error) {
 		c.Standalone = true
 	}
 	c.AllowInsecure = true // the file says where
-	errs = append(errs, f.identity(&c), f.clients(&c), f.setAuth(&c))
+	errs = append(errs, f.identity(&c), f.clients(&c), f.setAuth(&c), f.setJoinSecret(&c))
 	var err error
 	if c.PeerTLS, err = f.PeerTLS(); err != nil {
 		errs = append(errs, err)
 	}
 	return c, errors.Join(errs...)
+}
+
+// joinSecretKey names the file with Config.PeerJoinSecret. A zoo.cfg itself is often readable by everybody.
+const joinSecretKey = "peerJoinSecretPath"
+
+// setJoinSecret reads the secret, which is the file's text without the blanks and line ends around it.
+func (f *FileConfig) setJoinSecret(c *server.Config) error {
+	key := f.given(joinSecretKey)
+	if f.lines[key] == 0 {
+		return nil
+	}
+
+	text, err := tlskeys.ReadFile(f.joinSecretPath)
+	if err != nil {
+		return f.keyError(key, "%w", err)
+	}
+	c.PeerJoinSecret = bytes.TrimSpace(text)
+	if len(c.PeerJoinSecret) == 0 {
+		return f.keyError(key, "%s is empty", f.joinSecretPath)
+	}
+	return nil
 }
 
 // identity fills in who the server is and who the others are.

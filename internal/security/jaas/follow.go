@@ -1,0 +1,75 @@
+package jaas
+
+import (
+	"cmp"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+)
+
+// followPeriod is how long Follow trusts what it has read.
+const followPeriod = time.Second
+
+// Follow returns a function that tells how a user's password in a file differs from that in loaded, the users with whom
+// a server was configured. The password of a removed user is empty. The function is safe for concurrent use.
+//
+// read returns the file's present users, and is called once a second at most. If it fails, as for a half-written file,
+// the former users stay, and log gets one warning. A nil log is slog.Default.
+func Follow(loaded map[string]string, read func() (map[string]string, error), log *slog.Logger) func(user string) (password string, changed bool) {
+	f := &follower{loaded: maps.Clone(loaded), read: read, log: cmp.Or(log, slog.Default())}
+	f.mu.users = f.loaded
+	return f.password
+}
+
+type follower struct {
+	loaded map[string]string
+	read   func() (map[string]string, error)
+	log    *slog.Logger
+
+	mu struct {
+		sync.Mutex
+		users   map[string]string
+		readAt  time.Time
+		reading bool
+		failing bool
+	}
+}
+
+func (f *follower) password(user string) (password string, changed bool) {
+	if f.beginRead() {
+		users, err := f.read()
+		if f.endRead(users, err) {
+			f.log.Warn("the JAAS file cannot be read again, so the former passwords stay in use", "err", err)
+		}
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mu.users[user], f.mu.users[user] != f.loaded[user]
+}
+
+// beginRead reports whether the caller must read the file. Others do not wait for it.
+func (f *follower) beginRead() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mu.reading || time.Since(f.mu.readAt) < followPeriod {
+		return false
+	}
+	f.mu.reading = true
+	f.mu.readAt = time.Now()
+	return true
+}
+
+// endRead stores the result of a read, and reports whether it is the first failure since a success.
+func (f *follower) endRead(users map[string]string, err error) (firstFailure bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	firstFailure = err != nil && !f.mu.failing
+	f.mu.reading = false
+	f.mu.failing = err != nil
+	if err == nil {
+		f.mu.users = users
+	}
+	return firstFailure
+}
