@@ -254,6 +254,8 @@ type BrokerStats struct {
 	Repair      RepairStats
 	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
 	Resignations int64
+	// RefusedLogins counts the passwords, tokens, mechanisms and certificates that the broker has refused.
+	RefusedLogins int64
 	// Disks describes the data directories, in the order of the configuration.
 	Disks []DiskStats
 }
@@ -331,6 +333,7 @@ func (b *Broker) Stats() BrokerStats {
 		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
 		Repair: RepairStats(s.Repair),
 	}
+	out.RefusedLogins = s.RefusedLogins
 	out.Resignations, out.QueueMessagesLost, out.ClockOffset = s.Resignations, s.QueueMessagesLost, s.ClockOffset
 	for _, d := range s.Disks {
 		out.Disks = append(out.Disks, DiskStats(d))

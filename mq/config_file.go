@@ -183,7 +183,7 @@ func (c *NodeConfig) setUsers(f *configkeys.File) {
 	if c.Broker.Zookeeper.SASL == nil {
 		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file")
 	}
-	c.Server.SASLUsers = f.ZookeeperUsers()
+	c.Server.SASLUsers, c.Server.SASLPassword = f.ZookeeperUsers()
 }
 
 // kraftNode translates the file of a KRaft server.
@@ -280,6 +280,7 @@ func (c *Config) setListeners(f *configkeys.File, hostname func() string) {
 		l.TLS, l.PrincipalMappingRules = f.ListenerTLS(&given)
 		if s := f.ListenerSASL(&given); s != nil {
 			l.SASL = &SASLConfig{Mechanisms: s.Mechanisms, PlainUsers: s.PlainUsers, OAuth: (*OAuthConfig)(s.OAuth), SessionMax: s.SessionMax}
+			l.SASL.PlainPassword = s.PlainPassword
 		}
 		if l.Name == c.InterBrokerListenerName {
 			c.InterBrokerSASL = (*SASLLogin)(f.InterBrokerSASL(&given))

@@ -91,7 +91,11 @@ type SASLConfig struct {
 	Mechanisms []string
 	// PlainUsers (user_NAME in sasl.jaas.config) are the passwords for PLAIN, by user.
 	PlainUsers map[string]string
-	// CheckPassword decides about the users of PLAIN that PlainUsers does not have.
+	// PlainPassword changes those passwords while the broker runs. If ok is true, its password goes before that of
+	// PlainUsers, and an empty one withdraws the user. The broker asks at each login and every second, and closes the
+	// connections whose password is another by then. It must not block. FileConfig sets one that follows a JAAS file.
+	PlainPassword func(user string) (password string, ok bool)
+	// CheckPassword decides about the other users of PLAIN.
 	CheckPassword func(ctx context.Context, user, password string) error
 	// SCRAMUsers are passwords for SCRAM, by user. A user of whom the cluster keeps a password has only that one.
 	SCRAMUsers map[string]string
@@ -154,6 +158,6 @@ func (c *SASLConfig) internal() *sasl.Config {
 	}
 	return &sasl.Config{
 		Mechanisms: c.Mechanisms, PlainUsers: c.PlainUsers, CheckPassword: c.CheckPassword, SCRAMUsers: c.SCRAMUsers,
-		OAuth: (*sasl.OAuthConfig)(c.OAuth), Custom: c.Custom, SessionMax: c.SessionMax,
+		OAuth: (*sasl.OAuthConfig)(c.OAuth), Custom: c.Custom, SessionMax: c.SessionMax, PlainPassword: c.PlainPassword,
 	}
 }

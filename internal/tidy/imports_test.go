@@ -119,7 +119,7 @@ var layers = map[string][]string{
 
 	"mq/internal/cluster/acl":      {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
 	"mq/internal/cluster/quota":    {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
-	"mq/internal/protocol/sasl":    {"mq/internal/protocol/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
+	"mq/internal/protocol/sasl":    {"internal/base/hashing", "mq/internal/protocol/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/protocol/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
 	"mq/internal/client/transport": {"mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake", "internal/base/timer"},
@@ -136,10 +136,10 @@ var layers = map[string][]string{
 
 	"internal/cli/command":  {"internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk"},
+	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
-	"internal/cli/mqttcli":  {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
+	"internal/cli/mqttcli":  {"internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
 	"internal/cli/queuecli": {"internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -207,6 +208,9 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 		users := map[string]string{own.User: own.Password}
 		maps.Copy(users, s.server.SASLUsers)
 		s.login, s.server.SASLUsers = own, users
+	}
+	if s.login != nil {
+		s.server.SASLPassword = jaas.Except(s.server.SASLPassword, s.login.User)
 	}
 	if s.broker.ZookeeperSetACL && s.login == nil {
 		return s, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", cmp.Or(f.kafka.File, "the brokers' properties"))

@@ -5,9 +5,9 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
-	"runtime"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashing"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
 
@@ -24,7 +24,7 @@ type logins struct {
 	limitsIDs bool
 	// decoy is hashed for an unknown user, so that the time of a refusal does not tell who exists.
 	decoy hash
-	// hashing bounds the processors that logins take from the broker in the same process.
+	// hashing bounds the logins that wait in hashing.Do, so that they do not crowd out those of the other gateways.
 	hashing chan struct{}
 
 	mu    sync.Mutex
@@ -38,7 +38,7 @@ type hostTurns struct {
 }
 
 func newLogins(users map[string]hash, all rules) *logins {
-	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
+	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, hashing.Max())}
 	l.hosts = map[string]*hostTurns{}
 	for _, h := range users {
 		if h.iterations > l.decoy.iterations {
@@ -96,10 +96,12 @@ func (l *logins) checkPassword(ctx context.Context, address, user, password stri
 	if !known {
 		h = l.decoy
 	}
-	if !h.matches(password) || !known {
-		return errPassword
-	}
-	return nil
+	return hashing.Do(ctx, func() error {
+		if !h.matches(password) || !known {
+			return errPassword
+		}
+		return nil
+	})
 }
 
 func commonName(state *tls.ConnectionState) (string, error) {

@@ -73,3 +73,17 @@ func (f *follower) endRead(users map[string]string, err error) (firstFailure boo
 	}
 	return firstFailure
 }
+
+// Except returns a function like that of Follow, which may be nil, that reports no change for one user. It is for the
+// login of the process itself, which keeps its password until the next start.
+func Except(changes func(user string) (string, bool), own string) func(user string) (string, bool) {
+	if changes == nil {
+		return nil
+	}
+	return func(user string) (string, bool) {
+		if user == own {
+			return "", false
+		}
+		return changes(user)
+	}
+}

@@ -72,6 +72,8 @@ type conn struct {
 	// Timestamps in ticks of the janitor; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64
 	writerUntil                       atomic.Int64 // see HasWriters
+	// withdrawn is sasl.Result.Withdrawn of the latest login. Once it is set, the principal is final.
+	withdrawn atomic.Pointer[func() bool]
 
 	mu struct {
 		sync.Mutex

@@ -35,6 +35,9 @@ type Listener struct {
 	Unmetered bool
 	// InterBroker says that other brokers connect here. They are admitted while clients are refused.
 	InterBroker bool
+	// BrokerUser is the SASL user as whom they do. Its connections outlast a change of its password, which a broker
+	// learns only at its next start.
+	BrokerUser string
 }
 
 // authenticates reports whether new connections start out unauthenticated.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -25,6 +26,40 @@ const (
 	// loginFailurePause delays the response to a failed login (connection.failed.authentication.delay.ms).
 	loginFailurePause = 100 * time.Millisecond
 )
+
+// refusedLogin is the error that ends a connection whose credentials or mechanism the broker has refused. It wraps no
+// error, because a hook's network error must not look like one of the socket.
+type refusedLogin string
+
+func (e refusedLogin) Error() string { return string(e) }
+
+// refuseLogin counts a refused login, and returns its error.
+func (s *Server) refuseLogin(format string, args ...any) error {
+	s.refusedLogins.Add(1)
+	return refusedLogin(fmt.Sprintf(format, args...))
+}
+
+// RefusedLogins returns how many logins the server has refused, by SASL or by certificate.
+func (s *Server) RefusedLogins() int64 { return s.refusedLogins.Load() }
+
+// closeWithdrawn closes the connections whose passwords have been deleted or replaced since their login.
+func (s *Server) closeWithdrawn() {
+	var withPasswords []*conn
+	s.mu.Lock()
+	for c := range s.mu.conns {
+		if c.withdrawn.Load() != nil {
+			withPasswords = append(withPasswords, c)
+		}
+	}
+	s.mu.Unlock()
+
+	for _, c := range withPasswords {
+		if withdrawn := *c.withdrawn.Load(); withdrawn() {
+			s.connLog.log(slog.LevelInfo, "connection closed", "remote", c.remote, "principal", c.client.Principal, "reason", "its password has been withdrawn")
+			c.close()
+		}
+	}
+}
 
 // login is the SASL state of a connection. The reader owns it.
 type login struct {
@@ -76,23 +111,26 @@ func (r *reader) handshake() error {
 		return nil
 	}
 	if err := secure.Handshake(); err != nil {
-		if tlsconn.Refused(err) { // wrapped, it would look like a closed socket, which is not logged
-			return fmt.Errorf("TLS handshake: %v", err)
+		if tlsconn.Refused(err) || !quietEnd(err) {
+			return r.s.refuseLogin("TLS handshake: %v", err)
 		}
 		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	if err := tlsrenew.CheckClient(r.via.TLS, new(secure.ConnectionState())); err != nil {
-		return fmt.Errorf("TLS handshake: %w", err)
+		return r.s.refuseLogin("TLS handshake: %v", err)
 	}
 	if r.login != nil {
 		return nil
 	}
 	user, ok, err := secure.User(r.via.Rules)
+	if err != nil {
+		return r.s.refuseLogin("%v", err)
+	}
 	if ok {
 		r.client.Principal = acl.UserPrefix + user
 	}
 	r.s.authenticated(r.conn)
-	return err
+	return nil
 }
 
 // saslHandshake handles SaslHandshake, which begins a login.
@@ -108,7 +146,7 @@ func (r *reader) saslHandshake(cl *call) error {
 	resp.SupportedMechanisms = r.via.SASL.Mechanisms
 	if l.exchange = r.via.SASL.Begin(mechanism); l.exchange == nil {
 		resp.ErrorCode = int16(kerr.UnsupportedSASLMechanism)
-		return fmt.Errorf("login by mechanism %.60q, which is not enabled", mechanism)
+		return r.s.refuseLogin("login by mechanism %.60q, which is not enabled", mechanism)
 	}
 	l.raw = cl.version == 0
 	if !l.succeeded {
@@ -178,11 +216,14 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	}
 	if err != nil {
 		_ = retry.Sleep(r.s.ctx, loginFailurePause)
-		return nil, fmt.Errorf("login by %s: %v", l.mechanism, err) // not wrapped: a hook's network error must not look like this socket's
+		return nil, r.s.refuseLogin("login by %s: %v", l.mechanism, err)
 	}
 	if !l.succeeded {
 		r.client.Principal = acl.UserPrefix + res.User
 		r.s.authenticated(r.conn)
+	}
+	if res.Withdrawn != nil && res.User != r.via.BrokerUser {
+		r.withdrawn.Store(&res.Withdrawn)
 	}
 	*l = login{mechanism: l.mechanism, succeeded: true, expiry: res.Expiry}
 	if most := r.via.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {

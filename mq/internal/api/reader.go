@@ -75,7 +75,9 @@ func (r *reader) read() {
 	if errors.Is(err, errDraining) {
 		return // the writer closes when the queue is empty
 	}
-	if !quietEnd(err) {
+	if _, refused := errors.AsType[refusedLogin](err); refused {
+		r.s.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+	} else if !quietEnd(err) {
 		r.s.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	}
 	r.close()

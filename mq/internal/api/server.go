@@ -96,6 +96,8 @@ type Server struct {
 	backups   atomic.Int32 // connections that have one
 	meter     meter
 	times     requestTimes
+	// refusedLogins counts the calls of refuseLogin.
+	refusedLogins atomic.Int64
 	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.
 	connLog, accessLog limitedLog
 
@@ -209,6 +211,7 @@ func (s *Server) janitor() {
 		}
 		now := s.ticks.Add(1)
 		s.meter.sweep()
+		s.closeWithdrawn()
 		s.mu.Lock()
 		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
 		}

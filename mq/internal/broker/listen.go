@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
@@ -106,7 +107,12 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 	how = api.Listener{Name: l.Name, TLS: l.TLS, InterBroker: l.Name == b.cfg.InterBrokerListenerName}
 	how.Unmetered = how.InterBroker && len(b.cfg.Listeners) > 1
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
-		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
+		logins := *l.SASL
+		if own := b.cfg.InterBrokerSASL; own != nil && how.InterBroker {
+			how.BrokerUser = own.User
+			logins.PlainPassword = jaas.Except(logins.PlainPassword, own.User)
+		}
+		how.SASL, err = sasl.NewServer(ctx, logins, func(user string) map[string]string {
 			return b.view.Image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})
 		})
 	}

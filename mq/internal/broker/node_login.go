@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -28,6 +29,7 @@ func (c *NodeConfig) closeEnsemble() error {
 		}
 		users := map[string]string{login.User: login.Password}
 		maps.Copy(users, s.SASLUsers)
+		s.SASLPassword = jaas.Except(s.SASLPassword, login.User)
 		s.SASLUsers, owners, secret = users, []zk.ID{zk.SASLACL(0, login.User).ID}, []byte(login.User+":"+login.Password)
 	}
 	for _, auth := range client.Auth {

@@ -27,6 +27,7 @@ type Stats struct {
 	QueueMessagesLost                        int64
 	Compaction                               replicahost.CompactionStats
 	Repair                                   replicahost.RepairStats
+	RefusedLogins                            int64
 	Resignations                             int64
 	Disks                                    []DiskStats
 }
@@ -95,6 +96,7 @@ func (b *Broker) Stats() Stats {
 		s.Connections[l.cfg.Name] += 0
 	}
 	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
+	s.RefusedLogins = b.server.RefusedLogins()
 	s.ClockOffset = b.ClockOffset()
 	s.Traffic, s.Topics = b.host.Traffic()
 	for _, name := range img.TopicNames() {

@@ -26,6 +26,7 @@ type brokerState struct {
 
 var brokerColumns = []column[*brokerState]{
 	{"vivarium_broker_healthy", "1 while the broker serves in full.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
+	{"kafka_server_socket_server_metrics_failed_authentication_total", "Refused logins.", func(s *brokerState) int64 { return s.RefusedLogins }},
 	{"vivarium_broker_resignations_total", "Times that a fault of a disk or link made the broker resign.", func(s *brokerState) int64 { return s.Resignations }},
 	{"vivarium_broker_uptime_seconds", "Time since the broker started.", func(s *brokerState) int64 { return int64(s.Uptime.Seconds()) }},
 	{"vivarium_broker_clock_offset_seconds", "How far the machine's clock is ahead of most brokers'.", func(s *brokerState) int64 { return int64(s.ClockOffset.Seconds()) }},

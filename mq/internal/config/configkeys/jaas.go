@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -28,8 +29,9 @@ func apacheClass(class string) string {
 
 // login is a list of JAAS modules, with their position in a file for error messages.
 type login struct {
-	modules []jaas.Module
-	place   Error
+	modules   []jaas.Module
+	place     Error
+	isSection bool // of a JAAS file, and not the value of a key
 }
 
 // option returns an option from the first module of the class that has it, or else from the first module of any class.
@@ -81,7 +83,7 @@ func (f *File) inline(key string) *login {
 	if err != nil { // not reported, because its text may quote a misplaced password
 		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
 	}
-	return &login{modules, f.placeOf(key)}
+	return &login{modules: modules, place: f.placeOf(key)}
 }
 
 func (f *File) section(names []string) *login {
@@ -99,7 +101,7 @@ func (f *File) section(names []string) *login {
 		if len(parsed[name]) == 0 {
 			continue
 		}
-		l := &login{parsed[name], Error{File: path, Line: parsed[name][0].Line, Key: name}}
+		l := &login{modules: parsed[name], place: Error{File: path, Line: parsed[name][0].Line, Key: name}, isSection: true}
 		for _, m := range l.modules {
 			for option, value := range m.Options {
 				if strings.Contains(value, "${") {
@@ -136,12 +138,35 @@ func (f *File) ZookeeperLogin() (user, secret string) {
 	return user, l.option("", "password")
 }
 
-// ZookeeperUsers returns the users and passwords of the JAAS section Server. They may log in to a node's ZooKeeper
-// server.
-func (f *File) ZookeeperUsers() map[string]string {
+// ZookeeperUsers returns the users and passwords of the JAAS section Server, and a function that tells their later
+// changes. They may log in to a node's ZooKeeper server.
+func (f *File) ZookeeperUsers() (map[string]string, func(user string) (string, bool)) {
 	l := f.login("", "Server")
 	if l == nil {
-		return nil
+		return nil, nil
 	}
-	return l.prefixed("DigestLoginModule", "user_")
+	return l.users("DigestLoginModule", f.Logger)
+}
+
+// users returns the passwords in the modules of a class. For a section of a JAAS file it also returns the function of
+// jaas.Follow.
+func (l *login) users(class string, log *slog.Logger) (map[string]string, func(user string) (string, bool)) {
+	const prefix = "user_"
+	loaded := l.prefixed(class, prefix)
+	if !l.isSection || len(loaded) == 0 {
+		return loaded, nil
+	}
+
+	path, section := l.place.File, l.place.Key
+	return loaded, jaas.Follow(loaded, func() (map[string]string, error) {
+		again := &File{JAASFile: path}
+		present := again.login("", section)
+		switch {
+		case len(again.Errors) > 0:
+			return nil, fmt.Errorf("%s: %w", path, again.Errors[0].Err)
+		case present == nil:
+			return nil, fmt.Errorf("%s has no section %s", path, section)
+		}
+		return present.prefixed(class, prefix), nil
+	}, log)
 }

@@ -58,7 +58,8 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 		switch {
 		case modules == nil:
 		case mechanism == "PLAIN":
-			if c.PlainUsers = modules.prefixed(moduleOf[mechanism], "user_"); len(c.PlainUsers) == 0 {
+			c.PlainUsers, c.PlainPassword = modules.users(moduleOf[mechanism], f.Logger)
+			if len(c.PlainUsers) == 0 {
 				f.failAt(modules.place, errors.New(`there is no PlainLoginModule with user_NAME="PASSWORD"`))
 			}
 		case mechanism == "OAUTHBEARER":

@@ -139,5 +139,5 @@ func (c *Client) run(ctx context.Context, exchange func([]byte) ([]byte, error))
 	case c.Name() == OAuthBearer:
 		return c.bearer(ctx, exchange)
 	}
-	return c.scram(SCRAMByName(c.Name()), rand.Text(), exchange)
+	return c.scram(ctx, SCRAMByName(c.Name()), rand.Text(), exchange)
 }

@@ -49,7 +49,7 @@ func TestSCRAMVector(t *testing.T) {
 		"c=biws,r=" + nonce + ",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=": "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=",
 	}
 	c := NewClient(&Login{User: "user", Password: "pencil"})
-	require.NoError(t, c.scram(SCRAMs[0], nonce[:20], func(m []byte) ([]byte, error) { return []byte(answers[string(m)]), nil }))
+	require.NoError(t, c.scram(t.Context(), SCRAMs[0], nonce[:20], func(m []byte) ([]byte, error) { return []byte(answers[string(m)]), nil }))
 }
 
 // A login fails if any one byte of it is corrupted, and its messages cannot be replayed.
@@ -182,7 +182,7 @@ func FuzzMessages(f *testing.F) {
 			}
 			require.Empty(t, r.User)
 		}
-		require.Error(t, c.scram(SCRAMs[0], "x", func([]byte) ([]byte, error) { return []byte(first), nil }))
+		require.Error(t, c.scram(t.Context(), SCRAMs[0], "x", func([]byte) ([]byte, error) { return []byte(first), nil }))
 		_, _ = parseKeys([]byte(second))
 		ParseCredential(second)
 	})

@@ -15,6 +15,8 @@ import (
 	"hash"
 	"strconv"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashing"
 )
 
 // SCRAM is one mechanism of the SCRAM family.
@@ -163,17 +165,23 @@ func (u *scramUsers) salt(m *SCRAM, user string) []byte {
 	return base32.StdEncoding.AppendEncode(nil, m.mac(u.secret, user))[:saltBytes]
 }
 
-// find returns a user's credential. An unknown user gets one that matches no proof, so that the login fails at the same
-// step as with a wrong password.
-func (u *scramUsers) find(m *SCRAM, user string) Credential {
+// encoded returns a user's present credential in the format of Encode, or "" if there is none.
+func (u *scramUsers) encoded(m *SCRAM, user string) string {
 	config := u.stored(user)
 	if config[SCRAMSHA256] == "" && config[SCRAMSHA512] == "" {
 		config = u.configured[user]
 	}
-	if c, ok := ParseCredential(config[m.Name]); ok {
-		return c
+	return config[m.Name]
+}
+
+// find returns a user's credential, and a function for Result.Withdrawn. An unknown user gets a credential that matches
+// no proof, so that the login fails at the same step as with a wrong password.
+func (u *scramUsers) find(m *SCRAM, user string) (_ Credential, withdrawn func() bool) {
+	text := u.encoded(m, user)
+	if c, ok := ParseCredential(text); ok {
+		return c, func() bool { return u.encoded(m, user) != text }
 	}
-	return Credential{Salt: u.salt(m, user), Iterations: IterationsMin}
+	return Credential{Salt: u.salt(m, user), Iterations: IterationsMin}, nil
 }
 
 // scramServer is the server's side of one login.
@@ -186,6 +194,7 @@ type scramServer struct {
 	clientNonce, nonce string
 	authMessage        string // the messages so far, as they are signed
 	credential         Credential
+	withdrawn          func() bool
 }
 
 func (s *scramServer) step(_ context.Context, message []byte) (Result, error) {
@@ -211,7 +220,7 @@ func (s *scramServer) first(message string) (Result, error) {
 		return Result{}, errors.New("delegation tokens are not supported")
 	}
 	s.header, s.clientNonce, s.nonce = message[:len(message)-len(bare)], v[1], v[1]+rand.Text()
-	s.credential = s.users.find(s.SCRAM, s.user)
+	s.credential, s.withdrawn = s.users.find(s.SCRAM, s.user)
 	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, b64.EncodeToString(s.credential.Salt), s.credential.Iterations)
 	s.authMessage = bare + "," + response
 	return Result{Response: []byte(response)}, nil
@@ -232,7 +241,8 @@ func (s *scramServer) final(message string) (Result, error) {
 	if !hmac.Equal(s.digest(proof), s.credential.StoredKey) {
 		return Result{}, wrongPassword(s.user)
 	}
-	return Result{Response: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, authMessage)), User: s.user}, nil
+	signature := b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, authMessage))
+	return Result{Response: signature, User: s.user, Withdrawn: s.withdrawn}, nil
 }
 
 // saltedPassword is a password hashed with a server's salt and iteration count.
@@ -243,7 +253,7 @@ type saltedPassword struct {
 }
 
 // scram performs the client's side of SCRAM. It also verifies that the server knows the password.
-func (c *Client) scram(m *SCRAM, nonce string, exchange func([]byte) ([]byte, error)) error {
+func (c *Client) scram(ctx context.Context, m *SCRAM, nonce string, exchange func([]byte) ([]byte, error)) error {
 	const header = "n,,"
 	bare := "n=" + escapeName.Replace(c.User) + ",r=" + nonce
 	response, err := exchange([]byte(header + bare))
@@ -262,7 +272,11 @@ func (c *Client) scram(m *SCRAM, nonce string, exchange func([]byte) ([]byte, er
 	salted := c.salted.Load()
 	if salted == nil || salted.salt != v[1] || salted.iterations != iterations {
 		salted = &saltedPassword{salt: v[1], iterations: iterations}
-		if salted.hashed, err = m.Salted(c.Password, salt, iterations); err != nil {
+		err = hashing.Do(ctx, func() (err error) { // the gateways check their clients' passwords here
+			salted.hashed, err = m.Salted(c.Password, salt, iterations)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 		c.salted.Store(salted)

@@ -25,6 +25,7 @@ const (
 type Config struct {
 	Mechanisms    []string
 	PlainUsers    map[string]string
+	PlainPassword func(user string) (password string, ok bool)
 	CheckPassword func(ctx context.Context, user, password string) error
 	SCRAMUsers    map[string]string
 	OAuth         *OAuthConfig
@@ -40,7 +41,7 @@ func (c *Config) available() []string {
 			all = append(all, name)
 		}
 	}
-	if c.PlainUsers != nil || c.CheckPassword != nil {
+	if c.PlainUsers != nil || c.PlainPassword != nil || c.CheckPassword != nil {
 		all = append(all, Plain)
 	}
 	if c.OAuth != nil {
@@ -128,6 +129,9 @@ type Result struct {
 	// User is set once the login has succeeded. Expiry is set if the credential expires.
 	User   string
 	Expiry time.Time
+	// Withdrawn reports whether the login's password has since been deleted or replaced. It is nil if the server cannot
+	// tell, and is safe for concurrent use.
+	Withdrawn func() bool
 }
 
 // Exchange is the server's side of one login. It is called for each message, until it returns a user or an error.
@@ -171,7 +175,7 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	if actAs != "" && actAs != user {
 		return Result{}, errOtherUser
 	}
-	want, known := s.PlainUsers[user]
+	want, known := s.plainPassword(user)
 	if !known && s.CheckPassword != nil {
 		if err := s.CheckPassword(ctx, user, password); err != nil {
 			return Result{}, fmt.Errorf("user %.100q: %w", user, err)
@@ -182,7 +186,22 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	if subtle.ConstantTimeCompare(a[:], b[:]) != 1 || !known {
 		return Result{}, wrongPassword(user)
 	}
-	return Result{User: user}, nil
+	withdrawn := func() bool {
+		present, _ := s.plainPassword(user)
+		return present != want
+	}
+	return Result{User: user, Withdrawn: withdrawn}, nil
+}
+
+// plainPassword returns a user's present password. That of a withdrawn user is empty, which no client can send.
+func (s *Server) plainPassword(user string) (password string, known bool) {
+	if s.PlainPassword != nil {
+		if password, ok := s.PlainPassword(user); ok {
+			return password, true
+		}
+	}
+	password, known = s.PlainUsers[user]
+	return password, known
 }
 
 var (

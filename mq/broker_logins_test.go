@@ -1,0 +1,113 @@
+package mq_test
+
+import (
+	"context"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// startWithListener starts a broker that has a further listener, and returns it with its log.
+func startWithListener(t *testing.T, l mq.Listener) (*mqtest.Cluster, *testlog.Buffer) {
+	log := new(testlog.Buffer)
+	l.Name, l.Address, l.Advertised = "USERS", "mq-1:9094", "mq-1:9094"
+	return mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: log.Logger(), Listen: func(int32) []mq.Listener {
+		return []mq.Listener{{Address: "mq-1:9092"}, l}
+	}}), log
+}
+
+func TestWithdrawnPasswordEndsItsConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, path := t.Context(), filepath.Join(t.TempDir(), "jaas.conf")
+		write := func(users string) {
+			text := `KafkaServer { org.apache.kafka.common.security.plain.PlainLoginModule required user_kept="secret" ` + users + "; };"
+			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		}
+		write(`user_deleted="secret" user_replaced="secret"`)
+		file, err := mq.ParseConfig("server.properties", strings.NewReader("zookeeper.connect=localhost\nbroker.id=1\n"+
+			"listeners=PLAINTEXT://localhost:9092,SASL_PLAINTEXT://localhost:9094\nsasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512"))
+		require.NoError(t, err)
+		file.JAASFile = path
+		cfg, err := file.BrokerConfig()
+		require.NoError(t, err)
+		cluster, log := startWithListener(t, cfg.Listeners[1])
+		admin := cluster.Connect()
+		connect := func(mechanism, user, password string) (*mq.Client, error) {
+			login := &mq.SASLLogin{Mechanism: mechanism, User: user, Password: password}
+			return mq.Connect(ctx, mq.ClientConfig{Seeds: []string{"mq-1:9094"}, Network: cluster.Network, SASL: login})
+		}
+
+		var clients []*mq.Client
+		for _, user := range []string{"kept", "deleted", "replaced"} {
+			require.NoError(t, admin.SetSCRAMPassword(ctx, mq.SCRAMUser{Name: user}, "secret"))
+			for _, mechanism := range []string{"PLAIN", "SCRAM-SHA-512"} {
+				client, err := connect(mechanism, user, "secret")
+				require.NoError(t, err)
+				defer client.Close()
+				_, err = client.Quotas(ctx)
+				require.NoError(t, err)
+				clients = append(clients, client)
+			}
+		}
+
+		_, err = connect("PLAIN", "kept", "wrong")
+		require.ErrorIs(t, err, mq.ErrSASLAuthenticationFailed)
+		synctest.Wait()
+		require.Equal(t, 1, log.Count("login refused"))
+		require.EqualValues(t, 1, cluster.Broker(1).Stats().RefusedLogins)
+
+		write(`user_replaced="new"`)
+		require.NoError(t, admin.DeleteSCRAMPassword(ctx, mq.SCRAMUser{Name: "deleted"}))
+		require.NoError(t, admin.SetSCRAMPassword(ctx, mq.SCRAMUser{Name: "replaced"}, "new"))
+		testwait.Sleep(3 * time.Second)
+		for _, client := range clients {
+			_, err := client.Quotas(ctx)
+			if login := client.Config().SASL; login.User == "kept" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorIs(t, err, mq.ErrSASLAuthenticationFailed, login)
+			}
+		}
+		require.NotContains(t, log.String(), "User:kept")
+
+		client, err := connect("PLAIN", "replaced", "new")
+		require.NoError(t, err)
+		require.NoError(t, client.Close())
+	})
+}
+
+// seeminglyOpen is a network whose listeners are of a program's own type, and report the address of all interfaces.
+type seeminglyOpen struct{ mq.Network }
+
+func (n seeminglyOpen) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	l, err := n.Network.Listen(ctx, network, address)
+	return seeminglyOpenListener{l}, err
+}
+
+type seeminglyOpenListener struct{ net.Listener }
+
+func (seeminglyOpenListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero, Port: 1} }
+
+func TestWrappedOpenListenerIsLoggedAndServes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := seeminglyOpen{zk.NewMemoryNetwork()}
+		_, log := startWithListener(t, mq.Listener{Network: network})
+		require.Equal(t, 1, log.Count(`level=ERROR msg="INSECURE`))
+
+		client, err := mq.Connect(t.Context(), mq.ClientConfig{Seeds: []string{"mq-1:9094"}, Network: network})
+		require.NoError(t, err)
+		require.NoError(t, client.Close())
+	})
+}
