@@ -134,16 +134,16 @@ var layers = map[string][]string{
 	"mq/internal/queue/queueadmin": {"mq/internal/protocol/kerr", "mq/internal/queue/share", "mq/internal/protocol/wire"},
 	"mq/internal/queue/queuehost":  {"internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/queue/queueadmin", "internal/base/retry", "mq/internal/api/backend", "mq/internal/protocol/wire", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator", "mq/internal/coordinator/fsm", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/queue/share", "internal/base/retry"},
 
-	"internal/cli/command":  {"internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
+	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
 	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas"},
-	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
+	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
 	"internal/cli/queuecli": {"internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},
-	"internal/cli/zkcli":    {"internal/cli/cmdline", "zk", "internal/base/wake"},
+	"internal/cli/zkcli":    {"internal/base/escape", "internal/cli/cmdline", "zk", "internal/base/wake"},
 
 	"internal/cli/gatewayfile": {"internal/base/properties", "mq"},
 }

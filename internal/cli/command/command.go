@@ -15,6 +15,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/internal/cli/daemon"
 	"github.com/vivarium-go/vivarium/internal/cli/kafkacli"
@@ -79,12 +80,12 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	case err == nil, errors.Is(err, flag.ErrHelp):
 		return 0
 	case errors.Is(err, cmdline.ErrUsage):
-		fmt.Fprintln(stderr, "vivarium:", err)
+		fmt.Fprintln(stderr, "vivarium:", escape.Lines(err.Error()))
 		return 2
 	case cmdline.Interrupted(ctx, err):
 		err = errors.New("interrupted")
 	}
-	fmt.Fprintln(stderr, "vivarium:", err)
+	fmt.Fprintln(stderr, "vivarium:", escape.Lines(err.Error()))
 	return 1
 }
 

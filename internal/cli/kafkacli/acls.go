@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -107,13 +108,13 @@ func entryText(a mq.ACL) string {
 	return fmt.Sprintf("(principal=%s, host=%s, operation=%s, permissionType=%s)", a.Principal, a.Host, a.Operation, a.Permission)
 }
 
-func entriesText(all []mq.ACL) string {
+func entriesText(all []mq.ACL) formatted {
 	var lines []string
 	for _, a := range all {
-		lines = append(lines, "\t"+entryText(a))
+		lines = append(lines, "\t"+escape.Name(entryText(a)))
 	}
 	slices.Sort(lines)
-	return strings.Join(slices.Compact(lines), "\n")
+	return formatted(strings.Join(slices.Compact(lines), "\n"))
 }
 
 func addACLs(c *call, store aclStore, targets []aclTarget) error {
@@ -142,12 +143,12 @@ func addACLs(c *call, store aclStore, targets []aclTarget) error {
 }
 
 func removeACLs(c *call, store aclStore, targets []aclTarget) error {
-	confirm := func(string) (bool, error) { return true, nil }
+	confirm := func(formatted) (bool, error) { return true, nil }
 	if !c.has("force") { // with --force standard input is left alone: a shell loop may be reading it
 		answers, stop := scanLines(c.ctx, c.env.stdin)
 		defer stop()
 		c.progress(nil)
-		confirm = func(question string) (bool, error) {
+		confirm = func(question formatted) (bool, error) {
 			c.printf("Are you sure you want to %s? (y/n)\n", question)
 			if !answers.Scan() {
 				return false, errors.New("there is no answer; --force removes without asking")
@@ -156,9 +157,9 @@ func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 		}
 	}
 	for _, t := range targets {
-		question := fmt.Sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), since(c, kafka4, "", " "), patternText(t.resource))
+		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), since(c, kafka4, "", " "), patternText(t.resource))
 		if len(t.acls) == 0 {
-			t.acls, question = []mq.ACL{t.resource}, fmt.Sprintf("delete all ACLs for resource filter `%s`", patternText(t.resource))
+			t.acls, question = []mq.ACL{t.resource}, sprintf("delete all ACLs for resource filter `%s`", patternText(t.resource))
 		}
 		var filters []mq.ACLFilter
 		for _, a := range t.acls {

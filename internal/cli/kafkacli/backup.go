@@ -8,9 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
-	"unicode"
 
 	"golang.org/x/sync/errgroup"
 
@@ -190,17 +188,9 @@ func (c *call) readBackup(name string, read func(io.Reader) (backup.Info, error)
 	}
 	info, err := read(r)
 	if info.Warning != "" {
-		c.warnf("warning: %s\n", strings.Map(printable, info.Warning))
+		c.warnf("warning: %s\n", info.Warning)
 	}
 	return info, cmp.Or(errors.Unwrap(err), err) // without the name of the operation
-}
-
-// printable keeps the text of a stream from controlling the terminal.
-func printable(r rune) rune {
-	if unicode.IsPrint(r) {
-		return r
-	}
-	return unicode.ReplacementChar
 }
 
 type progressReader struct {

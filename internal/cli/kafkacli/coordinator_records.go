@@ -125,7 +125,7 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 	if s.key == nil {
 		return dst, err
 	}
-	dst = fmt.Appendf(dst, "[%v,%v,%v]::", s.key.get("group"), s.key.get("topic"), s.key.get("partition"))
+	dst = append(dst, sprintf("[%v,%v,%v]::", s.key.get("group"), s.key.get("topic"), s.key.get("partition"))...)
 	if s.value == nil {
 		return append(dst, "NULL\n"...), nil
 	}
@@ -136,7 +136,7 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 		return none
 	}
 	return fmt.Appendf(dst, "OffsetAndMetadata(offset=%v, leaderEpoch=%s, metadata=%v, commitTimestamp=%v, expireTimestamp=%s)\n", s.value.get("offset"),
-		optional("leaderEpoch", "Optional[%d]", "Optional.empty"), s.value.get("metadata"), s.value.get("commitTimestamp"), optional("expireTimestamp", "Some(%d)", "None")), nil
+		optional("leaderEpoch", "Optional[%d]", "Optional.empty"), sprintf("%v", s.value.get("metadata")), s.value.get("commitTimestamp"), optional("expireTimestamp", "Some(%d)", "None")), nil
 }
 
 var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}

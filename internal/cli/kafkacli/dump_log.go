@@ -18,6 +18,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
 )
@@ -309,7 +310,7 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 	}
 	var keys []string
 	for _, header := range r.Headers {
-		keys = append(keys, header.Key)
+		keys = append(keys, escape.Name(header.Key))
 	}
 	word := since(d.c, kafka3, "Size", "size")
 	dst = fmt.Appendf(dst, " offset: %d %s: %d key%s: %d value%s: %d sequence: %d headerKeys: [%s]",

@@ -3,12 +3,12 @@ package kafkacli
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"regexp/syntax"
 	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -173,11 +173,12 @@ func listGroups(c *call, all []mq.GroupListing) error {
 
 // deleteGroups calls remove for each group of a kind, and prints the results.
 func deleteGroups(c *call, kind string, names []string, remove func(name string) error) {
-	var deleted, failures []string
+	var deleted []string
+	var failures formatted
 	for i, name := range names {
 		c.doing("deleting group %d of %d", i+1, len(names))
 		if err := remove(name); err != nil {
-			failures = append(failures, fmt.Sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, since(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err)))
+			failures += sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, since(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err))
 		} else {
 			deleted = append(deleted, "'"+name+"'")
 		}
@@ -186,7 +187,7 @@ func deleteGroups(c *call, kind string, names []string, remove func(name string)
 		c.printf("Deletion of requested %s groups (%s) was successful.\n", kind, strings.Join(deleted, ", "))
 		return
 	}
-	c.printf("\nError: Deletion of some %s groups failed:\n%s", kind, strings.Join(failures, ""))
+	c.printf("\nError: Deletion of some %s groups failed:\n%s", kind, failures)
 	if len(deleted) > 0 {
 		c.printf("\nThese %s groups were deleted successfully: %s\n", kind, strings.Join(deleted, ", "))
 	}
@@ -320,7 +321,8 @@ func listAllGroups(c *call) error {
 			width = max(width, len([]rune(g.Group)), len([]rune(g.ProtocolType)))
 		}
 	}
-	titles, body, _ := strings.Cut(table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width)), "\n")
-	c.printf("%s\n%s", titles, strings.ReplaceAll(body, "\n", " \n")) // the script ends each row with a blank
+	text := table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width))
+	titles, body, _ := strings.Cut(string(text), "\n")
+	c.printf("%s\n%s", titles, formatted(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank
 	return nil
 }

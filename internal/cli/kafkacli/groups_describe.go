@@ -135,7 +135,7 @@ func printLag(c *call, g *group) error {
 	text := table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
 		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), col("CLIENT-ID", 0))
 	if c.release == kafka3 {
-		text = strings.TrimSuffix(text, "\n")
+		text = formatted(strings.TrimSuffix(string(text), "\n"))
 	}
 	if len(rows) > 0 {
 		c.printf("\n%s", text)

@@ -158,8 +158,13 @@ func printReset(c *call, rows [][]string) {
 				rows[i] = rows[i][1:]
 			}
 		}
-		_ = csv.NewWriter(c).WriteAll(rows) // the screen keeps the error
-		c.printf("\n")
+		var plan strings.Builder
+		_ = csv.NewWriter(&plan).WriteAll(rows) // a Builder does not fail
+		if isTerminal(c.env.stdout) {
+			c.printf("%s\n", formatted(plan.String()))
+		} else { // --from-file needs the names as they are
+			fmt.Fprintln(c, plan.String())
+		}
 	case c.release < kafka4:
 		c.printf("\n%s", table(rows, col("GROUP", 30), col("TOPIC", 30), col("PARTITION", 10), col("NEW-OFFSET", 15)))
 	default:

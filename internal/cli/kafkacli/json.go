@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -18,7 +19,7 @@ func (c *call) runForJSON() error {
 		return err
 	}
 	text, err := json.MarshalIndent(append([]json.RawMessage{}, c.rows...), "", "  ")
-	fmt.Fprintf(c.screen, "%s\n", text)
+	fmt.Fprintf(c.screen, "%s\n", escape.Lines(string(text)))
 	return err
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
@@ -95,7 +97,7 @@ func (s *screen) progress(status func() string) {
 
 // doing sets the progress line to a fixed text.
 func (s *screen) doing(format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
+	text := escape.Name(fmt.Sprintf(format, args...))
 	s.take()
 	defer s.give()
 	s.status, s.activity = func() string { return text }, text
@@ -129,9 +131,25 @@ func (s *screen) Write(b []byte) (n int, _ error) {
 	return n, s.lost
 }
 
+// formatted is text whose line feeds and tabs are the command's own. The names in it have been escaped.
+type formatted string
+
+// sprintf is fmt.Sprintf that escapes the control characters of its arguments. It takes a string for a name that a
+// client may have chosen. Other values, such as errors, may have several lines.
+func sprintf(format string, args ...any) formatted {
+	escaped := slices.Clone(args)
+	for i, arg := range args {
+		if name, ok := arg.(string); ok {
+			escaped[i] = escape.Name(name)
+		}
+	}
+	return formatted(escape.Lines(fmt.Sprintf(format, escaped...)))
+}
+
+// printf writes the result of sprintf to standard output.
 func (s *screen) printf(format string, args ...any) {
 	if !s.muted {
-		fmt.Fprintf(s, format, args...)
+		fmt.Fprint(s, sprintf(format, args...))
 	}
 }
 
@@ -140,7 +158,7 @@ func (s *screen) warnf(format string, args ...any) {
 	s.take()
 	defer s.give()
 	s.erase()
-	fmt.Fprintf(s.stderr, format, args...)
+	fmt.Fprint(s.stderr, sprintf(format, args...))
 }
 
 func (s *screen) outputError() error {
@@ -176,13 +194,13 @@ func known[N int32 | int64](n N) string {
 }
 
 // table formats the titles and rows. Each row has a cell for every column, hidden ones included.
-func table(rows [][]string, columns ...column) string {
+func table(rows [][]string, columns ...column) formatted {
 	titles := make([]string, len(columns))
 	for i := range columns {
 		titles[i] = columns[i].title
 		for _, row := range rows {
 			if columns[i].grows {
-				columns[i].width = max(columns[i].width, utf8.RuneCountInString(row[i]))
+				columns[i].width = max(columns[i].width, utf8.RuneCountInString(escape.Name(row[i])))
 			}
 		}
 	}
@@ -191,11 +209,11 @@ func table(rows [][]string, columns ...column) string {
 		gap := ""
 		for i, col := range columns {
 			if !col.hidden {
-				fmt.Fprintf(&text, "%s%-*s", gap, col.width, row[i])
+				fmt.Fprintf(&text, "%s%-*s", gap, col.width, escape.Name(row[i]))
 				gap = " "
 			}
 		}
 		text.WriteByte('\n')
 	}
-	return text.String()
+	return formatted(text.String())
 }

@@ -133,7 +133,7 @@ func (m *mover) cancelDirs() error {
 		}
 	}
 	if len(back) == 0 {
-		m.c.printf("None of the specified partition moves are active.%s", since(m.c, kafka3, "", "\n"))
+		m.c.printf("None of the specified partition moves are active.%s", since[formatted](m.c, kafka3, "", "\n"))
 	}
 	return m.moveDirs(back)
 }

@@ -125,7 +125,7 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
-		c.warnf("%s", t.help())
+		c.warnf("%s", formatted(t.help()))
 		if c.has("help") && !env.asScript {
 			return 0
 		}

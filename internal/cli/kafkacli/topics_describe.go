@@ -110,11 +110,11 @@ func isUnsupported(err error) bool {
 }
 
 // eligibleLeaders returns each partition's columns Elr and LastKnownElr, the eligible leader replicas of KIP-966.
-func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
+func eligibleLeaders(c *call, t *topic) (map[int32]formatted, error) {
 	if c.release == kafka2 {
 		return nil, nil
 	}
-	columns := make(map[int32]string)
+	columns := make(map[int32]formatted)
 	for _, p := range t.Partitions {
 		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
 	}
@@ -126,7 +126,7 @@ func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
 		err := request(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
-					columns[p.Partition] = fmt.Sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
+					columns[p.Partition] = sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
 				}
 			}
 			if more = r.NextCursor != nil && (req.Cursor == nil || r.NextCursor.Partition > req.Cursor.Partition); more {
@@ -145,10 +145,10 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	factor := func(p mq.PartitionInfo) int {
 		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
 	}
-	var id, doomed string
+	var id, doomed formatted
 	row := topicRow{Topic: t.Name, Internal: t.Internal, Configs: t.configs}
 	if t.ID != [16]byte{} && c.release > kafka2 {
-		id, row.ID = "\tTopicId: "+uuidText(t.ID), uuidText(t.ID)
+		id, row.ID = sprintf("\tTopicId: %s", uuidText(t.ID)), uuidText(t.ID)
 	}
 	if t.markedForDeletion {
 		doomed = "\tMarkedForDeletion: true"
@@ -176,12 +176,12 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 			continue
 		}
 		row.Partitions = append(row.Partitions, partitionRow{p.Partition, orNull(p.Leader), orEmpty(p.Replicas), orEmpty(p.ISR)})
-		leader, move := "none", ""
+		leader, move := "none", formatted("")
 		if p.Leader >= 0 {
 			leader = fmt.Sprint(p.Leader)
 		}
 		if m, ok := moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}]; ok {
-			move = fmt.Sprintf("\tAdding Replicas: %s\tRemoving Replicas: %s", joinIDs(m.adding), joinIDs(m.removing))
+			move = sprintf("\tAdding Replicas: %s\tRemoving Replicas: %s", joinIDs(m.adding), joinIDs(m.removing))
 		}
 		c.printf("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s%s%s%s\n",
 			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], doomed)

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -81,7 +82,7 @@ func whoAmI(c *call) error {
 	}
 	c.out.println("Auth scheme: User")
 	for _, id := range ids {
-		c.out.println(id.Scheme + ": " + id.ID)
+		c.out.println(escape.Name(id.Scheme + ": " + id.ID))
 	}
 	return nil
 }

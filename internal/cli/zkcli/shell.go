@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -22,7 +23,11 @@ type lines struct {
 	w  io.Writer
 }
 
-func (l *lines) println(text string) {
+// println writes a text with its control characters escaped, except for line feeds and tabs.
+func (l *lines) println(text string) { l.printData(escape.Lines(text)) }
+
+// printData writes a text as it is, and a line feed.
+func (l *lines) printData(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, _ = io.WriteString(l.w, text+"\n") // fails only if the reader has gone

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -204,7 +205,7 @@ func get(c *call) error {
 	case c.has("b"):
 		c.out.println(base64.StdEncoding.EncodeToString(data))
 	default:
-		c.out.println(string(data))
+		c.out.printData(string(data))
 	}
 	c.printStatIfAsked(st)
 	return nil
@@ -295,7 +296,7 @@ func getACL(c *call) error {
 		return at(c.args[0], err)
 	}
 	for _, a := range acl {
-		c.out.println(fmt.Sprintf("'%s,'%s\n: %s", a.ID.Scheme, a.ID.ID, a.Perms))
+		c.out.println(fmt.Sprintf("'%s,'%s\n: %s", escape.Name(a.ID.Scheme), escape.Name(a.ID.ID), a.Perms))
 	}
 	c.printStatIfAsked(st)
 	return nil
