@@ -106,7 +106,7 @@ func (b *backend) Open() error {
 	b.wg.Go(b.saveSessions)
 	b.wg.Go(b.shedQueues)
 	b.wg.Go(b.checkFences)
-	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log) })
+	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log, b.cancel) })
 	return startSweeper(b)
 }
 

@@ -287,7 +287,7 @@ func (b *backend) Open() error {
 		}
 		b.br.imported = true
 	}
-	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.cfg.Protocol, b.log) })
+	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.cfg.Protocol, b.log, b.cancel) })
 	return nil
 }
 

@@ -1,0 +1,236 @@
+package gateway
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// This file closes the gateway's znodes. A znode is closed if its ACL grants nothing beyond the wanted one.
+//
+// A running cluster gets its logins one process at a time. So while gateways without an ACL may use the tree, one with
+// an ACL creates open znodes too, which they must be able to read. It closes them all when the last of those has gone.
+// Any other tree is closed before the gateway serves.
+
+const (
+	// unguardedDir has an ephemeral znode for each gateway without an ACL.
+	unguardedDir = "unguarded"
+	// checksDir has the znodes of resolveWanted for a moment, and closedMark once a gateway has closed the whole tree.
+	checksDir  = "checks"
+	closedMark = "closed"
+	// guardPeriod is how often Guard looks for gateways without an ACL.
+	guardPeriod = 5 * time.Second
+	// closersMax bounds the znodes that are being closed at a time.
+	closersMax = 128
+)
+
+// ACL returns the ACL of a new znode.
+func (z *Znodes) ACL() []zk.ACL {
+	if z.open.Load() {
+		return nil
+	}
+	return z.Wanted
+}
+
+// Prepare creates the root and the directories under it. It announces a gateway without an ACL. For another it closes
+// the znodes that it finds, unless Guard must do that later. The error is zk.ErrNoAuth if it may not.
+func (z *Znodes) Prepare(ctx context.Context, dirs ...string) error {
+	if err := z.Client.EnsurePath(ctx, z.Root, z.Wanted...); err != nil {
+		return z.explain(err)
+	}
+	if err := z.adopt(ctx); err != nil {
+		return z.explain(err)
+	}
+
+	for _, dir := range slices.Concat(dirs, []string{narrowDir, unguardedDir}) {
+		if err := z.Client.EnsurePath(ctx, z.Path(dir), z.ACL()...); err != nil {
+			return z.explain(err)
+		}
+	}
+	if len(z.Wanted) > 0 {
+		return nil
+	}
+	_, err := z.Client.Create(ctx, z.Path(unguardedDir, rand.Text()), nil, zk.Ephemeral)
+	return z.explain(err)
+}
+
+// explain adds the remedy to a lack of rights.
+func (z *Znodes) explain(err error) error {
+	if errors.Is(err, zk.ErrNoAuth) {
+		return fmt.Errorf("znodes under %s belong to another login: delete them, or give the gateway that login or another Name: %w", z.Root, err)
+	}
+	return err
+}
+
+// adopt closes the tree, or notes that it must stay open for now.
+func (z *Znodes) adopt(ctx context.Context) error {
+	everybody := zk.WorldACL(zk.PermAll)
+	if len(z.Wanted) == 0 || slices.Contains(z.Wanted, everybody) {
+		return nil
+	}
+
+	list, _, err := z.Client.ACL(ctx, z.Root)
+	if err != nil {
+		return err
+	}
+	_, unguarded, err := z.Client.Children(ctx, z.Path(unguardedDir))
+	if Ignore(err, zk.ErrNoNode) != nil {
+		return err
+	}
+	if slices.Contains(list, everybody) && unguarded.Cversion > 0 { // a gateway without an ACL has used the tree
+		z.open.Store(true)
+		return nil
+	}
+
+	wanted, err := z.resolveWanted(ctx)
+	if err != nil {
+		return err
+	}
+	if grantsOnly(list, wanted) && z.isKnownClosed(ctx, wanted) {
+		return nil
+	}
+	return z.closeAll(ctx, wanted)
+}
+
+// resolveWanted returns the wanted ACL as the ensemble stores it, with this session's identities for the scheme auth.
+func (z *Znodes) resolveWanted(ctx context.Context) ([]zk.ACL, error) {
+	if err := z.Client.EnsurePath(ctx, z.Path(checksDir), z.Wanted...); err != nil {
+		return nil, err
+	}
+	path, err := z.Client.Create(ctx, z.Path(checksDir, rand.Text()), nil, zk.Ephemeral, z.Wanted...)
+	if err != nil {
+		return nil, err
+	}
+
+	list, stat, err := z.Client.ACL(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	if stat.EphemeralOwner != z.Client.SessionID() {
+		return nil, fmt.Errorf("another client has replaced %s: %w", path, zk.ErrNoAuth)
+	}
+	return list, z.Client.Delete(ctx, path, zk.AnyVersion)
+}
+
+// isKnownClosed spares a large tree the walk at each start. A closed root proves nothing, since anybody can set such an
+// ACL above open znodes. But only gateways can have made the children of a znode that was closed from its creation.
+func (z *Znodes) isKnownClosed(ctx context.Context, wanted []zk.ACL) bool {
+	alwaysClosed := func(path string) bool {
+		list, stat, err := z.Client.ACL(ctx, path)
+		return err == nil && stat.Aversion == 0 && grantsOnly(list, wanted)
+	}
+	if alwaysClosed(z.Root) {
+		return true
+	}
+	return alwaysClosed(z.Path(checksDir)) && alwaysClosed(z.Path(checksDir, closedMark))
+}
+
+// grantsOnly reports whether an ACL grants nothing beyond the wanted one.
+func grantsOnly(list, wanted []zk.ACL) bool {
+	for _, entry := range list {
+		beyond := entry.Perms
+		for _, w := range wanted {
+			if w.ID == entry.ID || w == zk.WorldACL(w.Perms) {
+				beyond &^= w.Perms
+			}
+		}
+		if beyond != 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// closeAll closes the tree level by level. The mark comes last, so that the next gateway repeats an interrupted walk.
+func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
+	mark := z.Path(checksDir, closedMark)
+	if err := z.Client.Delete(ctx, mark, zk.AnyVersion); Ignore(err, zk.ErrNoNode, zk.ErrNotEmpty) != nil {
+		return err
+	}
+
+	for level := []string{z.Root}; len(level) > 0; {
+		children := make([][]string, len(level))
+		closers, ctx := errgroup.WithContext(ctx)
+		closers.SetLimit(closersMax)
+		for i, path := range level {
+			closers.Go(func() (err error) {
+				children[i], err = z.closeOne(ctx, path, wanted)
+				return Ignore(err, zk.ErrNoNode)
+			})
+		}
+		if err := closers.Wait(); err != nil {
+			return err
+		}
+		level = slices.Concat(children...)
+	}
+	return z.Client.EnsurePath(ctx, mark, z.Wanted...)
+}
+
+// closeOne closes a znode and then lists its children, so that no other client can add one that the walk misses.
+func (z *Znodes) closeOne(ctx context.Context, path string, wanted []zk.ACL) (children []string, _ error) {
+	list, stat, err := z.Client.ACL(ctx, path)
+	if err == nil && !grantsOnly(list, wanted) {
+		stat, err = z.Client.SetACL(ctx, path, zk.AnyVersion, z.Wanted...)
+	}
+	if err != nil || stat.NumChildren == 0 {
+		return nil, err
+	}
+
+	names, _, err := z.Client.Children(ctx, path)
+	for _, name := range names {
+		children = append(children, path+"/"+name)
+	}
+	return children, err
+}
+
+// Guard closes the znodes that Prepare has left open, once no gateway needs them open. It returns then, or when ctx
+// ends. If it may not close one, it calls stop, which must end the gateway's service.
+func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, stop context.CancelCauseFunc) {
+	if !z.open.Load() {
+		return
+	}
+
+	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root)
+	for retry.Sleep(ctx, guardPeriod) == nil {
+		if z.open.Load() { // the znodes that are being created open get a period to arrive
+			z.open.Store(z.mayHaveUnguarded(ctx))
+			continue
+		}
+
+		wanted, err := z.resolveWanted(ctx)
+		if err == nil {
+			err = z.closeAll(ctx, wanted)
+		}
+		switch {
+		case err == nil:
+			log.Info("the "+protocol+" gateway has closed its znodes", "root", z.Root)
+			return
+		case errors.Is(err, zk.ErrNoAuth):
+			stop(z.explain(err))
+			return
+		case ctx.Err() == nil:
+			log.Warn("the "+protocol+" gateway cannot close its znodes, and keeps trying", "err", err)
+		}
+	}
+}
+
+// mayHaveUnguarded reports whether a gateway without an ACL is running, or the ensemble does not tell.
+func (z *Znodes) mayHaveUnguarded(ctx context.Context) bool {
+	names, err := z.Children(ctx, unguardedDir)
+	if err != nil {
+		return Ignore(err, zk.ErrNoNode, zk.ErrNoAuth) != nil
+	}
+	return slices.ContainsFunc(names, func(name string) bool {
+		result, err := z.Do(ctx, zk.GetOp(z.Path(unguardedDir, name)))
+		return result.Stat.EphemeralOwner != 0 || Ignore(err, zk.ErrNoNode, zk.ErrNoAuth) != nil
+	})
+}
