@@ -3,6 +3,7 @@ module github.com/vivarium-go/vivarium
 go 1.26.0
 
 require (
+	github.com/coder/websocket v1.8.16
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/btree v1.1.3
 	github.com/klauspost/compress v1.20.3

@@ -35,6 +35,7 @@
 //	sicknode       one sick node of three: cut links, and full, frozen and damaged disks
 //	testkit        mqtest and zktest under other clients, and the same suite with kfake
 //	console        the page, in a browser
+//	browser        stomp.js and MQTT.js over WebSocket
 //
 // Package harness starts servers for all of them, and stories has the client programs in other languages. A test's
 // flags are known only in its own folder:

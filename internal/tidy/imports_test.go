@@ -34,7 +34,7 @@ var layers = map[string][]string{
 	"mq/internal/cluster/metadata":         {"mq/internal/cluster/acl", "mq/internal/cluster/quota", "mq/internal/cluster/zklayout", "internal/base/hashtrie", "internal/base/invariant"},
 	"mq/internal/broker/metrics":           {"mq/internal/queue/queueadmin", "mq/internal/replication/replicahost", "mq/internal/api", "mq/internal/broker", "mq/internal/coordinator/classicgroup", "mq/internal/cluster/metadata", "internal/base/promtext"},
 	"mq/internal/storage/bulkio":           {"wal/vfs", "internal/base/descriptors", "internal/base/sendfile"},
-	"mq/internal/config/configkeys":        {"mq/internal/protocol/sasl", "mq/internal/queue/share", "mq/internal/protocol/tlsconn", "internal"},
+	"mq/internal/config/configkeys":        {"mq/internal/cluster/acl", "mq/internal/protocol/sasl", "mq/internal/queue/share", "mq/internal/protocol/tlsconn", "internal"},
 	"mq/internal/protocol/kerr":            {},
 	"examples":                             {"mq", "mq/backup", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
 	"examples/vivarium":                    {"internal/cli/command"},
@@ -92,7 +92,7 @@ var layers = map[string][]string{
 
 	"mq/internal/gateway/exchange/definitions": {"mq/internal/gateway/amqpfield", "mq/internal/gateway/exchange/topology", "internal/base/properties"},
 
-	"mq/internal/gateway": {"mq", "zk", "internal/base"},
+	"mq/internal/gateway": {"mq/internal/cluster/acl", "mq/internal/protocol/wire", "mq", "zk", "internal/base"},
 
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/mqtt/internal/session": {"internal/mqtt"},
@@ -136,13 +136,14 @@ var layers = map[string][]string{
 
 	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas"},
+	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
 	"internal/cli/queuecli": {"internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},
+	"internal/cli/wsport":   {"internal/base"},
 	"internal/cli/zkcli":    {"internal/base/escape", "internal/cli/cmdline", "zk", "internal/base/wake"},
 
 	"internal/cli/gatewayfile": {"internal/base/properties", "mq"},
@@ -180,6 +181,9 @@ func TestLayers(t *testing.T) {
 			own, inside := strings.CutPrefix(path, module+"/")
 			if inside && !mayImport(s.dir, own) {
 				t.Errorf("%s: %s may not import %s", s.at(imp), s.dir, own)
+			}
+			if path == "github.com/coder/websocket" && s.dir != "internal/cli/wsport" && s.dir != "examples/mqtt" {
+				t.Errorf("%s: only the command may link %s", s.at(imp), path)
 			}
 			if slices.Contains(pure, s.dir) && slices.Contains(impure, path) {
 				t.Errorf("%s: %s is pure and may not import %s", s.at(imp), s.dir, path)

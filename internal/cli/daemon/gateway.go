@@ -25,7 +25,8 @@ const gatewayShutdownTimeout = 5 * time.Second
 type gatewayFlags [len(protocols)]protocolFlags
 
 type protocolFlags struct {
-	address       string // empty: no gateway
+	address       string // empty: no plain port
+	web           webFlags
 	file          string
 	allowInsecure bool
 }
@@ -46,6 +47,9 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 			return nil
 		})
 		set.BoolVar(&f.allowInsecure, p.name+"-allow-insecure", false, "let -"+p.name+" serve other machines without TLS or without a login")
+		if p.hasWeb {
+			f.web.addFlags(set, p)
+		}
 	}
 }
 
@@ -55,6 +59,7 @@ type gateways []*gateway
 type gateway struct {
 	name    string
 	site    site
+	web     webFlags // start fills in the port that it got
 	config  gatewayConfig
 	running runningGateway // set by start
 }
@@ -88,18 +93,29 @@ func (all *gatewayFlags) load(log *slog.Logger) (loaded gateways, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		for _, other := range loaded {
-			if other.site.address == f.address && !strings.HasSuffix(f.address, ":0") {
-				return nil, fmt.Errorf("%w: -%s and -%s have the same address", cmdline.ErrUsage, other.name, g.name)
-			}
-		}
 		loaded = append(loaded, g)
 	}
-	return loaded, nil
+	return loaded, loaded.checkAddresses()
+}
+
+// checkAddresses refuses two flags with the same address.
+func (all gateways) checkAddresses() error {
+	flags := map[string]string{} // by address
+	for _, g := range all {
+		for _, port := range []struct{ flag, address string }{{g.name, g.site.address}, {g.name + "-ws", g.web.address}} {
+			if other, taken := flags[port.address]; taken {
+				return fmt.Errorf("%w: -%s and -%s have the same address", cmdline.ErrUsage, other, port.flag)
+			}
+			if port.address != "" && !strings.HasSuffix(port.address, ":0") {
+				flags[port.address] = port.flag
+			}
+		}
+	}
+	return nil
 }
 
 func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
-	if f.address == "" {
+	if f.address == "" && f.web == (webFlags{}) {
 		return nil, fmt.Errorf("%w: -%s-config and -%[2]s-allow-insecure need -%[2]s", cmdline.ErrUsage, p.name)
 	}
 	config, err := p.load(f.file, log)
@@ -114,7 +130,10 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	if config.validate(at) != nil {
 		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.secured)
 	}
-	return &gateway{name: p.name, site: at, config: config}, nil
+	if err := f.web.check(p, config, at); err != nil {
+		return nil, err
+	}
+	return &gateway{name: p.name, site: at, web: f.web, config: config}, nil
 }
 
 // together calls do for all gateways at once, so that their waits for a cluster that does not serve do not add up.
@@ -137,7 +156,7 @@ func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Nod
 			return fmt.Errorf("-%s: %w", g.name, err)
 		}
 		g.running = running
-		return nil
+		return g.serveWeb()
 	})
 	if err != nil {
 		all.shutdown(context.WithoutCancel(ctx))
@@ -148,7 +167,12 @@ func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Nod
 // addrs is the gateways' part of the ready line.
 func (all gateways) addrs() (text string) {
 	for _, g := range all {
-		text += fmt.Sprintf(" %s=%s", g.name, g.running.Addr())
+		if g.site.address != "" {
+			text += fmt.Sprintf(" %s=%s", g.name, g.running.Addr())
+		}
+		if g.web.address != "" {
+			text += fmt.Sprintf(" %s-ws=%s", g.name, g.web.address)
+		}
 	}
 	return text
 }

@@ -33,7 +33,7 @@ func (p *process) listening(t *testing.T) map[string]string {
 	line, err := p.out.ReadString('\n')
 	require.NoError(t, err, "log: %s", p.log)
 	addrs := map[string]string{}
-	for _, m := range regexp.MustCompile(`(\w+)=(\S+)`).FindAllStringSubmatch(line, -1) {
+	for _, m := range regexp.MustCompile(`([\w-]+)=(\S+)`).FindAllStringSubmatch(line, -1) {
 		addrs[m[1]] = m[2]
 	}
 	p.answers(t, "/ready", http.StatusOK)

@@ -20,12 +20,14 @@ type protocol struct {
 	secured string // what it needs to serve other machines
 	// load reads a file, or returns the defaults if the path is empty.
 	load func(path string, log *slog.Logger) (gatewayConfig, error)
+	// hasWeb says that the protocol has a WebSocket port, and that the result of load is a webConfig.
+	hasWeb bool
 }
 
 var protocols = [...]protocol{
-	{"mqtt", 1883, "TLS, routes, users, rules and limits", "an -mqtt-config with TLS and users", loadMQTT},
-	{"amqp", 5672, "TLS, virtual hosts, definitions and limits", "an -amqp-config with TLS, and brokers with logins", loadAMQP},
-	{"stomp", 61613, "TLS, virtual hosts, definitions and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP},
+	{"mqtt", 1883, "TLS, routes, users, rules and limits", "an -mqtt-config with TLS and users", loadMQTT, true},
+	{"amqp", 5672, "TLS, virtual hosts, definitions and limits", "an -amqp-config with TLS, and brokers with logins", loadAMQP, false},
+	{"stomp", 61613, "TLS, virtual hosts, definitions and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP, true},
 }
 
 // gatewayConfig is what a gateway's file says.
@@ -46,6 +48,7 @@ func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
 
 func (c mqttConfig) at(s site) mqtt.Config {
 	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	c.TLS = s.plainTLS(c.TLS)
 	return mqtt.Config(c)
 }
 
@@ -159,6 +162,7 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 
 func (c stompConfig) at(s site) stomp.Config {
 	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	c.TLS = s.plainTLS(c.TLS)
 	return stomp.Config(c)
 }
 

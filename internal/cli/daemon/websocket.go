@@ -1,0 +1,109 @@
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"flag"
+	"fmt"
+	"net"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/cli/wsport"
+)
+
+// webFlags are the flags of a gateway's WebSocket port.
+type webFlags struct {
+	address string // empty: no port
+	origins string // with blanks between them
+}
+
+func (f *webFlags) addFlags(set *flag.FlagSet, p protocol) {
+	usage := "serve " + strings.ToUpper(p.name) + " over WebSocket at `[HOST:]PORT`; a port alone is on 127.0.0.1"
+	set.Func(p.name+"-ws", usage, func(at string) (err error) {
+		f.address, err = hostAndPort(at)
+		return err
+	})
+
+	usage = "a `site` such as https://shop.example, whose pages may use -" + p.name + "-ws besides those of localhost; may be repeated"
+	set.Func(p.name+"-ws-origin", usage, func(text string) error {
+		origin, err := wsport.ParseOrigin(text)
+		f.origins += " " + origin
+		return err
+	})
+}
+
+// check applies the plain port's rule for other machines. The pages of other sites count as other machines.
+func (f webFlags) check(p protocol, config gatewayConfig, at site) error {
+	if f.address == "" && f.origins != "" {
+		return fmt.Errorf("%w: -%s-ws-origin needs -%[2]s-ws", cmdline.ErrUsage, p.name)
+	}
+	if f.address == "" {
+		return nil
+	}
+
+	needs := fmt.Sprintf("so it needs %s, or -%s-allow-insecure", p.secured, p.name)
+	at.address = f.address
+	if config.validate(at) != nil {
+		return fmt.Errorf("-%s-ws %s: other machines reach this address, %s", p.name, f.address, needs)
+	}
+
+	at.address = ":0" // stands for any address that other machines reach
+	for origin := range strings.FieldsSeq(f.origins) {
+		if !wsport.IsLocalOrigin(origin) && config.validate(at) != nil {
+			return fmt.Errorf("-%s-ws-origin %s: this site's pages count as other machines, %s", p.name, origin, needs)
+		}
+	}
+	return nil
+}
+
+// webConfig is the gatewayConfig of a protocol that has a WebSocket port.
+type webConfig interface {
+	web() wsport.Config
+}
+
+func (c mqttConfig) web() wsport.Config  { return wsport.Config{Protocol: wsport.MQTT, TLS: c.TLS} }
+func (c stompConfig) web() wsport.Config { return wsport.Config{Protocol: wsport.STOMP, TLS: c.TLS} }
+
+// plainTLS returns a gateway's Config.TLS, which must be nil if it has only a WebSocket port.
+func (s site) plainTLS(ofFile *tls.Config) *tls.Config {
+	if s.address == "" {
+		return nil
+	}
+	return ofFile
+}
+
+// serveWeb opens the WebSocket port of a running gateway, if the flags ask for one.
+func (g *gateway) serveWeb() error {
+	if g.web.address == "" {
+		return nil
+	}
+	l, err := net.Listen("tcp", g.web.address)
+	if err != nil {
+		return fmt.Errorf("-%s-ws: %w", g.name, err)
+	}
+
+	cfg := g.config.(webConfig).web()
+	cfg.Gateway = g.running.(wsport.Gateway)
+	cfg.Origins = strings.Fields(g.web.origins)
+	cfg.Logger = g.site.log
+	g.web.address = l.Addr().String()
+	g.running = withPort{g.running, wsport.Serve(l, cfg)}
+	return nil
+}
+
+// withPort closes a WebSocket port after its gateway.
+type withPort struct {
+	runningGateway
+	port *wsport.Port
+}
+
+func (w withPort) Shutdown(ctx context.Context) error {
+	defer w.port.Close()
+	return w.runningGateway.Shutdown(ctx)
+}
+
+func (w withPort) Close() error {
+	defer w.port.Close()
+	return w.runningGateway.Close()
+}
