@@ -82,6 +82,10 @@ func (g *Gateway) admit(guest *gateway.Guest) (run func()) {
 
 func (h *handshake) run() error {
 	from, err := h.guest.Origin()
+	if gateway.IsRefusedTLS(err) {
+		h.g.front.Broker.CountRefusal()
+		h.g.front.Log.Info("the TLS handshake of an AMQP client has failed", "address", from.Address, "err", err)
+	}
 	if err != nil {
 		return err
 	}
@@ -95,6 +99,7 @@ func (h *handshake) run() error {
 	}
 	h.guest.Spoke()
 	if !h.g.cfg.endpoint().Admits(from) {
+		h.g.front.Broker.CountRefusal()
 		return exchange.Refuse(exchange.AccessRefused, "a client on another machine needs TLS")
 	}
 	credentials.Remote = !from.Local && !h.g.cfg.AllowInsecure

@@ -105,6 +105,9 @@ func (g *Gateway) refuse(c *conn, err error) {
 // login reads the CONNECT and decides whether the client may connect.
 func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) {
 	from, err := guest.Origin()
+	if gateway.IsRefusedTLS(err) {
+		g.counts.refusedConnections.Add(1)
+	}
 	if err != nil {
 		g.log.Info("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
 		return nil, err

@@ -33,6 +33,9 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 	c := newConn(g, guest.Socket)
 	var first *frame.Frame
 	from, err := guest.Origin()
+	if gateway.IsRefusedTLS(err) {
+		g.front.Broker.CountRefusal()
+	}
 	c.address = from.Address
 	if err != nil {
 		g.front.Log.Info("the TLS handshake of a STOMP client has failed", "address", c.address, "err", err)

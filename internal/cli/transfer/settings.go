@@ -23,6 +23,7 @@ var vital = []string{
 // local settings concern only the source's cluster, and are not copied.
 var local = []string{
 	"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "queue.owned", "remote.storage.enable",
+	"gateway.private",
 }
 
 var unbounded = strconv.FormatInt(math.MaxInt64, 10)

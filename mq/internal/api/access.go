@@ -110,10 +110,15 @@ func permits(field *int16, code kerr.Code) bool {
 
 // can reports whether the client may do something. Unlike need it logs nothing, so it suits filters and alternatives.
 func (a *access) can(op acl.Operation, t acl.Type, name string) bool {
-	if a != nil && t == acl.Topic {
+	switch {
+	case a == nil:
+		return true
+	case a.isBarred(op, t, name):
+		return false
+	case t == acl.Topic:
 		return a.canTopic(op, name)
 	}
-	return a == nil || a.grants(a.img.ACLs.Judge(a.client, op, t, name))
+	return a.grants(a.img.ACLs.Judge(a.client, op, t, name))
 }
 
 func (a *access) grants(v acl.Verdict) bool {

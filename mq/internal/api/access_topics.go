@@ -14,7 +14,7 @@ import (
 
 // needCreate checks that the client may create a topic.
 func (a *access) needCreate(topic string) kerr.Code {
-	if a.canCluster(acl.Create) {
+	if a.canCluster(acl.Create) && !a.isBarred(acl.Describe, acl.Topic, topic) {
 		return kerr.None
 	}
 	return a.need(acl.Create, acl.Topic, topic)

@@ -56,6 +56,9 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)
 	}
+	if gateway := wire.Tagged(&req.UnknownTags, wire.GatewayTag); gateway != nil {
+		s.describeGatewayLogin(string(gateway), cl, resp)
+	}
 	if req.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = clusterOperations
 	}

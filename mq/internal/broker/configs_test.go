@@ -90,7 +90,8 @@ func TestDescribedConfigs(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("max.message.bytes", "2000", kmsg.IncrementalAlterConfigOpSet))
 		topic := r.configs(kmsg.ConfigResourceTypeTopic, "t")
-		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1))-2)
+		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1))-3)
+		require.NotContains(t, topic, "gateway.private")
 		require.NotContains(t, topic, "internal.segment.bytes")
 		require.NotContains(t, topic, "queue.owned")
 		require.Equal(t, "3600000 STATIC_BROKER_CONFIG | log.retention.ms=3600000 STATIC_BROKER_CONFIG | log.retention.hours=168 DEFAULT_CONFIG", topic["retention.ms"])

@@ -6,5 +6,6 @@
 // shows the limits that they reach.
 //
 // Towards the cluster, a [Cluster] connects, a [Supervisor] keeps a backend open from one ZooKeeper session to the
-// next, and [Znodes] guards the gateway's znodes and remembers the topics that lack replicas.
+// next, and [Znodes] guards the gateway's znodes and remembers the topics that lack replicas. [PrivateTopics]
+// has the brokers close the topics that only gateways use.
 package gateway

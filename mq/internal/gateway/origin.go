@@ -3,6 +3,8 @@ package gateway
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -50,4 +52,10 @@ func OriginOfRequest(r *http.Request) Origin {
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own)
 	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS}
+}
+
+// IsRefusedTLS reports whether an error of Guest.Origin is a refusal, and not the end of a probe of the port.
+func IsRefusedTLS(err error) bool {
+	_, ofNetwork := errors.AsType[net.Error](err)
+	return !ofNetwork && Ignore(err, io.EOF, context.Canceled) != nil
 }

@@ -270,6 +270,11 @@ func (img *Image) ACLJournals() bool {
 	return img.all(func(a zklayout.Features) bool { return a.ACLJournals })
 }
 
+// PrivateTopics reports whether every live broker knows acl.KeyPrivate.
+func (img *Image) PrivateTopics() bool {
+	return img.all(func(a zklayout.Features) bool { return a.PrivateTopics })
+}
+
 // all reports whether every live broker has a feature.
 func (img *Image) all(has func(a zklayout.Features) bool) bool {
 	for id := range img.Brokers {

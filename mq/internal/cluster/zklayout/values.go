@@ -91,6 +91,8 @@ type Features struct {
 	Backups bool `json:"backups,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
+	// PrivateTopics: it closes the private topics and groups of gateways to wildcards.
+	PrivateTopics bool `json:"privateTopics,omitempty"`
 	// Passes: it begins each connection to another broker with that one's pass.
 	Passes bool `json:"passes,omitempty"`
 	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes that.

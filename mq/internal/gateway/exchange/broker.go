@@ -275,11 +275,15 @@ func (b *backend) Open() error {
 	if err := b.findLogins(ctx); err != nil {
 		return err
 	}
+	if err := b.protectTopics(); err != nil {
+		return err
+	}
 	if err := b.openCatalog(ctx); err != nil {
 		return err
 	}
 	b.tendDelayedTopic(ctx)
 	b.wg.Go(b.sweep)
+	b.wg.Go(b.watchPasswords)
 	b.wg.Go(b.watchBrokers)
 	if b.cfg.defined != nil && !b.br.imported {
 		if err := b.importDefinitions(b.cfg.defined); err != nil {

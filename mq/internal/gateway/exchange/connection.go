@@ -145,7 +145,8 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 	})
 }
 
-// Context ends with the connection, when the gateway loses its cluster, and when an incomplete message times out.
+// Context ends with the connection, when the gateway loses its cluster, when an incomplete message times out, and when
+// the password is withdrawn.
 func (c *Connection) Context() context.Context { return c.ctx }
 
 // Cause returns what a client is told when the Context has ended. That is lost unless the model has a reason.

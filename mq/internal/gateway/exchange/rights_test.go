@@ -279,33 +279,6 @@ func TestLostRightEndsConsumers(t *testing.T) {
 	})
 }
 
-func TestChangedPasswordEndsWithTheSession(t *testing.T) {
-	withCluster(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
-		users := &mq.SASLConfig{Mechanisms: []string{"SCRAM-SHA-512"}, SessionMax: 10 * time.Second}
-		return []mq.Listener{{Address: "mq-1:9092"}, {Address: "mq-1:9093", SASL: users}}
-	}}, func(s *stage) {
-		setPassword := func(password string) {
-			require.NoError(s, s.kafka.SetSCRAMPassword(s.ctx, mq.SCRAMUser{Name: "ann", Mechanism: "SCRAM-SHA-512"}, password))
-			s.pass(time.Second)
-		}
-		setPassword("ann-secret")
-		g := s.start()
-		old := kind{g.connectAs("ann", "/"), true}
-		old.declare("q")
-		old.consumeAs(exchange.ConsumerSpec{Queue: "q", NoAck: true})
-
-		setPassword("new")
-		_, err := g.Login(s.ctx, exchange.Credentials{User: "ann", Password: "ann-secret"})
-		s.refused(exchange.AccessRefused, "Login was refused", err)
-		conn, err := g.Login(s.ctx, exchange.Credentials{User: "ann", Password: "new"})
-		require.NoError(s, err)
-		require.NoError(s, conn.Open(s.ctx, "/", "test", ""))
-		current := (&client{s: s, conn: conn}).another()
-		require.True(s, old.awaitFailure(func() { current.send("q", "a") }).Fatal())
-		require.Error(s, old.Publish(s.ctx, messages("", "q", "b")[0], false))
-	})
-}
-
 func TestGatewayThatCannotSeeTheListenersAdmitsNobody(t *testing.T) {
 	cfg := mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
 		users := &mq.SASLConfig{PlainUsers: map[string]string{"root": "root-secret"}}

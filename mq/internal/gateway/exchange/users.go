@@ -71,8 +71,6 @@ type logins struct {
 	mechanisms []string
 }
 
-var passwordMechanisms = []string{"SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"}
-
 // findLogins asks the brokers whether and where they take passwords. When they begin to, it ends the backend, whose
 // connections have shown none.
 func (b *backend) findLogins(ctx context.Context) error {
@@ -101,7 +99,7 @@ func (b *backend) findLogins(ctx context.Context) error {
 	if l.cfg.SASL != nil && l.cfg.SASL.Mechanism != "" {
 		l.mechanisms = []string{l.cfg.SASL.Mechanism}
 	} else if len(l.cfg.Seeds) > 0 {
-		l.mechanisms = passwordMechanisms
+		l.mechanisms = b.enabledMechanisms(ctx, cluster.Brokers)
 	}
 	b.logins.Store(&l)
 	if former != nil && len(former.mechanisms) == 0 {
@@ -240,18 +238,8 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	default:
 		return b.own, "", nil
 	}
-	err = mq.ErrSASLAuthenticationFailed
-	refused := func() bool {
-		return err != nil && gateway.Ignore(err, mq.ErrSASLAuthenticationFailed, mq.ErrUnsupportedSASLMechanism) == nil
-	}
-	for _, mechanism := range l.mechanisms {
-		if refused() && who.User != "" && who.Password != "" {
-			cfg := l.cfg
-			cfg.SASL = &mq.SASLLogin{Mechanism: mechanism, User: who.User, Password: who.Password}
-			u, err = b.connect(ctx, cfg)
-		}
-	}
-	if refused() {
+	u, err = b.checkPassword(ctx, l, who)
+	if isRefusedLogin(err) {
 		return nil, "", Refuse(AccessRefused, "Login was refused for user '%s'", who.User)
 	} else if err != nil {
 		return nil, "", err

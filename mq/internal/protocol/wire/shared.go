@@ -24,6 +24,17 @@ const DigestTag = 10_123
 // topics the client asks for. A broker that has heeded it repeats it in the response.
 const PrincipalTag = 10_130
 
+const (
+	// GatewayTag is a tagged field of Metadata. In the request it has the name of a gateway. The response has the
+	// client's principal, if the broker has an authorizer and every live broker knows acl.KeyPrivate.
+	GatewayTag = 10_131
+	// WildcardTag stands beside it in the response if that principal has rights to the gateway's private topics only by
+	// a wildcard, a prefix or the lack of an ACL. It has one byte.
+	WildcardTag = 10_132
+	// BarredTag follows WildcardTag, with one byte, if the topics are closed to that principal.
+	BarredTag = 10_133
+)
+
 // ClockTag is a tagged field of ApiVersions, with one byte in the request. The response has the broker's clock.Report.
 const ClockTag = 10_140
 

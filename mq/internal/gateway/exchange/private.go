@@ -1,0 +1,83 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// protectTopics closes the gateways' private topics, and keeps them closed in the background. A gateway that cannot
+// close them warns and serves, unless they are closed to itself.
+func (b *backend) protectTopics() error {
+	private := &gateway.PrivateTopics{
+		Name: b.cfg.Name, Protocol: b.cfg.Protocol, ID: b.id, GatewaysDir: topology.GatewaysDir,
+		Kafka: b.own.kafka, Znodes: &b.znodes, Log: b.log,
+	}
+	failing := false
+	protect := func() error {
+		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+		defer cancel()
+		err := private.Protect(ctx)
+		if !failing {
+			b.warn("cannot check that its private topics are closed to wildcards, and keeps trying", err)
+		}
+		failing = err != nil
+		return err
+	}
+
+	if err := protect(); errors.Is(err, gateway.ErrBarred) {
+		return err
+	}
+	if private.HasAuthorizer() {
+		for _, topic := range []string{b.lettersTopic(), b.delayedTopic()} {
+			b.warn("cannot discard the records from before its first start", b.discardPlanted(topic), "topic", topic)
+		}
+	}
+	b.wg.Go(func() {
+		for retry.Sleep(b.ctx, checkPeriod) == nil {
+			_ = protect() // it has warned
+		}
+	})
+	return nil
+}
+
+// discardPlanted empties a private topic if no queue has ever been declared. Its records are then those of a client
+// that has created the topic before the first gateway could close it.
+func (b *backend) discardPlanted(topic string) error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	if used, err := b.wasUsed(ctx); used || err != nil {
+		return err
+	}
+	if exists, err := b.topicExists(ctx, topic); !exists {
+		return err
+	}
+	ends, err := b.own.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+	if err != nil {
+		return err
+	}
+	if used, err := b.wasUsed(ctx); used || err != nil { // another gateway may serve by now
+		return err
+	}
+
+	before := map[int32]int64{}
+	for partition, end := range ends {
+		before[partition] = end.Offset
+	}
+	_, err = b.own.kafka.DeleteRecords(ctx, topic, before)
+	return err
+}
+
+// wasUsed reports whether a queue has ever been declared.
+func (b *backend) wasUsed(ctx context.Context) (bool, error) {
+	if _, err := b.znodes.Do(ctx, zk.SyncOp(b.znodes.Root)); err != nil {
+		return false, err
+	}
+	result, err := b.znodes.Do(ctx, zk.ExistsOp(b.znodes.Path(topology.QueuesDir)))
+	return result.Stat.Cversion != 0 || result.Stat.NumChildren > 0, err
+}

@@ -1,0 +1,182 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// loginsDir has a znode for each gateway's login that relies on wildcards, named by its query-escaped principal.
+	loginsDir = "logins"
+	// notedDir has an ephemeral znode for each gateway that has brought loginsDir up to date for its own login.
+	notedDir = "noted"
+)
+
+// ErrBarred is returned when the private topics have been closed without the wildcard of this gateway's login.
+var ErrBarred = errors.New("the gateways' private topics are closed to this login's wildcard: " +
+	"wait for a running gateway to admit it, make it a super user, or name the topics in its ACLs")
+
+// PrivateTopics has the brokers close the topics and groups that only gateways use: see acl.KeyPrivate.
+//
+// The brokers cannot tell a gateway from a user with the same wildcard. So a gateway that relies on one notes its
+// principal in a znode, and every gateway that reaches the topics copies those notes into the setting. A gateway of an
+// earlier release notes nothing, so the setting is not created while one runs.
+//
+// Set the exported fields. The methods must not be called concurrently.
+type PrivateTopics struct {
+	Name     string
+	Protocol string
+	// ID is the name of this gateway's znode in GatewaysDir, which lists the running gateways of all releases.
+	ID, GatewaysDir string
+	Kafka           *mq.Client
+	Znodes          *Znodes
+	Log             *slog.Logger
+
+	noted ownLogin // zero until noteLogin has succeeded
+}
+
+// ownLogin is what a broker says of the gateway's login: see wire.GatewayTag.
+type ownLogin struct {
+	principal        string // empty if the brokers cannot close the topics
+	wildcard, barred bool
+}
+
+// HasAuthorizer reports whether Protect has found brokers that can close the topics.
+func (p *PrivateTopics) HasAuthorizer() bool { return p.noted.principal != "" }
+
+// Protect brings the notes and the setting up to date. The caller calls it before it serves, and then periodically.
+func (p *PrivateTopics) Protect(ctx context.Context) error {
+	login, err := p.describeLogin(ctx)
+	if err != nil || login.principal == "" {
+		return err
+	}
+
+	if login != p.noted {
+		if err := p.noteLogin(ctx, login); err != nil {
+			return err
+		}
+		p.noted = login
+	}
+	if login.barred {
+		return ErrBarred
+	}
+	return p.updateSetting(ctx)
+}
+
+// describeLogin asks the first broker that responds.
+func (p *PrivateTopics) describeLogin(ctx context.Context) (ownLogin, error) {
+	cluster, err := p.Kafka.Cluster(ctx)
+	if err != nil {
+		return ownLogin{}, err
+	}
+
+	var errs []error
+	for _, broker := range cluster.Brokers {
+		req := &kmsg.MetadataRequest{Version: 12, Topics: []kmsg.MetadataRequestTopic{}}
+		req.UnknownTags.Set(wire.GatewayTag, []byte(p.Name))
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		resp, err := p.Kafka.RoundTrip(ctx, broker.ID, req)
+		cancel()
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+
+		tags := &resp.(*kmsg.MetadataResponse).UnknownTags
+		return ownLogin{
+			principal: string(wire.Tagged(tags, wire.GatewayTag)),
+			wildcard:  wire.Tagged(tags, wire.WildcardTag) != nil,
+			barred:    wire.Tagged(tags, wire.BarredTag) != nil,
+		}, nil
+	}
+	return ownLogin{}, errors.Join(errs...)
+}
+
+// noteLogin creates or deletes the login's znode, and then tells the other gateways that it has.
+func (p *PrivateTopics) noteLogin(ctx context.Context, login ownLogin) error {
+	z := p.Znodes
+	note := z.Path(loginsDir, url.QueryEscape(login.principal))
+	change := zk.DeleteOp(note, zk.AnyVersion)
+	if login.wildcard {
+		change = zk.CreateOp(note, nil, zk.Persistent, z.ACL()...)
+		p.warnOfWildcard(login.principal)
+	}
+
+	for _, op := range []zk.Op{
+		zk.CreateOp(z.Path(loginsDir), nil, zk.Persistent, z.ACL()...),
+		zk.CreateOp(z.Path(notedDir), nil, zk.Persistent, z.ACL()...),
+		change,
+		zk.CreateOp(z.Path(notedDir, p.ID), nil, zk.Ephemeral, z.ACL()...),
+	} {
+		if _, err := z.Do(ctx, op); Ignore(err, zk.ErrNodeExists, zk.ErrNoNode) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *PrivateTopics) warnOfWildcard(principal string) {
+	var names []string
+	for _, r := range acl.Private(p.Name) {
+		names = append(names, acl.Types[r.Type]+":"+r.Name)
+	}
+	p.Log.Warn("the "+p.Protocol+" gateway's login reaches its private topics only by a wildcard or the lack of an ACL",
+		"principal", principal, "remedy", "make it a super user, or allow it All on these by their literal names", "resources", names)
+}
+
+// updateSetting copies the notes into the setting, and creates its topic if that is missing.
+func (p *PrivateTopics) updateSetting(ctx context.Context) error {
+	topic := p.Name + acl.RelaySuffix
+	entries, err := p.Kafka.DescribeTopicConfigs(ctx, topic)
+	missing := errors.Is(err, mq.ErrUnknownTopicOrPartition)
+	if err != nil && !missing {
+		return err
+	}
+	present := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == acl.KeyPrivate })
+	if present < 0 {
+		if complete, err := p.allHaveNoted(ctx); err != nil || !complete {
+			return err
+		}
+	}
+
+	exempt, err := p.Znodes.Children(ctx, loginsDir)
+	if err != nil {
+		return err
+	}
+	wanted := acl.PrivateValue(exempt)
+	if present >= 0 && entries[present].Value == wanted {
+		return nil
+	}
+
+	if missing {
+		if err := p.Znodes.CreateTopic(ctx, p.Kafka, mq.TopicSpec{Name: topic, Partitions: 1}); err != nil {
+			return err
+		}
+	}
+	if err := p.Kafka.AlterTopicConfigs(ctx, topic, mq.ConfigChange{Name: acl.KeyPrivate, Value: wanted}); err != nil {
+		return err
+	}
+	p.Log.Info("the "+p.Protocol+" gateway has closed its private topics to wildcards", "except", exempt)
+	return nil
+}
+
+// allHaveNoted reports whether every running gateway has its znode in notedDir.
+func (p *PrivateTopics) allHaveNoted(ctx context.Context) (bool, error) {
+	running, err := p.Znodes.Children(ctx, p.GatewaysDir)
+	if err != nil {
+		return false, err
+	}
+	noted, err := p.Znodes.Children(ctx, notedDir)
+	return !slices.ContainsFunc(running, func(id string) bool { return !slices.Contains(noted, id) }), err
+}
