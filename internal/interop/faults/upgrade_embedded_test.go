@@ -13,7 +13,11 @@ import (
 )
 
 // upgradeProcessStories are those of a program that has a whole cluster in it.
-var upgradeProcessStories = []upgradeStory{{name: "up", run: upgradeEmbedded}, {name: "gateways and a backup", run: upgradeGateways}}
+var upgradeProcessStories = []upgradeStory{
+	{name: "up", run: upgradeEmbedded},
+	{name: "gateways and a backup", run: upgradeGateways},
+	{name: "closed nodes", run: upgradeClosed},
+}
 
 // upgradeEmbedded stops a process that has servers and brokers, and starts another
 // version on its directory: znodes, records and offsets are as they were, and a client

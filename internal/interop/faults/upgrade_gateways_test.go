@@ -15,10 +15,7 @@ import (
 
 // upgradeGateways has a release store the gateways' state and a backup. Today's program then opens both.
 func upgradeGateways(t *testing.T, old, now build) {
-	help, _ := exec.Command(old.vivarium, "up", "-h").CombinedOutput() // some releases exit with 2
-	if !strings.Contains(string(help), "-amqp") {
-		t.Skip("the release has no gateways")
-	}
+	skipWithoutGateways(t, old)
 	dir := t.TempDir()
 	data, restored, file := filepath.Join(dir, "data"), filepath.Join(dir, "restored"), filepath.Join(dir, "backup")
 
@@ -32,6 +29,13 @@ func upgradeGateways(t *testing.T, old, now build) {
 		up = startWithGateways(t, now, dir)
 		up.Check(t)
 		up.Stop(t)
+	}
+}
+
+func skipWithoutGateways(t *testing.T, b build) {
+	help, _ := exec.Command(b.vivarium, "up", "-h").CombinedOutput() // some releases exit with 2
+	if !strings.Contains(string(help), "-amqp") {
+		t.Skip("the release has no gateways")
 	}
 }
 
