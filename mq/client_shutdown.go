@@ -41,8 +41,13 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
 		flushed := s.flush(ctx, childrenOf[*Producer](c))
-		if !flushed || ctx.Err() != nil {
-			c.cancel() // no commit may cover a record whose output was not flushed
+		if !flushed { // no commit may cover a record whose output is lost
+			for _, consumer := range childrenOf[*Consumer](c) {
+				consumer.forgetProgress()
+			}
+		}
+		if ctx.Err() != nil {
+			c.cancel()
 		}
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})

@@ -152,6 +152,15 @@ func (c *Consumer) commitFit(items []commitItem) int {
 	return len(items)
 }
 
+// forgetProgress makes the records since the last commit count as not consumed.
+func (c *Consumer) forgetProgress() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, pp := range c.mu.partitions {
+		c.coverLocked(pp, -1)
+	}
+}
+
 // commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only
 // start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
