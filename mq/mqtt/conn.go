@@ -36,6 +36,7 @@ type conn struct {
 	sender    []byte // info.ID
 	limits    session.Limits
 	keepAlive time.Duration
+	bridge    bool // the client is another broker, which wants its retain flags and no echoes
 	durable   bool // the session outlasts the connection
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
@@ -82,9 +83,7 @@ func (c *conn) connected() bool {
 	return c.mu.s != nil && !c.mu.stopped
 }
 
-func (c *conn) may(action Action, topic string) bool {
-	return c.b.cfg.Authorize == nil || c.b.cfg.Authorize(&c.info, action, topic)
-}
+func (c *conn) may(action Action, topic string) bool { return c.b.cfg.allows(&c.info, action, topic) }
 
 // run serves an accepted client until its connection ends, and then gives up its session.
 func (c *conn) run() {
@@ -360,7 +359,7 @@ func (c *conn) close(farewell []byte, unread bool) {
 // collectLocked appends the replies, and as many messages as the client may get. It releases the mutex around what may
 // take long.
 func (c *conn) collectLocked(out []byte) []byte {
-	s, now := c.mu.s, c.b.dates.earlier()
+	s, now := c.mu.s, c.b.dates.now()
 	if s.ReplyBytes() >= writeBytes {
 		wake.Up(c.changed)
 	}

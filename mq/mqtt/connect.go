@@ -140,7 +140,7 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 	if p.ClientID == "" {
 		c.info.ID = rand.Text()[:23] // the length that every server must take
 	}
-	c.sender = []byte(c.info.ID)
+	c.sender, c.bridge = []byte(c.info.ID), p.Bridge
 	if g.cfg.Authenticate != nil {
 		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.TLS, Address: from.Address}
 		if err := g.cfg.Authenticate(guest.Context, &login); err != nil {
@@ -148,7 +148,10 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 		}
 		c.info.User = login.User
 	}
-	if p.Will != nil && g.cfg.Authorize != nil && !g.cfg.Authorize(&c.info, Publish, p.Will.Topic) {
+	if p.Will != nil && isBridgeState(p.Will.Topic) {
+		p.Will = nil
+	}
+	if p.Will != nil && !g.cfg.allows(&c.info, Publish, p.Will.Topic) {
 		return nil, refusal(packet.NotAuthorized, "the client may not publish its will")
 	}
 	return p, nil
@@ -352,7 +355,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 			if at.Log == b.retained.log {
 				name = retainedName(string(r.Key))
 			}
-			m := messageOf(at.Log, name, r)
+			m := messageOf(at.Log, name, r, &b.dates)
 			found[m.Position] = m
 		})
 		if err != nil {

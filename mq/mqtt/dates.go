@@ -13,7 +13,7 @@ import (
 
 const (
 	// dateSlack is how many milliseconds two dates may differ and still be of the same clock.
-	dateSlack = 2000
+	dateSlack = session.SlackMillis
 	// dateAgeMax is how many milliseconds a gateway relies on the date that the ensemble has told it.
 	dateAgeMax = 30_000
 )
@@ -40,26 +40,25 @@ type toldDate struct {
 // sighting is a session's State.Left, and the steady time at which it was first seen.
 type sighting struct{ left, seen int64 }
 
-// both returns the local date and the ensemble's in milliseconds. The ensemble's ignores a step of the local clock
-// until refresh has been called.
-func (d *dates) both() (local, ensemble int64) {
+// now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
+func (d *dates) now() session.Time {
 	now, told := d.local.Read(), d.told.Load()
 	if told.holds(now) {
-		return now.Now, now.Now
+		return session.Time{Local: now.Now, Ensemble: now.Now, Steady: now.Steady}
 	}
-	return now.Now, now.Steady + told.lead
+	return session.Time{Local: now.Now, Ensemble: now.Steady + told.lead, Steady: now.Steady}
 }
 
-// earlier returns the date that both clocks have reached, by which sessions and messages end.
+// earlier returns the date that both clocks have reached, by which sessions end.
 func (d *dates) earlier() int64 {
-	local, ensemble := d.both()
-	return min(local, ensemble)
+	now := d.now()
+	return min(now.Local, now.Ensemble)
 }
 
 // later returns the date that neither clock has passed, by which a client leaves.
 func (d *dates) later() int64 {
-	local, ensemble := d.both()
-	return max(local, ensemble)
+	now := d.now()
+	return max(now.Local, now.Ensemble)
 }
 
 // holds reports whether the local date stands for the ensemble's too.

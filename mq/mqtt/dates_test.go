@@ -103,3 +103,40 @@ func TestGatewayFollowsACorrectionOfTheEnsemblesClock(t *testing.T) {
 		require.Equal(s, minute.MessageExpiry, c.receive("news", "x").Properties.MessageExpiry)
 	})
 }
+
+func TestMessagesExpireOnTimeBesideAWrongEnsembleClock(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after time.Duration // how wrong the clock is before and after the publications
+		restart       bool
+	}{
+		"far behind":          {-200 * time.Hour, -200 * time.Hour, true},
+		"a little behind":     {-30 * time.Second, -30 * time.Second, true},
+		"steps far back":      {0, -200 * time.Hour, true},
+		"steps a little back": {0, -30 * time.Second, false},
+		"steps ahead":         {0, 200 * time.Hour, true},
+		"is corrected":        {-200 * time.Hour, 0, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withEnsembleClock(t, c.before, func(s *stage, machine *clock.Machine) {
+				g := s.start(1, mqtt.Config{})
+				away, publisher := g.connect(durable("away")), g.connect(clean("p"))
+				away.subscribe("#", 1)
+				away.disconnect()
+				publisher.publishWith(retain("brief", "x", 60))
+				publisher.publishWith(retain("long", "x", 100))
+
+				machine.Set(c.after)
+				testwait.Sleep(70 * time.Second)
+				if c.restart {
+					g = s.start(2, mqtt.Config{})
+				}
+
+				fresh := g.connect(clean("fresh"))
+				fresh.subscribe("#", 1)
+				for _, reader := range []*client{fresh, g.connect(durable("away"))} {
+					require.EqualValues(s, 30, reader.receive("long", "x").Properties.MessageExpiry.Value)
+				}
+			})
+		})
+	}
+}

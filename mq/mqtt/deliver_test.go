@@ -47,7 +47,7 @@ func TestPublicationIsPlainRecord(t *testing.T) {
 		subscriber := g.connect(clean("s"))
 		subscriber.subscribe("#", 1)
 		properties := packet.Properties{
-			PayloadIsUTF8: true, MessageExpiry: packet.Some[uint32](60), ContentType: "text/plain", ResponseTopic: "re", CorrelationData: []byte{0, 255},
+			PayloadIsUTF8: packet.Some(true), MessageExpiry: packet.Some[uint32](60), ContentType: packet.Some("text/plain"), ResponseTopic: "re", CorrelationData: []byte{0, 255},
 			User: []packet.UserProperty{{Name: "k", Value: "1"}, {Name: "mqtt.client", Value: "boss"}, {Name: "k", Value: "2"}, {Name: "vivarium.id", Value: "7"}},
 		}
 		publisher := g.connect(clean("p"))

@@ -239,7 +239,7 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 				continue
 			}
 			if m == nil {
-				m = messageOf(log, name, r)
+				m = messageOf(log, name, r, &f.b.dates)
 			}
 			if sub.NoLocal && m.Sender == c.info.ID {
 				continue

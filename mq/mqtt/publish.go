@@ -44,13 +44,13 @@ func (c *conn) publish(p *packet.Publish) error {
 	if err := c.resolveAlias(p); err != nil {
 		return err
 	}
-	pub := &publication{c: c, record: recordOf(c.b.g.route(p.Topic), p, c.sender), id: p.ID, qos: p.QoS}
+	pub := &publication{c: c, record: recordOf(c.b.g.route(p.Topic), p, c.sender, &c.b.dates), id: p.ID, qos: p.QoS}
 	ticket, repeated, err := c.admit(pub)
 	switch {
 	case err != nil:
 		return gateway.Ignore(err, errDraining)
-	case repeated && ticket == nil:
-		pub.finish(errRepeated)
+	case repeated && ticket == nil, isBridgeState(p.Topic):
+		pub.finish(errDiscarded)
 		return nil
 	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
@@ -69,8 +69,8 @@ func (c *conn) publish(p *packet.Publish) error {
 }
 
 var (
-	// errRepeated is the outcome of a publication of QoS 2 that the session has taken before.
-	errRepeated = errors.New("repeated")
+	// errDiscarded is the outcome of a publication that is acknowledged and not written, such as a repeated one.
+	errDiscarded = errors.New("discarded")
 	// errDraining means that a publication is left to the client's next gateway.
 	errDraining = errors.New("draining")
 )
@@ -205,7 +205,7 @@ func (pub *publication) finish(err error) {
 	switch {
 	case err == nil:
 		c.b.g.counts.published.Add(1)
-	case errors.Is(err, errRepeated):
+	case errors.Is(err, errDiscarded):
 	default:
 		c.b.g.counts.refusedPublications.Add(1)
 		if refused = refusalOf(err); refused == nil {

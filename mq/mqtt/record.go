@@ -18,6 +18,7 @@ const (
 	headerClient      = headerPrefix + "client"
 	headerRetain      = headerPrefix + "retain"
 	headerExpiry      = headerPrefix + "expiry"
+	headerSkew        = headerPrefix + "clock-skew"
 	headerUTF8        = headerPrefix + "utf8"
 	headerContentType = headerPrefix + "content-type"
 	headerResponse    = headerPrefix + "response-topic"
@@ -52,7 +53,7 @@ func (g *Gateway) route(name string) string {
 }
 
 // recordOf returns a publication as a record of a Kafka topic. It shares memory with p.
-func recordOf(topic string, p *packet.Publish, sender []byte) mq.Record {
+func recordOf(topic string, p *packet.Publish, sender []byte, clocks *dates) mq.Record {
 	n := len(p.Topic)
 	texts := append(make([]byte, 0, 2*n), p.Topic...)
 	r := mq.Record{Topic: topic, Key: texts[:n:n], Value: p.Payload, Headers: make([]mq.Header, 0, 3+len(p.Properties.User))}
@@ -71,12 +72,18 @@ func recordOf(topic string, p *packet.Publish, sender []byte) mq.Record {
 	props := &p.Properties
 	if props.MessageExpiry.Present {
 		add(headerExpiry, strconv.AppendUint(nil, uint64(props.MessageExpiry.Value), 10))
+		if now := clocks.now(); now.Local != now.Ensemble {
+			add(headerSkew, strconv.AppendInt(nil, now.Ensemble-now.Local, 10))
+		}
 	}
-	if props.PayloadIsUTF8 {
+	switch props.PayloadIsUTF8 {
+	case packet.Some(false):
+		add(headerUTF8, digits[0:1])
+	case packet.Some(true):
 		add(headerUTF8, digits[1:2])
 	}
-	if props.ContentType != "" {
-		add(headerContentType, []byte(props.ContentType))
+	if props.ContentType.Present {
+		add(headerContentType, []byte(props.ContentType.Value))
 	}
 	if props.ResponseTopic != "" {
 		add(headerResponse, []byte(props.ResponseTopic))
@@ -117,7 +124,7 @@ func nameOf(r *mq.Record) string {
 
 // messageOf returns a record as a message with the MQTT topic name. It leaves out the headers that no packet can carry,
 // and shares no memory with the record, which would keep its whole batch alive.
-func messageOf(log, name string, r *mq.Record) *session.Message {
+func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 	m := &session.Message{
 		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
 		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Size: messageBytes + len(name) + len(r.Value),
@@ -135,14 +142,26 @@ func messageOf(log, name string, r *mq.Record) *session.Message {
 			m.Retain = string(h.Value) == "1"
 		case headerExpiry:
 			if seconds, err := strconv.ParseUint(string(h.Value), 10, 32); err == nil {
-				m.Expires = max(r.Timestamp.UnixMilli()+1000*int64(max(seconds, 1)), 1) // 0 would expire on its way through the log
+				m.Expiry = expiryOf(r, int64(seconds), clocks)
 			}
-		case headerSubject:
+		case headerSubject, headerSkew:
 		default:
 			addProperty(m, h)
 		}
 	}
 	return m
+}
+
+// expiryOf returns the expiry of a record that has just been read.
+func expiryOf(r *mq.Record, seconds int64, clocks *dates) *session.Expiry {
+	text, _ := r.Header(headerSkew)
+	skew, _ := strconv.ParseInt(string(text), 10, 50) // 0 without the header
+	published := r.Timestamp.UnixMilli()
+
+	return &session.Expiry{
+		Millis: 1000 * max(seconds, 1), // 0 would expire on its way through the log
+		Since:  session.Time{Local: published, Ensemble: published + skew, Steady: clocks.local.Steady()},
+	}
 }
 
 func addProperty(m *session.Message, h mq.Header) {
@@ -157,9 +176,9 @@ func addProperty(m *session.Message, h mq.Header) {
 		p.CorrelationData = []byte(text)
 	case !packet.ValidString(text):
 	case h.Key == headerUTF8:
-		p.PayloadIsUTF8 = text == "1"
+		p.PayloadIsUTF8 = packet.Some(text == "1")
 	case h.Key == headerContentType:
-		p.ContentType = text
+		p.ContentType = packet.Some(text)
 	case h.Key == headerResponse && filter.CheckName(text) == nil:
 		p.ResponseTopic = text
 	case (escaped || !isReserved(name)) && packet.ValidString(name):

@@ -134,7 +134,7 @@ func (t *retained) take(r *mq.Record) bool {
 	}
 	old, _ := t.mu.names.Get(name)
 	t.mu.bytes -= retainedSize(old)
-	m := messageOf(t.log, name, r)
+	m := messageOf(t.log, name, r, &t.b.dates)
 	full := len(r.Value) > 0 && t.mu.bytes+retainedSize(m) > 2*t.b.cfg.RetainedBytesMax
 	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
 		t.b.log.Warn("the MQTT gateway leaves out a retained message, since it holds twice its RetainedBytesMax", "topic", name)
@@ -202,7 +202,9 @@ func (t *retained) matching(topicFilter string) (matches []*session.Message) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for _, m := range t.mu.names.Matching(topicFilter) {
-		matches = append(matches, m)
+		if m.Sender == "" || !isSystemTopic(m.Topic) { // earlier releases let clients publish there
+			matches = append(matches, m)
+		}
 	}
 	return matches
 }
@@ -212,7 +214,7 @@ func (t *retained) checkRoom(r *mq.Record) error {
 	if len(r.Value) == 0 {
 		return nil
 	}
-	m := messageOf(t.log, string(r.Key), r)
+	m := messageOf(t.log, string(r.Key), r, &t.b.dates)
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	old, _ := t.mu.names.Get(m.Topic)
@@ -272,7 +274,7 @@ func (t *retained) sweep(ctx context.Context) error {
 	if expiring {
 		t.b.refreshDate(ctx)
 	}
-	now := t.b.dates.earlier()
+	now := t.b.dates.now()
 	t.mu.RLock()
 	for key := range t.mu.replaced {
 		remove(key)

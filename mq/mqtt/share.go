@@ -300,7 +300,7 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			settle(true)
 		case yielded != nil:
 			settle(false)
-		case !s.deal(ctx, messageOf("", name, r), settle, &patience):
+		case !s.deal(ctx, messageOf("", name, r, &s.b.dates), settle, &patience):
 			settle(false)
 			patience, yielded, yieldEnd = sharePatience, m, time.Now().Add(shareYield)
 		}

@@ -25,6 +25,9 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	var owed []*session.Subscription
 	for i, asked := range p.Subscriptions {
 		sub := &session.Subscription{Filter: asked.Filter, QoS: asked.QoS, NoLocal: asked.NoLocal, RetainAsPublished: asked.RetainAsPublished}
+		if c.bridge {
+			sub.NoLocal, sub.RetainAsPublished = true, true
+		}
 		if ids := p.Properties.SubscriptionIDs; len(ids) > 0 {
 			sub.ID = ids[0]
 		}

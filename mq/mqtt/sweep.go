@@ -241,11 +241,14 @@ func willOf(w *packet.Will, info ClientInfo) *session.Will {
 
 // maySend reports whether today's rules allow a will. One that is partly written was allowed when that began.
 func (b *backend) maySend(will *session.Will, topic string) bool {
-	var client ClientInfo
-	if b.cfg.Authorize == nil || will.Ticket != nil || will.Written > 0 || json.Unmarshal(will.Client, &client) != nil {
+	if will.Ticket != nil || will.Written > 0 {
 		return true
 	}
-	return b.cfg.Authorize(&client, Publish, topic)
+	var client ClientInfo
+	if json.Unmarshal(will.Client, &client) != nil { // an earlier release has stored the will
+		return !isSystemTopic(topic)
+	}
+	return b.cfg.allows(&client, Publish, topic)
 }
 
 // willRecord returns the record of a stored will.
@@ -255,7 +258,7 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	if err != nil || !ok {
 		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
 	}
-	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID))), p.Retain, nil
+	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID), &b.dates)), p.Retain, nil
 }
 
 // sendWill writes a will once, if it is still allowed. It gives up only one that can never be written, which would lock

@@ -25,14 +25,15 @@ func decode(data []byte, v packet.Version, fromServer bool) (packet.Packet, erro
 
 // beyondPaho reports whether p is a valid packet that paho.golang cannot handle.
 func beyondPaho(p packet.Packet, v packet.Version) bool {
-	// It has room for one subscription identifier, and leaves out binary properties that are empty.
+	// It has room for one subscription identifier, and leaves out properties that are empty.
 	beyond := func(p packet.Properties) bool {
 		empty := func(b []byte) bool { return b != nil && len(b) == 0 }
-		return len(p.SubscriptionIDs) > 1 || empty(p.CorrelationData) || empty(p.AuthData)
+		hasEmpty := empty(p.CorrelationData) || empty(p.AuthData) || p.ContentType == packet.Some("")
+		return len(p.SubscriptionIDs) > 1 || hasEmpty
 	}
 	switch p := p.(type) {
 	case *packet.Connect:
-		return beyond(p.Properties)
+		return p.Bridge || beyond(p.Properties)
 	case *packet.Connack:
 		return beyond(p.Properties)
 	case *packet.Publish:
@@ -209,8 +210,8 @@ func toPaho5(p packet.Packet) io.WriterTo {
 
 func properties(p packet.Properties) *paho5.Properties {
 	q := &paho5.Properties{
-		PayloadFormat: flagByte(packet.Optional[bool]{Value: true, Present: p.PayloadIsUTF8}), MessageExpiry: ifPresent(p.MessageExpiry),
-		ContentType: p.ContentType, ResponseTopic: p.ResponseTopic, CorrelationData: p.CorrelationData,
+		PayloadFormat: flagByte(p.PayloadIsUTF8), MessageExpiry: ifPresent(p.MessageExpiry),
+		ContentType: p.ContentType.Value, ResponseTopic: p.ResponseTopic, CorrelationData: p.CorrelationData,
 		WillDelayInterval: unlessZero(p.WillDelay), TopicAlias: unlessZero(p.TopicAlias),
 		SessionExpiryInterval: ifPresent(p.SessionExpiry), ReceiveMaximum: unlessZero(p.ReceiveMaximum),
 		TopicAliasMaximum: unlessZero(p.TopicAliasMaximum), MaximumPacketSize: unlessZero(p.MaximumPacketSize),

@@ -213,7 +213,7 @@ func (a *author) publish() *packet.Publish {
 	}
 	if a.IntN(3) == 0 {
 		p.Properties = packet.Properties{
-			PayloadIsUTF8: true, ContentType: "text/plain", ResponseTopic: "r", CorrelationData: []byte{0xff},
+			PayloadIsUTF8: packet.Some(true), ContentType: packet.Some("text/plain"), ResponseTopic: "r", CorrelationData: []byte{0xff},
 			User: []packet.UserProperty{{Name: "k", Value: "2"}, {Name: "k", Value: "1"}},
 		}
 	}

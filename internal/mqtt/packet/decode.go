@@ -67,6 +67,10 @@ func (d *decoder) packet(flags byte) Packet {
 
 func (d *decoder) connect() *Connect {
 	name, version := d.string("protocol name"), Version(d.byte("protocol level"))
+	bridge := version == V31|bridgeBit || version == V311|bridgeBit
+	if bridge {
+		version &^= bridgeBit
+	}
 	switch {
 	case d.err != nil:
 		return nil
@@ -85,7 +89,7 @@ func (d *decoder) connect() *Connect {
 	case version != V5 && flags&(connectUsername|connectPassword) == connectPassword:
 		d.fail(MalformedPacket, "a password without a user name")
 	}
-	p := &Connect{Version: version, CleanStart: flags&connectCleanStart != 0, KeepAlive: d.uint16("keep alive")}
+	p := &Connect{Version: version, Bridge: bridge, CleanStart: flags&connectCleanStart != 0, KeepAlive: d.uint16("keep alive")}
 	d.properties(TypeConnect, &p.Properties)
 	p.ClientID = d.string("client identifier")
 	p.Will = d.will(flags)

@@ -115,7 +115,7 @@ func (e *encoder) connect(p *Connect) {
 		flags |= connectWill | w.QoS<<connectWillQoSShift | bit(w.Retain, connectWillRetain)
 	}
 	e.string(e.version.protocolName())
-	e.byte(byte(e.version))
+	e.byte(byte(e.version) | bit(p.Bridge && e.version != V5, bridgeBit))
 	e.byte(flags)
 	e.uint16(p.KeepAlive)
 	e.properties(&p.Properties)

@@ -17,6 +17,9 @@ const (
 	V5   Version = 5
 )
 
+// bridgeBit is added to the protocol level by a Mosquitto that connects as a bridge. No specification has it.
+const bridgeBit = 0x80
+
 // String returns "3.1", "3.1.1" or "5".
 func (v Version) String() string {
 	switch v {
@@ -135,6 +138,7 @@ type Packet interface{ Type() Type }
 // Connect is a client's first packet.
 type Connect struct {
 	Version    Version // set by a Reader; Append writes the version that it is given
+	Bridge     bool    // the client is another broker; before version 5 only
 	CleanStart bool    // "clean session" before version 5
 	KeepAlive  uint16  // seconds
 	ClientID   string

@@ -30,9 +30,9 @@ type UserProperty struct{ Name, Value string }
 // [Append] sets only those that the packet may carry. Intervals are in seconds.
 type Properties struct {
 	// In a PUBLISH or a will.
-	PayloadIsUTF8   bool
+	PayloadIsUTF8   Optional[bool]
 	MessageExpiry   Optional[uint32]
-	ContentType     string
+	ContentType     Optional[string]
 	ResponseTopic   string
 	CorrelationData []byte
 
@@ -168,11 +168,11 @@ func (d *decoder) properties(t Type, p *Properties) {
 func (d *decoder) property(id byte, name string, p *Properties) {
 	switch id {
 	case propPayloadFormat:
-		p.PayloadIsUTF8 = d.bool(name)
+		p.PayloadIsUTF8 = Some(d.bool(name))
 	case propMessageExpiry:
 		p.MessageExpiry = Some(d.uint32(name))
 	case propContentType:
-		p.ContentType = d.string(name)
+		p.ContentType = Some(d.string(name))
 	case propResponseTopic:
 		p.ResponseTopic = d.string(name)
 		d.checkTopic(ProtocolError, name, p.ResponseTopic, filter.CheckName)
@@ -253,9 +253,12 @@ func propertiesSize(p *Properties) int64 {
 }
 
 func (e *encoder) propertyList(p *Properties) {
-	e.boolProperty(propPayloadFormat, unlessZero(p.PayloadIsUTF8))
+	e.boolProperty(propPayloadFormat, p.PayloadIsUTF8)
 	e.uint32Property(propMessageExpiry, p.MessageExpiry)
-	e.stringProperty(propContentType, p.ContentType)
+	if p.ContentType.Present {
+		e.byte(propContentType)
+		e.string(p.ContentType.Value)
+	}
 	e.stringProperty(propResponseTopic, p.ResponseTopic)
 	e.binaryProperty(propCorrelationData, p.CorrelationData)
 	for _, id := range p.SubscriptionIDs {

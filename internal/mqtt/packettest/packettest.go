@@ -175,7 +175,8 @@ func (g generator) outcome() packet.Properties {
 
 func (g generator) message() packet.Properties {
 	return g.ifV5(packet.Properties{
-		PayloadIsUTF8: g.coin(), MessageExpiry: maybe(g, packet.Some(maybe(g, g.Uint32()))), ContentType: g.text(),
+		PayloadIsUTF8: maybe(g, packet.Some(g.coin())), MessageExpiry: maybe(g, packet.Some(maybe(g, g.Uint32()))),
+		ContentType:   maybe(g, packet.Some(g.text())),
 		ResponseTopic: maybe(g, g.name()), CorrelationData: maybe(g, g.data()),
 	})
 }

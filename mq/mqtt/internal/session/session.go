@@ -10,7 +10,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
@@ -31,13 +30,10 @@ type Message struct {
 	Sender     string // a client id
 	QoS        byte
 	Retain     bool
-	Expires    int64              // milliseconds since 1970; 0: never
+	Expiry     *Expiry            // nil: never
 	Properties *packet.Properties // nil: none
 	Size       int                // about the memory that it takes
 }
-
-// Expired reports whether the message must no longer be sent.
-func (m *Message) Expired(now int64) bool { return m.Expires != 0 && now >= m.Expires }
 
 // Delivery is a message for one client.
 type Delivery struct {
@@ -357,15 +353,15 @@ func (s *Session) Skip() {
 
 // Send appends d, which Next returned, to dst. It skips a message that has expired or is too large for the client, and
 // then returns false.
-func (s *Session) Send(dst []byte, d *Delivery, now int64) (_ []byte, sent bool) {
+func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) {
 	m, again := d.Message, s.firstStale()
 	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
 	if m.Properties != nil {
 		p.Properties = *m.Properties
 	}
 	p.Properties.SubscriptionIDs = d.SubscriptionIDs
-	if m.Expires != 0 {
-		p.Properties.MessageExpiry = packet.Some(uint32(min(max(m.Expires-now+999, 0)/1000, math.MaxUint32)))
+	if m.Expiry != nil {
+		p.Properties.MessageExpiry = packet.Some(uint32((m.Expiry.Left(now) + 999) / 1000))
 	}
 	spare := s.limits.PacketBytesMax - m.Size - 5*len(d.SubscriptionIDs) // Size exceeds that of any encoding
 	if spare < 0 {

@@ -62,7 +62,7 @@ func (m *model) offer() {
 func (m *model) write() {
 	out := m.s.Drain(nil)
 	for d := m.s.Next(); d != nil; d = m.s.Next() {
-		out, _ = m.s.Send(out, d, 0)
+		out, _ = m.s.Send(out, d, session.Time{})
 		out = m.s.Drain(out)
 	}
 	if m.s.TakeUnsaved() {
