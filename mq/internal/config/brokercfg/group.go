@@ -98,6 +98,8 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 			"JSON as brokers write it", func(v string) bool { _, err := share.ParseRoster(v); return err == nil }),
 		plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
 			"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
+		plainKey(share.KeyKeyPattern, kmsg.ConfigTypeString, "", "an MQTT topic filter; the group passes over the records whose key it does not match",
+			"a filter such as rooms/+/lamp/#, in 1,024 bytes at most", share.ValidKeyPattern),
 		boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
 		plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", deadLetterTopicWanted, isDeadLetterTopic),
 		plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
@@ -378,6 +380,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	}
 	s.Backlogs = img.KeyBacklogs()
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
+	s.KeyPattern = share.KeyPattern(g.value(share.KeyKeyPattern))
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
 		s.LetterTopicGrows = true

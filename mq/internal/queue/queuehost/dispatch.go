@@ -1,9 +1,11 @@
 package queuehost
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -36,9 +38,10 @@ type dispatcher struct {
 		next     int64           // the first offset that is not dispatched
 		img      *metadata.Image // no sleeper's settings have changed until this image
 		sleepers map[string]*sleeper
-		// bySubject and byFilter index the sleepers by their share.Interest.
+		// bySubject, byFilter and byKey index the sleepers by their share.Interest.
 		bySubject map[string]map[*sleeper]struct{}
 		byFilter  map[*sleeper]struct{}
+		byKey     filter.Filters[[]*sleeper]
 	}
 }
 
@@ -88,7 +91,9 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 
 // sleep lets a partition sleep whose fetch has found nothing below the offset from, if that is worthwhile.
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
-	if d.users.Load() < dispatchFrom || d.topic == "" {
+	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
+	worthwhile := d.users.Load() >= dispatchFrom || p.settings.of(d.s.cfg.Cluster, p.group).KeyPattern != ""
+	if !worthwhile || d.topic == "" {
 		return
 	}
 	d.mu.Lock()
@@ -115,6 +120,10 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	if len(in.Filters) > 0 {
 		d.mu.byFilter[z] = struct{}{}
 	}
+	if pattern := string(in.KeyPattern); pattern != "" {
+		others, _ := d.mu.byKey.Get(pattern)
+		d.mu.byKey.Set(pattern, append(others, z))
+	}
 	p.asleep.Store(true)
 	d.log.Unwatch(&p.waitQueue)
 	if !d.mu.running {
@@ -140,6 +149,14 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 		delete(d.mu.bySubject[subject], z)
 		if len(d.mu.bySubject[subject]) == 0 {
 			delete(d.mu.bySubject, subject)
+		}
+	}
+	if pattern := string(z.KeyPattern); pattern != "" {
+		all, _ := d.mu.byKey.Get(pattern)
+		if others := slices.DeleteFunc(all, func(other *sleeper) bool { return other == z }); len(others) > 0 {
+			d.mu.byKey.Set(pattern, others)
+		} else {
+			d.mu.byKey.Delete(pattern)
 		}
 	}
 	if offset > z.from {
@@ -235,6 +252,9 @@ func (d *dispatcher) dispatchLocked(r *share.Record) {
 	for z := range d.mu.bySubject[string(subject)] {
 		offer(z)
 	}
+	for _, z := range d.matchKeyLocked(r.Key) {
+		offer(d.mu.sleepers[z.p.group]) // nil the second time, if a key with a wildcard has matched twice
+	}
 	for z := range d.mu.byFilter {
 		for _, f := range z.Filters {
 			if f.Matches(subject, r.Headers) {
@@ -243,6 +263,17 @@ func (d *dispatcher) dispatchLocked(r *share.Record) {
 			}
 		}
 	}
+}
+
+// matchKeyLocked returns the sleepers whose key pattern matches.
+func (d *dispatcher) matchKeyLocked(key []byte) (matched []*sleeper) {
+	if d.mu.byKey.Len() == 0 {
+		return nil
+	}
+	for _, sleepers := range d.mu.byKey.Matching(string(key)) {
+		matched = append(matched, sleepers...)
+	}
+	return matched
 }
 
 // catchUp ends the partition's sleep, and moves the group past the records that it has been spared.

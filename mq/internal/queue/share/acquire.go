@@ -179,6 +179,10 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
 // the member which reads it wants it.
 func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool) {
+	if l.queue == nil && !p.set.KeyPattern.matches(r) {
+		return 0, false
+	}
+
 	g := p.set.guarantees()
 	if !mine {
 		g, mine = p.set.wants(r, l)

@@ -10,11 +10,17 @@ type Interest struct {
 	// Subjects select all records with one of these subjects, and Filters the others.
 	Subjects []string
 	Filters  []*Filter
+	// KeyPattern replaces both, unless it is empty.
+	KeyPattern KeyPattern
 }
 
 // Interest returns the interest of a group that is fetched from with a member's filter, which may be nil. It returns
 // false if the group may want any record.
 func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
+	if s.KeyPattern != "" {
+		return Interest{KeyPattern: s.KeyPattern}, true
+	}
+
 	filters := []*Filter{&s.Filter}
 	if s.wishes != nil {
 		filters = nil

@@ -81,6 +81,9 @@ func (s *Settings) Takes(group, topic string, r *Record) bool {
 	if l.queue != nil {
 		return string(l.queue) == group
 	}
+	if !s.KeyPattern.matches(r) {
+		return false
+	}
 	_, wanted := s.wants(r, l)
 	return wanted && !(l.skips && Skips(r, group, topic))
 }
@@ -88,7 +91,7 @@ func (s *Settings) Takes(group, topic string, r *Record) bool {
 // Selection returns a text that differs for settings under which Takes may differ.
 func (s *Settings) Selection() string {
 	filter, _ := s.Filter.Text() // it was checked when it was parsed
-	return strconv.FormatUint(s.selection, 36) + strconv.FormatBool(s.Committed) + filter
+	return strconv.FormatUint(s.selection, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)
 }
 
 // Skips reports whether a record of a topic has a HeaderSkip that counts for the group.

@@ -23,6 +23,7 @@ const (
 	KeyFilter          = "queue.filter"
 	KeyFixedWindow     = "queue.duplicate.window.fixed"
 	KeyGrace           = "queue.filter.grace.ms"
+	KeyKeyPattern      = "queue.key.pattern"
 	KeyOrdered         = "queue.order.by.key"
 	KeyPaused          = "queue.paused"
 	// The group's coordinator writes these two: a JSON Roster, and its TopicsWith.
@@ -76,6 +77,7 @@ type Settings struct {
 	LettersFrom     string   // KeyLettersFrom
 	LetterTopics    []string // see the function LetterTopics
 	Filter          Filter
+	KeyPattern      KeyPattern
 	Ordered         bool
 	DuplicateWindow int64
 	FixedWindow     bool // the window counts from the copy that was taken
