@@ -63,12 +63,13 @@ var layers = map[string][]string{
 	"mq/internal/cluster/zklayout":         {"internal/base/invariant"},
 	"mq/internal/cluster/controller":       {"mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "internal/base/invariant", "internal/base/placement"},
 
-	"mq/console":                    {"internal/base/loopback", "mq/internal/gateway/exchange/topology", "mq/internal/queue/queueadmin", "internal/security/tlsrenew", "mq", "mq/internal/protocol/batch", "mq/internal/broker/faultproxy", "mq/internal/protocol/codec", "mq/internal/queue/share", "mq/internal/protocol/wire", "zk", "internal/base/retry"},
+	"mq/console":                    {"internal/mqtt/sessionadmin", "internal/base/loopback", "mq/internal/gateway/exchange/topology", "mq/internal/queue/queueadmin", "internal/security/tlsrenew", "mq", "mq/internal/protocol/batch", "mq/internal/broker/faultproxy", "mq/internal/protocol/codec", "mq/internal/queue/share", "mq/internal/protocol/wire", "zk", "internal/base/retry"},
 	"mq/internal/broker/faultproxy": {"zk"},
 	"mq/internal/api/intercept":     {"mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/wire"},
 	"zk/internal/intercept":         {"zk/internal/jute"},
 
-	"internal/mqtt": {"internal/mqtt", "internal/base/invariant"},
+	"internal/mqtt/sessionadmin": {"internal/mqtt/filter", "zk"},
+	"internal/mqtt":              {"internal/mqtt", "internal/base/invariant"},
 
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
 
@@ -95,6 +96,7 @@ var layers = map[string][]string{
 	"mq/internal/gateway": {"mq/internal/cluster/acl", "mq/internal/protocol/wire", "mq", "zk", "internal/base"},
 
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
+	"mq/mqtt/internal/backlog": {"internal/mqtt", "mq/mqtt/internal/session"},
 	"mq/mqtt/internal/session": {"internal/mqtt"},
 
 	"mq/stomp":                {"mq", "zk", "mq/internal/gateway/exchange", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "mq/stomp/internal", "internal/base"},
@@ -128,18 +130,18 @@ var layers = map[string][]string{
 	"mq/internal/coordinator/fsm":           {"mq/internal/protocol/kerr"},
 	"mq/internal/coordinator/consumergroup": {"mq/internal/coordinator/fsm", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/protocol/wire", "internal/base/invariant"},
 
-	"mq/internal/queue/share":      {"mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout"},
+	"mq/internal/queue/share":      {"internal/mqtt/filter", "mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout"},
 	"mq/internal/queue/delay":      {"mq/internal/protocol/batch", "mq/internal/queue/share"},
 	"mq/internal/protocol/relay":   {"mq/internal/protocol/batch", "mq/internal/protocol/kerr", "mq/internal/queue/share"},
 	"mq/internal/queue/queueadmin": {"mq/internal/protocol/kerr", "mq/internal/queue/share", "mq/internal/protocol/wire"},
-	"mq/internal/queue/queuehost":  {"internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/queue/queueadmin", "internal/base/retry", "mq/internal/api/backend", "mq/internal/protocol/wire", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator", "mq/internal/coordinator/fsm", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/queue/share", "internal/base/retry"},
+	"mq/internal/queue/queuehost":  {"internal/mqtt/filter", "internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/queue/queueadmin", "internal/base/retry", "mq/internal/api/backend", "mq/internal/protocol/wire", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator", "mq/internal/coordinator/fsm", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/queue/share", "internal/base/retry"},
 
 	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
 	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
-	"internal/cli/mqttcli":  {"internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
+	"internal/cli/mqttcli":  {"internal/mqtt/sessionadmin", "internal/base/retry", "zk", "internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
 	"internal/cli/queuecli": {"internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},
@@ -162,7 +164,7 @@ var pure = []string{
 	"mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/replication/replicastate", "mq/internal/cluster/controller", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/coordinator/txn", "mq/internal/protocol/wire",
 	"mq/internal/coordinator/consumergroup", "mq/stomp/internal/frame", "internal/base/placement", "internal/base/hashtrie",
 	"mq/internal/queue/share", "mq/internal/queue/delay", "mq/internal/protocol/relay",
-	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/session",
+	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/backlog", "mq/mqtt/internal/session",
 	"internal/amqp/frame", "mq/internal/gateway/amqpfield",
 }
 

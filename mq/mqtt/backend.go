@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -19,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -54,9 +56,17 @@ type backend struct {
 	feed           *feed
 	retained       *retained
 	sequences      sequences
+	queues         queues
+	stored         storedSizes
+	largePackets   atomic.Int64 // those for which connections have reserved memory
 	shares         shares
 	resuming       chan struct{} // a semaphore for the consumers of resumptions
 	resync         chan struct{} // capacity 1: events of fences may have been missed
+
+	upgrade struct { // see upgraded
+		asking sync.Once
+		done   chan struct{}
+	}
 
 	mu struct {
 		sync.Mutex
@@ -70,6 +80,13 @@ func newBackend(g *Gateway) *backend {
 	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, workers), resync: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
+	b.upgrade.done = make(chan struct{})
+	b.queues = queues{bytesMax: int64(g.cfg.queuesBytesMax()), pins: map[*session.Message]int{}}
+	b.store.limitExpiry = g.cfg.limitExpiry
+	b.store.seen = func(name string, state *session.State, bytes int) {
+		b.stored.set(name, bytes)
+		b.feed.hold(name, state)
+	}
 	b.dates.local, b.dates.ahead = clock.New(memnet.Attached[clock.Machines](g.cfg.Network)[0], g.log), map[string]sighting{}
 	return b
 }
@@ -84,7 +101,7 @@ func (b *backend) Open() error {
 	}
 	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
-	if err := b.store.Prepare(ctx, clientsDir, fencesDir, sessionsDir, sharesDir, routesDir); err != nil {
+	if err := b.store.Prepare(ctx, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {
 		return err
 	}
 	b.refreshDate(ctx)
@@ -104,7 +121,7 @@ func (b *backend) Open() error {
 	}
 	b.wg.Go(b.watchTopics)
 	b.wg.Go(b.saveSessions)
-	b.wg.Go(b.shedQueues)
+	b.wg.Go(b.reclaimMemory)
 	b.wg.Go(b.checkFences)
 	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log, b.cancel) })
 	return startSweeper(b)
@@ -148,6 +165,7 @@ func (b *backend) add(c *conn) error {
 	case b.mu.draining || b.g.server.Open().Err() != nil:
 		return mq.ErrClosed
 	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
+		b.g.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, c.info.User)
 		return refusal(packet.QuotaExceeded, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
 	}
 	b.mu.conns[c.lock.fence] = c
@@ -158,6 +176,7 @@ func (b *backend) add(c *conn) error {
 func (b *backend) remove(c *conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	c.account.Close()
 	delete(b.mu.conns, c.lock.fence)
 	b.wg.Done()
 }
@@ -259,17 +278,6 @@ func (b *backend) saveSessions() {
 			}
 		}
 		_ = saving.Wait() // a failed save has stopped its connection
-	}
-}
-
-// shedQueues keeps the memory for queues free for the clients that take their messages.
-func (b *backend) shedQueues() {
-	for retry.Sleep(b.ctx, time.Second) == nil {
-		if b.feed.queuedBytes.Load() > queuesBytesMax/2 {
-			for _, c := range b.conns() {
-				b.feed.shed(c)
-			}
-		}
 	}
 }
 

@@ -66,13 +66,14 @@ type Config struct {
 	// SessionsMax bounds the stored sessions of all gateways: those that outlast their connection, or have a will.
 	// 0: 100,000.
 	SessionsMax int
-	// SessionExpiryMax bounds how long a session outlasts its connection, in whole seconds. 0: 30 days.
+	// SessionExpiryMax bounds how long a session outlasts its connection, in whole seconds. It also applies to the
+	// sessions that are already stored. 0: 30 days.
 	SessionExpiryMax time.Duration
 	// KeepAliveMax bounds the keep alive of a client of version 5, which is told so, in whole seconds up to 65,535.
 	// Earlier versions cannot be told. 0: no bound.
 	KeepAliveMax time.Duration
-	// SubscriptionsMax bounds the subscriptions of one session. One that outlasts its connection also has at most 384
-	// KiB of filters, each of which counts 66 bytes more than its length. 0: 1,000.
+	// SubscriptionsMax bounds the subscriptions of one session. One that outlasts its connection also has at most 512
+	// KiB of filters, each of which counts 66 bytes more than its length. 0: 100,000.
 	SubscriptionsMax int
 	// SharedSubscriptionsMax bounds the distinct shared subscriptions of all gateways. 0: 100.
 	SharedSubscriptionsMax int
@@ -80,8 +81,16 @@ type Config struct {
 	InFlightMax int
 	// RetainedBytesMax bounds the memory for retained messages, all of which each gateway holds. 0: 256 MiB.
 	RetainedBytesMax int
+	// MemoryBytesMax bounds what all clients together make the gateway hold, beyond the retained messages and a fixed
+	// amount for each connection: subscriptions, wills, packets, and messages that wait. At the limit it refuses new
+	// connections and subscriptions, and incomplete packets time out. Stored sessions may take half as much in
+	// ZooKeeper. It is at least 16 times PacketBytesMax. 0: 512 MiB, enough for about 200,000 subscriptions.
+	MemoryBytesMax int
+	// UserMemoryBytesMax bounds the subscriptions, wills and packets of one user's connections in the same way.
+	// 0: no bound.
+	UserMemoryBytesMax int
 
-	// Logger receives what an operator should know. Nil: only the panics of hooks are logged, by slog.Default.
+	// Logger receives what an operator should know. Nil: slog.Default gets only panics of hooks and reached limits.
 	Logger *slog.Logger
 }
 
@@ -135,11 +144,13 @@ func (c Config) withDefaults() (Config, error) {
 		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: packetBytesDefault, Least: 1024, Most: 8_000_000},
 		{Name: "ConnectionsMax", Value: &c.ConnectionsMax, Default: min(100_000, descriptors.Limit()/2), Least: 1, Most: math.MaxInt32},
 		{Name: "SessionsMax", Value: &c.SessionsMax, Default: 100_000, Least: 1, Most: math.MaxInt32},
-		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 1000, Least: 1, Most: 1 << 23},
+		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 100_000, Least: 1, Most: 1 << 23},
 		{Name: "SharedSubscriptionsMax", Value: &c.SharedSubscriptionsMax, Default: 100, Least: 1, Most: math.MaxInt32},
 		{Name: "InFlightMax", Value: &c.InFlightMax, Default: 100, Least: 1, Most: 1000},
 		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: 256 << 20, Least: 1, Most: math.MaxInt / 4},
+		{Name: "MemoryBytesMax", Value: &c.MemoryBytesMax, Default: 512 << 20, Least: 1 << 20, Most: math.MaxInt},
 	})}
+	errs = append(errs, c.checkMemory())
 	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
 		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
 	}
@@ -157,6 +168,17 @@ func (c Config) withDefaults() (Config, error) {
 	c.ACL = c.cluster().ACL(c.ACL)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c, errors.Join(errs...)
+}
+
+func (c *Config) checkMemory() error {
+	least, share := packetsMin*c.PacketBytesMax, c.UserMemoryBytesMax
+	if c.MemoryBytesMax < least {
+		return fmt.Errorf("mqtt: Config.MemoryBytesMax is %d, want at least %d times PacketBytesMax, which is %d", c.MemoryBytesMax, packetsMin, c.PacketBytesMax)
+	}
+	if share != 0 && (share < least || share > c.MemoryBytesMax) {
+		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax) to %d (MemoryBytesMax)", share, least, packetsMin, c.MemoryBytesMax)
+	}
+	return nil
 }
 
 func (c *Config) checkRoute(route Route) error {

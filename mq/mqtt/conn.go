@@ -3,7 +3,6 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"math"
 	"net"
 	"os"
 	"sync"
@@ -20,6 +19,8 @@ import (
 const (
 	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
 	writeBytes = 32 << 10
+	// bufferBytesMax bounds the buffers that writers use again.
+	bufferBytesMax = 4 * writeBytes
 	// unreadTimeout is how long a client may send without reading the replies.
 	unreadTimeout = time.Minute
 )
@@ -42,10 +43,13 @@ type conn struct {
 	cancel    context.CancelCauseFunc
 	changed   chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
 	writing   sync.WaitGroup
+	staging   sync.WaitGroup // the goroutine of writeStaged
+	account   *gateway.Account
 
 	// These belong to the reading goroutine.
-	reader  packet.Reader
-	aliases map[uint16]string
+	reader      packet.Reader
+	aliases     map[uint16]string
+	packetBytes int // what the account has reserved for the current packet
 
 	saving wake.Mutex // orders the saves, and guards lock.stored; taken before the feed's mutex
 	lock   *lock
@@ -53,16 +57,18 @@ type conn struct {
 
 	mu struct {
 		sync.Mutex
-		s       *session.Session // nil until the client is accepted
-		expiry  uint32           // seconds
-		will    *session.Will
-		shares  map[string]*share // by subscription; only the reading goroutine changes it
-		counted int               // this client's part of the feed's queuedBytes
-		behind  bool              // the feed offers nothing until the queue is empty
+		s      *session.Session // nil until the client is accepted
+		expiry uint32           // seconds
+		will   *session.Will
+		shares map[string]*share // by subscription; only the reading goroutine changes it
+		queue  queueCount
+		behind bool // the feed offers nothing until the queue is empty
 
 		acks         []*publication // in the order of their packets
-		pending      int            // records that the producer has
+		pending      int            // publications that are staged, or that the producer has
 		pendingBytes int
+		staged       []*publication // see stage.go
+		packetBegan  time.Time      // zero unless a large packet is incomplete
 
 		changed  bool // acknowledgements have come since the last save
 		saved    time.Time
@@ -91,22 +97,25 @@ func (c *conn) run() {
 	if e, ok := errors.AsType[*packet.Error](err); ok && c.ctx.Err() == nil && e != errTakenOver {
 		c.b.log.Info("the MQTT gateway disconnects a client", "client", c.info.ID, "address", c.info.Address, "reason", e)
 	}
+	c.releasePacket()
+	c.staging.Wait() // a client may disconnect right after a retained publication
+
 	c.mu.Lock()
 	c.mu.unread = !c.mu.stopped
 	c.stopLocked(err)
 	c.mu.Unlock()
 	c.leave()
 	c.writing.Wait()
+	c.uncount()
 	c.b.remove(c)
 }
 
 // read handles packets until the connection must end. It returns nil after a DISCONNECT.
 func (c *conn) read() error {
 	for {
-		if c.keepAlive > 0 {
-			_ = c.socket.SetReadDeadline(time.Now().Add(c.keepAlive * 3 / 2)) // if it fails, so does the read
-		}
+		c.renewKeepAlive()
 		p, err := c.reader.Read()
+		c.completePacket()
 		if c.ctx.Err() != nil {
 			return context.Cause(c.ctx)
 		}
@@ -119,9 +128,16 @@ func (c *conn) read() error {
 		if err := c.handle(p); err != nil {
 			return err
 		}
+		c.releasePacket()
 		if err := c.awaitReplies(); err != nil {
 			return err
 		}
+	}
+}
+
+func (c *conn) renewKeepAlive() {
+	if c.keepAlive > 0 {
+		_ = c.socket.SetReadDeadline(time.Now().Add(c.keepAlive * 3 / 2)) // if it fails, so does the read
 	}
 }
 
@@ -129,8 +145,12 @@ func (c *conn) readFailure(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return refusal(packet.KeepAliveTimeout, "no packet came for %v", c.keepAlive*3/2)
 	}
-	if _, ok := errors.AsType[*packet.Error](err); ok {
+	e, ok := errors.AsType[*packet.Error](err)
+	if ok && e.Code != packet.QuotaExceeded {
 		c.b.g.counts.violations.Add(1)
+	}
+	if ok && e.Code == packet.PacketTooLarge {
+		c.b.g.limits.Reached("PacketBytesMax", c.b.packetBytesMax, c.info.User, "reason", e.Text)
 	}
 	return err
 }
@@ -252,200 +272,10 @@ func appendExplained(p packet.Packet, properties *packet.Properties, text string
 	return packet.Append(nil, limits.Version, p)
 }
 
-// offer queues a message from the feed. It returns false if the client has no room, and is behind from now on.
-func (c *conn) offer(d session.Delivery, bytesMax int) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.mu.s.Offer(d, bytesMax) {
-		c.mu.behind = true
-		return false
-	}
-	c.countLocked()
-	if !c.mu.writing && !c.mu.s.Idle() {
-		c.flushLocked()
-	}
-	return true
-}
-
-// offerShared queues a message of a shared subscription, if fewer than credit messages await the client.
-func (c *conn) offerShared(d session.Delivery, credit int) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.stopped || c.mu.broken || c.mu.s.QueuedBytes() > queueBytesMax || !c.mu.s.WantsShared(credit) {
-		return false
-	}
-	c.mu.s.Offer(d, math.MaxInt)
-	c.countLocked()
-	c.flushLocked()
-	return true
-}
-
-func (c *conn) countLocked() {
-	if queued := c.mu.s.QueuedBytes(); queued != c.mu.counted {
-		c.b.feed.queuedBytes.Add(int64(queued - c.mu.counted))
-		c.mu.counted = queued
-	}
-}
-
 func (c *conn) wakeSharesLocked() {
 	for _, s := range c.mu.shares {
 		wake.Up(s.room)
 	}
-}
-
-// flushLocked has the session's output written.
-func (c *conn) flushLocked() {
-	if !c.mu.stopped {
-		c.startWriterLocked()
-	}
-}
-
-func (c *conn) startWriterLocked() {
-	if !c.mu.writing {
-		c.mu.writing = true
-		c.writing.Go(c.write)
-	}
-}
-
-// write writes until there is no more output. If the connection is stopped by then, it closes the socket.
-func (c *conn) write() {
-	buffer := buffers.Get().(*[]byte)
-	c.mu.Lock()
-	for {
-		out := c.collectLocked((*buffer)[:0])
-		if cap(out) <= 4*writeBytes {
-			*buffer = out
-		}
-		save, catchUp := c.mu.s.TakeUnsaved() && c.durable, c.mu.behind && c.mu.s.QueuedBytes() == 0
-		if len(out) == 0 && !save && !catchUp {
-			break
-		}
-		c.mu.behind = c.mu.behind && !catchUp
-		broken := c.mu.broken
-		c.mu.Unlock()
-		if catchUp {
-			c.b.feed.catchUp(c)
-		}
-		broken = broken || (save && c.save(c.ctx) != nil)
-		if !broken && len(out) > 0 {
-			_, err := c.socket.Write(out)
-			if broken = err != nil; broken { // reading goes on for a moment, since a DISCONNECT may have come
-				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(err) })
-			}
-		}
-		c.mu.Lock()
-		c.mu.broken = broken
-	}
-	stopped, unread, farewell := c.mu.stopped, c.mu.unread, c.mu.farewell
-	c.mu.writing = stopped // no writer follows the last
-	c.mu.Unlock()
-	buffers.Put(buffer)
-	if stopped {
-		c.close(farewell, unread)
-	}
-}
-
-// close sends the farewell, if there is one, and closes the socket.
-func (c *conn) close(farewell []byte, unread bool) {
-	defer gateway.HangUp(c.socket)
-	if farewell == nil {
-		return
-	}
-	if _, err := c.socket.Write(farewell); err == nil && unread {
-		gateway.Linger(c.socket)
-	}
-}
-
-// collectLocked appends the replies, and as many messages as the client may get. It releases the mutex around what may
-// take long.
-func (c *conn) collectLocked(out []byte) []byte {
-	s, now := c.mu.s, c.b.dates.now()
-	if s.ReplyBytes() >= writeBytes {
-		wake.Up(c.changed)
-	}
-	var judged *session.Message
-	var sent, skipped int64
-	allowed := true
-	for out = s.Drain(out); len(out) < writeBytes && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
-		if sub := s.Owed(); sub != nil {
-			c.mu.Unlock()
-			matches := c.b.retained.matching(sub.Filter)
-			c.mu.Lock()
-			s.Supply(sub, matches)
-			continue
-		}
-		d := s.Next()
-		if d == nil {
-			break
-		}
-		if c.b.cfg.Authorize != nil && judged != d.Message {
-			judged = d.Message
-			c.mu.Unlock()
-			allowed = c.may(Subscribe, judged.Topic)
-			c.mu.Lock()
-			continue
-		}
-		ok := allowed
-		if ok {
-			out, ok = s.Send(out, d, now)
-		} else {
-			s.Skip()
-		}
-		if ok {
-			sent++
-		} else {
-			skipped++
-		}
-	}
-	if sent+skipped > 0 && !c.mu.stopped {
-		c.countLocked()
-		c.wakeSharesLocked()
-	}
-	c.b.g.counts.delivered.Add(sent)
-	c.b.g.counts.skipped.Add(skipped)
-	return out
-}
-
-// snapshot returns the session's state.
-func (c *conn) snapshot() *session.State {
-	f, now := c.b.feed, time.Now()
-	f.mu.Lock()
-	offered := f.offeredLocked(c)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.progress.Load()
-	f.mu.Unlock()
-	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later(), Will: c.mu.will}
-	c.mu.s.Snapshot(state, offered)
-	if !c.durable { // only its shared subscriptions must be found when the session ends
-		state.Forget(isShared)
-	}
-	if len(state.Received) > 0 {
-		state.Cluster = c.b.clusterID
-	}
-	return state
-}
-
-// wantsSave reports whether the stored session is worth bringing up to date.
-func (c *conn) wantsSave(progress int64) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.mu.s != nil && c.durable && !c.mu.stopped &&
-		(c.mu.changed || (c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod))
-}
-
-// save stores the session. If that fails, it stops the connection.
-func (c *conn) save(ctx context.Context) error {
-	c.saving.Lock()
-	defer c.saving.Unlock()
-	if c.ctx.Err() != nil { // leave saves for the last time
-		return context.Cause(c.ctx)
-	}
-	err := c.lock.save(ctx, c.snapshot())
-	if err != nil {
-		c.stop(c.failure(err))
-	}
-	return err
 }
 
 // failure returns what the client is told of an error. It logs what it does not tell.
@@ -476,7 +306,7 @@ func (c *conn) leave() {
 	}
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	state := c.snapshot()
+	state, _ := c.snapshot(false)
 	state.Left = state.Saved
 	var err error
 	if c.lock.stored {
@@ -485,12 +315,12 @@ func (c *conn) leave() {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	c.mu.Lock()
-	b.feed.queuedBytes.Add(int64(-c.mu.counted))
 	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and the next connection's messages follow these
 	c.mu.Unlock()
 	if err == nil {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
+	c.account.Close()         // first, since the next connection of this client may need the memory
 	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
 	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
 		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)

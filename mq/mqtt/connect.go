@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
-	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
@@ -25,6 +23,10 @@ const (
 	connectBytesMax = 128 << 10
 	// clientIDBytesMax bounds a client id, which each of its records repeats.
 	clientIDBytesMax = 1024
+	// busyTimeout is how long a client waits for its CONNACK from a gateway that is healthy but busy.
+	busyTimeout = time.Minute
+	// usualWillBytes is the size up to which a stored session may get a will although the stored sessions are full.
+	usualWillBytes = 2 << 10
 )
 
 // limitExpiry lowers a session expiry interval to the configured limit.
@@ -57,11 +59,12 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 		return nil
 	}
 	guest.Leave()
-	c.lock = c.b.store.newLock(znodeName(c.info.ID))
+	c.lock = c.b.store.newLock(sessionadmin.ZnodeName(c.info.ID))
 	if g.cfg.Authenticate != nil {
-		c.lock.owner = znodeName(c.info.User)
+		c.lock.owner = sessionadmin.ZnodeName(c.info.User)
 	}
 	c.ctx, c.cancel = context.WithCancelCause(c.b.ctx)
+	c.account = g.budget.Account(c.info.User)
 	if err := c.b.add(c); err != nil {
 		g.refuse(c, c.failure(err))
 		c.cancel(err)
@@ -161,7 +164,7 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 // the lock.
 func (c *conn) open(p *packet.Connect) error {
 	b := c.b
-	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
+	ctx, cancel := c.openingContext()
 	defer cancel()
 	expiry := p.Properties.SessionExpiry.Value
 	if p.Version != packet.V5 && !p.CleanStart {
@@ -171,22 +174,18 @@ func (c *conn) open(p *packet.Connect) error {
 	if err != nil {
 		return err
 	}
+	if err := c.account.Grant(len(c.info.ID) + len(c.info.User) + will.Size()); err != nil {
+		return overBudget(err)
+	}
+
 	state, present, err := c.takeSession(ctx, p.CleanStart, expiry > 0 || will != nil)
 	if err != nil {
 		return err
 	}
-	messages, err := b.readSent(ctx, state.Sent)
+	s, from, err := c.resume(ctx, state)
 	if err != nil {
 		return err
 	}
-	var from session.Offsets
-	if slices.ContainsFunc(state.Subscriptions, func(sub session.Subscription) bool { return !isShared(sub.Filter) }) {
-		from, c.place.absent = b.feed.locate(ctx, state.Next)
-	}
-	if state.Cluster != "" && state.Cluster != b.clusterID { // since the backup the client may have used the ids again
-		state.Received = nil
-	}
-	s := session.Resume(state, messages, c.limits)
 	subs, shareIDs := s.Subscriptions(), map[*session.Subscription]string{}
 	for _, sub := range subs {
 		if isShared(sub.Filter) {
@@ -195,6 +194,7 @@ func (c *conn) open(p *packet.Connect) error {
 			}
 		}
 	}
+
 	state.Owner, state.Expiry, state.Will, state.Left = c.lock.owner, b.cfg.limitExpiry(expiry), will, 0
 	if present || expiry > 0 || will != nil {
 		if err := c.lock.save(ctx, state); err != nil {
@@ -213,6 +213,62 @@ func (c *conn) open(p *packet.Connect) error {
 	return nil
 }
 
+// openingContext bounds open by stepTimeout, or by busyTimeout if the gateway is healthy by then. When a whole fleet
+// returns at once, a refusal would only waste the work that has been done for the client.
+func (c *conn) openingContext() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(c.ctx, busyTimeout)
+	timer := time.AfterFunc(stepTimeout, func() {
+		if c.b.health() != nil {
+			cancel()
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel()
+	}
+}
+
+// resume returns the session of a stored or a new state, and the offsets from which it needs records. These are nil if
+// it needs only new ones.
+func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Session, from session.Offsets, _ error) {
+	f := c.b.feed
+	bytes, plain := 0, false
+	for _, sub := range state.Subscriptions {
+		bytes += subscriptionBytes(sub.Filter)
+		plain = plain || !isShared(sub.Filter)
+	}
+	if err := c.account.Grant(bytes); err != nil {
+		return nil, nil, overBudget(err)
+	}
+
+	if plain {
+		f.hideDeleted(c.lock.name)
+	}
+	messages, err := c.findSent(ctx, state.Sent)
+	if err != nil {
+		return nil, nil, err
+	}
+	if state.Cluster != "" && state.Cluster != c.b.clusterID { // since the backup the client may have used the ids again
+		state.Received = nil
+	}
+	s := session.Resume(state, messages, c.limits)
+	if !plain {
+		return s, nil, nil
+	}
+
+	found := f.ends.find()
+	c.place.absent = f.startAt(found)
+	if s.Owes() {
+		f.mu.Lock()
+		c.place.backlog = f.backlogLocked(found)
+		f.mu.Unlock()
+		for _, sub := range s.Subscriptions() {
+			sub.Backlog = c.place.backlog
+		}
+	}
+	return s, f.locate(ctx, state.Next, found), nil
+}
+
 // checkWill returns the stored form of a will, or refuses one that could not be sent.
 func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 	if w == nil {
@@ -225,7 +281,10 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 	case recordSize(r) > c.b.packetBytesMax+recordExtraBytes/2:
 		err = refusal(packet.PacketTooLarge, "the will is too large for its topic")
 	case retain:
-		err = c.b.retained.checkRoom(r)
+		err = c.b.retained.checkSpace(r, c.info.User, false)
+	}
+	if err == nil && will.Size() > usualWillBytes {
+		err = c.checkStoredBytes()
 	}
 	return will, err
 }
@@ -260,7 +319,11 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 			return nil, false, err
 		}
 		if count >= c.b.cfg.SessionsMax {
+			c.b.g.limits.Reached("SessionsMax", c.b.cfg.SessionsMax, c.info.User, "remedy", sessionsRemedy)
 			return nil, false, refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
+		}
+		if err := c.checkStoredBytes(); err != nil {
+			return nil, false, err
 		}
 	}
 	return &session.State{ClientID: c.info.ID, Saved: c.b.dates.later()}, false, nil
@@ -284,125 +347,22 @@ func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.C
 
 // accept gives the connection its session, and starts the output. From then on only run ends the connection.
 func (c *conn) accept(s *session.Session, state *session.State, from session.Offsets) error {
-	f := c.b.feed
+	f, subs := c.b.feed, s.Subscriptions()
 	f.mu.Lock() // no snapshot may see the session without its place
 	defer f.mu.Unlock()
+
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	if c.mu.stopped {
+		c.mu.Unlock()
 		return context.Cause(c.ctx)
 	}
-	c.durable, c.reader.SizeMax = state.Expiry > 0, c.b.packetBytesMax
+	c.durable = state.Expiry > 0
+	c.reader.SizeMax, c.reader.Reserve = c.b.packetBytesMax, c.reservePacket
 	c.mu.s, c.mu.expiry, c.mu.will, c.mu.saved = s, state.Expiry, state.Will, time.Now()
 	s.RetainedHeld = !c.b.retained.loaded.Load()
-	f.joinLocked(c, s.Subscriptions(), from)
 	c.flushLocked()
+	c.mu.Unlock()
+
+	f.joinLocked(c, subs, from)
 	return nil
-}
-
-// readSent returns the messages whose PUBLISH must be repeated, as far as their logs still have them.
-func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
-	topics := map[string]string{b.retained.log: b.cfg.retainedTopic()}
-	for topic, log := range b.feed.logs {
-		topics[log] = topic
-	}
-	wanted := map[session.Position][]int64{} // by the position of offset 0
-	for _, s := range sent {
-		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
-			topic := topicOf(s.Log)
-			info, err := b.kafka.DescribeTopic(ctx, topic)
-			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
-				return nil, err
-			}
-			topics[s.Log] = ""
-			if err == nil && logName(info) == s.Log {
-				topics[s.Log] = topic
-			}
-		}
-		if !s.Released && topics[s.Log] != "" {
-			partition := session.Position{Log: s.Log, Partition: s.Partition}
-			wanted[partition] = append(wanted[partition], s.Offset)
-		}
-	}
-	if len(wanted) == 0 {
-		return nil, nil
-	}
-	feedEnds := b.feed.ends.find()
-	for at := range wanted { // before the turn, which other sessions need
-		if endIn(feedEnds, at.Log, at.Partition) == math.MaxInt64 {
-			b.awaitLeader(ctx, topics[at.Log], at.Partition)
-		}
-	}
-	select {
-	case b.resuming <- struct{}{}:
-		defer func() { <-b.resuming }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	found := map[session.Position]*session.Message{}
-	for at, offsets := range wanted {
-		ends := feedEnds
-		if at.Log == b.retained.log {
-			ends = b.retained.ends.find()
-		}
-		last := session.Position{Log: at.Log, Partition: at.Partition, Offset: slices.Max(offsets)}
-		if end := endIn(ends, at.Log, at.Partition); end <= last.Offset && b.hasLost(ctx, last) {
-			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
-		}
-		slices.Sort(offsets)
-		err := b.readAt(ctx, mq.TopicPartition{Topic: topics[at.Log], Partition: at.Partition}, slices.Compact(offsets), func(r *mq.Record) {
-			name := nameOf(r)
-			if at.Log == b.retained.log {
-				name = retainedName(string(r.Key))
-			}
-			m := messageOf(at.Log, name, r, &b.dates)
-			found[m.Position] = m
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return found, nil
-}
-
-// awaitLeader waits while a partition is known to have no leader, or until ctx ends.
-func (b *backend) awaitLeader(ctx context.Context, topic string, partition int32) {
-	for attempts := 1; ; attempts++ {
-		info, _ := b.kafka.DescribeTopic(ctx, topic) // after an error it has no partitions
-		leaderless := slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return p.Partition == partition && p.Leader < 0 })
-		if !leaderless || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
-			return
-		}
-	}
-}
-
-// readAt passes the records at the sorted offsets to take, except those that the partition no longer has.
-func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []int64, take func(*mq.Record)) error {
-	if len(offsets) == 0 {
-		return nil
-	}
-	consumer, err := b.consumer(map[mq.TopicPartition]int64{tp: offsets[0]})
-	if err != nil {
-		return err
-	}
-	defer consumer.Close()
-	pass := func(next int64) {
-		i, _ := slices.BinarySearch(offsets, next)
-		offsets = offsets[i:]
-	}
-	for len(offsets) > 0 && ctx.Err() == nil {
-		b.readFor(ctx, positionPoll, consumer, func(r *mq.Record) bool {
-			if _, wanted := slices.BinarySearch(offsets, r.Offset); wanted {
-				take(r)
-			}
-			pass(r.Offset + 1)
-			return len(offsets) > 0 && offsets[0]-r.Offset < replaySlack
-		})
-		at, _ := consumer.Position(tp) // negative with an error
-		pass(at)
-		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= replaySlack-1 {
-			_ = consumer.Seek(tp, offsets[0]) // it has the partition
-		}
-	}
-	return ctx.Err()
 }

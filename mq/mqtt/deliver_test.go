@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
 func TestEachVersionAndQoS(t *testing.T) {
@@ -245,6 +246,7 @@ func TestGatewayWithoutSubscribersFetchesNoPublications(t *testing.T) {
 		c := g.connect(durable("c"))
 		c.subscribe("t", 1)
 		c.disconnect()
+		g.connect(clean("c")).disconnect() // ends the stored session, for which the gateway would read
 		time.Sleep(2500 * time.Millisecond)
 		before := s.cluster.Broker(1).Stats().Topics["mqtt.messages"].BytesOut
 		publisher := g.connect(clean("p"))
@@ -255,6 +257,7 @@ func TestGatewayWithoutSubscribersFetchesNoPublications(t *testing.T) {
 		publisher.publish("t", "missed", 0)
 		synctest.Wait()
 		require.Equal(s, before, s.cluster.Broker(1).Stats().Topics["mqtt.messages"].BytesOut)
+		s.plant(session.State{ClientID: "c", Expiry: 60, Subscriptions: []session.Subscription{{Filter: "t", QoS: 1}}})
 		c = g.connect(durable("c"))
 		for i := range 3 {
 			c.receive("t", fmt.Sprint(i))

@@ -10,7 +10,8 @@
 //	mqtt.client            the publisher's client id
 //	mqtt.retain            1, if the retain flag was set
 //	mqtt.expiry            the message expiry interval, in seconds from the record's timestamp
-//	mqtt.utf8              1, if the payload format indicator was set
+//	mqtt.clock-skew        with mqtt.expiry: the ensemble's clock minus the gateway's in milliseconds, if they differ
+//	mqtt.utf8              the payload format indicator, 0 or 1, if there was one
 //	mqtt.content-type, mqtt.response-topic, mqtt.correlation-data
 //	vivarium.subject       the MQTT topic with / and . exchanged, for the filters of queues; up to 1,024 bytes
 //
@@ -51,14 +52,13 @@
 //
 // A gateway that was cut off or paused may write an unacknowledged publication after its client has gone on elsewhere.
 // That replaces a newer retained message only if its write began before the fault, or within half a second of it.
-// Will delays and expiry go by the gateways' clocks, so one that is ahead shortens them.
 //
 // A shared subscription is an [mq.Queue], so it is granted QoS 1 at most, and keeps no order. Each gateway that has
-// subscribers reads every record, and so does each shared subscription: more gateways serve more subscribers, not more
+// subscribers or knows stored sessions reads every record once: more gateways serve more subscribers, not more
 // messages.
 //
 // Before version 5 a refusal has no code, so the gateway disconnects a client whose publication of QoS 1 or 2 it
-// refuses. There is no enhanced authentication, and there are no $SYS topics.
+// refuses. There is no enhanced authentication, and clients cannot publish under $SYS.
 //
 // # Security
 //

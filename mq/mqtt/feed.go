@@ -16,40 +16,34 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-const (
-	// queueBytesMax bounds the messages that wait in memory for one client. While all queues together exceed
-	// queuesBytesMax, it is queueBytesMin.
-	queueBytesMax, queueBytesMin, queuesBytesMax = 1 << 20, 16 << 10, 256 << 20
-	// replaysMax bounds the replays that run at a time, and replayTurn how long one runs while clients wait for one.
-	replaysMax, replayTurn = 4, time.Second
-	// replaySlack is how many more records than twice its own a client lets a replay read for the sake of others.
-	replaySlack = 10_000
-	// positionPoll is how often a reader that waits for an offset looks at its consumer's position.
-	positionPoll = 50 * time.Millisecond
-)
+// positionPoll is how often a reader that waits for an offset looks at its consumer's position.
+const positionPoll = 50 * time.Millisecond
 
 // feed reads the topics of publications, and offers each record to the clients whose subscriptions match it.
 //
 // One reader, the tail, serves all clients that keep up. A client whose queue is full, or that resumes a session, is
-// behind: the feed only remembers its offsets. When it has room, a replay reads the log from there, together for all
-// clients that are about as far behind, and hands each partition over to the tail when it has reached it.
+// behind: the feed only remembers its offsets. When its queue has space, it gets its messages from the index, in
+// which all readers note the matches of stored sessions. What the index lacks, a replay reads from the log, together
+// for all clients that are about as far behind.
 type feed struct {
-	b           *backend
-	logs        map[string]string // by topic
-	origin      session.Offsets   // where the logs ended when a gateway first read them
-	leaderless  session.Epochs    // of the partitions without a leader at the start, where the tail begins at offset 0
-	ends        ends
-	subscribed  chan struct{} // capacity 1: a subscription has been added
-	queuedBytes atomic.Int64
-	progress    atomic.Int64 // counts the tail's records
+	b          *backend
+	logs       map[string]string // by topic
+	origin     session.Offsets   // where the logs ended when a gateway first read them
+	leaderless session.Epochs    // of the partitions without a leader at the start, where the tail begins at offset 0
+	ends       ends
+	starts     ends          // where the logs begin
+	subscribed chan struct{} // capacity 1: a subscription has been added
+	progress   atomic.Int64  // counts the tail's records
 
 	mu struct { // also guards each conn's place; taken before a conn's mutex
 		sync.Mutex
 		filters       filter.Filters[map[*conn]*session.Subscription]
+		index         *backlog.Index
 		tail          reader
 		grown         bool // the tail's consumer lacks partitions
 		waiting       []*conn
@@ -64,19 +58,23 @@ type reader struct {
 	next    session.Offsets
 	members map[*conn]struct{}
 	behind  map[mq.TopicPartition]bool // the partitions that a replay has not handed over
+	until   session.Offsets            // from where on the index serves the members of a replay
 }
 
 // place is where a client is in the feed.
 type place struct {
-	reader *reader         // nil: none offers it anything
-	floor  session.Offsets // it needs no record below these
-	absent session.Offsets // it needs no record of QoS 0 below these, which came while it was not connected
-	match  session.Delivery
+	reader  *reader         // nil: none offers it anything
+	floor   session.Offsets // it needs no record below these
+	absent  session.Offsets // it needs no record of QoS 0 below these, which came while it was not connected
+	backlog session.Offsets // the Backlog of its latest subscription; nil if that needed none
+	match   session.Delivery
 }
 
 func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline time.Time) (*feed, error) {
 	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
-	f.ends.b, f.ends.logs = b, f.logs
+	f.ends = ends{b: b, logs: f.logs, at: mq.OffsetLatest}
+	f.starts = ends{b: b, logs: f.logs, at: mq.OffsetEarliest}
+	f.mu.index = backlog.New(b.cfg.indexBytesMax())
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
 		log := logName(info)
@@ -132,7 +130,7 @@ func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.
 func (f *feed) follow() {
 	for ctx := f.b.ctx; ctx.Err() == nil; {
 		f.mu.Lock()
-		starts, needed := f.startsOf(f.mu.tail.next), f.mu.subs > 0
+		starts, needed := f.startsOf(f.mu.tail.next), f.neededLocked()
 		f.mu.grown = false
 		f.mu.Unlock()
 		if !needed {
@@ -147,12 +145,15 @@ func (f *feed) follow() {
 		for needed && ctx.Err() == nil {
 			f.b.readFor(ctx, time.Second, consumer, f.takeTail)
 			f.mu.Lock()
-			needed = f.mu.subs > 0 && !f.mu.grown
+			needed = f.neededLocked() && !f.mu.grown
 			f.mu.Unlock()
 		}
 		_ = consumer.Close() // it has nothing to commit
 	}
 }
+
+// neededLocked reports whether a record could match a connected client or a stored session.
+func (f *feed) neededLocked() bool { return f.mu.subs > 0 || !f.mu.index.Empty() }
 
 // skip waits a second for a subscription. If none comes, it moves the tail to the ends of the logs without reading,
 // since no record would match. A gateway whose clients only publish thus fetches nothing.
@@ -169,7 +170,7 @@ func (f *feed) skip() {
 		listed, _ := f.b.kafka.ListStableOffsets(ctx, topic, mq.OffsetLatest) // the other partitions stay where they are
 		f.mu.Lock()
 		for p, next := range f.mu.tail.next[log] {
-			if f.mu.subs == 0 {
+			if !f.neededLocked() {
 				f.mu.tail.next[log][p] = max(next, listed[int32(p)].Offset)
 			}
 		}
@@ -212,9 +213,10 @@ func (f *feed) takeTail(r *mq.Record) bool {
 		return false
 	}
 	f.offerLocked(&f.mu.tail, log, r)
+	f.mu.index.Scanned(backlog.Partition{Log: log, Number: r.Partition}, *next, r.Offset+1)
 	*next = r.Offset + 1
 	f.progress.Add(1)
-	return f.mu.subs > 0
+	return f.neededLocked()
 }
 
 // sourceLocked returns the reader that offers a client the records of a partition, or nil.
@@ -225,23 +227,23 @@ func (f *feed) sourceLocked(c *conn, tp mq.TopicPartition) *reader {
 	return &f.mu.tail
 }
 
-// offerLocked offers a record to each client of a reader that it matches, once for all its subscriptions.
+// offerLocked notes a record in the index, and offers it to each client of a reader that it matches, once for all its
+// subscriptions.
 func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
-	if f.mu.subs == 0 {
-		return
-	}
-	var m *session.Message
 	name, tp := nameOf(r), mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	at := session.Position{Log: log, Partition: r.Partition, Offset: r.Offset}
+	var m *session.Message
+	decode := func() *session.Message {
+		if m == nil {
+			m = messageOf(log, name, r, &f.b.dates)
+		}
+		return m
+	}
+	f.mu.index.Note(at, name, decode)
+
 	for _, subscribers := range f.mu.filters.Matching(name) {
 		for c, sub := range subscribers {
-			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || sub.From.Covers(at) || sub.Epochs.Covers(at, r.LeaderEpoch) {
-				continue
-			}
-			if m == nil {
-				m = messageOf(log, name, r, &f.b.dates)
-			}
-			if sub.NoLocal && m.Sender == c.info.ID {
+			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || !sub.Takes(decode(), c.info.ID) {
 				continue
 			}
 			if c.place.match.Message == nil {
@@ -251,23 +253,40 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 			c.place.match.Add(sub)
 		}
 	}
-	bytesMax := queueBytesMax
-	if f.queuedBytes.Load() > queuesBytesMax {
-		bytesMax = queueBytesMin
-	}
+
+	full := f.b.queues.full()
 	for _, c := range f.mu.matched {
 		d := c.place.match
 		c.place.match = session.Delivery{}
-		if d.QoS == 0 && (c.place.absent.Covers(at) || f.leaderless.Covers(at, r.LeaderEpoch)) {
-			continue
-		}
-		if !c.offer(d, bytesMax) {
-			f.b.g.counts.fellBehind.Add(1)
+		if !f.deliverLocked(c, d, full) {
 			f.moveLocked(c, nil)
 		}
 	}
 	clear(f.mu.matched)
 	f.mu.matched = f.mu.matched[:0]
+}
+
+// deliverLocked queues a delivery unless the client has missed it. It returns false if the client is behind from now
+// on. full says that all queues together are at their limit.
+func (f *feed) deliverLocked(c *conn, d session.Delivery, full bool) bool {
+	m := d.Message
+	afterRetained := c.place.backlog != nil && !c.place.backlog.Covers(m.Position)
+	if afterRetained && c.place.reader != &f.mu.tail {
+		f.reportOfferedLocked(c)
+	}
+
+	// Missed messages that the tail reads late follow the retained ones, so they must end on the current state too.
+	missed := d.QoS == 0 && (c.place.absent.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
+	restoresState := afterRetained && m.Retain
+	if missed && !restoresState {
+		return true
+	}
+
+	queued := c.offer(d, full)
+	if !queued {
+		f.b.g.counts.fellBehind.Add(1)
+	}
+	return queued
 }
 
 // offeredLocked returns the offsets below which a client has been offered all that it needs.
@@ -304,12 +323,13 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 	for _, sub := range subs {
 		f.subscribeLocked(c, sub)
 	}
+
 	c.place.floor = from
-	if from == nil || from.Reaches(f.mu.tail.next) {
+	if from == nil {
 		f.moveLocked(c, &f.mu.tail)
-		return
+	} else if !f.recallLocked(c) {
+		f.waitLocked(c)
 	}
-	f.waitLocked(c)
 }
 
 // leave removes a client that is stopped. Its place keeps what it was offered.
@@ -352,11 +372,10 @@ func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 	}
 }
 
-// start returns where a subscription that is made now begins: at the ends of the logs, which the tail may not have
-// reached. The epochs are nil unless they must stand in for an end that the gateway may never have known. The caller
-// must not change the results.
-func (f *feed) start() (session.Offsets, session.Epochs) {
-	found := f.ends.find()
+// start returns where a subscription that is made now begins: at the ends of the logs, which the caller has just found
+// and the tail may not have reached. The epochs are nil unless they must stand in for an end that the gateway may never
+// have known. The caller must not change the results.
+func (f *feed) start(found session.Offsets) (session.Offsets, session.Epochs) {
 	for log, partitions := range f.leaderless {
 		for p := range partitions {
 			if endIn(found, log, p) == math.MaxInt64 {
@@ -367,7 +386,7 @@ func (f *feed) start() (session.Offsets, session.Epochs) {
 	return f.startAt(found), nil
 }
 
-// startAt is start for a caller that has just found the ends.
+// startAt returns the offsets of start.
 func (f *feed) startAt(found session.Offsets) session.Offsets {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -384,7 +403,7 @@ func (f *feed) startAt(found session.Offsets) session.Offsets {
 }
 
 // shed puts a client behind that has taken no message since the last call, and frees its queue. Otherwise a few hundred
-// stuck ones would use up queuesBytesMax. The message that it keeps delays the replay until the client goes on.
+// stuck ones would fill all the queues. The message that it keeps delays the replay until the client goes on.
 func (f *feed) shed(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -399,136 +418,13 @@ func (f *feed) shed(c *conn) {
 		c.mu.behind = true
 	}
 	c.mu.s.Shed(c.place.floor)
+	c.mu.s.Offered = c.place.floor.Clone()
 	c.countLocked()
 }
 
-// catchUp has a replay serve a client that is behind and has room again.
-func (f *feed) catchUp(c *conn) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if c.ctx.Err() == nil {
-		f.waitLocked(c)
-	}
-}
-
-func (f *feed) waitLocked(c *conn) {
-	f.mu.waiting = append(f.mu.waiting, c)
-	if f.mu.replays < replaysMax {
-		f.mu.replays++
-		f.b.wg.Go(func() {
-			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
-				f.replay(r, starts)
-			}
-		})
-	}
-}
-
-// lagLocked returns how many offsets lie between a waiting client and the tail.
-func (f *feed) lagLocked(c *conn) (lag int64) {
-	for log, list := range f.mu.tail.next {
-		for p, next := range list {
-			lag += max(next-c.place.floor.At(log, int32(p)), 0)
-		}
-	}
-	return lag
-}
-
-// nextReplay returns a replay for the client that has waited longest and those that are about as far behind, with the
-// offsets at which it starts. It returns nil if none waits, and the caller's turn is over.
-func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
-		f.mu.replays--
-		return nil, nil
-	}
-	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
-	first := f.lagLocked(f.mu.waiting[0])
-	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
-		if lag := f.lagLocked(c); max(lag, first) > 2*min(lag, first)+replaySlack {
-			return false
-		}
-		f.moveLocked(c, r)
-		for log, list := range r.next {
-			for p := range list {
-				list[p] = min(list[p], c.place.floor.At(log, int32(p)))
-			}
-		}
-		return true
-	})
-	starts := f.startsOf(r.next)
-	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
-		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
-	})
-	for tp := range starts {
-		r.behind[tp] = true
-	}
-	return r, starts
-}
-
-// replay runs a replay until it has reached the tail, has lost its clients, or has had its turn.
-func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
-	defer f.endReplay(r)
-	if len(starts) == 0 {
-		return
-	}
-	consumer, err := f.b.consumer(starts)
-	if err != nil {
-		f.b.cancel(err)
-		return
-	}
-	defer consumer.Close()
-	for began, more := time.Now(), true; more && f.b.ctx.Err() == nil; {
-		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-			if f.advanceLocked(r, tp, record.Offset) {
-				f.offerLocked(r, f.logs[tp.Topic], record)
-				f.advanceLocked(r, tp, record.Offset+1)
-			}
-			return len(r.behind) > 0 && len(r.members) > 0
-		})
-		f.mu.Lock()
-		for tp := range r.behind {
-			at, _ := consumer.Position(tp) // negative with an error
-			f.advanceLocked(r, tp, at)
-		}
-		more = len(r.behind) > 0 && len(r.members) > 0 && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
-		f.mu.Unlock()
-	}
-}
-
-// advanceLocked notes that a replay has no more to offer below an offset, and reports whether the record at that offset
-// is still its own to offer.
-func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
-	log := f.logs[tp.Topic]
-	if !r.behind[tp] || offset < r.next[log][tp.Partition] {
-		return false
-	}
-	r.next[log][tp.Partition] = offset
-	if offset >= f.mu.tail.next[log][tp.Partition] {
-		delete(r.behind, tp)
-	}
-	return r.behind[tp]
-}
-
-func (f *feed) endReplay(r *reader) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for c := range r.members {
-		if len(r.behind) == 0 {
-			f.moveLocked(c, &f.mu.tail)
-		} else {
-			f.moveLocked(c, nil)
-			f.mu.waiting = append(f.mu.waiting, c)
-		}
-	}
-}
-
-// locate returns the offsets from which a stored session goes on in today's logs, and those of start.
-func (f *feed) locate(ctx context.Context, saved session.Offsets) (from, start session.Offsets) {
-	from, found := saved.Clone(), f.ends.find()
+// locate returns the offsets from which a stored session goes on in today's logs, whose ends the caller has found.
+func (f *feed) locate(ctx context.Context, saved, found session.Offsets) session.Offsets {
+	from := saved.Clone()
 	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew
 		current, known := f.logs[topicOf(log)]
 		return known && current != log
@@ -544,11 +440,11 @@ func (f *feed) locate(ctx context.Context, saved session.Offsets) (from, start s
 			}
 		}
 	}
-	return from, f.startAt(found)
+	return from
 }
 
-func (f *feed) counts() (clients, subscriptions, behind int64) {
+func (f *feed) counts() (clients, subscriptions, behind, indexBytes int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return int64(f.mu.clients), int64(f.mu.subs), int64(f.mu.clients - len(f.mu.tail.members))
+	return int64(f.mu.clients), int64(f.mu.subs), int64(f.mu.clients - len(f.mu.tail.members)), int64(f.mu.index.Bytes())
 }

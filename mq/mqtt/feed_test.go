@@ -34,6 +34,7 @@ func TestSessionResumesBesideLeaderlessPartition(t *testing.T) {
 		expect[*packet.Publish](c)
 		c.disconnect()
 		write(0, "late")
+		g = s.start(2, mqtt.Config{}) // whose index is empty
 		s.cluster.Stop(3)
 		write(1, "missed")
 
@@ -127,6 +128,7 @@ func TestSessionsThatWaitForALeaderKeepNoOtherOut(t *testing.T) {
 			expect[*packet.Publish](c)
 			c.disconnect()
 		}
+		g = s.start(2, mqtt.Config{Routes: []mqtt.Route{{Filter: "sick", Topic: "sick"}}}) // whose index is empty
 		s.cluster.Stop(3)
 		s.eventually("the gateway notices", func() bool { return g.Health() != nil })
 		for i := range waiting {

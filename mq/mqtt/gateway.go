@@ -26,6 +26,8 @@ type Gateway struct {
 	stopLog func()
 	hooks   hooks
 	counts  counts
+	limits  *gateway.LimitLog
+	budget  *gateway.Budget
 
 	ctx      context.Context // ends with the gateway
 	cancel   context.CancelFunc
@@ -52,6 +54,9 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
 	g.hooks.log, g.hooks.stopLog = loglimit.Wrap(alerts)
 	g.hooks.wrap(&g.cfg)
+	g.limits = gateway.NewLimitLog("MQTT", alerts)
+	g.budget = gateway.NewBudget(cfg.MemoryBytesMax, cfg.UserMemoryBytesMax, g.limits)
+	g.budget.CommonAccount().Charge(cfg.setAsideBytes())
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.addr, g.name = gateway.Names(l)
 	g.server = gateway.NewServer(g.ctx, "MQTT", g.log, g.connect)
@@ -94,6 +99,20 @@ func (g *Gateway) Clients() (clients []ClientInfo) {
 	}
 	slices.SortFunc(clients, func(a, b ClientInfo) int { return cmp.Compare(a.ID, b.ID) })
 	return clients
+}
+
+// Disconnect ends the connections to this gateway for which match returns true, as when a user's password has been
+// withdrawn. It does not wait for them. Their sessions stay, and their wills are sent if Authorize allows that.
+func (g *Gateway) Disconnect(match func(ClientInfo) bool) {
+	b, _ := g.backends.Current()
+	if b == nil {
+		return
+	}
+	for _, c := range b.conns() {
+		if match(c.info) {
+			c.stop(refusal(packet.NotAuthorized, "the client must log in again"))
+		}
+	}
 }
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http/httptest"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -221,6 +222,16 @@ func (c *client) subscribeWith(p *packet.Subscribe) []packet.ReasonCode {
 func (c *client) subscribe(filter string, qos byte) packet.ReasonCode {
 	c.s.Helper()
 	return c.subscribeWith(&packet.Subscribe{Subscriptions: []packet.Subscription{{Filter: filter, QoS: qos}}})[0]
+}
+
+// subscribeMany subscribes to n filters, each made of a format and its number, and returns how many were granted.
+func (c *client) subscribeMany(format string, n int, qos byte) int {
+	c.s.Helper()
+	p := &packet.Subscribe{}
+	for i := range n {
+		p.Subscriptions = append(p.Subscriptions, packet.Subscription{Filter: fmt.Sprintf(format, i), QoS: qos})
+	}
+	return len(slices.DeleteFunc(c.subscribeWith(p), packet.ReasonCode.Failed))
 }
 
 // publishWith publishes, goes through the acknowledgements, and returns the code of the first.

@@ -17,21 +17,30 @@ type counts struct {
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_mqtt_.
 func (g *Gateway) MetricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		var up, clients, subscriptions, behind, queued, retained, retainedBytes int64
+		var up, clients, subscriptions, behind, queued, indexed, retained, retainedBytes int64
+		var sessions, sessionBytes int
 		if g.Health() == nil {
 			up = 1
 		}
 		if b, _ := g.backends.Current(); b != nil {
-			clients, subscriptions, behind = b.feed.counts()
+			clients, subscriptions, behind, indexed = b.feed.counts()
 			retained, retainedBytes = b.retained.counts()
-			queued = b.feed.queuedBytes.Load()
+			queued = b.queues.bytes.Load()
+			sessions, sessionBytes = b.stored.counts()
 		}
-		gateway.WriteMetrics(w, "vivarium_mqtt_", []gateway.Metric{
+		accounts := int64(g.budget.Bytes() - g.cfg.setAsideBytes())
+
+		metrics := []gateway.Metric{
 			gateway.Gauge("up", up, "1 while the gateway is healthy."),
 			gateway.Gauge("clients", clients, "Connected clients."),
 			gateway.Gauge("clients_behind", behind, "Connected clients that are behind the end of the log."),
 			gateway.Gauge("subscriptions", subscriptions, "Subscriptions of connected clients, without shared ones."),
-			gateway.Gauge("queued_bytes", queued, "Messages that wait in memory, counted for each client."),
+			gateway.Gauge("queued_bytes", queued, "Messages that wait in memory for connected clients."),
+			gateway.Gauge("index_bytes", indexed, "Filters and messages that are kept in memory for stored sessions."),
+			gateway.Gauge("memory_bytes", accounts+queued+indexed, "Memory that clients make the gateway hold."),
+			gateway.Gauge("memory_bytes_max", int64(g.cfg.MemoryBytesMax), "The bound of that memory."),
+			gateway.Gauge("stored_sessions", int64(sessions), "Stored sessions that this gateway has seen."),
+			gateway.Gauge("stored_session_bytes", int64(sessionBytes), "The size of their znodes."),
 			gateway.Gauge("retained_messages", retained, "Retained messages."),
 			gateway.Gauge("retained_bytes", retainedBytes, "Memory for retained messages."),
 			gateway.Counter("connections_total", g.counts.connections.Load(), "Accepted CONNECT packets."),
@@ -43,6 +52,7 @@ func (g *Gateway) MetricsHandler() http.Handler {
 			gateway.Counter("delivered_total", g.counts.delivered.Load(), "PUBLISH packets sent to clients."),
 			gateway.Counter("skipped_total", g.counts.skipped.Load(), "Deliveries left out as expired, too large or not authorized."),
 			gateway.Counter("fell_behind_total", g.counts.fellBehind.Load(), "Times that a client's queue was full, so that it went on from the log."),
-		})
+		}
+		gateway.WriteMetrics(w, "vivarium_mqtt_", append(metrics, g.limits.Metrics()...))
 	})
 }

@@ -18,17 +18,21 @@ const (
 	receiveMax, pendingBytesMax = 1024, 4 << 20
 	// aliasesMax bounds a client's topic aliases.
 	aliasesMax = 16
+	// publicationBytes and headerBytes are the memory for a publication and for each header, beyond their contents.
+	publicationBytes, headerBytes = 256, 48
 )
 
 // publication is a PUBLISH from a client on its way to the log.
 type publication struct {
-	c      *conn
-	record mq.Record
-	size   int // as counted in pendingBytes; 0 unless the producer has the record
-	id     uint16
-	qos    byte
-	done   bool
-	code   packet.ReasonCode
+	c        *conn
+	record   mq.Record
+	size     int  // as counted in pendingBytes; 0 unless it is staged or the producer has it
+	reserved int  // in the connection's account
+	retain   bool // it must become its topic's retained message first
+	id       uint16
+	qos      byte
+	done     bool
+	code     packet.ReasonCode
 }
 
 // recordSize returns an upper bound for the size of a record in a batch.
@@ -50,21 +54,23 @@ func (c *conn) publish(p *packet.Publish) error {
 	case err != nil:
 		return gateway.Ignore(err, errDraining)
 	case repeated && ticket == nil, isBridgeState(p.Topic):
-		pub.finish(errDiscarded)
-		return nil
+		err = errDiscarded
 	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
-	case p.Retain && !repeated: // first, so that a new subscription gets either the retained message or the publication
-		err = c.retain(&pub.record)
+	case p.Retain && !repeated:
+		err = c.b.retained.checkSpace(&pub.record, c.info.User, true)
+		pub.retain = err == nil
 	}
-	if err == nil && p.QoS == 2 && (c.durable || repeated) {
-		err = c.writeOnce(pub, ticket)
-	} else if err == nil {
-		if err = c.send(pub); err == nil {
-			return nil
-		}
+
+	switch {
+	case err != nil:
+		c.staging.Wait() // a refusal may end the connection, and must not take earlier publications with it
+		pub.finish(err)
+	case p.QoS == 2 && (c.durable || repeated):
+		pub.finish(c.writeOnce(pub, ticket))
+	default:
+		return c.send(pub)
 	}
-	pub.finish(err)
 	return nil
 }
 
@@ -75,27 +81,15 @@ var (
 	errDraining = errors.New("draining")
 )
 
-// retain writes a retained message. The producer cannot take a record back, and one that arrives after the client has
-// gone on elsewhere would replace a newer one for good. So a gateway that is cut off or was paused must not begin.
-func (c *conn) retain(r *mq.Record) error {
-	if err := c.b.retained.checkRoom(r); err != nil {
-		return err
-	}
-	if err := c.b.retained.probe(c.ctx); err != nil {
-		return err
-	}
-	if err := c.lock.verify(c.ctx); err != nil {
-		return err
-	}
-	return c.b.retained.write(c.ctx, r)
-}
-
 func (c *conn) resolveAlias(p *packet.Publish) error {
 	switch alias := p.Properties.TopicAlias; {
 	case alias == 0:
 	case alias > aliasesMax:
 		return c.violation(packet.TopicAliasInvalid, "the topic alias exceeds the announced maximum")
 	case p.Topic != "":
+		if err := c.account.Grant(aliasBytes(p.Topic) - aliasBytes(c.aliases[alias])); err != nil {
+			return overBudget(err)
+		}
 		if c.aliases == nil {
 			c.aliases = map[uint16]string{}
 		}
@@ -107,6 +101,10 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 	}
 	return nil
 }
+
+// aliasBytes returns what the topic of an alias counts in the budget. One of a usual length counts nothing, because the
+// CONNACK has promised the aliases.
+func aliasBytes(topic string) int { return max(len(topic)-256, 0) }
 
 // admit waits until the client may have another publication under way, and gives that its turn to be acknowledged. For
 // QoS 2 it reports whether the packet repeats an earlier one, with the ticket of one that may not be written.
@@ -133,17 +131,41 @@ func (c *conn) admit(pub *publication) (_ *session.Ticket, repeated bool, _ erro
 	return ticket, repeated, nil
 }
 
-// send gives the record to the producer, which calls finish unless send returns an error.
+// send begins to write a publication. If the budget has no space for it, send waits for the write, so that the client
+// has only one under way.
 func (c *conn) send(pub *publication) error {
-	c.mu.Lock()
 	pub.size = recordSize(&pub.record)
+	memory := pub.size + publicationBytes + headerBytes*len(pub.record.Headers)
+	reserved := c.account.Reserve(memory) == nil
+	if reserved {
+		pub.reserved = memory
+	}
+
+	c.mu.Lock()
 	c.mu.pending++
 	c.mu.pendingBytes += pub.size
 	if pub.qos == 2 {
 		c.mu.s.Receive(pub.id, nil)
+		c.countLocked()
 	}
+	staged := c.stageLocked(pub)
 	c.mu.Unlock()
-	return c.b.producer.Send(c.ctx, &pub.record, func(_ *mq.Record, err error) { pub.finish(err) })
+
+	if !staged {
+		pub.produce()
+	}
+	if !reserved {
+		return c.awaitWritten()
+	}
+	return nil
+}
+
+// produce gives the record to the producer.
+func (pub *publication) produce() {
+	err := pub.c.b.producer.Send(pub.c.ctx, &pub.record, func(_ *mq.Record, err error) { pub.finish(err) })
+	if err != nil {
+		pub.finish(err)
+	}
 }
 
 // awaitWrittenLocked waits until the producer has none of the client's records.
@@ -161,6 +183,10 @@ func (c *conn) awaitWritten() error {
 // client has done so.
 func (c *conn) writeOnce(pub *publication, ticket *session.Ticket) error {
 	err := c.awaitWritten() // the producer's records must not be overtaken
+	if err == nil && pub.retain {
+		err = c.retain([]*publication{pub})[0]
+	}
+
 	note := func(ticket *session.Ticket) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -201,6 +227,11 @@ func refusalOf(err error) *packet.Error {
 // disconnected instead. So is every client after a failure that may pass, so that it sends the message again.
 func (pub *publication) finish(err error) {
 	c := pub.c
+	c.account.Release(pub.reserved)
+	if err != nil && pub.retain {
+		c.b.retained.cancelReservation(&pub.record)
+	}
+
 	var refused, failed *packet.Error
 	switch {
 	case err == nil:

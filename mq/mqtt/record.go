@@ -127,7 +127,7 @@ func nameOf(r *mq.Record) string {
 func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 	m := &session.Message{
 		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
-		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Size: messageBytes + len(name) + len(r.Value),
+		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Epoch: r.LeaderEpoch, Size: messageBytes + len(name) + len(r.Value),
 	}
 	for _, h := range r.Headers {
 		switch h.Key {

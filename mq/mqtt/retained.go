@@ -39,6 +39,9 @@ type retained struct {
 		replaced map[string]bool   // such keys that await a tombstone
 		next     int64
 		changed  chan struct{} // closed when next changes; nil unless a caller waits
+
+		reserved      map[string]int // what publications under way add to bytes, by MQTT topic
+		reservedBytes int
 	}
 }
 
@@ -46,8 +49,9 @@ type retained struct {
 // bounds only the first request.
 func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline time.Time) (*retained, error) {
 	t := &retained{b: b, log: logName(info)}
-	t.ends.b, t.ends.logs = b, map[string]string{info.Name: t.log}
+	t.ends = ends{b: b, logs: map[string]string{info.Name: t.log}, at: mq.OffsetLatest}
 	t.mu.expiring, t.mu.replaced = map[string]string{}, map[string]bool{}
+	t.mu.reserved = map[string]int{}
 	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
 	if err != nil {
 		return nil, err
@@ -123,6 +127,7 @@ func (t *retained) take(r *mq.Record) bool {
 		return false
 	}
 	t.advanceLocked(r.Offset + 1)
+	t.endReservationLocked(name)
 	own := t.mu.expiring[name]
 	if (expires && len(r.Value) == 0 && own != key) || !packet.ValidString(name) || filter.CheckName(name) != nil {
 		delete(t.mu.replaced, key)
@@ -209,19 +214,43 @@ func (t *retained) matching(topicFilter string) (matches []*session.Message) {
 	return matches
 }
 
-// checkRoom refuses a publication that would take the retained messages beyond their limit.
-func (t *retained) checkRoom(r *mq.Record) error {
+// checkSpace refuses a user's publication that would take the retained messages beyond their limit. With reserve, the
+// publication counts from now on, although the copy gets it only after the write.
+func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
 	if len(r.Value) == 0 {
 		return nil
 	}
-	m := messageOf(t.log, string(r.Key), r, &t.b.dates)
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	old, _ := t.mu.names.Get(m.Topic)
-	if more := retainedSize(m) - retainedSize(old); more > 0 && t.mu.bytes+more > t.b.cfg.RetainedBytesMax {
-		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", t.mu.bytes, t.b.cfg.RetainedBytesMax)
+	name := string(r.Key)
+	size := retainedSize(messageOf(t.log, name, &mq.Record{Headers: r.Headers}, &t.b.dates)) + len(r.Value)
+
+	t.mu.Lock()
+	old, _ := t.mu.names.Get(name)
+	more := size - retainedSize(old) - t.mu.reserved[name]
+	used, limit := t.mu.bytes+t.mu.reservedBytes, t.b.cfg.RetainedBytesMax
+	fits := more <= 0 || used+more <= limit
+	if fits && reserve && more > 0 {
+		t.mu.reserved[name] += more
+		t.mu.reservedBytes += more
+	}
+	t.mu.Unlock()
+
+	if !fits {
+		t.b.g.limits.Reached("RetainedBytesMax", limit, user, "remedy", "an empty retained publication deletes its topic's message")
+		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", used, limit)
 	}
 	return nil
+}
+
+// cancelReservation undoes checkSpace for a publication that has failed.
+func (t *retained) cancelReservation(r *mq.Record) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.endReservationLocked(string(r.Key))
+}
+
+func (t *retained) endReservationLocked(name string) {
+	t.mu.reservedBytes -= t.mu.reserved[name]
+	delete(t.mu.reserved, name)
 }
 
 // probe waits until the topic's leader responds, unless that has just done so. It leaves other errors to the write.
@@ -241,12 +270,7 @@ func (t *retained) probe(ctx context.Context) error {
 	}
 }
 
-// write makes a publication its topic's retained message, or deletes that if the payload is empty.
-func (t *retained) write(ctx context.Context, publication *mq.Record) error {
-	return t.b.producer.SendSync(ctx, t.records(publication)...)
-}
-
-// records returns what write writes, in order.
+// records returns those that make a publication its topic's retained message, or delete that if the payload is empty.
 func (t *retained) records(publication *mq.Record) []*mq.Record {
 	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
 	if len(publication.Value) == 0 {

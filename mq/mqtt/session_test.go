@@ -195,7 +195,7 @@ func TestStoredFormats(t *testing.T) {
 		for name, data := range map[string]string{
 			"first": `{"format":1,"id":"first","expiry":60,"saved":1,"news":true,"subscriptions":[{"filter":"t","qos":1,"id":4}],` +
 				`"sent":[{"log":"x@0","partition":0,"offset":1,"id":9,"qos":2,"released":true}],"received":{"5":null}}`,
-			"later": `{"format":2}`,
+			"later": `{"format":3}`,
 		} {
 			_, err := store.Create(s.ctx, "/mqtt/sessions/"+name, []byte(data), zk.Persistent)
 			require.NoError(s, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -63,14 +64,14 @@ func (b *backend) readShare(ctx context.Context, name string) (data shareData, v
 
 // joinShare stores that a session has a shared subscription, creates that if it is new, and returns its id.
 func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (id string, _ error) {
-	name := znodeName(subscription)
+	name := sessionadmin.ZnodeName(subscription)
 	for {
 		err := l.do(ctx, zk.CreateOp(b.store.Path(sharesDir, name, l.name), nil, zk.Persistent, b.store.ACL()...))
 		if gateway.Ignore(err, zk.ErrNodeExists) == nil {
 			break
 		}
 		if errors.Is(err, zk.ErrNoNode) {
-			err = b.createShare(ctx, name, subscription)
+			err = b.createShare(ctx, name, subscription, l.owner)
 		}
 		if err != nil {
 			return "", err
@@ -106,15 +107,16 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 	return data.ID, l.do(ctx, zk.SetOp(b.store.Path(sharesDir, name), encoded, zk.AnyVersion))
 }
 
-func (b *backend) createShare(ctx context.Context, name, subscription string) error {
+func (b *backend) createShare(ctx context.Context, name, subscription, owner string) error {
 	count, err := b.store.Count(ctx, sharesDir)
 	if err != nil {
 		return err
 	}
 	if count >= b.cfg.SharedSubscriptionsMax {
+		b.g.limits.Reached("SharedSubscriptionsMax", b.cfg.SharedSubscriptionsMax, owner, "remedy", sessionsRemedy)
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
-	start, epochs := b.feed.start()
+	start, epochs := b.feed.start(b.feed.ends.find())
 	if epochs != nil { // its queues need offsets, and would otherwise hand out the partition's history
 		return errors.New("a new shared subscription needs the end of a partition that has no leader")
 	}
@@ -125,7 +127,7 @@ func (b *backend) createShare(ctx context.Context, name, subscription string) er
 
 // leaveShare stores that a session no longer has a shared subscription, and ends that if no other session has it.
 func (b *backend) leaveShare(ctx context.Context, l *lock, subscription string) error {
-	path := b.store.Path(sharesDir, znodeName(subscription))
+	path := b.store.Path(sharesDir, sessionadmin.ZnodeName(subscription))
 	if err := l.do(ctx, zk.DeleteOp(path+"/"+l.name, zk.AnyVersion)); gateway.Ignore(err, zk.ErrNoNode) != nil {
 		return err
 	}
@@ -233,6 +235,7 @@ func (b *backend) attach(id string, c *conn, sub *session.Subscription) *share {
 		b.shares.byID[id] = s
 		for topic := range b.feed.logs {
 			b.wg.Go(func() { s.run(ctx, topic) })
+			b.wg.Go(func() { s.setKeyPattern(ctx, topic) })
 		}
 	}
 	s.mu.Lock()
@@ -251,6 +254,31 @@ func (s *share) detach(c *conn) {
 	if s.mu.members = slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c }); len(s.mu.members) == 0 {
 		delete(s.b.shares.byID, s.id)
 		s.cancel()
+	}
+}
+
+// setKeyPattern has the brokers pass over the records that the subscription does not match. Until they do, receive gets
+// and drops those records.
+func (s *share) setKeyPattern(ctx context.Context, topic string) {
+	takesKeyless := filter.Match(s.filter, topic) // see nameOf
+	fitsSetting := len(s.filter) <= subjectBytesMax && s.filter == strings.TrimSpace(s.filter)
+	if takesKeyless || !fitsSetting {
+		return
+	}
+	select {
+	case <-s.b.upgraded():
+	case <-ctx.Done():
+		return
+	}
+
+	change := mq.ConfigChange{Name: keyPatternSetting, Value: s.filter}
+	for ctx.Err() == nil {
+		err := s.b.kafka.AlterGroupConfigs(ctx, s.b.queueName(s.id, topic), change)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		s.b.log.Warn("the MQTT gateway cannot give the brokers the filter of a shared subscription, and keeps trying", "filter", s.filter, "err", err)
+		_ = retry.Sleep(ctx, tidyPeriod)
 	}
 }
 

@@ -3,12 +3,9 @@ package mqtt
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/url"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +21,7 @@ const (
 	clientsDir  = "clients"
 	fencesDir   = "fences"
 	sessionsDir = "sessions"
+	progressDir = "progress"
 	sharesDir   = "shares"
 	routesDir   = "routes"
 )
@@ -34,32 +32,52 @@ const handoverWait = time.Second
 // leaseTime is how long a gateway relies on a check of a lock or a leader. The rest of handoverWait is for the write.
 const leaseTime = handoverWait / 2
 
+// znodeBytesMax bounds the znode of a session, which must fit a request to ZooKeeper.
+const znodeBytesMax = 1<<20 - 4<<10
+
 // errUnreadable wraps the failure to decode a session, which a later release may have written.
 var errUnreadable = errors.New("the stored session cannot be read")
 
 // store is the gateways' znodes.
-type store struct{ gateway.Znodes }
-
-// znodeName returns the name of the znodes for a client id or a shared subscription. It differs for different ids.
-func znodeName(id string) string {
-	name := url.QueryEscape(id)
-	if len(name) > 100 || strings.Trim(name, ".") == "" {
-		return fmt.Sprintf("%.32s=%x", name, sha256.Sum256([]byte(id))) // no escaped id has a =
-	}
-	return name
+type store struct {
+	gateway.Znodes
+	limitExpiry func(seconds uint32) uint32
+	// seen is told of each session that is read or written, with the size of its znode. state is nil if there is none.
+	seen func(name string, state *session.State, bytes int)
 }
 
-// session returns a stored session, or nil if there is none.
+// session returns a stored session, or nil if there is none. Today's SessionExpiryMax applies to it.
 func (s *store) session(ctx context.Context, name string) (*session.State, error) {
-	result, err := s.Do(ctx, zk.GetOp(s.Path(sessionsDir, name)))
+	state, bytes, err := s.readState(ctx, s.Path(sessionsDir, name))
 	if err != nil {
-		return nil, gateway.Ignore(err, zk.ErrNoNode)
+		return nil, err
+	}
+
+	if state != nil && state.Progress != "" {
+		progress, _, err := s.readState(ctx, s.Path(progressDir, state.Progress))
+		if err != nil {
+			return nil, err
+		}
+		state.Join(progress)
+	}
+	if state != nil {
+		state.Expiry = s.limitExpiry(state.Expiry)
+	}
+	s.seen(name, state, bytes)
+	return state, nil
+}
+
+// readState returns the state in a znode with its size, or nil if there is no such znode.
+func (s *store) readState(ctx context.Context, path string) (_ *session.State, bytes int, _ error) {
+	result, err := s.Do(ctx, zk.GetOp(path))
+	if err != nil {
+		return nil, 0, gateway.Ignore(err, zk.ErrNoNode)
 	}
 	state, err := session.Decode(result.Data)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", errUnreadable, s.Path(sessionsDir, name), err)
+		return nil, 0, fmt.Errorf("%w: %s: %w", errUnreadable, path, err)
 	}
-	return state, nil
+	return state, len(result.Data), nil
 }
 
 // holder is the data of a client's znode. A sweeper's has version 0.
@@ -77,7 +95,10 @@ type lock struct {
 	name, fence string
 	owner       string // as in session.State
 	held        atomic.Bool
-	stored      bool // whether the session's znode exists, as far as the holder knows
+	stored      bool  // whether the session's znode exists, as far as the holder knows
+	split       bool  // that znode names a znode of progress
+	serial      int64 // as in session.State
+	hasProgress bool  // whether the znode of progress exists
 	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
 	uncontested time.Time
 }
@@ -217,19 +238,37 @@ func (l *lock) load(ctx context.Context) (*session.State, error) {
 }
 
 func (l *lock) save(ctx context.Context, state *session.State) error {
-	path, data := l.s.Path(sessionsDir, l.name), state.Encode()
+	data := state.Encode()
+	if err := l.put(ctx, l.s.Path(sessionsDir, l.name), data, &l.stored); err != nil {
+		return err
+	}
+	l.split = state.Progress != ""
+	l.s.seen(l.name, state, len(data))
+	return nil
+}
+
+// saveProgress stores the progress of a session that is split.
+func (l *lock) saveProgress(ctx context.Context, progress *session.State) error {
+	return l.put(ctx, l.s.Path(progressDir, l.fence), progress.Encode(), &l.hasProgress)
+}
+
+// put creates or sets a znode. exists says which to try first, and is true afterwards if the znode may exist.
+func (l *lock) put(ctx context.Context, path string, data []byte, exists *bool) error {
+	if len(data) > znodeBytesMax {
+		return fmt.Errorf("the session takes %d bytes, and a znode holds %d", len(data), znodeBytesMax)
+	}
 	for {
 		op := zk.SetOp(path, data, zk.AnyVersion)
-		if !l.stored {
+		if !*exists {
 			op = zk.CreateOp(path, data, zk.Persistent, l.s.ACL()...)
 		}
 		switch err := l.do(ctx, op); {
-		case l.stored && errors.Is(err, zk.ErrNoNode):
-			l.stored = false
-		case !l.stored && errors.Is(err, zk.ErrNodeExists):
-			l.stored = true
+		case *exists && errors.Is(err, zk.ErrNoNode):
+			*exists = false
+		case !*exists && errors.Is(err, zk.ErrNodeExists):
+			*exists = true
 		default:
-			l.stored = true // or may be
+			*exists = true
 			return err
 		}
 	}

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"context"
 	"math"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
@@ -10,17 +11,17 @@ import (
 )
 
 // storedFilterBytesMax bounds the subscriptions of a stored session, which must fit a znode with the rest.
-const storedFilterBytesMax = 384 << 10
+const storedFilterBytesMax = 512 << 10
 
 // subscribe holds the client's messages back until it has replied, so that retained messages come before newer ones.
 func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
 		return err
 	}
-	from, epochs := c.b.feed.start()
-	c.mu.Lock()
-	c.mu.s.Held = true
-	c.mu.Unlock()
+	found := c.b.feed.ends.find()
+	from, epochs := c.b.feed.start(found)
+	older := c.holdMessages(found)
+
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
 	var owed []*session.Subscription
 	for i, asked := range p.Subscriptions {
@@ -38,7 +39,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		case group != "":
 			err = c.subscribeShared(sub)
 		default:
-			sub.From, sub.Epochs = from, epochs
+			sub.From, sub.Epochs, sub.Backlog = from, epochs, older
 			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
 				owed = append(owed, sub)
 			}
@@ -66,20 +67,67 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	return nil
 }
 
-// addSubscription adds a subscription to the session and the feed, or replaces one without a gap.
-func (c *conn) addSubscription(sub *session.Subscription, handling packet.RetainHandling) error {
+// holdMessages holds the client's messages back, and returns the Backlog of its new subscriptions. found has the logs'
+// ends.
+func (c *conn) holdMessages(found session.Offsets) session.Offsets {
 	f := c.b.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	bytesMax := storedFilterBytesMax
-	if !c.durable && !isShared(sub.Filter) {
-		bytesMax = max(bytesMax, 128*c.b.cfg.SubscriptionsMax)
+
+	s := c.mu.s
+	s.Held = true
+	if s.SubscriptionCount() == 0 && s.QueuedBytes() == 0 {
+		return nil
 	}
-	if !c.mu.s.Fits(sub.Filter, c.b.cfg.SubscriptionsMax, bytesMax) {
-		return refusal(packet.QuotaExceeded, "the session's filters are too long, or reach SubscriptionsMax")
+	c.place.backlog, s.Offered = f.backlogLocked(found), f.offeredLocked(c)
+	return c.place.backlog
+}
+
+// plainSubscriptions returns the client's subscriptions without the shared ones.
+func (c *conn) plainSubscriptions() []*session.Subscription {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(c.mu.s.Subscriptions(), func(sub *session.Subscription) bool { return isShared(sub.Filter) })
+}
+
+// grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
+func (c *conn) grantSubscription(topicFilter string) error {
+	c.mu.Lock()
+	known, count, bytes := c.mu.s.Subscription(topicFilter) != nil, c.mu.s.SubscriptionCount(), c.mu.s.FilterBytes()
+	c.mu.Unlock()
+	if known {
+		return nil
 	}
+
+	if count >= c.b.cfg.SubscriptionsMax {
+		c.b.g.limits.Reached("SubscriptionsMax", c.b.cfg.SubscriptionsMax, c.info.User, "client", c.info.ID)
+		return refusal(packet.QuotaExceeded, "the session has %d subscriptions, which is SubscriptionsMax", count)
+	}
+	if c.durable || isShared(topicFilter) {
+		if bytes+session.StoredSize(topicFilter) > storedFilterBytesMax {
+			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "remedy", "wildcards, or a clean session")
+			return refusal(packet.QuotaExceeded, "the filters of a stored session take %d bytes at most", storedFilterBytesMax)
+		}
+		if err := c.checkStoredBytes(); err != nil {
+			return err
+		}
+	}
+	return overBudget(c.account.Grant(subscriptionBytes(topicFilter)))
+}
+
+// addSubscription adds a subscription to the session and the feed, or replaces one without a gap.
+func (c *conn) addSubscription(sub *session.Subscription, handling packet.RetainHandling) error {
+	if err := c.grantSubscription(sub.Filter); err != nil {
+		return err
+	}
+
+	f := c.b.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	old := c.mu.s.Subscription(sub.Filter)
 	if old != nil {
 		sub.From, sub.Epochs, sub.Owed = old.From, old.Epochs, old.Owed
@@ -138,6 +186,9 @@ func (c *conn) removeSubscription(topicFilter string) bool {
 	f.mu.Unlock()
 	if s != nil {
 		s.detach(c)
+	}
+	if existed {
+		c.account.Release(subscriptionBytes(topicFilter))
 	}
 	return existed
 }

@@ -81,7 +81,7 @@ func (s *sweeper) run() {
 			if err != nil {
 				s.b.cancel(err)
 			}
-			for _, name := range all {
+			for _, name := range append(all, s.b.stored.names()...) { // some may have been deleted unnoticed
 				names[name] = true
 			}
 		}
@@ -301,7 +301,7 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 // tidy does the chores that no client waits for.
 func (b *backend) tidy() {
 	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
-		for _, chore := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares} {
+		for _, chore := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := chore(ctx); err != nil && b.ctx.Err() == nil {
 				b.log.Warn("the MQTT gateway cannot tidy up, and tries again later", "err", err)

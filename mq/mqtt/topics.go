@@ -227,6 +227,7 @@ func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 type ends struct {
 	b     *backend
 	logs  map[string]string // by topic
+	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for the lower ends
 	begun atomic.Int64      // counts the requests
 
 	mu     wake.Mutex
@@ -245,7 +246,7 @@ func (e *ends) find() session.Offsets {
 	}
 	e.number, e.latest = e.begun.Add(1), session.Offsets{}
 	timeout := endsTimeout
-	if e.b.health() != nil {
+	if e.b.health() != nil || e.at == mq.OffsetEarliest {
 		timeout = endsTimeoutBrief
 	}
 	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
@@ -254,7 +255,7 @@ func (e *ends) find() session.Offsets {
 	var noting sync.Mutex
 	for topic, log := range e.logs {
 		asking.Go(func() {
-			listed, err := e.b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
 			if err != nil && e.b.ctx.Err() == nil {
 				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
 			}

@@ -2,8 +2,6 @@ package filter
 
 import (
 	"iter"
-	"maps"
-	"slices"
 	"strings"
 )
 
@@ -38,7 +36,8 @@ type trie[V any] struct {
 
 // A node other than the root has a topic, or children, or both.
 type node[V any] struct {
-	children map[string]*node[V]
+	children children[V]
+	key      string // under which its parent has it
 	topic    string // empty if no topic ends here
 	value    V
 }
@@ -51,6 +50,13 @@ func cut(topic string, depth int) (key, rest string, more bool) {
 	return strings.Cut(topic, "/")
 }
 
+// MemoryBytes estimates the memory that a topic takes in Filters or Names if it shares no level with another.
+func MemoryBytes(topic string) int {
+	const nodeBytes = 80
+	levels := min(strings.Count(topic, "/"), depthMax) + 1
+	return nodeBytes*levels + 2*len(topic)
+}
+
 // Len returns the number of topics.
 func (t *trie[V]) Len() int { return t.len }
 
@@ -60,7 +66,7 @@ func (t *trie[V]) Get(topic string) (value V, ok bool) {
 	for depth, more := 0, true; more; depth++ {
 		var key string
 		key, topic, more = cut(topic, depth)
-		if n = n.children[key]; n == nil {
+		if n = n.children.get(key); n == nil {
 			return value, false
 		}
 	}
@@ -73,13 +79,10 @@ func (t *trie[V]) Set(topic string, value V) {
 	for depth, more := 0, true; more; depth++ {
 		var key string
 		key, rest, more = cut(rest, depth)
-		child := n.children[key]
+		child := n.children.get(key)
 		if child == nil {
-			if n.children == nil {
-				n.children = map[string]*node[V]{}
-			}
-			child = &node[V]{}
-			n.children[strings.Clone(key)] = child // the node may outlive this topic
+			child = &node[V]{key: strings.Clone(key)} // the node may outlive this topic
+			n.children.add(child)
 		}
 		n = child
 	}
@@ -100,7 +103,7 @@ func (t *trie[V]) Delete(topic string) bool {
 
 func (n *node[V]) delete(topic string, depth int) (found bool) {
 	key, rest, more := cut(topic, depth)
-	child := n.children[key]
+	child := n.children.get(key)
 	switch {
 	case child == nil:
 		return false
@@ -108,13 +111,10 @@ func (n *node[V]) delete(topic string, depth int) (found bool) {
 		found = child.delete(rest, depth+1)
 	default:
 		found = child.topic != ""
-		*child = node[V]{children: child.children}
+		*child = node[V]{children: child.children, key: child.key}
 	}
-	if child.topic == "" && child.children == nil {
-		delete(n.children, key)
-		if len(n.children) == 0 {
-			n.children = nil
-		}
+	if child.topic == "" && child.children.empty() {
+		n.children.remove(key)
 	}
 	return found
 }
@@ -124,23 +124,21 @@ func (n *node[V]) visit(yield func(string, V) bool) bool {
 	return n == nil || n.topic == "" || yield(n.topic, n.value)
 }
 
-func (n *node[V]) sortedKeys() []string { return slices.Sorted(maps.Keys(n.children)) }
-
 // filtersFor yields the filters below n that match the rest of a name.
 func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool) bool {
 	if depth == depthMax {
-		for _, rest := range n.sortedKeys() {
-			if matchLevels(rest, name) && !n.children[rest].visit(yield) {
+		for _, rest := range n.children.sortedKeys() {
+			if matchLevels(rest, name) && !n.children.get(rest).visit(yield) {
 				return false
 			}
 		}
 		return true
 	}
 	level, rest, more := strings.Cut(name, "/")
-	next := [2]*node[V]{n.children[level]}
+	next := [2]*node[V]{n.children.get(level)}
 	if depth > 0 || !isReserved(level) {
-		next[1] = n.children["+"]
-		if !n.children["#"].visit(yield) {
+		next[1] = n.children.get("+")
+		if !n.children.get("#").visit(yield) {
 			return false
 		}
 	}
@@ -151,7 +149,7 @@ func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool)
 			if !child.filtersFor(rest, depth+1, yield) {
 				return false
 			}
-		case !child.visit(yield) || !child.children["#"].visit(yield):
+		case !child.visit(yield) || !child.children.get("#").visit(yield):
 			return false
 		}
 	}
@@ -169,10 +167,10 @@ func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool)
 	}
 	keys, wildcard := []string{level}, level == "+" || level == "#"
 	if wildcard || depth == depthMax {
-		keys = n.sortedKeys()
+		keys = n.children.sortedKeys()
 	}
 	for _, key := range keys {
-		child, goOn := n.children[key], true
+		child, goOn := n.children.get(key), true
 		switch {
 		case child == nil, wildcard && depth == 0 && isReserved(key):
 		case depth == depthMax:

@@ -44,6 +44,21 @@ func Append(dst []byte, v Version, p Packet) []byte {
 	return e.buf
 }
 
+// AppendHead is [Append] without the payload, which the caller must write next.
+func AppendHead(dst []byte, v Version, p *Publish) []byte {
+	count := encoder{version: v, counting: true}
+	first := count.body(p)
+	invariant.Check(count.size <= varintMax, "an MQTT packet is too long to encode")
+
+	head := *p
+	head.Payload = nil
+	e := encoder{version: v, buf: dst}
+	e.byte(first)
+	e.varint(count.size)
+	e.publish(&head)
+	return e.buf
+}
+
 // An encoder appends to buf or, while counting, only adds to size. One description of a packet thus gives both.
 type encoder struct {
 	version  Version

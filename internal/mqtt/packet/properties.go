@@ -6,6 +6,9 @@ import "github.com/vivarium-go/vivarium/internal/mqtt/filter"
 // takes six times more memory than it takes in the packet.
 const connectUserPropertiesMax = 1024
 
+// userPropertiesMax bounds those of a client's other packets, for the same reason.
+const userPropertiesMax = 16_384
+
 // Optional is a value whose absence means something other than its zero.
 type Optional[T any] struct {
 	Value   T
@@ -157,6 +160,9 @@ func (d *decoder) properties(t Type, p *Properties) {
 		d.property(id, rule.name, p)
 		if d.packetType == TypeConnect && len(p.User) > connectUserPropertiesMax {
 			d.fail(PacketTooLarge, "more than %d user properties", connectUserPropertiesMax)
+		}
+		if !d.fromServer && len(p.User) > userPropertiesMax {
+			d.fail(PacketTooLarge, "more than %d user properties", userPropertiesMax)
 		}
 	}
 	d.rest = after

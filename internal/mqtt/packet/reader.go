@@ -22,6 +22,9 @@ type Reader struct {
 	SizeMax int
 	// FromServer is set by a client.
 	FromServer bool
+	// Reserve, unless it is nil, is called with the size of a packet of over 4 KiB before the buffer grows beyond that.
+	// Read returns its error.
+	Reserve func(size int) error
 
 	buf        []byte // idle[:], or a larger buffer
 	start, end int    // buf[start:end] has been read from Source and not yet decoded
@@ -104,6 +107,13 @@ func violation(code ReasonCode, t Type, text string) error {
 // buffer grows to at most twice the bytes that have arrived, and never past the packet's end.
 func (r *Reader) fill(size int) error {
 	data := r.buf[r.start:r.end]
+	outgrowsChunk := len(r.buf) == chunkBytes && len(data) == chunkBytes
+	if outgrowsChunk && r.Reserve != nil {
+		if err := r.Reserve(size); err != nil {
+			return err
+		}
+	}
+
 	switch {
 	case r.buf == nil:
 		r.buf = r.idle[:]

@@ -118,6 +118,16 @@ func (a *Account) Tight() bool {
 	return b.mu.bytes >= b.bytesMax/4*3
 }
 
+// Exhausted reports whether the budget or the user's share has so little left that grants are being refused, or soon.
+func (a *Account) Exhausted() bool {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	shareExhausted := a.hasShare && b.mu.userBytes[a.user] > b.userBytesMax-b.userBytesMax/7
+	return shareExhausted || b.mu.bytes > b.bytesMax-b.bytesMax/7
+}
+
 // Charge counts bytes that cannot be refused, such as those of a binding that another gateway has granted.
 func (a *Account) Charge(bytes int) {
 	a.budget.mu.Lock()

@@ -7,8 +7,6 @@
 package session
 
 import (
-	"cmp"
-	"encoding/json"
 	"maps"
 	"slices"
 
@@ -30,10 +28,14 @@ type Message struct {
 	Sender     string // a client id
 	QoS        byte
 	Retain     bool
+	Epoch      int32              // the record's leader epoch
 	Expiry     *Expiry            // nil: never
 	Properties *packet.Properties // nil: none
 	Size       int                // about the memory that it takes
 }
+
+// Large reports whether the message is too large for a copy in each connection.
+func (m *Message) Large() bool { return m.Size > 32<<10 }
 
 // Delivery is a message for one client.
 type Delivery struct {
@@ -78,10 +80,15 @@ type Session struct {
 	Held bool
 	// RetainedHeld keeps the retained messages back, and lets the others pass them.
 	RetainedHeld bool
+	// Offered holds the offsets below which every match was offered. It must be current while Owes is true.
+	Offered Offsets
 
 	limits      Limits
 	subs        map[string]*Subscription
 	filterBytes int
+	subsChanged bool // since the last Snapshot
+	usedQoS2    bool
+	overtaken   bool            // see TakeOvertaken
 	owed        []*Subscription // that await retained messages
 	retained    []*Message      // those for owed[0], once supplied
 	queue       []Delivery      // waiting from head on
@@ -90,6 +97,7 @@ type Session struct {
 	stuckAt     Position // of the first in the queue, when Stuck last looked
 	flights     []flight // in the order of sending
 	stale       int
+	staleBytes  int // of the messages that must be repeated
 	sentBytes   int
 	lastID      uint16
 	received    map[uint16]*Ticket
@@ -119,103 +127,36 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		s.flights = append(s.flights, f)
 		s.sentBytes += f.size
 	}
-	s.stale = len(s.flights)
+	s.stale, s.staleBytes = len(s.flights), s.sentBytes
 	return s
 }
 
 // Snapshot fills in the session's part of a state. offered holds the offsets below which every match was offered, and
 // becomes part of the state.
 func (s *Session) Snapshot(state *State, offered Offsets) {
+	s.SnapshotProgress(state, offered)
+	for _, sub := range s.Subscriptions() {
+		stored := *sub
+		if state.Next.Reaches(sub.From) {
+			stored.From = nil
+		}
+		state.Subscriptions = append(state.Subscriptions, stored)
+	}
+	s.subsChanged = false
+}
+
+// SnapshotProgress is Snapshot without the subscriptions.
+func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 	for _, d := range s.queue[s.head:] {
 		if at := d.Message.Position; d.Settle == nil && offered.Covers(at) {
 			offered[at.Log][at.Partition] = at.Offset
 		}
 	}
 	state.Next, state.LastID, state.Received = offered, s.lastID, maps.Clone(s.received)
-	for _, sub := range s.Subscriptions() {
-		stored := *sub
-		if offered.Reaches(sub.From) {
-			stored.From = nil
-		}
-		state.Subscriptions = append(state.Subscriptions, stored)
-	}
 	for _, f := range s.flights {
 		if f.settle == nil {
 			state.Sent = append(state.Sent, f.Sent)
 		}
-	}
-}
-
-// Subscriptions returns the subscriptions, sorted by filter.
-func (s *Session) Subscriptions() []*Subscription {
-	return slices.SortedFunc(maps.Values(s.subs), func(a, b *Subscription) int { return cmp.Compare(a.Filter, b.Filter) })
-}
-
-// Subscription returns the subscription with a filter, or nil.
-func (s *Session) Subscription(filter string) *Subscription { return s.subs[filter] }
-
-// Fits reports whether the session can take a filter, within a number of subscriptions and their stored size.
-func (s *Session) Fits(filter string, countMax, bytesMax int) bool {
-	return s.subs[filter] != nil || (len(s.subs) < countMax && s.filterBytes+storedSize(filter) <= bytesMax)
-}
-
-func storedSize(filter string) int {
-	quoted, _ := json.Marshal(filter) // cannot fail for a string
-	return len(quoted) + 64
-}
-
-// Subscribe adds a subscription, or replaces the one with its filter.
-func (s *Session) Subscribe(sub *Subscription) {
-	s.Unsubscribe(sub.Filter)
-	if s.subs == nil {
-		s.subs = map[string]*Subscription{}
-	}
-	s.subs[sub.Filter] = sub
-	s.filterBytes += storedSize(sub.Filter)
-	if sub.Owed != (Span{}) {
-		s.owed = append(s.owed, sub)
-	}
-}
-
-// Unsubscribe removes a subscription, and reports whether there was one. Messages that already wait are still sent.
-func (s *Session) Unsubscribe(filter string) bool {
-	sub := s.subs[filter]
-	if sub == nil {
-		return false
-	}
-	delete(s.subs, filter)
-	s.filterBytes -= storedSize(filter)
-	if i := slices.Index(s.owed, sub); i >= 0 {
-		s.owed = slices.Delete(s.owed, i, i+1)
-		if i == 0 {
-			s.retained = nil
-		}
-	}
-	return true
-}
-
-// Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
-func (s *Session) Owed() *Subscription {
-	if s.Held || s.RetainedHeld || len(s.owed) == 0 || len(s.retained) > 0 {
-		return nil
-	}
-	return s.owed[0]
-}
-
-// Supply takes the retained messages that match sub, and keeps the slice. It does nothing unless Owed returns sub.
-func (s *Session) Supply(sub *Subscription, matches []*Message) {
-	if s.Owed() != sub {
-		return
-	}
-	s.retained = slices.DeleteFunc(matches, func(m *Message) bool { return m.Offset < sub.Owed.From || m.Offset >= sub.Owed.To })
-	slices.SortFunc(s.retained, func(a, b *Message) int { return cmp.Compare(a.Offset, b.Offset) })
-	s.closeOwed()
-}
-
-func (s *Session) closeOwed() {
-	if len(s.retained) == 0 {
-		s.owed[0].Owed, s.retained = Span{}, nil
-		s.owed = slices.Delete(s.owed, 0, 1)
 	}
 }
 
@@ -234,6 +175,20 @@ func (s *Session) Offer(d Delivery, bytesMax int) bool {
 
 // QueuedBytes returns the size of the messages that wait.
 func (s *Session) QueuedBytes() int { return s.queuedBytes }
+
+// HeldBytes estimates the memory that the session would free if its client took all messages and ended all exchanges.
+func (s *Session) HeldBytes() int {
+	const pointerBytes, receivedBytes = 8, 32
+	return s.queuedBytes + s.staleBytes + pointerBytes*cap(s.retained) + receivedBytes*len(s.received)
+}
+
+// First returns the first message that waits, or nil.
+func (s *Session) First() *Message {
+	if s.head == len(s.queue) {
+		return nil
+	}
+	return s.queue[s.head].Message
+}
 
 // Stuck reports whether several messages wait, and the first of them is the same as at the last call.
 func (s *Session) Stuck() bool {
@@ -327,6 +282,9 @@ func (s *Session) pop() (d Delivery) {
 		return d
 	}
 	d, s.queue[s.head] = s.queue[s.head], Delivery{}
+	if d.Message.Retain && s.Owes() && !s.owed[0].Backlog.Covers(d.Message.Position) {
+		s.overtaken = true
+	}
 	s.queuedBytes -= d.Message.Size
 	s.head++
 	if s.head == len(s.queue) {
@@ -352,7 +310,7 @@ func (s *Session) Skip() {
 }
 
 // Send appends d, which Next returned, to dst. It skips a message that has expired or is too large for the client, and
-// then returns false.
+// then returns false. It leaves out the payload of a Large message, which the caller must write next.
 func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) {
 	m, again := d.Message, s.firstStale()
 	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
@@ -379,6 +337,9 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 		s.refresh(again)
 	} else {
 		p.ID = s.launch(s.pop())
+	}
+	if m.Large() {
+		return packet.AppendHead(dst, s.limits.Version, &p), true
 	}
 	return packet.Append(dst, s.limits.Version, &p), true
 }
@@ -412,7 +373,9 @@ func (s *Session) launch(d Delivery) uint16 {
 		size: d.Message.Size, settle: d.Settle,
 	})
 	s.sentBytes += d.Message.Size
-	s.unsaved = s.unsaved || d.QoS == 2
+	if d.QoS == 2 {
+		s.unsaved, s.usedQoS2 = true, true
+	}
 	return s.lastID
 }
 
@@ -430,6 +393,7 @@ func (s *Session) refresh(f *flight) {
 	if f.stale {
 		f.stale, f.again, s.next = false, nil, Delivery{}
 		s.stale--
+		s.staleBytes -= f.size
 	}
 }
 
@@ -494,6 +458,7 @@ func (s *Session) Receive(id uint16, ticket *Ticket) {
 		s.received = map[uint16]*Ticket{}
 	}
 	s.received[id] = ticket
+	s.usedQoS2 = true
 }
 
 // Forget frees the id of a publication of QoS 2. The client may use the id again after the next reply, so that waits

@@ -7,8 +7,11 @@ import (
 	"slices"
 )
 
-// format is the version of a State's encoding. A new field that older releases may drop needs no new format.
-const format = 1
+// The versions of a State's encoding. A new field that older releases may drop needs no new format.
+const (
+	formatWhole = 1
+	formatSplit = 2 // the state has a Progress
+)
 
 // Position locates a record. Log is a Kafka topic with its id, so positions in a deleted topic match nothing.
 type Position struct {
@@ -80,7 +83,15 @@ type Will struct {
 	Ticket  *Ticket `json:"ticket,omitempty"` // set before the first attempt to write it
 }
 
-// Subscription is a filter with its options. Once it is part of a Session only Owed changes.
+// Size estimates the memory for a will, which may be nil.
+func (w *Will) Size() int {
+	if w == nil {
+		return 0
+	}
+	return len(w.Packet) + len(w.Client)
+}
+
+// Subscription is a filter with its options. Once it is part of a Session only Owed and Backlog change.
 type Subscription struct {
 	Filter            string `json:"filter"` // with the prefix of a shared subscription
 	QoS               byte   `json:"qos,omitempty"`
@@ -93,6 +104,8 @@ type Subscription struct {
 	Epochs Epochs `json:"epochs,omitempty"`
 	// Owed holds the offsets in the log of retained messages whose matches are still to be sent.
 	Owed Span `json:"owed,omitzero"`
+	// Backlog holds the offsets below which the session's messages go before those matches.
+	Backlog Offsets `json:"-"`
 }
 
 // Span is the offsets from From up to, but not including, To.
@@ -130,11 +143,19 @@ type State struct {
 	Received map[uint16]*Ticket `json:"received,omitempty"`
 	// Cluster is the id of the cluster that took those publications. A restore from a backup makes another cluster.
 	Cluster string `json:"cluster,omitempty"`
+
+	// Progress names another stored state, which lacks the subscriptions and the will. If that one exists and has a
+	// higher Serial, its other fields are the current ones.
+	Progress string `json:"progress,omitempty"`
+	Serial   int64  `json:"serial,omitempty"`
 }
 
 // Encode returns the state as JSON.
 func (s *State) Encode() []byte {
-	s.Format = format
+	s.Format = formatWhole
+	if s.Progress != "" {
+		s.Format = formatSplit
+	}
 	data, _ := json.Marshal(s) // cannot fail for these types
 	return data
 }
@@ -145,10 +166,34 @@ func Decode(data []byte) (*State, error) {
 	if err := json.Unmarshal(data, s); err != nil {
 		return nil, err
 	}
-	if s.Format != format {
-		return nil, fmt.Errorf("the session has format %d, and this release knows format %d", s.Format, format)
+	if s.Format != formatWhole && s.Format != formatSplit {
+		return nil, fmt.Errorf("the session has format %d, and this release knows those up to %d", s.Format, formatSplit)
 	}
 	return s, nil
+}
+
+// Join makes the state whole again. progress is the state that its Progress names, or nil if there is none.
+func (s *State) Join(progress *State) {
+	if progress != nil && progress.Serial > s.Serial {
+		subscriptions, will := s.Subscriptions, s.Will
+		*s = *progress
+		s.Subscriptions, s.Will = subscriptions, will
+	}
+	s.Progress, s.Serial = "", 0
+}
+
+// Needed returns the offsets below which a resumption needs no message.
+func (s *State) Needed() Offsets {
+	if len(s.Sent) == 0 {
+		return s.Next
+	}
+	needed := s.Next.Clone()
+	for _, sent := range s.Sent {
+		if needed.Covers(sent.Position) {
+			needed[sent.Log][sent.Partition] = sent.Offset
+		}
+	}
+	return needed
 }
 
 // Orphan records that the session's gateway has gone without saving it. That gateway may have used more packet ids for

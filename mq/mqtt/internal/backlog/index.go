@@ -1,0 +1,187 @@
+// Package backlog keeps the messages that match the filters of stored sessions, so that a session which returns need
+// not read the records of other clients. It does no I/O.
+//
+// An [Index] is only a cache of the logs. Whoever reads a log passes each record to [Index.Note], and the offsets that
+// it has read to [Index.Scanned]. [Index.Since] then tells from which offset on the index has every match of some
+// filters. Earlier matches must be read from the log.
+//
+// Messages are kept for each filter, not for each session, so a broadcast to a sleeping fleet costs one entry.
+package backlog
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+const (
+	// listLengthMax bounds the messages of one filter in one partition, and so the cost of inserting an older one.
+	listLengthMax = 1 << 14
+	// These estimate the memory for a session, a filter, a list and a message beyond their contents, and for a pointer
+	// in a slice that grows.
+	sessionBytes, entryBytes, listBytes, messageBytes, pointerBytes = 96, 128, 96, 48, 16
+)
+
+// Partition names a partition of a log.
+type Partition struct {
+	Log    string
+	Number int32
+}
+
+// Index is not safe for concurrent use.
+type Index struct {
+	bytesMax     int
+	filterBytes  int // for sessions, filters and empty lists
+	messageBytes int
+
+	generation int64 // counts the filters that have been added
+	sessions   map[string][]*entry
+	filters    filter.Filters[*entry]
+	partitions map[Partition]*partition
+	filled     map[*list]struct{} // the lists that have messages
+}
+
+// entry is a filter that stored sessions have.
+type entry struct {
+	filter     string
+	sessions   int
+	generation int64   // of the index, when the filter had been added
+	lists      []*list // one for each partition that has had a match
+}
+
+// partition is what the index knows of a Partition.
+type partition struct {
+	Partition
+	start    int64 // the log has deleted the records below this offset
+	scans    scans
+	messages map[int64]listed // by offset
+}
+
+// listed is a message, and the number of lists that have it.
+type listed struct {
+	message *session.Message
+	lists   int
+}
+
+// New returns an index that takes about bytesMax of memory at most.
+func New(bytesMax int) *Index {
+	return &Index{bytesMax: bytesMax, sessions: map[string][]*entry{}, partitions: map[Partition]*partition{}, filled: map[*list]struct{}{}}
+}
+
+// Bytes estimates the memory that the index takes.
+func (x *Index) Bytes() int { return x.filterBytes + x.messageBytes }
+
+// Empty reports whether the index has no filter, and so needs no record.
+func (x *Index) Empty() bool { return x.filters.Len() == 0 }
+
+// Hold replaces the filters of a session, which has none once it has ended. The session needs no message below needed.
+// Hold returns false if it has left the session out, because filters would take over three quarters of the memory.
+func (x *Index) Hold(name string, filters []string, needed session.Offsets) bool {
+	old := x.sessions[name]
+	same := slices.EqualFunc(old, filters, func(e *entry, f string) bool { return e.filter == f })
+	fits := same || len(filters) == 0 || x.filterBytes+x.bytesFor(filters) <= x.bytesMax/4*3
+	if !same {
+		delete(x.sessions, name)
+		if fits && len(filters) > 0 {
+			x.addSession(name, filters)
+		}
+		x.releaseSession(name, old) // last, so that the filters which stay keep their messages
+	}
+
+	for _, e := range x.sessions[name] {
+		if e.sessions > 1 { // its messages stay until they are evicted
+			continue
+		}
+		for _, l := range e.lists {
+			x.dropOldest(l, l.countBelow(needed.At(l.partition.Log, l.partition.Number)))
+		}
+	}
+	x.evict()
+	return fits
+}
+
+// bytesFor returns how much a session with some filters adds to filterBytes, without its name.
+func (x *Index) bytesFor(filters []string) int {
+	bytes := sessionBytes + pointerBytes*len(filters)
+	for _, f := range filters {
+		if _, known := x.filters.Get(f); !known {
+			bytes += entryBytes + filter.MemoryBytes(f)
+		}
+	}
+	return bytes
+}
+
+func (x *Index) addSession(name string, filters []string) {
+	entries := make([]*entry, len(filters))
+	for i, f := range filters {
+		e, known := x.filters.Get(f)
+		if !known {
+			x.generation++
+			e = &entry{filter: f, generation: x.generation}
+			x.filters.Set(f, e)
+			x.filterBytes += entryBytes + filter.MemoryBytes(f)
+		}
+		e.sessions++
+		entries[i] = e
+	}
+	x.sessions[name] = entries
+	x.filterBytes += sessionBytes + len(name) + pointerBytes*len(entries)
+}
+
+func (x *Index) releaseSession(name string, entries []*entry) {
+	if len(entries) == 0 {
+		return
+	}
+
+	x.filterBytes -= sessionBytes + len(name) + pointerBytes*len(entries)
+	for _, e := range entries {
+		e.sessions--
+		if e.sessions > 0 {
+			continue
+		}
+		for _, l := range e.lists {
+			x.dropOldest(l, len(l.messages))
+		}
+		x.filters.Delete(e.filter)
+		x.filterBytes -= entryBytes + filter.MemoryBytes(e.filter) + listBytes*len(e.lists)
+	}
+}
+
+func (x *Index) partition(name Partition) *partition {
+	p := x.partitions[name]
+	if p == nil {
+		p = &partition{Partition: name, messages: map[int64]listed{}}
+		x.partitions[name] = p
+	}
+	return p
+}
+
+// Note keeps a record for the filters that match its MQTT topic. It calls decode if it needs the record's message.
+// Records may come in any order, and again.
+func (x *Index) Note(at session.Position, topic string, decode func() *session.Message) {
+	for _, e := range x.filters.Matching(topic) {
+		p := x.partition(Partition{at.Log, at.Partition})
+		l := e.listOf(p)
+		if l == nil {
+			l = &list{partition: p}
+			e.lists = append(e.lists, l)
+			x.filterBytes += listBytes
+		}
+		x.insert(l, at.Offset, decode)
+	}
+	x.evict()
+}
+
+// Scanned says that Note has got all records from one offset to before another, with no call of Hold since the first.
+func (x *Index) Scanned(name Partition, from, to int64) {
+	if from < to && !x.Empty() {
+		x.partition(name).scans.add(scan{from, to, x.generation})
+	}
+}
+
+// Deleted hides the messages below an offset, which their log no longer has.
+func (x *Index) Deleted(name Partition, start int64) {
+	p := x.partition(name)
+	p.start = max(p.start, start)
+}

@@ -1,0 +1,125 @@
+package backlog_test
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+var partition = backlog.Partition{Log: "log"}
+
+// model is an index beside the log that it caches.
+type model struct {
+	*backlog.Index
+	log []*session.Message
+}
+
+func (m *model) append(topic string) {
+	offset := int64(len(m.log))
+	m.log = append(m.log, &session.Message{Position: session.Position{Log: partition.Log, Offset: offset}, Topic: topic, Size: 200})
+	m.scan(offset, offset+1)
+}
+
+func (m *model) scan(from, to int64) {
+	for _, message := range m.log[from:to] {
+		m.Note(message.Position, message.Topic, func() *session.Message { return message })
+		m.Scanned(partition, message.Offset, message.Offset+1)
+	}
+}
+
+// check compares what the index claims to have with the log, and returns from which offset it has all.
+func (m *model) check(t *testing.T, filters ...string) int64 {
+	var subs []*session.Subscription
+	for _, f := range filters {
+		subs = append(subs, &session.Subscription{Filter: f})
+	}
+	since := m.Since(subs, partition, int64(len(m.log)))
+	if since == math.MaxInt64 {
+		return since
+	}
+
+	var want, got []int64 // an offset for each match
+	for _, message := range m.log[since:] {
+		for _, f := range filters {
+			if filter.Match(f, message.Topic) {
+				want = append(want, message.Offset)
+			}
+		}
+	}
+	for message, matching := range m.Read(subs, partition, since) {
+		got = append(got, slices.Repeat([]int64{message.Offset}, len(matching))...)
+	}
+	require.Equal(t, want, got)
+	return since
+}
+
+func TestIndexHasAllThatItClaims(t *testing.T) {
+	for _, seed := range sim.Seeds(t, "0-7", "0-1") {
+		random := rand.New(rand.NewPCG(seed, 0))
+		bytesMax := 8 << 10 << (seed % 8)
+		m, sessions, served := &model{Index: backlog.New(bytesMax)}, map[string][]string{}, 0
+		for range 6000 {
+			name, end := fmt.Sprint(random.IntN(12)), int64(len(m.log))
+			switch offset := max(end-random.Int64N(100), 0); random.IntN(20) {
+			case 0, 1, 2:
+				all := []string{fmt.Sprint(random.IntN(20), "/#"), fmt.Sprint("+/", random.IntN(20)), "#"}
+				sessions[name] = all[:random.IntN(4)]
+				m.Hold(name, sessions[name], session.Offsets{partition.Log: {offset}})
+			case 3:
+				m.scan(offset, min(offset+random.Int64N(1+20*int64(seed%4)), end))
+			case 4:
+				if len(sessions[name]) > 0 && m.check(t, sessions[name]...) < end {
+					served++
+				}
+			default:
+				m.append(fmt.Sprint(random.IntN(20), "/", random.IntN(20)))
+			}
+			require.True(t, m.Bytes() <= bytesMax, "seed %d", seed)
+		}
+		require.Greater(t, served, 50)
+
+		for name := range sessions {
+			m.Hold(name, nil, nil)
+		}
+		require.Zero(t, m.Bytes())
+	}
+}
+
+func TestOneScanServesAllSessions(t *testing.T) {
+	m := &model{Index: backlog.New(1 << 20)}
+	for i := range 600 { // more than the index remembers scans of
+		m.append(fmt.Sprint(i))
+		m.Hold(fmt.Sprint(i), []string{fmt.Sprint(i)}, nil)
+	}
+	for i := range int64(600) {
+		require.Greater(t, m.check(t, fmt.Sprint(i)), i)
+	}
+
+	m.scan(0, 600)
+	for i := range 600 {
+		require.Zero(t, m.check(t, fmt.Sprint(i)))
+	}
+}
+
+func TestGreedyFilterEvictsOnlyItsOwnMessages(t *testing.T) {
+	for _, bytesMax := range []int{64 << 10, 64 << 20} {
+		m := &model{Index: backlog.New(bytesMax)}
+		m.Hold("greedy", []string{"#"}, nil)
+		m.Hold("device", []string{"command"}, nil)
+		m.append("command")
+		for range 20_000 {
+			m.append("other")
+		}
+		require.Zero(t, m.check(t, "command"))
+		require.Positive(t, m.check(t, "#"))
+	}
+}

@@ -1,0 +1,106 @@
+package backlog
+
+import (
+	"slices"
+	"sort"
+
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// list holds the messages of one partition that match one filter.
+type list struct {
+	partition *partition
+	floor     int64              // matches below this offset have been dropped, and are not taken again
+	messages  []*session.Message // by offset
+	bytes     int
+}
+
+// listOf returns the filter's list for a partition, or nil.
+func (e *entry) listOf(p *partition) *list {
+	for _, l := range e.lists {
+		if l.partition == p {
+			return l
+		}
+	}
+	return nil
+}
+
+func (l *list) countBelow(offset int64) int {
+	n := len(l.messages)
+	if n == 0 || l.messages[n-1].Offset < offset { // the usual case
+		return n
+	}
+	return sort.Search(n, func(i int) bool { return l.messages[i].Offset >= offset })
+}
+
+func (x *Index) insert(l *list, offset int64, decode func() *session.Message) {
+	i := l.countBelow(offset)
+	known := i < len(l.messages) && l.messages[i].Offset == offset
+	if known || offset < l.floor {
+		return
+	}
+
+	m := l.partition.messages[offset]
+	if m.lists == 0 {
+		m.message = decode()
+		x.messageBytes += messageBytes + m.message.Size
+	}
+	m.lists++
+	l.partition.messages[offset] = m
+
+	l.messages = slices.Insert(l.messages, i, m.message)
+	l.bytes += m.message.Size
+	x.messageBytes += pointerBytes
+	x.filled[l] = struct{}{}
+	if len(l.messages) > listLengthMax {
+		x.dropOldest(l, listLengthMax/4)
+	}
+}
+
+// dropOldest removes a list's first n messages.
+func (x *Index) dropOldest(l *list, n int) {
+	if n == 0 {
+		return
+	}
+
+	for _, m := range l.messages[:n] {
+		l.floor = m.Offset + 1
+		l.bytes -= m.Size
+		x.messageBytes -= pointerBytes
+		if others := l.partition.messages[m.Offset].lists - 1; others > 0 {
+			l.partition.messages[m.Offset] = listed{m, others}
+		} else {
+			delete(l.partition.messages, m.Offset)
+			x.messageBytes -= messageBytes + m.Size
+		}
+	}
+
+	l.messages = append([]*session.Message(nil), l.messages[n:]...) // frees the larger array
+	if len(l.messages) == 0 {
+		delete(x.filled, l)
+	}
+}
+
+// evict frees a quarter of the memory for messages if the index is full. It shortens the largest lists: their filters
+// match the most of the log, so reading the log wastes the least for them.
+func (x *Index) evict() {
+	if x.Bytes() <= x.bytesMax {
+		return
+	}
+
+	limit := 0
+	for l := range x.filled {
+		limit = max(limit, l.bytes)
+	}
+	target := max(x.bytesMax-x.filterBytes, 0) / 4 * 3
+	for x.messageBytes > target && limit > 0 {
+		limit /= 2
+		for l := range x.filled {
+			n := 0
+			for bytes := l.bytes; bytes > limit; n++ {
+				bytes -= l.messages[n].Size
+			}
+			x.dropOldest(l, n)
+		}
+	}
+}

@@ -1,0 +1,107 @@
+package backlog
+
+import (
+	"container/heap"
+	"iter"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// Since returns the lowest offset from which the index has every match of the subscriptions before the offset end,
+// which no scan exceeds. It returns the highest offset if the index lacks one of their filters.
+func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
+	if len(subs) == 0 {
+		return 0
+	}
+
+	p := x.partition(name)
+	var generation, floor int64
+	for _, sub := range subs {
+		e, known := x.filters.Get(sub.Filter)
+		if !known {
+			return math.MaxInt64
+		}
+		generation = max(generation, e.generation)
+		if l := e.listOf(p); l != nil {
+			floor = max(floor, l.floor)
+		}
+	}
+	return max(floor, p.scans.since(generation, end))
+}
+
+// HasMessages reports whether the index has a message for any filter of a session.
+func (x *Index) HasMessages(name string) bool {
+	filled := func(l *list) bool { return len(l.messages) > 0 }
+	return slices.ContainsFunc(x.sessions[name], func(e *entry) bool { return slices.ContainsFunc(e.lists, filled) })
+}
+
+// Message returns the message at a position, or nil if the index does not have it.
+func (x *Index) Message(at session.Position) *session.Message {
+	p := x.partitions[Partition{at.Log, at.Partition}]
+	if p == nil || at.Offset < p.start {
+		return nil
+	}
+	return p.messages[at.Offset].message
+}
+
+// Read yields the messages of a partition in order, each with the subscriptions whose filters match it. from must not
+// be below Since. The loop's body must neither change the index nor keep the slice.
+func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) iter.Seq2[*session.Message, []*session.Subscription] {
+	return func(yield func(*session.Message, []*session.Subscription) bool) {
+		p := x.partition(name)
+		var rests merger
+		for _, sub := range subs {
+			e, _ := x.filters.Get(sub.Filter)
+			if l := e.listOf(p); l != nil {
+				rests = append(rests, rest{sub, l.messages[l.countBelow(max(from, p.start)):]})
+			}
+		}
+		rests = slices.DeleteFunc(rests, func(r rest) bool { return len(r.messages) == 0 })
+		heap.Init(&rests)
+
+		var matching []*session.Subscription
+		for len(rests) > 0 {
+			m := rests[0].messages[0]
+			matching = matching[:0]
+			for len(rests) > 0 && rests[0].messages[0] == m {
+				matching = append(matching, rests[0].sub)
+				rests.advance()
+			}
+			if !yield(m, matching) {
+				return
+			}
+		}
+	}
+}
+
+// rest holds the messages of a subscription that Read has yet to yield. There is at least one.
+type rest struct {
+	sub      *session.Subscription
+	messages []*session.Message
+}
+
+// merger is a heap by the offset of the first message.
+type merger []rest
+
+// advance removes the first message of all.
+func (h *merger) advance() {
+	top := &(*h)[0]
+	top.messages = top.messages[1:]
+	if len(top.messages) == 0 {
+		heap.Pop(h)
+	} else {
+		heap.Fix(h, 0)
+	}
+}
+
+func (h *merger) Len() int           { return len(*h) }
+func (h *merger) Less(i, j int) bool { return (*h)[i].messages[0].Offset < (*h)[j].messages[0].Offset }
+func (h *merger) Swap(i, j int)      { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
+func (h *merger) Push(r any)         { *h = append(*h, r.(rest)) }
+
+func (h *merger) Pop() any {
+	*h = (*h)[:len(*h)-1]
+	return nil // advance has no use for the element
+}

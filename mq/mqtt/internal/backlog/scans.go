@@ -1,0 +1,68 @@
+package backlog
+
+import (
+	"slices"
+	"sort"
+)
+
+// scansMax bounds the scans that a partition remembers. Each new filter begins one.
+const scansMax = 256
+
+// scan says that the records from one offset to before another were matched with all filters up to a generation.
+type scan struct{ from, to, generation int64 }
+
+// scans are sorted, and do not overlap.
+type scans []scan
+
+// add records a scan of the latest generation, which replaces what it overlaps.
+func (all *scans) add(s scan) {
+	list := *all
+	first := sort.Search(len(list), func(i int) bool { return list[i].to >= s.from })
+	end := sort.Search(len(list), func(i int) bool { return list[i].from > s.to })
+
+	var before, after scan // what remains of the scans that s touches
+	for _, old := range list[first:end] {
+		if old.generation == s.generation {
+			s.from, s.to = min(s.from, old.from), max(s.to, old.to)
+		}
+		if old.from < s.from {
+			before = scan{old.from, s.from, old.generation}
+		}
+		if old.to > s.to {
+			after = scan{s.to, old.to, old.generation}
+		}
+	}
+	parts := slices.DeleteFunc([]scan{before, s, after}, func(part scan) bool { return part == scan{} })
+	*all = slices.Replace(list, first, end, parts...)
+
+	for len(*all) > scansMax {
+		all.mergeShortest()
+	}
+}
+
+// mergeShortest makes one scan of the two neighbours that span the fewest offsets. It claims only what both did.
+func (all *scans) mergeShortest() {
+	list, best := *all, 0
+	for i := range len(list) - 1 {
+		if list[i+1].to-list[i].from < list[best+1].to-list[best].from {
+			best = i
+		}
+	}
+
+	a, b := list[best], list[best+1]
+	if a.to == b.from {
+		list[best+1] = scan{a.from, b.to, min(a.generation, b.generation)}
+	}
+	*all = slices.Delete(list, best, best+1)
+}
+
+// since returns the lowest offset from which all records before end were matched with the filters of a generation.
+func (all *scans) since(generation, end int64) int64 {
+	for _, s := range slices.Backward(*all) {
+		if s.to < end || s.generation < generation {
+			break
+		}
+		end = min(end, s.from)
+	}
+	return end
+}

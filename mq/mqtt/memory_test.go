@@ -1,0 +1,218 @@
+package mqtt_test
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+)
+
+func (g *gateway) timesReached(limit string) int {
+	return g.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit))
+}
+
+// beginPacket sends a publication without its last byte.
+func (c *client) beginPacket(payloadBytes int) {
+	data := packet.Append(nil, packet.V5, &packet.Publish{Topic: "t", QoS: 1, ID: 1, Payload: make([]byte, payloadBytes)})
+	_, err := c.conn.Write(data[:len(data)-1])
+	require.NoError(c.s, err)
+}
+
+func liveHeap() int {
+	synctest.Wait()
+	runtime.GC()
+	runtime.GC() // empties the pools
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// Without the budget the subscriptions of these clients alone would exceed the cap on the heap.
+func TestEveryLimitAtOnce(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		cfg := mqtt.Config{
+			MemoryBytesMax: 8 << 20, RetainedBytesMax: 1 << 20, PacketBytesMax: 128 << 10, ConnectionsMax: 60,
+			SessionsMax: 20, SubscriptionsMax: 1000, SharedSubscriptionsMax: 2, InFlightMax: 2,
+		}
+		g := s.start(1, cfg)
+		good, sender := g.connect(durable("good")), g.connect(clean("sender"))
+		good.subscribe("good", 1)
+		deep, large := strings.Repeat("/a", 15), strings.Repeat("x", 60<<10)
+		before := liveHeap()
+
+		oversized := g.connect(clean("oversized"))
+		oversized.beginPacket(cfg.PacketBytesMax)
+		oversized.closed(packet.PacketTooLarge)
+		for i := range cfg.SessionsMax {
+			hello := durable(fmt.Sprint("absent", i))
+			hello.Will = &packet.Will{Topic: "will", Payload: []byte(large), Properties: packet.Properties{WillDelay: 3000}}
+			if c := g.try(hello); c.ack.Code == packet.Success {
+				c.subscribe(fmt.Sprint("$share/g/", i), 1)
+				c.subscribe("flood/#", 1)
+				c.subscribeMany(hello.ClientID+"-%d"+deep, cfg.SubscriptionsMax, 1)
+				require.NoError(s, c.conn.Close())
+				synctest.Wait()
+			}
+		}
+		var leaked []*client
+		for i := range cfg.ConnectionsMax {
+			if c := g.try(clean(fmt.Sprint("leaked", i))); c.ack.Code == packet.Success {
+				c.subscribe(fmt.Sprint("flood/", i%20), 1)
+				leaked = append(leaked, c)
+			}
+		}
+		for i, c := range leaked {
+			c.subscribeMany(fmt.Sprint(i, "-%d", deep), cfg.SubscriptionsMax, 1)
+		}
+		for i := range 100 {
+			sender.publishWith(retain(fmt.Sprint("state/", i), large, 0))
+			sender.publish(fmt.Sprint("flood/", i%20), large, 1)
+		}
+		for _, c := range leaked[len(leaked)-12:] {
+			c.beginPacket(cfg.PacketBytesMax - 100)
+		}
+
+		// The heap also holds the broker's and the ensemble's data, and the buffers of the network.
+		const clusterBytes = 48 << 20
+		grown := liveHeap() - before
+		s.Logf("the heap has grown by %d MiB", grown>>20)
+		require.Less(s, grown, cfg.MemoryBytesMax+cfg.RetainedBytesMax+clusterBytes)
+		require.InDelta(s, 0.9, float64(g.metric("memory_bytes"))/float64(cfg.MemoryBytesMax), 0.12)
+		for _, limit := range []string{
+			"MemoryBytesMax", "RetainedBytesMax", "PacketBytesMax", "ConnectionsMax", "SessionsMax", "SubscriptionsMax", "SharedSubscriptionsMax",
+		} {
+			require.Positive(s, g.timesReached(limit))
+		}
+		for _, payload := range []string{"small", large} {
+			sender.publish("good", payload, 1)
+			good.receive("good", payload)
+		}
+
+		for _, c := range append(leaked, good, sender) {
+			_ = c.conn.Close()
+		}
+		s.awaitZnodes("/mqtt/clients", 0)
+		_, _, err := sessionadmin.Store{Client: s.zookeeper(), Name: "mqtt"}.Delete(s.ctx, sessionadmin.Selection{})
+		require.NoError(s, err)
+		s.eventually("all memory is free", func() bool { return g.metric("memory_bytes")+g.metric("stored_session_bytes") == 0 })
+		s.awaitZnodes("/mqtt/shares", 0)
+	})
+}
+
+func TestBudgetCoversTheMemoryOfSubscriptions(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		for i, format := range []string{"%d", "homeassistant/sensor/entity-%d/state", "deep%d" + strings.Repeat("/a", 20)} {
+			c := g.connect(clean(fmt.Sprint(i)))
+			heap, counted := liveHeap(), g.metric("memory_bytes")
+			require.Equal(s, 5000, c.subscribeMany(format, 5000, 1))
+			require.Less(s, liveHeap()-heap, g.metric("memory_bytes")-counted, format)
+		}
+		require.Equal(s, 4800, g.connect(durable("stored")).subscribeMany("homeassistant/sensor/entity-%d/state", 4800, 1))
+	})
+}
+
+func TestIncompletePacketTimesOutOnlyWhenMemoryIsShort(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		slow := g.connect(clean("slow"))
+		slow.beginPacket(60 << 10)
+		slow.quiet(20 * time.Second)
+
+		for i := range 3 {
+			g.connect(clean(fmt.Sprint(i))).beginPacket(60 << 10)
+		}
+		synctest.Wait()
+		require.Equal(s, packet.QuotaExceeded, g.try(clean("new")).ack.Code)
+		slow.closed(packet.QuotaExceeded)
+		testwait.Sleep(2 * time.Second)
+		g.connect(clean("new"))
+	})
+}
+
+func TestUserShareLeavesMemoryToOthers(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{UserMemoryBytesMax: 64 << 10, PacketBytesMax: 4 << 10})
+		first, second := g.connect(as("ann", clean("1"))), g.connect(as("ann", clean("2")))
+		require.Less(s, first.subscribeMany("a/%d", 100, 1), 100)
+		require.Equal(s, packet.QuotaExceeded, second.subscribe("b/10", 1))
+		require.Positive(s, g.timesReached("UserMemoryBytesMax"))
+		require.Equal(s, 50, g.connect(as("bob", clean("3"))).subscribeMany("a/%d", 50, 1))
+
+		first.send(&packet.Unsubscribe{ID: 1, Filters: []string{"a/10"}})
+		expect[*packet.Unsuback](first)
+		require.Equal(s, packet.GrantedQoS1, second.subscribe("b/10", 1))
+	})
+}
+
+func TestStalledClientsGiveWayWhenTheQueuesAreFull(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10, InFlightMax: 1})
+		publisher, large := g.connect(clean("p")), strings.Repeat("x", 60<<10)
+		stall := func(id int, topic string) {
+			g.connect(clean(fmt.Sprint(topic, id))).subscribe(topic, 1)
+		}
+		for i := range 10 {
+			stall(i, "firmware")
+		}
+		publisher.publish("firmware", large, 1)
+		publisher.publish("firmware", large, 1)
+		synctest.Wait()
+		require.Less(s, g.metric("queued_bytes"), 2*len(large), "one message for many counts once")
+
+		for i := range 7 {
+			stall(i, fmt.Sprint(i))
+			publisher.publish(fmt.Sprint(i), large, 1)
+			publisher.publish(fmt.Sprint(i), large, 1)
+		}
+		synctest.Wait()
+		require.Less(s, g.metric("queued_bytes"), 1<<18+len(large))
+		good := g.connect(clean("good"))
+		good.subscribe("good", 1)
+		publisher.publish("good", large, 1)
+		good.receive("good", large)
+	})
+}
+
+func TestStoredSessionsAreBoundedInSum(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		for i := range 9 {
+			c := g.connect(durable(fmt.Sprint(i)))
+			c.subscribe(strings.Repeat("x", 60<<10), 1)
+			c.disconnect()
+			synctest.Wait()
+		}
+		require.Equal(s, packet.QuotaExceeded, g.try(durable("new")).ack.Code)
+		require.Equal(s, packet.QuotaExceeded, g.connect(durable("0")).subscribe("more", 1))
+		require.Equal(s, packet.GrantedQoS1, g.connect(clean("clean")).subscribe("more", 1))
+	})
+}
+
+func TestLoweredExpiryEndsStoredSessions(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var log bytes.Buffer
+		g := s.start(1, mqtt.Config{SessionsMax: 1, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+		g.connect(durable("leaked")).disconnect()
+		require.Equal(s, packet.QuotaExceeded, g.try(durable("new")).ack.Code)
+		require.NoError(s, g.Shutdown(s.ctx))
+		require.Regexp(s, "SessionsMax.*vivarium mqtt-sessions", log.String())
+
+		g = s.start(1, mqtt.Config{SessionsMax: 1, SessionExpiryMax: 10 * time.Second})
+		testwait.Sleep(8 * time.Second)
+		require.Equal(s, 1, g.metric("stored_sessions"))
+		testwait.Sleep(3 * time.Second)
+		g.connect(durable("new"))
+	})
+}

@@ -1,0 +1,139 @@
+package mqtt
+
+import (
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// hold has the index keep the messages of a stored session. state is nil if the session has ended.
+func (f *feed) hold(name string, state *session.State) {
+	var filters []string
+	var needed session.Offsets
+	if state != nil {
+		needed = state.Needed()
+		for _, sub := range state.Subscriptions {
+			if !isShared(sub.Filter) {
+				filters = append(filters, sub.Filter)
+			}
+		}
+	}
+
+	f.mu.Lock()
+	held := f.mu.index.Hold(name, filters, needed)
+	f.mu.Unlock()
+
+	if !held {
+		f.b.g.reachedMemory("", "the index of stored sessions")
+	} else if len(filters) > 0 {
+		wake.Up(f.subscribed)
+	}
+}
+
+// hideDeleted keeps the index from giving a returning session the messages that the logs have deleted.
+func (f *feed) hideDeleted(name string) {
+	f.mu.Lock()
+	indexed := f.mu.index.HasMessages(name)
+	f.mu.Unlock()
+	if !indexed {
+		return
+	}
+
+	starts := f.starts.find()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for log, list := range starts {
+		for p, start := range list {
+			f.mu.index.Deleted(backlog.Partition{Log: log, Number: int32(p)}, start)
+		}
+	}
+}
+
+// recallSent adds the unacknowledged messages that the index has to found, and returns the others.
+func (f *feed) recallSent(sent []session.Sent, found map[session.Position]*session.Message) (missing []session.Sent) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, s := range sent {
+		if m := f.mu.index.Message(s.Position); m != nil {
+			found[s.Position] = m
+		} else {
+			missing = append(missing, s)
+		}
+	}
+	return missing
+}
+
+// indexedSinceLocked returns the offset from which the index has all matches of some subscriptions in a partition.
+func (f *feed) indexedSinceLocked(subs []*session.Subscription, log string, partition int) int64 {
+	return f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(partition)}, f.mu.tail.next[log][partition])
+}
+
+// recallLocked offers a client without a reader what the index has for it. It returns false if the client needs a
+// replay. Otherwise the client has joined the tail, or its queue is full.
+func (f *feed) recallLocked(c *conn) bool {
+	defer f.reportOfferedLocked(c)
+	c.place.floor = f.offeredLocked(c) // now it has every partition
+	subs := c.plainSubscriptions()
+
+	for log, ends := range f.mu.tail.next {
+		for p, end := range ends {
+			floor := c.place.floor[log][p]
+			indexed := floor < end && floor >= f.indexedSinceLocked(subs, log, p)
+			if indexed && !f.recallPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
+				return true
+			}
+		}
+	}
+
+	caughtUp := c.place.floor.Reaches(f.mu.tail.next)
+	if caughtUp {
+		f.moveLocked(c, &f.mu.tail)
+	}
+	return caughtUp
+}
+
+// recallPartitionLocked moves a client to the tail's offset in one partition. It returns false if its queue is full.
+func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
+	floor := &c.place.floor[p.Log][p.Number]
+	for m, matching := range f.mu.index.Read(subs, p, *floor) {
+		*floor = m.Offset
+		var d session.Delivery
+		for _, sub := range matching {
+			if sub.Takes(m, c.info.ID) {
+				d.Message = m
+				d.Add(sub)
+			}
+		}
+		if d.Message != nil && !f.deliverLocked(c, d, f.b.queues.full()) {
+			return false
+		}
+	}
+	*floor = f.mu.tail.next[p.Log][p.Number]
+	return true
+}
+
+// backlogLocked returns the offsets below which a client's messages go before the retained messages that it asks for
+// now. found has the logs' ends, so that they do not wait for a partition without a leader.
+func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
+	offsets := f.mu.tail.next.Clone()
+	for log, list := range offsets {
+		for p := range list {
+			list[p] = min(list[p], found.At(log, int32(p)))
+		}
+	}
+	return offsets
+}
+
+// reportOfferedLocked tells a session whose retained messages may wait for its backlog how far that has been offered.
+func (f *feed) reportOfferedLocked(c *conn) {
+	if c.place.backlog == nil {
+		return
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.s.Owes() || c.mu.s.Held { // a SUBSCRIBE that is under way may add what it owes
+		c.mu.s.Offered = f.offeredLocked(c)
+		c.flushLocked()
+	}
+}

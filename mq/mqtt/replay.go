@@ -1,0 +1,164 @@
+package mqtt
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
+)
+
+const (
+	// replaysMax bounds the replays that run at a time, and replayTurn how long one runs while clients wait for one.
+	replaysMax, replayTurn = 4, time.Second
+	// replaySlack is how many more records than twice its own a client lets a replay read for the sake of others.
+	replaySlack = 10_000
+)
+
+// catchUp serves a client that is behind and has space in its queue again.
+func (f *feed) catchUp(c *conn) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if c.ctx.Err() == nil && !f.recallLocked(c) {
+		f.waitLocked(c)
+	}
+}
+
+func (f *feed) waitLocked(c *conn) {
+	f.mu.waiting = append(f.mu.waiting, c)
+	if f.mu.replays < replaysMax {
+		f.mu.replays++
+		f.b.wg.Go(func() {
+			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
+				f.replay(r, starts)
+			}
+		})
+	}
+}
+
+// lagLocked returns how many offsets lie between a waiting client and the tail.
+func (f *feed) lagLocked(c *conn) (lag int64) {
+	for log, list := range f.mu.tail.next {
+		for p, next := range list {
+			lag += max(next-c.place.floor.At(log, int32(p)), 0)
+		}
+	}
+	return lag
+}
+
+// nextReplay returns a replay for the client that has waited longest and those that are about as far behind, with the
+// offsets at which it starts. It returns nil if none waits, and the caller's turn is over.
+func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, f.recallLocked) // other replays may have read their records
+	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
+		f.mu.replays--
+		return nil, nil
+	}
+	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
+	r.until = f.mu.tail.next.Clone()
+	for _, list := range r.until {
+		clear(list)
+	}
+
+	first := f.lagLocked(f.mu.waiting[0])
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
+		if lag := f.lagLocked(c); max(lag, first) > 2*min(lag, first)+replaySlack {
+			return false
+		}
+		f.moveLocked(c, r)
+		subs := c.plainSubscriptions()
+		for log, list := range r.next {
+			for p := range list {
+				list[p] = min(list[p], c.place.floor.At(log, int32(p)))
+				r.until[log][p] = max(r.until[log][p], f.indexedSinceLocked(subs, log, p))
+			}
+		}
+		return true
+	})
+	starts := f.startsOf(r.next)
+	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
+		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
+	})
+	for tp := range starts {
+		r.behind[tp] = true
+	}
+	return r, starts
+}
+
+// replay runs a replay until it has reached the tail or the index, has lost its clients, or has had its turn.
+func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
+	defer f.endReplay(r)
+	if len(starts) == 0 {
+		return
+	}
+	consumer, err := f.b.consumer(starts)
+	if err != nil {
+		f.b.cancel(err)
+		return
+	}
+	defer consumer.Close()
+	for began, more := time.Now(), true; more && f.b.ctx.Err() == nil; {
+		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+			if f.advanceLocked(r, tp, record.Offset) {
+				f.offerLocked(r, f.logs[tp.Topic], record)
+				f.advanceLocked(r, tp, record.Offset+1)
+			}
+			return f.unfinishedLocked(r)
+		})
+		f.mu.Lock()
+		for tp := range r.behind {
+			at, _ := consumer.Position(tp) // negative with an error
+			f.advanceLocked(r, tp, at)
+		}
+		for c := range r.members {
+			f.reportOfferedLocked(c)
+		}
+		more = f.unfinishedLocked(r) && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
+		f.mu.Unlock()
+	}
+}
+
+// unfinishedLocked reports whether a replay has records to offer that neither the tail nor the index can.
+func (f *feed) unfinishedLocked(r *reader) bool {
+	for tp := range r.behind {
+		if log := f.logs[tp.Topic]; r.next.At(log, tp.Partition) < r.until.At(log, tp.Partition) {
+			return len(r.members) > 0
+		}
+	}
+	return false
+}
+
+// advanceLocked notes that a replay has no more to offer below an offset, and reports whether the record at that offset
+// is still its own to offer.
+func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
+	log := f.logs[tp.Topic]
+	next, end := &r.next[log][tp.Partition], f.mu.tail.next[log][tp.Partition]
+	if !r.behind[tp] || offset < *next {
+		return false
+	}
+
+	f.mu.index.Scanned(backlog.Partition{Log: log, Number: tp.Partition}, *next, min(offset, end))
+	*next = offset
+	if offset >= end {
+		delete(r.behind, tp)
+	}
+	return r.behind[tp]
+}
+
+// endReplay hands the members to the index and the tail, or has them wait for another replay.
+func (f *feed) endReplay(r *reader) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for c := range r.members {
+		f.moveLocked(c, nil)
+		if !f.recallLocked(c) {
+			f.mu.waiting = append(f.mu.waiting, c)
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package mqtt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// splitFilterBytes is the size of a session's subscriptions from which QoS 2, which saves twice for each message, saves
+// its progress apart from them.
+const splitFilterBytes = 2 << 10
+
+// wantsSave reports whether the stored session is worth bringing up to date.
+func (c *conn) wantsSave(progress int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.s != nil && c.durable && !c.mu.stopped &&
+		(c.mu.changed || (c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod))
+}
+
+// save stores the session. If that fails, it stops the connection.
+func (c *conn) save(ctx context.Context) (err error) {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	if c.ctx.Err() != nil { // leave saves for the last time
+		return context.Cause(c.ctx)
+	}
+
+	if state, whole := c.snapshot(true); whole {
+		err = c.lock.save(ctx, state)
+	} else {
+		err = c.lock.saveProgress(ctx, state)
+	}
+	if err != nil {
+		c.stop(c.failure(err))
+	}
+	return err
+}
+
+// snapshot returns the session's state. With maySplit it may return only the progress. The caller holds c.saving.
+func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
+	f, now := c.b.feed, time.Now()
+	f.mu.Lock()
+	offered := f.offeredLocked(c)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.progress.Load()
+	f.mu.Unlock()
+
+	s := c.mu.s
+	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later()}
+	if c.durable && s.ReceivedCount() > 0 {
+		state.Cluster = c.b.clusterID
+	}
+	worthSplitting := c.durable && s.ProgressOnly() && s.FilterBytes() >= splitFilterBytes
+	if maySplit && worthSplitting && c.b.isUpgraded() {
+		c.lock.serial++
+		state.Progress, state.Serial = c.lock.fence, c.lock.serial
+		if c.lock.split {
+			s.SnapshotProgress(state, offered)
+			return state, false
+		}
+	}
+
+	state.Will = c.mu.will
+	s.Snapshot(state, offered)
+	if !c.durable { // only its shared subscriptions must be found when the session ends
+		state.Forget(isShared)
+	}
+	return state, true
+}
+
+// sweepProgress deletes the znodes of progress whose connections have ended, and that no session names any more.
+func (s *store) sweepProgress(ctx context.Context) error {
+	fences, err := s.Children(ctx, progressDir)
+	for _, fence := range fences {
+		used, failure := s.usesProgress(ctx, fence)
+		if !used && failure == nil {
+			_, failure = s.Do(ctx, zk.DeleteOp(s.Path(progressDir, fence), zk.AnyVersion))
+		}
+		err = cmp.Or(err, gateway.Ignore(failure, zk.ErrNoNode, errUnreadable))
+	}
+	return err
+}
+
+func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
+	if _, err := s.Do(ctx, zk.ExistsOp(s.Path(fencesDir, fence))); !errors.Is(err, zk.ErrNoNode) {
+		return true, err
+	}
+	progress, _, err := s.readState(ctx, s.Path(progressDir, fence))
+	if progress == nil {
+		return false, err
+	}
+	state, _, err := s.readState(ctx, s.Path(sessionsDir, sessionadmin.ZnodeName(progress.ClientID)))
+	return state != nil && state.Progress == fence, err
+}
