@@ -33,6 +33,7 @@ type Row struct {
 	Unit     string // of the figures
 	Lower    bool   // less is better: a time
 	Subjects []Subject
+	Durs     int // how many times Env.Dur a repetition may take beyond Options.Timeout
 }
 
 // Subject is one of those measured.
@@ -170,6 +171,7 @@ const quietTries = 20
 // beginning with another one. A subject runs only while it is measured, so that
 // none pays for what another keeps in memory or does when it is idle.
 func Measure(ctx context.Context, env *Env, row Row, opt Options) []Result {
+	opt.Timeout += time.Duration(row.Durs) * env.Dur
 	results := make([]Result, len(row.Subjects))
 	for rep := range opt.Reps {
 		for k := range row.Subjects {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
@@ -32,6 +33,13 @@ func mqttRows() []Row {
 		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(1))},
 		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(0))},
 		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: both(Target{Value: 30}, idleMemory)},
+		{Name: "mqtt/fleet", Title: "the server's processor time for each sleeping device: two minutes, a kill and the return", Unit: "µs", Lower: true, Durs: 200, Subjects: []Subject{
+			subject("gateway, 10,000 devices", Ours, Target{Ratio: 10.0 / 12, Versus: []string{"gateway"}}, persistent(startGateway), fleetCost(10_000, syscall.SIGKILL)),
+			subject("gateway, 1,000", Peer, Target{}, persistent(startGateway), fleetCost(1000, syscall.SIGKILL)),
+			// A kill would lose what Mosquitto has not saved, so it gets to save.
+			subject("Mosquitto, 10,000", Peer, Target{}, persistent(startMosquitto), fleetCost(10_000, syscall.SIGTERM)),
+			subject("Mosquitto, 1,000", Peer, Target{}, persistent(startMosquitto), fleetCost(1000, syscall.SIGTERM)),
+		}},
 		{Name: "mqtt/subscriptions", Title: "the server's processor time for a message", Unit: "µs", Lower: true, Subjects: []Subject{
 			subject("gateway, 100,000 subscriptions", Ours, Target{Ratio: 1, Versus: []string{"gateway"}}, startGateway, matchingCost(100)),
 			subject("gateway, 10,000", Peer, Target{}, startGateway, matchingCost(10)),

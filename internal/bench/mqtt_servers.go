@@ -16,51 +16,73 @@ import (
 
 // An mqttServer is a process on loopback, with the clients that a load has connected to it.
 type mqttServer struct {
-	processes *processes
-	process   *process
-	addr      string
-	clients   []*mqttClient
-	readers   sync.WaitGroup // goroutines that end with their client's connection
+	processes  *processes
+	process    *process
+	starter    mqttStarter
+	persistent bool
+	addr       string
+	clients    []*mqttClient
+	readers    sync.WaitGroup // goroutines that end with their client's connection
 }
 
 // An mqttStarter sets the server's process and address.
 type mqttStarter func(ctx context.Context, env *Env, s *mqttServer) error
 
-// startMQTT returns when the server has delivered a message, so that no load pays for its first.
+// persistent returns a starter whose server keeps its sessions and messages on disk.
+func persistent(start mqttStarter) mqttStarter {
+	return func(ctx context.Context, env *Env, s *mqttServer) error {
+		s.persistent = true
+		return start(ctx, env, s)
+	}
+}
+
 func startMQTT(ctx context.Context, env *Env, start mqttStarter) (*mqttServer, error) {
 	ps, err := newProcesses(env)
 	if err != nil {
 		return nil, err
 	}
-	s := &mqttServer{processes: ps}
-	if err = start(ctx, env, s); err == nil {
-		err = await(ctx, func() error {
-			c, err := dialMQTT(ctx, s.addr, "first", []string{"first"}, 1)
-			if err != nil {
-				return err
-			}
-			return errors.Join(c.publish("first", 1, 1), c.await(1, 1), c.conn.Close())
-		})
-	}
-	if err != nil {
+	s := &mqttServer{processes: ps, starter: start}
+	if err := s.start(ctx, env); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
 
-// startGateway starts one node in memory, with its gateway.
+// start returns when the server has delivered a message, so that no load pays for its first.
+func (s *mqttServer) start(ctx context.Context, env *Env) error {
+	if err := s.starter(ctx, env, s); err != nil {
+		return err
+	}
+	return await(ctx, func() error {
+		c, err := dialMQTT(ctx, s.addr, "first", []string{"first"}, 1)
+		if err != nil {
+			return err
+		}
+		return errors.Join(c.publish("first", 1, 1), c.await(1, 1), c.conn.Close())
+	})
+}
+
+// startGateway starts one node with its gateway.
 func startGateway(ctx context.Context, env *Env, s *mqttServer) (err error) {
 	if err := env.buildCommand(ctx); err != nil {
 		return err
 	}
-	s.process, err = s.processes.start(env.Command, "up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-mqtt", "127.0.0.1:0")
+	args := []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-mqtt", "127.0.0.1:0"}
+	if s.persistent {
+		config := filepath.Join(s.processes.dir, "mqtt.conf") // the default depends on the limit of descriptors
+		if err := os.WriteFile(config, []byte("connections-max 100000\n"), 0o600); err != nil {
+			return err
+		}
+		args = append(args, "-mqtt-config", config, "-data", filepath.Join(s.processes.dir, "data"))
+	}
+	s.process, err = s.processes.start(env.Command, args...)
 	if err == nil {
 		s.addr, err = s.process.awaitOutput(ctx, `(?m)^ready .*mqtt=(\S+)\s`)
 	}
 	return err
 }
 
-// startMosquitto starts Mosquitto without persistence or logging. Like the gateway, it gets TCP_NODELAY and as many
+// startMosquitto starts Mosquitto without logging. Like the gateway, it gets TCP_NODELAY and as many
 // descriptors as the system allows.
 func startMosquitto(_ context.Context, _ *Env, s *mqttServer) error {
 	program, err := exec.LookPath("mosquitto")
@@ -80,6 +102,9 @@ func startMosquitto(_ context.Context, _ *Env, s *mqttServer) error {
 	}
 	config := filepath.Join(s.processes.dir, "mosquitto.conf")
 	text := fmt.Appendf(nil, "listener %s %s\nallow_anonymous true\nset_tcp_nodelay true\nlog_dest none\nuser root\n", port, host)
+	if s.persistent {
+		text = fmt.Appendf(text, "persistence true\npersistence_location %s/\n", s.processes.dir)
+	}
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		return err
 	}
@@ -115,7 +140,7 @@ func (s *mqttServer) Close() error {
 	return err
 }
 
-// An mqttClient speaks version 3.1.1 with a clean session. It has no goroutine and no queue of its own, so that the
+// An mqttClient speaks version 3.1.1. It has no goroutine and no queue of its own, so that the
 // load takes little of the processor, and the same for every server.
 type mqttClient struct {
 	id     string
@@ -127,15 +152,21 @@ type mqttClient struct {
 
 var mqttPayload = payload(100)
 
-// dialMQTT returns a client whose connection fails at the deadline of ctx.
+// dialMQTT returns a client with a clean session.
 func dialMQTT(ctx context.Context, addr, id string, filters []string, qos byte) (*mqttClient, error) {
+	return dialSession(ctx, addr, &packet.Connect{ClientID: id, CleanStart: true, KeepAlive: 600}, filters, qos)
+}
+
+// dialSession returns a client whose connection fails at the deadline of ctx.
+func dialSession(ctx context.Context, addr string, hello *packet.Connect, filters []string, qos byte) (*mqttClient, error) {
+	id := hello.ClientID
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	c := &mqttClient{id: id, conn: conn, reader: packet.Reader{Source: conn, Version: packet.V311, FromServer: true}}
 	deadline, _ := ctx.Deadline()
-	err = errors.Join(conn.SetDeadline(deadline), c.request(&packet.Connect{ClientID: id, CleanStart: true, KeepAlive: 600}))
+	err = errors.Join(conn.SetDeadline(deadline), c.request(hello))
 	if err == nil && len(filters) > 0 {
 		subscribe := &packet.Subscribe{ID: 1}
 		for _, filter := range filters {

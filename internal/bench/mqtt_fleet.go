@@ -1,0 +1,146 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+)
+
+// fleetRounds is how often each device wakes before the server is stopped.
+const fleetRounds = 2
+
+// A fleet is devices with stored sessions. Each gets one numbered command while it sleeps.
+type fleet struct {
+	server      *mqttServer
+	devices     int
+	controllers chan *mqttClient // idle connections for sending commands
+}
+
+// fleetCost wakes each device once in 60 Dur, which is a minute. Then it stops the server with a signal, starts it
+// again, and all devices return at once. It fails if a device is refused or misses a command.
+func fleetCost(devices int, stop os.Signal) mqttLoad {
+	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+		f := &fleet{server: s, devices: clientsFor(env, devices), controllers: make(chan *mqttClient, 16)}
+		if err := s.connect(ctx, cap(f.controllers), func(int) []string { return nil }, 0); err != nil {
+			return 0, err
+		}
+		for _, c := range s.clients {
+			f.controllers <- c
+		}
+		if err := f.each(ctx, 10*env.Dur, func(i int) error { return f.enroll(ctx, i) }); err != nil {
+			return 0, err
+		}
+
+		before, err := s.process.processorTime()
+		for round := 0; round < fleetRounds && err == nil; round++ {
+			err = f.each(ctx, 60*env.Dur, func(i int) error {
+				c, err := f.wake(ctx, i, round)
+				if err != nil {
+					return err
+				}
+				return f.sleep(c, round+1)
+			})
+		}
+		if err != nil {
+			return 0, err
+		}
+
+		first := s.process
+		if err := first.cmd.Process.Signal(stop); err != nil {
+			return 0, err
+		}
+		<-first.ended
+		if err := s.start(ctx, env); err != nil {
+			return 0, err
+		}
+		returned := make([]*mqttClient, f.devices)
+		err = f.each(ctx, 0, func(i int) (err error) {
+			returned[i], err = f.wake(ctx, i, fleetRounds)
+			return err
+		})
+		s.clients = append(s.clients, returned...)
+
+		second, clockErr := s.process.processorTime()
+		used := first.cmd.ProcessState.UserTime() + first.cmd.ProcessState.SystemTime() - before + second
+		return micros(used) / float64(f.devices), errors.Join(err, clockErr)
+	}
+}
+
+// each calls do for every device, spread evenly over a period.
+func (f *fleet) each(ctx context.Context, period time.Duration, do func(device int) error) error {
+	var calls errgroup.Group
+	for i := range f.devices {
+		calls.Go(func() error {
+			if err := retry.Sleep(ctx, period*time.Duration(i)/time.Duration(f.devices)); err != nil {
+				return err
+			}
+			return do(i)
+		})
+	}
+	return calls.Wait()
+}
+
+func sleeperHello(device int) *packet.Connect {
+	return &packet.Connect{ClientID: fmt.Sprint("sleeper-", device), KeepAlive: 600}
+}
+
+// enroll creates a device's session.
+func (f *fleet) enroll(ctx context.Context, device int) error {
+	hello := sleeperHello(device)
+	c, err := dialSession(ctx, f.server.addr, hello, []string{"commands/" + hello.ClientID + "/#"}, 1)
+	if err != nil {
+		return err
+	}
+	return f.sleep(c, 0)
+}
+
+// wake connects a device, publishes a reading, and takes the commands up to the one with a number.
+func (f *fleet) wake(ctx context.Context, device, command int) (*mqttClient, error) {
+	c, err := dialSession(ctx, f.server.addr, sleeperHello(device), nil, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	acknowledged, commanded := false, false
+	err = c.publish("readings/"+c.id, 1, 1)
+	for err == nil && (!acknowledged || !commanded) {
+		var p packet.Packet
+		p, err = c.reader.Read()
+		switch p := p.(type) {
+		case *packet.Puback:
+			acknowledged = true
+		case *packet.Publish: // after a kill the previous command may come again
+			commanded = p.Topic == commandTopic(c.id, command)
+			_, err = c.conn.Write(packet.Append(nil, packet.V311, &packet.Puback{ID: p.ID}))
+		}
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s, awaiting command %d: %w", c.id, command, err), c.conn.Close())
+	}
+	return c, nil
+}
+
+// sleep disconnects a device, and sends it the command with a number.
+func (f *fleet) sleep(c *mqttClient, command int) error {
+	defer c.conn.Close()
+	if _, err := c.conn.Write(packet.Append(nil, packet.V311, &packet.Disconnect{})); err != nil {
+		return err
+	}
+	if _, err := io.Copy(io.Discard, c.conn); err != nil {
+		return err
+	}
+
+	controller := <-f.controllers
+	defer func() { f.controllers <- controller }()
+	return errors.Join(controller.publish(commandTopic(c.id, command), 1, 1), controller.await(1, 0))
+}
+
+func commandTopic(id string, command int) string { return fmt.Sprint("commands/", id, "/", command) }
