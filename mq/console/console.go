@@ -134,6 +134,7 @@ var routes = map[string]struct {
 	"create":  {http.MethodPost, (*visit).serveCreate},
 	"setting": {http.MethodPost, (*visit).serveSetting},
 	"reset":   {http.MethodPost, (*visit).serveReset},
+	"mqtt":    {http.MethodPost, (*visit).serveDeleteMQTTSessions},
 	"fault":   {http.MethodPost, (*visit).serveFault},
 }
 

@@ -2,9 +2,11 @@ package console
 
 import (
 	"fmt"
+	"net/http"
 	"net/url"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -52,5 +54,27 @@ func TestManyAndHiddenMQTTClients(t *testing.T) {
 		b.watch("mqtt&filter=C500").until("detail", `'c500'.*'count':1`)
 		must(z.SetACL(ctx, "/mqtt/clients", -1, zk.DigestACL(zk.PermAll, "kafka", "secret")))
 		v.until("detail", `'count':0,'problems':\['The ACL of /mqtt`)
+	})
+}
+
+func TestStoredMQTTSessions(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		gateway := b.cluster.MQTT()
+		for _, id := range []string{"lamp", "lamp2", "leak/1", "leak/" + strings.Repeat("ü", 200), "leak/here"} {
+			c := testmqtt.Connect(b, must(b.cluster.Network.DialContext(b.Context(), "tcp", gateway.Addr())), id, "", "")
+			if id != "leak/here" {
+				c.Disconnect()
+			}
+		}
+		synctest.Wait()
+		v := b.watch("stored")
+		require.Len(b, decoded[mqttSessions](v.until("detail", `'id':'lamp'`)).Sessions, 5)
+		require.Len(b, decoded[mqttSessions](b.watch("stored&filter=leak/").until("detail", `leak`)).Sessions, 3)
+
+		b.call("mqtt", `{}`, http.StatusBadRequest)
+		open(b.T, Config{Cluster: b.cluster.Cluster}).call("mqtt", `{"id":"lamp"}`, http.StatusForbidden)
+		require.JSONEq(b, `{"deleted":2,"kept":1}`, b.call("mqtt", `{"prefix":"leak/"}`, http.StatusOK))
+		require.JSONEq(b, `{"deleted":1,"kept":0}`, b.call("mqtt", `{"name":"mqtt","id":"lamp"}`, http.StatusOK))
+		v.until("detail", `^{'sessions':\[{[^}]*'lamp2'[^}]*},{[^}]*'leak/here'[^}]*}\]`)
 	})
 }

@@ -47,6 +47,7 @@ var views = map[string]view{
 	"queue":    {detail: (*visit).oneQueue, pause: time.Second},
 	"brokers":  {pick: (*sample).ailingPartitions, detail: (*visit).copies, pause: 2 * time.Second},
 	"ensemble": {detail: (*visit).sessions, pause: 3 * time.Second},
+	"stored":   {detail: (*visit).mqttSessions, pause: 2 * time.Second},
 	"mqtt":     {detail: (*visit).mqttClients, pause: 2 * time.Second},
 	"amqp":     {detail: (*visit).amqpPage, pause: 3 * time.Second},
 	"znode":    {detail: (*visit).znode, pause: time.Second},

@@ -60,6 +60,7 @@ func sections() []section {
 			script("cluster", "print the cluster's id and brokers", "list-endpoints "+local),
 			script("configs", "configure topics, brokers and groups; set quotas and passwords", local+"--describe --topic orders"),
 			script("acls", "add, list and remove ACLs", local+"--list"),
+			{"mqtt-sessions", mqttcli.Sessions, "list and delete the stored sessions of MQTT clients", "-server localhost:2181 -absent-for 48h"},
 			{"mqtt-user", mqttcli.User, "hash a password, and print the user's line for the file of -mqtt-config", "ann >> mqtt.conf"},
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
 	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -97,6 +99,23 @@ func TestUpWithMQTT(t *testing.T) {
 	require.True(t, device.Connack.SessionPresent)
 	require.Zero(t, device.Publish("rooms/ann/fan", "on"))
 	require.Equal(t, "rooms/ann/fan on", device.Receive())
+
+	sessions := func(args ...string) string {
+		code, out := runCommand(t, append([]string{"mqtt-sessions", "-server", addrs["zookeeper"]}, args...)...)
+		return fmt.Sprint(code, " ", out)
+	}
+	require.Regexp(t, `"fan" +"ann" +connected +1 `, sessions("-user", "ann"))
+	require.NotContains(t, sessions("-absent-for", "1ms"), "fan")
+	require.Regexp(t, `^1 .*"fan" is connected`, sessions("-delete", "-id", "fan"))
+	require.Regexp(t, `^2 .*-delete needs`, sessions("-delete"))
+	require.Regexp(t, `^2 .*-prefix is empty`, sessions("-delete", "-user", "ann", "-prefix", ""))
+	require.Regexp(t, `^1 .*no MQTT gateway`, sessions("-name", "other"))
+
+	writeFile(t, dir, "mqtt.conf", "tls-cert gateway.pem\nroute rooms/# rooms\nallow * both rooms/{user}/#\n")
+	require.Equal(t, packet.NotAuthorized, device.AwaitDisconnect())
+	require.Equal(t, packet.NotAuthorized, connectDevice(t, addrs["mqtt"], secure, "fan", "ann", "open sesame").Connack.Code)
+	testwait.Within(t, time.Minute, "the session is deleted", func() bool { return strings.HasPrefix(sessions("-delete", "-user", "ann"), "0 deleted 1;") })
+	require.NotContains(t, sessions(), "fan")
 }
 
 // With -check no port is opened, whatever the address.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/cli/gatewayfile"
 	"github.com/vivarium-go/vivarium/internal/cli/mqttcli"
@@ -36,26 +37,59 @@ type gatewayConfig interface {
 	start(context.Context, site) (runningGateway, error)
 }
 
-type mqttConfig mqtt.Config
+type mqttConfig struct {
+	mqtt.Config
+	source *mqttcli.Source // nil without a file
+}
 
 func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
 	if path == "" {
 		return mqttConfig{}, nil
 	}
-	cfg, err := mqttcli.Load(path, log)
-	return mqttConfig(cfg), err
+	source, err := mqttcli.Load(path, log)
+	if err != nil {
+		return nil, err
+	}
+	return mqttConfig{source.Config(), source}, nil
 }
 
 func (c mqttConfig) at(s site) mqtt.Config {
 	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
 	c.TLS = s.plainTLS(c.TLS)
-	return mqtt.Config(c)
+	return c.Config
 }
 
 func (c mqttConfig) validate(s site) error { return c.at(s).Validate() }
 
 func (c mqttConfig) start(ctx context.Context, s site) (runningGateway, error) {
-	return mqtt.Start(ctx, c.at(s))
+	g, err := mqtt.Start(ctx, c.at(s))
+	if err != nil || c.source == nil {
+		return g, err
+	}
+
+	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var watcher sync.WaitGroup
+	watcher.Go(func() { c.source.Watch(watching, g.Disconnect) })
+	return watchedMQTT{g, func() {
+		cancel()
+		watcher.Wait()
+	}}, nil
+}
+
+// watchedMQTT is a gateway whose file is read again when it changes.
+type watchedMQTT struct {
+	*mqtt.Gateway
+	stopWatching func()
+}
+
+func (g watchedMQTT) Shutdown(ctx context.Context) error {
+	g.stopWatching()
+	return g.Gateway.Shutdown(ctx)
+}
+
+func (g watchedMQTT) Close() error {
+	g.stopWatching()
+	return g.Gateway.Close()
 }
 
 // exchangeSettings are the fields that amqp.Config and stomp.Config have in common.

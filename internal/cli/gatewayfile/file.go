@@ -58,7 +58,7 @@ func limit[T int | time.Duration](field *T, validate func() error, argument, exa
 // paths are relative to its directory. The result is nil for a file without TLS. An error names the line.
 func (f *File) Load(path string, log *slog.Logger, parse func(text string) error) (secure *tls.Config, err error) {
 	f.dir = filepath.Dir(path)
-	text, err := read(path)
+	text, err := Read(path)
 	if err == nil {
 		err = parse(text)
 	}
@@ -78,10 +78,11 @@ func (f *File) ReadNamed(path string) (string, error) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(f.dir, path)
 	}
-	return read(path)
+	return Read(path)
 }
 
-func read(path string) (string, error) {
+// Read returns the decoded text of a file.
+func Read(path string) (string, error) {
 	in, err := os.Open(path)
 	if err != nil {
 		return "", err

@@ -3,7 +3,6 @@ package mqttcli
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
@@ -12,19 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
 
-// Load reads a file and the certificates that it names, which are relative to its directory. An error names the line.
-// The caller adds the cluster and the address.
-func Load(path string, log *slog.Logger) (_ mqtt.Config, err error) {
-	f := newFile()
-	if f.cfg.TLS, err = f.Load(path, log, f.parse); err != nil {
-		return mqtt.Config{}, err
-	}
-	return f.config(), nil
-}
-
 // file is what a file says.
 type file struct {
 	gatewayfile.File
+	text  string
 	cfg   mqtt.Config
 	users map[string]hash
 	rules rules
@@ -42,8 +32,21 @@ type need struct {
 
 // parse reads a text that properties.Decode returned. Its errors are of type *properties.Error.
 func (f *file) parse(text string) error {
-	valid := func() error { return f.cfg.Validate() }
-	err := f.Parse(text, map[string]gatewayfile.Keyword{
+	if err := f.parseLines(text); err != nil {
+		return err
+	}
+	return f.check()
+}
+
+// parseLines is parse without the checks that compare lines.
+func (f *file) parseLines(text string) error {
+	f.text = text
+	valid := func() error {
+		cfg := f.cfg
+		cfg.MemoryBytesMax, cfg.UserMemoryBytesMax = 0, 0 // their bounds depend on lines that may follow
+		return cfg.Validate()
+	}
+	return f.Parse(text, map[string]gatewayfile.Keyword{
 		"route": {Arguments: "FILTER TOPIC", Repeats: true, Apply: f.addRoute},
 		"user":  {Arguments: "NAME HASH", Repeats: true, Apply: f.addUser},
 		"allow": {Arguments: "USER publish|subscribe|both|connect FILTER", Repeats: true, Apply: f.addRule},
@@ -55,13 +58,11 @@ func (f *file) parse(text string) error {
 		"shared-subscriptions-max": gatewayfile.Number(&f.cfg.SharedSubscriptionsMax, valid),
 		"in-flight-max":            gatewayfile.Number(&f.cfg.InFlightMax, valid),
 		"retained-bytes-max":       gatewayfile.Number(&f.cfg.RetainedBytesMax, valid),
+		"memory-bytes-max":         gatewayfile.Number(&f.cfg.MemoryBytesMax, valid),
+		"user-memory-bytes-max":    gatewayfile.Number(&f.cfg.UserMemoryBytesMax, valid),
 		"session-expiry-max":       gatewayfile.Duration(&f.cfg.SessionExpiryMax, valid),
 		"keep-alive-max":           gatewayfile.Duration(&f.cfg.KeepAliveMax, valid),
 	})
-	if err != nil {
-		return err
-	}
-	return f.check()
 }
 
 func (f *file) addRoute(args []string) error {
@@ -122,6 +123,15 @@ func (f *file) check() error {
 	fault := func(line int, key, text string) error {
 		return &properties.Error{Line: line, Key: key, Err: errors.New(text)}
 	}
+	withoutShare := f.cfg
+	withoutShare.UserMemoryBytesMax = 0
+	if err := withoutShare.Validate(); err != nil {
+		return fault(f.LineOf("memory-bytes-max"), "memory-bytes-max", err.Error())
+	}
+	if err := f.cfg.Validate(); err != nil {
+		return fault(f.LineOf("user-memory-bytes-max"), "user-memory-bytes-max", err.Error())
+	}
+
 	for _, n := range f.needs {
 		_, known := f.users[n.user]
 		switch {
@@ -137,14 +147,16 @@ func (f *file) check() error {
 	return nil
 }
 
-// config adds the hooks.
-func (f *file) config() mqtt.Config {
-	cfg := f.cfg
-	if f.hasLogin() {
-		cfg.Authenticate = newLogins(f.users, f.rules).authenticate
+// settings returns the lines other than comments, users and rules.
+func (f *file) settings() (lines []string) {
+	for line := range strings.Lines(f.text) {
+		words := strings.Fields(line)
+		if len(words) == 0 || strings.HasPrefix(words[0], "#") {
+			continue
+		}
+		if keyword := strings.ToLower(words[0]); keyword != "user" && keyword != "allow" {
+			lines = append(lines, strings.Join(words, " "))
+		}
 	}
-	if len(f.rules) > 0 {
-		cfg.Authorize = f.rules.authorize
-	}
-	return cfg
+	return lines
 }

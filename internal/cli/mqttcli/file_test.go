@@ -39,7 +39,11 @@ allow * publish devices/{user}/{client}/#
 func loadText(t *testing.T, dir, text string) (mqtt.Config, error) {
 	path := filepath.Join(dir, "mqtt.conf")
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	return Load(path, slog.New(slog.DiscardHandler))
+	source, err := Load(path, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return mqtt.Config{}, err
+	}
+	return source.Config(), nil
 }
 
 func TestFileAsPeopleSaveIt(t *testing.T) {
@@ -65,6 +69,8 @@ func TestFileAsPeopleSaveIt(t *testing.T) {
 func TestErrorsNameTheLine(t *testing.T) {
 	for line, want := range map[string]string{
 		"alow ann both a":                     "did you mean allow",
+		"memory-bytes-max 2000000":            "16 times PacketBytesMax",
+		"user-memory-bytes-max 999999999":     "UserMemoryBytesMax is 999999999",
 		"bob:hunter2":                         "a line begins with",
 		"user bob hunter2":                    "not a hash",
 		"user bob " + secretHash[:60]:         "cut off",
@@ -265,7 +271,7 @@ func FuzzParse(f *testing.F) {
 			at, ok := errors.AsType[*properties.Error](err)
 			require.True(t, ok && at.Line <= 1+strings.Count(text, "\n"), err)
 		} else {
-			require.NoError(t, parsed.config().Validate())
+			require.NoError(t, parsed.cfg.Validate())
 		}
 		if name, err := quoteName(text); err == nil {
 			parsed := newFile()

@@ -30,4 +30,13 @@ func (s *consoleStage) testMQTT(t *testing.T) {
 	s.press("/")
 	s.write("<IMG")
 	s.until(`all('tbody').length === 1 && all('tbody', 'plain').length === 0`)
+
+	conn, err := net.Dial("tcp", gateway.Addr())
+	require.NoError(t, err)
+	testmqtt.Connect(t, conn, "gone/"+markup, "", "").Disconnect()
+	s.visit("stored", "")
+	s.sees("tr", "gone/"+markup, "Delete")
+	s.sound()
+	s.until(`(all('tbody button', 'Delete')[0].click(), true)`)
+	s.sees("[aria-label='Stored sessions']", "Deleted 1 session.", "2 sessions")
 }

@@ -9,7 +9,7 @@ import { brokers } from './view-brokers.js';
 import { ensemble } from './view-ensemble.js';
 import { group } from './view-group.js';
 import { groups } from './view-groups.js';
-import { mqtt } from './view-mqtt.js';
+import { mqtt, stored } from './view-mqtt.js';
 import { queue } from './view-queue.js';
 import { queues } from './view-queues.js';
 import { topic } from './view-topic.js';
@@ -25,7 +25,7 @@ const sections = [
   { title: 'Ensemble', needs: 'zookeeper', views: { ensemble } },
   { title: 'Znodes', needs: 'zookeeper', views: { znode } },
   { title: 'Queues', needs: 'kafka', views: { queues, queue } },
-  { title: 'MQTT', needs: 'zookeeper', views: { mqtt } },
+  { title: 'MQTT', needs: 'zookeeper', views: { mqtt, stored } },
   { title: 'AMQP', needs: 'zookeeper', views: { amqp } },
 ];
 

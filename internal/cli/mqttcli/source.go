@@ -1,0 +1,159 @@
+package mqttcli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/cli/gatewayfile"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+)
+
+// watchPeriod is how often Watch looks at the file.
+const watchPeriod = time.Second
+
+// Source is a file whose users and rules may change while the gateway runs. Its other settings, and how clients log in,
+// stay as at the start: so no edit opens a gateway that was closed.
+type Source struct {
+	path    string
+	log     *slog.Logger
+	first   *file
+	current atomic.Pointer[access]
+}
+
+// access is the users and rules of one version of the file.
+type access struct {
+	*logins
+	removed map[string]bool // the users that earlier versions had; their wills may still be due
+}
+
+// Load reads a file and the certificates that it names, which are relative to its directory. An error names the line.
+func Load(path string, log *slog.Logger) (_ *Source, err error) {
+	f := newFile()
+	if f.cfg.TLS, err = f.Load(path, log, f.parse); err != nil {
+		return nil, err
+	}
+	s := &Source{path: path, log: log.With("file", path), first: f}
+	s.current.Store(&access{logins: newLogins(f.users, f.rules)})
+	return s, nil
+}
+
+// Config returns the settings with the hooks. The caller adds the cluster and the address.
+func (s *Source) Config() mqtt.Config {
+	cfg := s.first.cfg
+	if s.first.hasLogin() {
+		cfg.Authenticate = s.authenticate
+	}
+	if len(s.first.rules) > 0 {
+		cfg.Authorize = s.authorize
+	}
+	return cfg
+}
+
+func (s *Source) authenticate(ctx context.Context, login *mqtt.Login) error {
+	for {
+		a := s.current.Load()
+		if len(a.users) == 0 && !s.first.byCertificate() { // the last user has been removed
+			return errPassword
+		}
+		if err := a.authenticate(ctx, login); err != nil || a == s.current.Load() {
+			return err
+		}
+	}
+}
+
+func (s *Source) authorize(client *mqtt.ClientInfo, action mqtt.Action, topic string) bool {
+	a := s.current.Load()
+	return !a.removed[client.User] && a.rules.authorize(client, action, topic)
+}
+
+// Watch applies changes of the users and rules until ctx ends. disconnect is the gateway's Disconnect.
+func (s *Source) Watch(ctx context.Context, disconnect func(match func(mqtt.ClientInfo) bool)) {
+	if info, err := os.Stat(s.path); err == nil && !info.Mode().IsRegular() { // a pipe can be read only once
+		return
+	}
+
+	var previous, read os.FileInfo
+	applied, reported := s.first.text, ""
+	for retry.Sleep(ctx, watchPeriod) == nil {
+		info, err := os.Stat(s.path)
+		settled := sameVersion(info, previous) // otherwise an editor may be writing it
+		previous = info
+		if err == nil && (!settled || sameVersion(info, read)) {
+			continue
+		}
+
+		text, err := gatewayfile.Read(s.path)
+		if err == nil {
+			read = info
+		}
+		if err == nil && text != applied {
+			applied, reported = text, ""
+			err = s.apply(text, disconnect)
+		}
+		if err != nil && err.Error() != reported {
+			reported = err.Error()
+			s.log.Error("the MQTT gateway cannot read its file again, and keeps its former users and rules", "err", err)
+		}
+	}
+}
+
+func sameVersion(a, b os.FileInfo) bool {
+	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+}
+
+// apply puts the users and rules of a text into effect.
+func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) bool)) error {
+	f := newFile()
+	if err := f.parseLines(text); err != nil {
+		return err
+	}
+	if err := f.check(); err != nil { // a rule that is left over must not keep its user admitted
+		s.log.Warn("the MQTT gateway applies its changed file, but will not start with it", "err", err)
+	}
+	firstUser := len(f.users) > 0 && len(s.first.users) == 0
+	firstRule := len(f.rules) > 0 && len(s.first.rules) == 0
+	if firstUser || firstRule {
+		return errors.New("the first user and the first rule need a restart")
+	}
+	if !slices.Equal(f.settings(), s.first.settings()) {
+		s.log.Warn("the MQTT gateway needs a restart for changes other than users and rules")
+	}
+
+	old := s.current.Load()
+	next := &access{logins: newLogins(f.users, f.rules), removed: map[string]bool{}}
+	maps.Copy(next.removed, old.removed)
+	for user := range old.users {
+		next.removed[user] = true
+	}
+	for user := range next.users {
+		delete(next.removed, user)
+	}
+	s.current.Store(next)
+
+	allAffected := old.losesRule(next, everybody) || (next.limitsIDs && !old.limitsIDs)
+	disconnect(func(c mqtt.ClientInfo) bool {
+		samePassword := bytes.Equal(old.users[c.User].key, next.users[c.User].key)
+		return allAffected || !samePassword || old.losesRule(next, c.User)
+	})
+	s.log.Info("the MQTT gateway has read its users and rules again", "users", len(f.users))
+	return nil
+}
+
+// losesRule reports whether the next version lacks one of a user's rules.
+func (a *access) losesRule(next *access, user string) bool {
+	for _, old := range a.rules[user] {
+		keeps := func(r rule) bool { return r.rights&old.rights == old.rights && slices.Equal(r.levels, old.levels) }
+		if !slices.ContainsFunc(next.rules[user], keeps) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,93 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// mqttSessionsMax bounds the stored sessions on the page. It is below listMax, since each may take a megabyte to read.
+const mqttSessionsMax = 100
+
+// mqttSession is a stored session of the gateways with one name.
+type mqttSession struct {
+	Name string `json:"name"`
+	sessionadmin.Session
+}
+
+type mqttSessions struct {
+	Sessions []mqttSession `json:"sessions,omitempty"`
+	More     int           `json:"more"` // at most so many others pass the filter
+}
+
+// eachMQTTStore calls do for the sessions of each name under which gateways have run.
+func (v *visit) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) error) error {
+	client, err := v.zookeeper.get(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range v.mqttNames() {
+		switch err := do(sessionadmin.Store{Client: client, Name: name}); {
+		case client.Err() != nil:
+			v.zookeeper.discard()
+			return client.Err()
+		case errors.Is(err, zk.ErrNoAuth):
+			return refuse(http.StatusForbidden, "the ACL of /%s closes the sessions to the console: it needs the gateways' login at ZooKeeper", name)
+		case err != nil && !errors.Is(err, zk.ErrNoNode):
+			return err
+		}
+	}
+	return nil
+}
+
+func (v *visit) mqttSessions(ctx context.Context, query url.Values) (any, error) {
+	var out mqttSessions
+	err := v.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
+		sessions, more, err := store.List(ctx, sessionadmin.Selection{Prefix: query.Get("filter")}, mqttSessionsMax-len(out.Sessions))
+		for _, s := range sessions {
+			out.Sessions = append(out.Sessions, mqttSession{store.Name, s})
+		}
+		out.More += more
+		return err
+	})
+	return out, err
+}
+
+// serveDeleteMQTTSessions deletes the session with a name and an id, or all whose ids have a prefix.
+func (v *visit) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
+	if !v.cfg.AllowWrites {
+		return refuse(http.StatusForbidden, "this console is read-only")
+	}
+	var in struct{ Name, ID, Prefix string }
+	if err := readBody(w, r, &in); err != nil {
+		return err
+	}
+	if in.ID == "" && in.Prefix == "" {
+		return refuse(http.StatusBadRequest, "the client id, or its beginning, is missing")
+	}
+
+	ctx, cancel := context.WithTimeout(v.ctx, actionMax)
+	defer cancel()
+	var out struct {
+		Deleted int `json:"deleted"`
+		Kept    int `json:"kept"`
+	}
+	err := v.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
+		if in.Name != "" && in.Name != store.Name {
+			return nil
+		}
+		deleted, kept, err := store.Delete(ctx, sessionadmin.Selection{ID: in.ID, Prefix: in.Prefix})
+		out.Deleted += deleted
+		out.Kept += kept
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	reply(w, out)
+	return nil
+}
