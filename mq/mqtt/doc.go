@@ -10,7 +10,7 @@
 //	mqtt.client            the publisher's client id
 //	mqtt.retain            1, if the retain flag was set
 //	mqtt.expiry            the message expiry interval, in seconds from the record's timestamp
-//	mqtt.clock-skew        with mqtt.expiry: the ensemble's clock minus the gateway's in milliseconds, if they differ
+//	mqtt.clocks            with mqtt.expiry: the gateway's and the ensemble's Unix milliseconds, if they differ
 //	mqtt.utf8              the payload format indicator, 0 or 1, if there was one
 //	mqtt.content-type, mqtt.response-topic, mqtt.correlation-data
 //	vivarium.subject       the MQTT topic with / and . exchanged, for the filters of queues; up to 1,024 bytes

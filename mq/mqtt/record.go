@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"bytes"
+	"fmt"
 	"strconv"
 	"strings"
 
@@ -18,7 +19,7 @@ const (
 	headerClient      = headerPrefix + "client"
 	headerRetain      = headerPrefix + "retain"
 	headerExpiry      = headerPrefix + "expiry"
-	headerSkew        = headerPrefix + "clock-skew"
+	headerClocks      = headerPrefix + "clocks"
 	headerUTF8        = headerPrefix + "utf8"
 	headerContentType = headerPrefix + "content-type"
 	headerResponse    = headerPrefix + "response-topic"
@@ -73,7 +74,7 @@ func recordOf(topic string, p *packet.Publish, sender []byte, clocks *dates) mq.
 	if props.MessageExpiry.Present {
 		add(headerExpiry, strconv.AppendUint(nil, uint64(props.MessageExpiry.Value), 10))
 		if now := clocks.now(); now.Local != now.Ensemble {
-			add(headerSkew, strconv.AppendInt(nil, now.Ensemble-now.Local, 10))
+			add(headerClocks, fmt.Append(nil, now.Local, now.Ensemble))
 		}
 	}
 	switch props.PayloadIsUTF8 {
@@ -144,7 +145,7 @@ func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 			if seconds, err := strconv.ParseUint(string(h.Value), 10, 32); err == nil {
 				m.Expiry = expiryOf(r, int64(seconds), clocks)
 			}
-		case headerSubject, headerSkew:
+		case headerSubject, headerClocks:
 		default:
 			addProperty(m, h)
 		}
@@ -154,14 +155,12 @@ func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 
 // expiryOf returns the expiry of a record that has just been read.
 func expiryOf(r *mq.Record, seconds int64, clocks *dates) *session.Expiry {
-	text, _ := r.Header(headerSkew)
-	skew, _ := strconv.ParseInt(string(text), 10, 50) // 0 without the header
 	published := r.Timestamp.UnixMilli()
-
-	return &session.Expiry{
-		Millis: 1000 * max(seconds, 1), // 0 would expire on its way through the log
-		Since:  session.Time{Local: published, Ensemble: published + skew, Steady: clocks.local.Steady()},
+	since := session.Time{Local: published, Ensemble: published, Steady: clocks.local.Steady()}
+	if text, found := r.Header(headerClocks); found {
+		_, _ = fmt.Sscan(string(text), &since.Local, &since.Ensemble) // the timestamp stands for what is no number
 	}
+	return &session.Expiry{Millis: 1000 * max(seconds, 1), Since: since} // 0 would expire on its way through the log
 }
 
 func addProperty(m *session.Message, h mq.Header) {

@@ -12,7 +12,7 @@ import (
 const unfinishedMax = 20_000
 
 // selectingKeys are the settings by which a queue judges a record when it first reads it.
-var selectingKeys = []string{"queue.filter", "queue.order.by.key", "queue.duplicate.window.ms"}
+var selectingKeys = []string{"queue.filter", "queue.key.pattern", "queue.order.by.key", "queue.duplicate.window.ms"}
 
 // finished counts the offsets that a queue has left behind it.
 func finished(s mq.ShareState) int64 {
