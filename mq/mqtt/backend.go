@@ -60,7 +60,7 @@ type backend struct {
 	stored         storedSizes
 	largePackets   atomic.Int64 // those for which connections have reserved memory
 	shares         shares
-	resuming       chan struct{} // a semaphore for the consumers of resumptions
+	resends        resends
 	resync         chan struct{} // capacity 1: events of fences may have been missed
 
 	upgrade struct { // see upgraded
@@ -77,9 +77,10 @@ type backend struct {
 }
 
 func newBackend(g *Gateway) *backend {
-	b := &backend{g: g, cfg: &g.cfg, log: g.log, resuming: make(chan struct{}, workers), resync: make(chan struct{}, 1)}
+	b := &backend{g: g, cfg: &g.cfg, log: g.log, resync: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
+	b.resends.waiting = map[session.Position][]*resendBatch{}
 	b.upgrade.done = make(chan struct{})
 	b.queues = queues{bytesMax: int64(g.cfg.queuesBytesMax()), pins: map[*session.Message]int{}}
 	b.store.limitExpiry = g.cfg.limitExpiry

@@ -36,9 +36,11 @@ type feed struct {
 	origin     session.Offsets   // where the logs ended when a gateway first read them
 	leaderless session.Epochs    // of the partitions without a leader at the start, where the tail begins at offset 0
 	ends       ends
-	starts     ends          // where the logs begin
-	subscribed chan struct{} // capacity 1: a subscription has been added
-	progress   atomic.Int64  // counts the tail's records
+	starts     ends            // where the logs begin
+	subscribed chan struct{}   // capacity 1: a subscription has been added
+	loading    context.Context // ends when the index has the filters of the stored sessions
+	loaded     context.CancelFunc
+	progress   atomic.Int64 // counts the tail's records
 
 	mu struct { // also guards each conn's place; taken before a conn's mutex
 		sync.Mutex
@@ -74,6 +76,7 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
 	f.ends = ends{b: b, logs: f.logs, at: mq.OffsetLatest}
 	f.starts = ends{b: b, logs: f.logs, at: mq.OffsetEarliest}
+	f.loading, f.loaded = context.WithTimeout(b.ctx, loadWait)
 	f.mu.index = backlog.New(b.cfg.indexBytesMax())
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {

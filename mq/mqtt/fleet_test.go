@@ -71,6 +71,37 @@ func TestReturningSessionsReadNoTrafficOfOthers(t *testing.T) {
 	}
 }
 
+func TestUnacknowledgedMessagesAreReadTogether(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g, devices := s.start(1, mqtt.Config{}), make([]*client, 40)
+		var orders []*mq.Record
+		for i := range devices {
+			devices[i] = g.connect(durable(fmt.Sprint(i)))
+			devices[i].subscribe(fmt.Sprint(i), 1)
+			orders = append(orders, &mq.Record{Topic: "mqtt.messages", Key: fmt.Append(nil, i), Value: []byte("go")})
+		}
+		s.cluster.ProduceRecords(orders...)
+		for _, device := range devices {
+			expect[*packet.Publish](device)
+			device.disconnect()
+		}
+		s.noise()
+
+		g = s.start(2, mqtt.Config{})
+		s.cluster.Network.Delay(g.host, mqtest.Host(1), 10*time.Millisecond)
+		before := s.fetched()
+		for i := range devices {
+			devices[i] = g.dial(packet.V5)
+			devices[i].send(durable(fmt.Sprint(i)))
+		}
+		for i, device := range devices {
+			require.True(s, expect[*packet.Connack](device).SessionPresent)
+			require.True(s, device.receive(fmt.Sprint(i), "go").Dup)
+		}
+		require.Less(s, s.fetched()-before, int64(2_500_000), "each of four replays may read the log")
+	})
+}
+
 func TestSessionGetsWhatTheIndexHasEvicted(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
@@ -99,6 +130,7 @@ func TestSharedSubscriptionsShareOnePassOverTheLog(t *testing.T) {
 		worker.subscribe("$share/g/jobs/+/#", 1)
 		worker.subscribeMany("$share/g/other/%d", 4, 1)
 		worker.quiet(time.Second)
+		s.noise() // the queues learn their patterns
 
 		before := s.fetched()
 		s.noise()

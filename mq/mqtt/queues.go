@@ -101,7 +101,7 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	}
 	queued := c.mu.s.QueuedBytes()
 	needsMuch := d.Message.Large() || queued > queueBytesMin
-	if queued > queueBytesMax || needsMuch && c.b.queues.full() {
+	if queued > queueBytesMax || (needsMuch && c.b.queues.full()) {
 		return false
 	}
 

@@ -63,11 +63,6 @@ func (f *feed) recallSent(sent []session.Sent, found map[session.Position]*sessi
 	return missing
 }
 
-// indexedSinceLocked returns the offset from which the index has all matches of some subscriptions in a partition.
-func (f *feed) indexedSinceLocked(subs []*session.Subscription, log string, partition int) int64 {
-	return f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(partition)}, f.mu.tail.next[log][partition])
-}
-
 // recallLocked offers a client without a reader what the index has for it. It returns false if the client needs a
 // replay. Otherwise the client has joined the tail, or its queue is full.
 func (f *feed) recallLocked(c *conn) bool {
@@ -77,9 +72,7 @@ func (f *feed) recallLocked(c *conn) bool {
 
 	for log, ends := range f.mu.tail.next {
 		for p, end := range ends {
-			floor := c.place.floor[log][p]
-			indexed := floor < end && floor >= f.indexedSinceLocked(subs, log, p)
-			if indexed && !f.recallPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
+			if c.place.floor[log][p] < end && !f.recallPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
 				return true
 			}
 		}
@@ -92,10 +85,19 @@ func (f *feed) recallLocked(c *conn) bool {
 	return caughtUp
 }
 
-// recallPartitionLocked moves a client to the tail's offset in one partition. It returns false if its queue is full.
+// recallPartitionLocked moves a client as far as the index reaches in one partition. It returns false if the client's
+// queue is full before that.
 func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
 	floor := &c.place.floor[p.Log][p.Number]
+	until := min(f.mu.index.Until(subs, p, *floor), f.mu.tail.next[p.Log][p.Number])
+	if until == *floor {
+		return true
+	}
+
 	for m, matching := range f.mu.index.Read(subs, p, *floor) {
+		if m.Offset >= until {
+			break
+		}
 		*floor = m.Offset
 		var d session.Delivery
 		for _, sub := range matching {
@@ -108,7 +110,7 @@ func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p ba
 			return false
 		}
 	}
-	*floor = f.mu.tail.next[p.Log][p.Number]
+	*floor = until
 	return true
 }
 

@@ -14,6 +14,9 @@ const (
 	replaysMax, replayTurn = 4, time.Second
 	// replaySlack is how many more records than twice its own a client lets a replay read for the sake of others.
 	replaySlack = 10_000
+	// loadWait is how long after the start replays wait for the stored sessions. Each session that the index got later
+	// would need the log to be read again.
+	loadWait = 10 * time.Second
 )
 
 // catchUp serves a client that is behind and has space in its queue again.
@@ -30,6 +33,7 @@ func (f *feed) waitLocked(c *conn) {
 	if f.mu.replays < replaysMax {
 		f.mu.replays++
 		f.b.wg.Go(func() {
+			<-f.loading.Done()
 			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
 				f.replay(r, starts)
 			}
@@ -73,7 +77,8 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		for log, list := range r.next {
 			for p := range list {
 				list[p] = min(list[p], c.place.floor.At(log, int32(p)))
-				r.until[log][p] = max(r.until[log][p], f.indexedSinceLocked(subs, log, p))
+				indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
+				r.until[log][p] = max(r.until[log][p], indexed)
 			}
 		}
 		return true
@@ -88,7 +93,7 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 	return r, starts
 }
 
-// replay runs a replay until it has reached the tail or the index, has lost its clients, or has had its turn.
+// replay runs a replay until it is finished, or has had its turn.
 func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 	defer f.endReplay(r)
 	if len(starts) == 0 {
@@ -124,11 +129,14 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 	}
 }
 
-// unfinishedLocked reports whether a replay has records to offer that neither the tail nor the index can.
+// unfinishedLocked reports whether a replay has records to offer that neither the tail nor the index can. Without
+// members it still fills the index: devices leave as soon as they have their messages, and each would need a replay.
 func (f *feed) unfinishedLocked(r *reader) bool {
 	for tp := range r.behind {
-		if log := f.logs[tp.Topic]; r.next.At(log, tp.Partition) < r.until.At(log, tp.Partition) {
-			return len(r.members) > 0
+		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
+		next := r.next.At(p.Log, p.Number)
+		if next < r.until.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
+			return true
 		}
 	}
 	return false

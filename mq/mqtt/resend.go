@@ -2,10 +2,10 @@ package mqtt
 
 import (
 	"context"
-	"math"
 	"slices"
+	"sync"
+	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -64,17 +64,6 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		return nil, nil
 	}
 	feedEnds := b.feed.ends.find()
-	for at := range wanted { // before the turn, which other sessions need
-		if endIn(feedEnds, at.Log, at.Partition) == math.MaxInt64 {
-			b.awaitLeader(ctx, topics[at.Log], at.Partition)
-		}
-	}
-	select {
-	case b.resuming <- struct{}{}:
-		defer func() { <-b.resuming }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 	found := map[session.Position]*session.Message{}
 	for at, offsets := range wanted {
 		ends := feedEnds
@@ -85,31 +74,96 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		if end := endIn(ends, at.Log, at.Partition); end <= last.Offset && b.hasLost(ctx, last) {
 			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
 		}
-		slices.Sort(offsets)
-		err := b.readAt(ctx, mq.TopicPartition{Topic: topics[at.Log], Partition: at.Partition}, slices.Compact(offsets), func(r *mq.Record) {
-			name := nameOf(r)
-			if at.Log == b.retained.log {
-				name = retainedName(string(r.Key))
+
+		batch := b.joinResend(at, offsets)
+		select {
+		case <-batch.done:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if batch.err != nil {
+			return nil, batch.err
+		}
+		for _, offset := range offsets {
+			if m := batch.found[offset]; m != nil {
+				found[m.Position] = m
 			}
-			m := messageOf(at.Log, name, r, &b.dates)
-			found[m.Position] = m
-		})
-		if err != nil {
-			return nil, err
 		}
 	}
 	return found, nil
 }
 
-// awaitLeader waits while a partition is known to have no leader, or until ctx ends.
-func (b *backend) awaitLeader(ctx context.Context, topic string, partition int32) {
-	for attempts := 1; ; attempts++ {
-		info, _ := b.kafka.DescribeTopic(ctx, topic) // after an error it has no partitions
-		leaderless := slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return p.Partition == partition && p.Leader < 0 })
-		if !leaderless || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
-			return
-		}
+// resends holds the reads of unacknowledged messages that wait for their turn. Each partition has its own turns, so one
+// without a leader holds up no other.
+type resends struct {
+	mu      sync.Mutex
+	waiting map[session.Position][]*resendBatch // by the position of offset 0; the first batch is being read
+}
+
+// resendBatch is one read for up to workers sessions, whose messages are often neighbours after an outage.
+type resendBatch struct {
+	offsets  []int64
+	sessions int
+
+	done  chan struct{} // closed when the other results are set
+	found map[int64]*session.Message
+	err   error
+}
+
+// joinResend returns the batch that will read some offsets of a partition.
+func (b *backend) joinResend(partition session.Position, offsets []int64) *resendBatch {
+	b.resends.mu.Lock()
+	defer b.resends.mu.Unlock()
+	batches := b.resends.waiting[partition]
+	if len(batches) < 2 || batches[len(batches)-1].sessions == workers {
+		batches = append(batches, &resendBatch{done: make(chan struct{}), found: map[int64]*session.Message{}})
+		b.resends.waiting[partition] = batches
 	}
+
+	batch := batches[len(batches)-1]
+	batch.offsets = append(batch.offsets, offsets...)
+	batch.sessions++
+	if len(batches) == 1 {
+		b.wg.Go(func() { b.readResends(partition, batch) })
+	}
+	return batch
+}
+
+// readResends reads the batches of a partition, until none waits. A failure ends all that wait, or the attempts of
+// clients that have given up would pile up.
+func (b *backend) readResends(partition session.Position, batch *resendBatch) {
+	var err error
+	for batch != nil {
+		if err == nil {
+			err = b.readBatch(partition, batch)
+		}
+		batch.err = err
+		close(batch.done)
+
+		b.resends.mu.Lock()
+		rest := slices.Delete(b.resends.waiting[partition], 0, 1)
+		b.resends.waiting[partition] = rest
+		batch = nil
+		if len(rest) > 0 {
+			batch = rest[0]
+		}
+		b.resends.mu.Unlock()
+	}
+}
+
+func (b *backend) readBatch(partition session.Position, batch *resendBatch) error {
+	ctx, cancel := context.WithTimeout(b.ctx, outageMax)
+	defer cancel()
+	slices.Sort(batch.offsets)
+
+	tp := mq.TopicPartition{Topic: topicOf(partition.Log), Partition: partition.Partition}
+	return b.readAt(ctx, tp, slices.Compact(batch.offsets), func(r *mq.Record) {
+		name := nameOf(r)
+		if partition.Log == b.retained.log {
+			name = retainedName(string(r.Key))
+		}
+		batch.found[r.Offset] = messageOf(partition.Log, name, r, &b.dates)
+	})
 }
 
 // readAt passes the records at the sorted offsets to take, except those that the partition no longer has.
@@ -119,7 +173,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 	}
 	consumer, err := b.kafka.NewConsumer(mq.ConsumerConfig{
 		Partitions: map[mq.TopicPartition]int64{tp: offsets[0]}, Isolation: mq.ReadCommitted,
-		PartitionBytesMax: resendFetchBytes, PrefetchBytesMax: 1, DisableHooks: true,
+		PartitionBytesMax: resendFetchBytes, PrefetchBytesMax: 1, FetchWaitMax: 10 * time.Millisecond, DisableHooks: true,
 	})
 	if err != nil {
 		return err

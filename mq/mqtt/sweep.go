@@ -91,6 +91,7 @@ func (s *sweeper) run() {
 				return nil
 			})
 		}
+		s.b.feed.loaded()
 		if len(names) == 0 {
 			select {
 			case <-s.more:

@@ -12,8 +12,8 @@ import (
 // keyPatternSetting is the setting of a queue that makes brokers pass over the records of other MQTT topics.
 const keyPatternSetting = "queue.key.pattern"
 
-// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The release that added it
-// also added split sessions, and gateways are upgraded with their brokers. The first call begins to ask.
+// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The release that added
+// it also added split sessions, and gateways are upgraded with their brokers. The first call begins to ask.
 func (b *backend) upgraded() <-chan struct{} {
 	b.upgrade.asking.Do(func() {
 		b.wg.Go(func() {

@@ -43,7 +43,7 @@ func (c *conn) write() {
 		if catchUp {
 			c.b.feed.catchUp(c)
 		}
-		broken = broken || save && c.save(c.ctx) != nil
+		broken = broken || (save && c.save(c.ctx) != nil)
 		if !broken && len(out) > 0 {
 			if err := c.writeOut(out, large); err != nil { // reading goes on for a moment, since a DISCONNECT may have come
 				broken = true

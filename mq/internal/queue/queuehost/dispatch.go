@@ -276,6 +276,29 @@ func (d *dispatcher) matchKeyLocked(key []byte) (matched []*sleeper) {
 	return matched
 }
 
+// unsavedMax is how many records a group with a key pattern passes over before a fetch saves that progress.
+const unsavedMax = 100_000
+
+// sleepsThrough reports whether a group with a key pattern sleeps, and has no earlier record for a fetch either. Waking
+// it would save its progress, and that would wake the fetch again, for as long as the log grows.
+func (p *partition) sleepsThrough(f *share.Fetch) bool {
+	if !p.asleep.Load() {
+		return false
+	}
+	spared := p.dispatcher.unwanted(p)
+
+	set := p.lock()
+	defer p.mu.Unlock()
+	core := p.mu.core
+	serving := core != nil && core.Has(p.mu.confirmed) && !p.ended.Load()
+	if set.KeyPattern == "" || !serving || spared.to-spared.from > unsavedMax {
+		return false
+	}
+	offset, wants := core.Wants(f)
+	asleep := spared != (passed{})
+	return asleep && wants && offset >= spared.from
+}
+
 // catchUp ends the partition's sleep, and moves the group past the records that it has been spared.
 func (p *partition) catchUp() {
 	if p.asleep.Load() {

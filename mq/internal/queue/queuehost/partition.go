@@ -209,6 +209,10 @@ func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, kn
 
 // fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
+	if p.sleepsThrough(f) {
+		return true, kerr.None
+	}
+
 	var read *page
 	p.catchUp()
 	for range pagesPerFetch {

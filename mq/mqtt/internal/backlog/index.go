@@ -2,8 +2,8 @@
 // not read the records of other clients. It does no I/O.
 //
 // An [Index] is only a cache of the logs. Whoever reads a log passes each record to [Index.Note], and the offsets that
-// it has read to [Index.Scanned]. [Index.Since] then tells from which offset on the index has every match of some
-// filters. Earlier matches must be read from the log.
+// it has read to [Index.Scanned]. [Index.Since] and [Index.Until] then tell where the index has every match of some
+// filters. Other matches must be read from the log.
 //
 // Messages are kept for each filter, not for each session, so a broadcast to a sleeping fleet costs one entry.
 package backlog

@@ -47,19 +47,29 @@ func (m *model) check(t *testing.T, filters ...string) int64 {
 		return since
 	}
 
+	m.checkRead(t, subs, since, int64(len(m.log)))
+	earlier := max(since-30, 0)
+	m.checkRead(t, subs, earlier, m.Until(subs, partition, earlier))
+	require.EqualValues(t, len(m.log), m.Until(subs, partition, since))
+	return since
+}
+
+func (m *model) checkRead(t *testing.T, subs []*session.Subscription, from, to int64) {
 	var want, got []int64 // an offset for each match
-	for _, message := range m.log[since:] {
-		for _, f := range filters {
-			if filter.Match(f, message.Topic) {
+	for _, message := range m.log[from:to] {
+		for _, sub := range subs {
+			if filter.Match(sub.Filter, message.Topic) {
 				want = append(want, message.Offset)
 			}
 		}
 	}
-	for message, matching := range m.Read(subs, partition, since) {
+	for message, matching := range m.Read(subs, partition, from) {
+		if message.Offset >= to {
+			break
+		}
 		got = append(got, slices.Repeat([]int64{message.Offset}, len(matching))...)
 	}
 	require.Equal(t, want, got)
-	return since
 }
 
 func TestIndexHasAllThatItClaims(t *testing.T) {
@@ -69,7 +79,8 @@ func TestIndexHasAllThatItClaims(t *testing.T) {
 		m, sessions, served := &model{Index: backlog.New(bytesMax)}, map[string][]string{}, 0
 		for range 6000 {
 			name, end := fmt.Sprint(random.IntN(12)), int64(len(m.log))
-			switch offset := max(end-random.Int64N(100), 0); random.IntN(20) {
+			offset := max(end-random.Int64N(100), 0)
+			switch random.IntN(20) {
 			case 0, 1, 2:
 				all := []string{fmt.Sprint(random.IntN(20), "/#"), fmt.Sprint("+/", random.IntN(20)), "#"}
 				sessions[name] = all[:random.IntN(4)]

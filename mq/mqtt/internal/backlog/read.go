@@ -12,23 +12,43 @@ import (
 // Since returns the lowest offset from which the index has every match of the subscriptions before the offset end,
 // which no scan exceeds. It returns the highest offset if the index lacks one of their filters.
 func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
+	p := x.partition(name)
+	generation, floor := x.needs(subs, p)
+	return max(floor, p.scans.since(generation, end))
+}
+
+// Until returns the highest offset before which the index has every match of the subscriptions from the offset from on.
+func (x *Index) Until(subs []*session.Subscription, name Partition, from int64) int64 {
 	if len(subs) == 0 {
-		return 0
+		return math.MaxInt64
 	}
 
 	p := x.partition(name)
-	var generation, floor int64
+	generation, floor := x.needs(subs, p)
+	if from < floor {
+		return from
+	}
+	return p.scans.until(generation, from)
+}
+
+// needs returns the generation that a scan must have to serve the subscriptions, and the offset below which none does.
+func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, floor int64) {
 	for _, sub := range subs {
 		e, known := x.filters.Get(sub.Filter)
 		if !known {
-			return math.MaxInt64
+			return 0, math.MaxInt64
 		}
 		generation = max(generation, e.generation)
 		if l := e.listOf(p); l != nil {
 			floor = max(floor, l.floor)
 		}
 	}
-	return max(floor, p.scans.since(generation, end))
+	return generation, floor
+}
+
+// Lacks reports whether the index has filters, and has matched none with the record at an offset.
+func (x *Index) Lacks(name Partition, offset int64) bool {
+	return !x.Empty() && x.partition(name).scans.until(0, offset) == offset
 }
 
 // HasMessages reports whether the index has a message for any filter of a session.
@@ -46,14 +66,14 @@ func (x *Index) Message(at session.Position) *session.Message {
 	return p.messages[at.Offset].message
 }
 
-// Read yields the messages of a partition in order, each with the subscriptions whose filters match it. from must not
-// be below Since. The loop's body must neither change the index nor keep the slice.
+// Read yields the messages of a partition in order, each with the subscriptions whose filters match it. It has
+// gaps from Until on. The loop's body must neither change the index nor keep the slice.
 func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) iter.Seq2[*session.Message, []*session.Subscription] {
 	return func(yield func(*session.Message, []*session.Subscription) bool) {
 		p := x.partition(name)
 		var rests merger
 		for _, sub := range subs {
-			e, _ := x.filters.Get(sub.Filter)
+			e, _ := x.filters.Get(sub.Filter) // known, or Until would have returned from
 			if l := e.listOf(p); l != nil {
 				rests = append(rests, rest{sub, l.messages[l.countBelow(max(from, p.start)):]})
 			}

@@ -66,3 +66,17 @@ func (all *scans) since(generation, end int64) int64 {
 	}
 	return end
 }
+
+// until returns the highest offset before which all records since start were matched with the filters of a generation.
+func (all *scans) until(generation, start int64) int64 {
+	for _, s := range *all {
+		if s.to <= start {
+			continue
+		}
+		if s.from > start || s.generation < generation {
+			break
+		}
+		start = s.to
+	}
+	return start
+}
