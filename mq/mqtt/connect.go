@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"net"
 	"time"
@@ -90,7 +91,11 @@ func (g *Gateway) refuse(c *conn, err error) {
 		return
 	}
 	g.counts.refusedConnections.Add(1)
-	g.log.Info("the MQTT gateway refuses a client", "client", c.info.ID, "user", fmt.Sprintf("%.256s", c.info.User), "address", c.info.Address, "reason", err)
+	level := slog.LevelInfo // a limit has its own warning
+	if e.Code == packet.NotAuthorized {
+		level = slog.LevelWarn
+	}
+	g.log.Log(g.ctx, level, "the MQTT gateway refuses a client", "client", c.info.ID, "user", fmt.Sprintf("%.256s", c.info.User), "address", c.info.Address, "reason", err)
 	p := &packet.Connack{Code: e.Code}
 	switch e.Code {
 	case packet.ServerBusy, packet.ServerShuttingDown, packet.SessionTakenOver:

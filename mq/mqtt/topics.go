@@ -256,7 +256,7 @@ func (e *ends) find() session.Offsets {
 	for topic, log := range e.logs {
 		asking.Go(func() {
 			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
-			if err != nil && e.b.ctx.Err() == nil {
+			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
 				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
 			}
 			noting.Lock()
