@@ -189,6 +189,7 @@ func (c *conn) handle(p packet.Packet) error {
 		return c.violation(packet.ProtocolError, "unexpected "+p.Type().String())
 	}
 	c.mu.changed = true
+	c.countLocked()
 	c.wakeSharesLocked()
 	if !c.mu.s.Idle() {
 		c.flushLocked()

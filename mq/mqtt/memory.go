@@ -30,9 +30,10 @@ const (
 	// packetsMin is how many of the largest packets a budget must equal, so that one fits the eighth which it keeps
 	// free of subscriptions.
 	packetsMin = 8 * packetCopies
-	// packetTimeout is how long a packet may stay incomplete while the budget is exhausted, and packetWait how long
-	// one waits for its memory.
-	packetTimeout, packetWait = 10 * time.Second, 30 * time.Second
+	// packetTimeout is how long a packet may stay incomplete while the budget is exhausted.
+	packetTimeout = 10 * time.Second
+	// ordinaryPacketBytes is the size up to which a packet does not wait behind larger ones.
+	ordinaryPacketBytes = 64 << 10
 	// reclaimPeriod is how often the gateway looks for memory that stalled clients hold.
 	reclaimPeriod = time.Second
 
@@ -59,9 +60,11 @@ func (g *Gateway) reachedMemory(user, part string, details ...any) *packet.Error
 // reservePacket waits until the budget has space for a large packet. It reserves all of it at once, since connections
 // that each had a part could wait for one another.
 func (c *conn) reservePacket(size int) error {
-	ctx, cancel := context.WithTimeout(c.ctx, packetWait)
-	defer cancel()
-	if err := c.account.Await(ctx, packetCopies*size); err != nil {
+	await := c.account.Await
+	if size > ordinaryPacketBytes {
+		await = c.account.AwaitLarge
+	}
+	if err := await(c.ctx, packetCopies*size); err != nil {
 		return overBudget(err)
 	}
 	c.packetBytes = packetCopies * size

@@ -185,6 +185,23 @@ func TestStalledClientsGiveWayWhenTheQueuesAreFull(t *testing.T) {
 	})
 }
 
+func TestStalledSharedSubscriptionsFetchLittleAhead(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 4 << 20, PacketBytesMax: 128 << 10, InFlightMax: 1})
+		c, publisher := g.connect(clean("c")), g.connect(clean("p"))
+		c.subscribeMany("$share/g%d/t", 8, 1)
+		c.quiet(time.Second)
+		for range 40 {
+			publisher.publish("t", strings.Repeat("x", 100<<10), 1)
+		}
+		require.Less(s, s.fetched(), int64(8<<20), "all messages for all subscriptions are 32 MB")
+
+		for range 8 * 40 {
+			c.send(&packet.Puback{ID: expect[*packet.Publish](c).ID})
+		}
+	})
+}
+
 func TestStoredSessionsAreBoundedInSum(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})

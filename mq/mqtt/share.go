@@ -197,6 +197,8 @@ func (b *backend) deleteQueue(ctx context.Context, name string) error {
 type shares struct {
 	mu   sync.Mutex // taken before a share's
 	byID map[string]*share
+
+	receivers atomic.Int64 // one for each of them and each topic
 }
 
 // share receives the messages of a shared subscription, from a queue on each topic, and deals them out.
@@ -300,6 +302,12 @@ func (s *share) receive(ctx context.Context, topic string) error {
 		return err
 	}
 	defer q.Close()
+	receivers := &s.b.shares.receivers
+	receivers.Add(1)
+	defer receivers.Add(-1)
+	var ahead prefetch
+	_ = q.Grant(1) // fails only without Credit
+
 	// With a context that has ended, Settle does not wait. If the verdict is lost, the message comes again.
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
@@ -320,6 +328,7 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			}
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
+		_ = q.Grant(ahead.next(recordSize(r), s.b.cfg.queuesBytesMax()/2/int(receivers.Load())))
 		if yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd)) {
 			yielded = nil
 		}

@@ -85,15 +85,26 @@ func (a *Account) Reserve(bytes int) error {
 
 // Await is Reserve that waits for free space. If ctx ends first, it returns the limit's error.
 func (a *Account) Await(ctx context.Context, bytes int) error {
+	return a.awaitWithin(ctx, bytes, a.budget.bytesMax, a.budget.userBytesMax)
+}
+
+// AwaitLarge is Await that leaves a sixteenth, as ReserveLarge does. It leaves less if the bytes would otherwise never
+// fit beside what Grant has granted.
+func (a *Account) AwaitLarge(ctx context.Context, bytes int) error {
+	limit := func(whole int) int { return min(whole-whole/8+max(whole/16, bytes), whole) }
+	return a.awaitWithin(ctx, bytes, limit(a.budget.bytesMax), limit(a.budget.userBytesMax))
+}
+
+func (a *Account) awaitWithin(ctx context.Context, bytes, bytesMax, userBytesMax int) error {
 	// Waiters poll, because otherwise each message that is released would wake thousands of them.
 	pace := retry.Backoff{First: time.Millisecond, Max: 250 * time.Millisecond}
 
-	err := a.Reserve(bytes)
+	err := a.report(a.addWithin(bytes, bytesMax, userBytesMax))
 	for failures := 1; err != nil; failures++ {
 		if retry.Sleep(ctx, pace.Delay(failures)) != nil {
 			break
 		}
-		err = a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax)
+		err = a.addWithin(bytes, bytesMax, userBytesMax)
 	}
 	return err
 }

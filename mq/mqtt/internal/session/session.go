@@ -97,6 +97,7 @@ type Session struct {
 	stuckAt     Position // of the first in the queue, when Stuck last looked
 	flights     []flight // in the order of sending
 	stale       int
+	sharedBytes int // of the shared subscriptions' messages in flight, which their queues keep
 	staleBytes  int // of the messages that must be repeated
 	sentBytes   int
 	lastID      uint16
@@ -179,7 +180,7 @@ func (s *Session) QueuedBytes() int { return s.queuedBytes }
 // HeldBytes estimates the memory that the session would free if its client took all messages and ended all exchanges.
 func (s *Session) HeldBytes() int {
 	const pointerBytes, receivedBytes = 8, 32
-	return s.queuedBytes + s.staleBytes + pointerBytes*cap(s.retained) + receivedBytes*len(s.received)
+	return s.queuedBytes + s.staleBytes + s.sharedBytes + pointerBytes*cap(s.retained) + receivedBytes*len(s.received)
 }
 
 // First returns the first message that waits, or nil.
@@ -373,6 +374,9 @@ func (s *Session) launch(d Delivery) uint16 {
 		size: d.Message.Size, settle: d.Settle,
 	})
 	s.sentBytes += d.Message.Size
+	if d.Settle != nil {
+		s.sharedBytes += d.Message.Size
+	}
 	if d.QoS == 2 {
 		s.unsaved, s.usedQoS2 = true, true
 	}
@@ -403,6 +407,7 @@ func (s *Session) land(i int) {
 	s.refresh(f)
 	s.sentBytes -= f.size
 	if f.settle != nil {
+		s.sharedBytes -= f.size
 		f.settle(true)
 	}
 	if i == 0 && len(s.flights) > 1 { // the usual case, in constant time
