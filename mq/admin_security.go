@@ -327,8 +327,9 @@ func (c *Client) SetSCRAMPassword(ctx context.Context, user SCRAMUser, password 
 	}})
 }
 
-// DeleteSCRAMPassword removes a user's password of one mechanism. Connections that have logged in with it stay until
-// their sessions end (SASLConfig.SessionMax). Errors: ErrResourceNotFound, ErrClusterAuthorizationFailed.
+// DeleteSCRAMPassword removes a user's password of one mechanism. Our brokers close the connections that have logged in
+// with it, as they do when it is replaced; Apache Kafka leaves them until their sessions end. Errors:
+// ErrResourceNotFound, ErrClusterAuthorizationFailed.
 func (c *Client) DeleteSCRAMPassword(ctx context.Context, user SCRAMUser) error {
 	const op = "delete the password of"
 	m, err := user.mechanism(op)

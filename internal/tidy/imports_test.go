@@ -143,7 +143,7 @@ var layers = map[string][]string{
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/mqtt/sessionadmin", "internal/base/retry", "zk", "internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
 	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
-	"internal/cli/queuecli": {"internal/cli/cmdline", "mq"},
+	"internal/cli/queuecli": {"internal/base/escape", "internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},
 	"internal/cli/wsport":   {"internal/base"},
 	"internal/cli/zkcli":    {"internal/base/escape", "internal/cli/cmdline", "zk", "internal/base/wake"},

@@ -13,6 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -149,7 +150,9 @@ func (c *call) list() error {
 				out[len(out)-1].Error = i.Err.Error()
 			}
 		}
-		return cmp.Or(failure, json.NewEncoder(c.stdout).Encode(out))
+		text, _ := json.Marshal(out) // no field can fail
+		_, err := fmt.Fprintln(c.stdout, escape.Lines(string(text)))
+		return cmp.Or(failure, err)
 	}
 	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "QUEUE\tTOPIC\tREADY\tLOCKED\tRETRYING\tBLOCKED\tDELAYED\tDEAD\tOLDEST\tRECEIVERS\tSTATE")
@@ -295,7 +298,7 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 		n++
 		if c.json {
 			text, _ := json.Marshal(messageOf(m)) // its times are printable
-			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, text)
+			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, escape.Lines(string(text)))
 			separator = ","
 		} else {
 			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), clipped(m.ID), clipped(string(m.Key)), clipped(string(m.Value)))

@@ -206,10 +206,7 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 			continue
 		}
 
-		wanted, err := z.resolveWanted(ctx)
-		if err == nil {
-			err = z.closeAll(ctx, wanted)
-		}
+		err := z.closeOpenTree(ctx)
 		switch {
 		case err == nil:
 			log.Info("the "+protocol+" gateway has closed its znodes", "root", z.Root)
@@ -221,6 +218,19 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 			log.Warn("the "+protocol+" gateway cannot close its znodes, and keeps trying", "err", err)
 		}
 	}
+}
+
+// closeOpenTree begins with the root, so that the next Prepare does not take the tree for one that may stay open.
+func (z *Znodes) closeOpenTree(ctx context.Context) error {
+	// Another gateway may have set an ACL that allows no further change. The walk reports any other refusal.
+	if _, err := z.Client.SetACL(ctx, z.Root, zk.AnyVersion, z.Wanted...); Ignore(err, zk.ErrNoAuth) != nil {
+		return err
+	}
+	wanted, err := z.resolveWanted(ctx)
+	if err != nil {
+		return err
+	}
+	return z.closeAll(ctx, wanted)
 }
 
 // mayHaveUnguarded reports whether a gateway without an ACL is running, or the ensemble does not tell.

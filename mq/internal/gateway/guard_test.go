@@ -31,6 +31,7 @@ func TestForeignZnodesAreClosedOrRefused(t *testing.T) {
 		"forged gateway":      {tree: []planted{{"/amqp", open}, {"/amqp/unguarded", open}, {"/amqp/unguarded/x", open}}, late: true},
 		"root without admin":  {tree: []planted{{"/amqp", noAdmin}}, refused: true},
 		"leaf of another":     {tree: []planted{{"/amqp", open}, {"/amqp/queues", open}, {"/amqp/queues/q", theirs}}, refused: true},
+		"checks of another":   {tree: []planted{{"/amqp", open}, {"/amqp/unguarded/x", open}, {"/amqp/checks", theirs}}, late: true, refused: true},
 		"found while serving": {tree: []planted{{"/amqp", open}, {"/amqp/unguarded", open}, {"/amqp/unguarded/x", noAdmin}}, late: true, refused: true},
 	} {
 		t.Run(name, func(t *testing.T) {
