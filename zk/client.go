@@ -122,7 +122,7 @@ type Client struct {
 
 	servers      atomic.Int32 // the servers' featureLevel
 	unanswered   int          // connections closed during detectFeatures; owned by the session goroutine
-	probeRefused bool         // a server has wanted authentication before the probe; owned by the session goroutine
+	probeRefused bool         // the last server has wanted authentication before the probe; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns
 	sessionID atomic.Int64

@@ -42,6 +42,7 @@ func (cn *clientConn) detectFeatures() error {
 	c := cn.c
 	level := c.servers.Load()
 	if level > knowsCreate2 || c.probeRefused {
+		c.probeRefused = false // the program may log in on this connection, and then the next probe passes
 		return nil
 	}
 	cn.xid++

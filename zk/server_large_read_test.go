@@ -44,6 +44,37 @@ func TestLargeReadsBehindAWrite(t *testing.T) {
 	}
 }
 
+// Another client enlarges a znode while reads of it wait behind a write. The reader keeps its connection.
+func TestZnodeGrowsUnderQueuedReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, reads = 200_000, 40
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutputBytesMax: 2 << 20}})
+		e.Put("/big", "")
+		c, other, ctx := e.Connect(), e.Connect(), t.Context()
+		online := c.WhileConnected()
+		e.SlowDisk(1, 10*time.Millisecond)
+		other.Go(ctx, zk.SetOp("/big", make([]byte, size), zk.AnyVersion), func(zk.OpResult) {})
+		synctest.Wait()
+
+		c.Go(ctx, zk.CreateOp("/small", nil, zk.Persistent), func(zk.OpResult) {})
+		results := make(chan zk.OpResult, reads)
+		for range reads {
+			c.Go(ctx, zk.GetOp("/big"), func(r zk.OpResult) { results <- r })
+		}
+		_, err := c.Set(ctx, "/big", nil, zk.AnyVersion)
+		require.NoError(t, err)
+
+		require.Len(t, (<-results).Data, size)
+		for range reads - 1 {
+			if r := <-results; len(r.Data) != size {
+				require.ErrorIs(t, r.Err, zk.ErrTooLarge)
+				require.ErrorContains(t, r.Err, "OutputBytesMax")
+			}
+		}
+		require.NoError(t, online.Err())
+	})
+}
+
 // A result above a server's limit is an error that names the limit. It arms no watch, and the connection stays.
 func TestResponseTooLarge(t *testing.T) {
 	for limit, cfg := range map[string]zk.Config{

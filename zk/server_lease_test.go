@@ -63,3 +63,56 @@ func TestResponseOutlastsTheLease(t *testing.T) {
 		require.NoError(t, c.Sync(t.Context(), "/"), "the session has survived")
 	})
 }
+
+// An idle client keeps its lease, down to the shortest session that the servers grant.
+func TestShortSessionsKeepTheirLeases(t *testing.T) {
+	longTicks := zk.Config{TickTime: 2 * time.Second, MinSessionTimeout: 100 * time.Millisecond}
+	for _, cfg := range []zk.EnsembleConfig{{Servers: 1}, {Servers: 3}, {Servers: 1, Server: longTicks}, {Servers: 3, Server: longTicks}} {
+		for _, millis := range []time.Duration{100, 130, 150, 250} {
+			synctest.Test(t, func(t *testing.T) {
+				e := zktest.Start(t, cfg)
+				for _, addr := range e.Addrs() {
+					c := e.ConnectConfig(zk.ClientConfig{Servers: []string{addr}, SessionTimeout: millis * time.Millisecond})
+					online := c.WhileConnected()
+					time.Sleep(3 * time.Second)
+					require.NoError(t, online.Err(), "a session of %v on %s of %d servers", c.SessionTimeout(), addr, cfg.Servers)
+					require.NoError(t, c.Close())
+				}
+			})
+		}
+	}
+}
+
+// A client that logs in after it has connected has leases too: a response that comes late does not keep it sure.
+func TestLeasesAfterLateLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 3 * time.Second
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{RequireAuth: []string{"digest"}}})
+		c := e.ConnectConfig(zk.ClientConfig{SessionTimeout: timeout})
+		require.NoError(t, c.AddAuth(t.Context(), zk.DigestAuth("u", "p")))
+		online, client, server := c.WhileConnected(), e.ClientHost(c), zktest.Host(1)
+
+		e.Memory.PartitionOneWay(server, client)
+		c.Go(t.Context(), zk.GetOp("/"), func(zk.OpResult) {})
+		time.Sleep(timeout / 10)
+		e.Memory.Delay(client, server, time.Minute)
+		time.Sleep(timeout / 2)
+		e.Memory.Join(client, server)
+		time.Sleep(timeout / 4)
+		require.Error(t, online.Err())
+	})
+}
+
+// Asking for leases again and again does not keep a connection that never logs in.
+func TestOneRequestForLeasesBeforeLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{RequireAuth: []string{"digest"}}})
+		w := newSession(t, e, 1)
+		for _, want := range []jute.Code{jute.CodeOK, jute.CodeSessionClosedSASL} {
+			w.raw(request(1, jute.OpCheckWatches, &jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(zk.AnyWatches)}))
+			h, _ := w.reply()
+			require.Equal(t, want, h.Err)
+		}
+		w.ended()
+	})
+}

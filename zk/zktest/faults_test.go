@@ -95,6 +95,22 @@ func TestExpire(t *testing.T) {
 	})
 }
 
+// A follower has applied a session's creation, and its leader has not. Expire returns only when the session has ended.
+func TestExpireBeforeTheLeaderKnowsTheSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		leader := e.Leader()
+		follower := leader%3 + 1
+		e.SlowDisk(leader, 20*time.Millisecond)
+		c := e.ConnectTo(follower)
+		require.Less(t, e.Server(leader).Status().Zxid, e.Server(follower).Status().Zxid)
+
+		e.Expire(c)
+		time.Sleep(time.Second)
+		require.ErrorIs(t, c.Err(), zk.ErrSessionExpired)
+	})
+}
+
 // A client that is cut off loses its session by the timeout.
 func TestCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

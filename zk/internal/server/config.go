@@ -382,3 +382,9 @@ const (
 	shortHistoryBytes  = 1 << 20
 	shortHistoryFactor = 4
 )
+
+// timerTick returns the period of the loop's timer. A lease may wait for a tick, so the shortest session spans several.
+func (c *Config) timerTick() time.Duration {
+	tick := min(c.TickTime/5, c.MinSessionTimeout/10, 100*time.Millisecond)
+	return max(tick, 5*time.Millisecond)
+}

@@ -272,8 +272,7 @@ func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 	c.answered(op, now)
 	for c.queue.head != nil && c.queue.head.read != nil {
 		next := c.queue.head
-		r := jute.NewAliasReader(next.read)
-		c.serveRead(next.xid, next.op, &r, false) // does nothing once the connection is closed
+		c.serveQueued(next)
 		c.popLocked()
 		c.answered(next, now)
 	}

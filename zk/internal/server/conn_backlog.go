@@ -65,3 +65,23 @@ func (b *backlog) expect(s *Server, op jute.OpCode, body jute.Reader) int {
 	}
 	return smallResponseBytes + bytes
 }
+
+// serveQueued serves a read that has waited for a write. Other clients may have enlarged its znode far beyond the
+// estimate. A read that finds the output nearly at its limit fails, so that the client keeps its connection.
+func (c *conn) serveQueued(op *operation) {
+	limit := c.s.cfg.OutputBytesMax
+	canGrow := op.op == jute.OpGetData || op.op == jute.OpGetChildren || op.op == jute.OpGetChildren2
+	if canGrow && c.unsentBytes() > limit/4*3 {
+		c.reply(op.xid, jute.CodeBadArguments, &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(limit)})
+		return
+	}
+
+	body := jute.NewAliasReader(op.read)
+	c.serveRead(op.xid, op.op, &body, false) // does nothing once the connection is closed
+}
+
+func (c *conn) unsentBytes() int {
+	c.output.Lock()
+	defer c.output.Unlock()
+	return len(c.output.buf)
+}

@@ -189,13 +189,14 @@ func (q *requestReader) handle(frame []byte) error {
 		return body.Err()
 	}
 	q.tally.note(&h, frame)
-	if q.unauthenticated {
+	wantsLeases := q.c.asksForLeases(&h, body)
+	if q.unauthenticated && !wantsLeases { // our client asks at once, and may log in later
 		if err := q.admit(&h); err != nil {
 			return err
 		}
 	}
 	q.c.s.pace.Heard(q.c.session, q.c.timeout)
-	if q.c.asksForLeases(&h, body) {
+	if wantsLeases {
 		return q.startLeases(&h)
 	}
 	if q.c.s.hook != nil {

@@ -358,9 +358,12 @@ func (q *requestReader) closeHere(h *jute.RequestHeader) error {
 }
 
 // asksForLeases reports whether a request is the one by which our client asks for leases; see jute.LeasePath. A
-// read-only session has no leader to renew it.
+// read-only session has no leader to renew it, and a connection asks only once.
 func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
-	return h.Op == jute.OpCheckWatches && !c.readOnly && body.String() == jute.LeasePath
+	if h.Op != jute.OpCheckWatches || c.readOnly {
+		return false
+	}
+	return c.lease.clock.Load() == nil && body.String() == jute.LeasePath
 }
 
 // startLeases responds to that request with the first lease.

@@ -318,4 +318,4 @@ func (c *conn) fullLocked() bool {
 }
 
 // pauseBytes returns the unread output above which a client's requests wait.
-func (s *Server) pauseBytes() int { return min(outputPause, s.cfg.OutputBytesMax/2) }
+func (s *Server) pauseBytes() int { return min(outputPause, s.cfg.OutputBytesMax/4) }

@@ -99,7 +99,7 @@ func newServer(cfg Config) *loop {
 	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
 	s := &loop{Server: &Server{
 		cfg: cfg, files: cfg.FS, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
-		tick:           min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
+		tick:           cfg.timerTick(),
 		disk:           make(chan diskWrite, 2), // a write and a chore
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
 		refusals:       refusals{told: make(map[string]time.Time)},
