@@ -47,6 +47,8 @@ type commitItem struct {
 	tp    TopicPartition
 	o     CommittedOffset
 	start CommittedOffset // pp.start when the commit began
+	// renews says that the group had this offset a moment ago. It is the same for all items of a request.
+	renews bool
 }
 
 // Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the
@@ -133,7 +135,7 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 			continue
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
-			items = append(items, commitItem{pp, tp, o, pp.start})
+			items = append(items, commitItem{pp: pp, tp: tp, o: o, start: pp.start})
 		}
 	}
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
@@ -306,7 +308,7 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 	if err != nil {
 		return nil, err
 	}
-	var items []commitItem
+	var renewed, restored []commitItem
 	lapsed := r.lapsed(c.group.coordinator.offsetRetention())
 	c.mu.Lock()
 	for _, tp := range partitions {
@@ -318,14 +320,16 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 		pp.deleted = !ok && (pp.deleted || !lapsed)
 		switch {
 		case ok && (r.seen == nil || o == r.seen[tp]):
-			items = append(items, commitItem{pp: pp, tp: tp, o: o})
+			renewed = append(renewed, commitItem{pp: pp, tp: tp, o: o, renews: true})
 		case !ok && !pp.deleted && pp.committed.Offset >= 0:
-			items = append(items, commitItem{pp: pp, tp: tp, o: pp.committed})
+			restored = append(restored, commitItem{pp: pp, tp: tp, o: pp.committed})
 		}
 	}
 	c.mu.Unlock()
-	if err := c.sendCommits(ctx, generation, member, items, func(*commitItem) {}); err != nil {
-		return nil, err
+	for _, items := range [][]commitItem{renewed, restored} {
+		if err := c.sendCommits(ctx, generation, member, items, func(*commitItem) {}); err != nil {
+			return nil, err
+		}
 	}
 	return stored, nil
 }
@@ -367,6 +371,9 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = it.tp.Partition, it.o.Offset, it.o.LeaderEpoch, &it.o.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
+	}
+	if items[0].renews {
+		req.UnknownTags.Set(wire.RenewalTag, []byte{1})
 	}
 	if g.incremental.Load() != nil {
 		req.SetVersion(offsetCommitEpochs)

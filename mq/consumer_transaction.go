@@ -63,7 +63,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	for tp, pp := range c.mu.partitions {
 		if pp.consumed() {
 			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.epoch.Load()}
-			c.txn.items = append(c.txn.items, commitItem{pp, tp, o, pp.start})
+			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, start: pp.start})
 		}
 	}
 	items := c.txn.items

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 const (
@@ -23,6 +24,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 	c := s.newCommit(cl.version >= offsetIDsVersion, classicgroup.Commit{
 		Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation,
 		Retention: req.RetentionTimeMillis, Epochs: cl.version >= commitEpochsVersion,
+		Renewal: wire.Tagged(&req.UnknownTags, wire.RenewalTag) != nil,
 	})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {

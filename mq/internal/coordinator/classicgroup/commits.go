@@ -24,7 +24,9 @@ type Commit struct {
 	Epochs bool
 	// Retention is how long to keep the offsets, in milliseconds; if not positive, the broker's setting applies.
 	Retention int64
-	Offsets   []OffsetCommit
+	// Renewal leaves out the offsets that the group does not have, or that are being replaced or deleted.
+	Renewal bool
+	Offsets []OffsetCommit
 }
 
 // OffsetFetched is a committed offset, or that there is none (Known false).
@@ -40,6 +42,14 @@ type OffsetFetched struct {
 func (g *Groups) Commit(now int64, token fsm.Token, c Commit) { g.commit(now, token, c, nil) }
 
 func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
+	if c.Renewal {
+		c.Offsets = g.renewable(c.Group, c.Offsets)
+		if len(c.Offsets) == 0 { // validate would create a deleted group
+			g.reply(token, kerr.None)
+			return
+		}
+	}
+
 	code := g.validate(now, &c, txn != nil)
 	if code == kerr.None && len(g.writes) >= writesMax {
 		code = kerr.CoordinatorNotAvailable
@@ -64,6 +74,25 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	}
 	w.then = func(offset int64, code kerr.Code) { g.stored(c, txn, offset, code) }
 	g.write(w, records...)
+}
+
+// renewable returns those of some offsets that a group has, and that no write in flight changes.
+func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
+	e := g.byName[name]
+	if e == nil {
+		return nil
+	}
+	changing := g.committing()
+	for _, w := range g.writes {
+		for _, erased := range w.erases {
+			changing[erased] = true
+		}
+	}
+	return slices.DeleteFunc(offsets, func(o OffsetCommit) bool {
+		stored, ok := e.offsets.Lookup(o.TopicPartition)
+		same := ok && stored.Offset == o.Offset.Offset && stored.Metadata == o.Metadata
+		return !same || changing[groupPartition{name, o.TopicPartition}]
+	})
 }
 
 // validate checks whether the offsets may be committed.
@@ -220,13 +249,15 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 // erase writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins survive.
 func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
 	records := make([]fsm.Record, len(partitions))
+	erases := make([]groupPartition, len(partitions))
 	for i, tp := range partitions {
 		records[i].Key = AppendOffsetKey(nil, name, tp)
+		erases[i] = groupPartition{name, tp}
 	}
 	if whole {
 		records = append(records, fsm.Record{Key: AppendGroupKey(nil, name)})
 	}
-	g.write(&write{token: token, then: func(offset int64, code kerr.Code) {
+	g.write(&write{token: token, erases: erases, then: func(offset int64, code kerr.Code) {
 		e := g.byName[name]
 		if code != kerr.None || e == nil {
 			return

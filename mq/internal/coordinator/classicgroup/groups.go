@@ -78,6 +78,8 @@ type write struct {
 	// commits are the offsets that it commits, txn the transaction that they are part of.
 	commits []groupPartition
 	txn     *fsm.Txn
+	// erases are the offsets that it deletes.
+	erases []groupPartition
 }
 
 // groupPartition names what an offset is committed for.
