@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -91,6 +92,7 @@ type Client struct {
 	// See isolation.
 	isolating atomic.Pointer[time.Time]
 	handed    atomic.Int64
+	dates     *clock.Clock // dates records: a node's clock, or nil for the machine's
 	renewals  renewals
 
 	accepting     context.Context // ends when Shutdown begins

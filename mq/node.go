@@ -128,7 +128,12 @@ func (n *Node) Connect(ctx context.Context) (*Client, error) {
 // ConnectWith is Connect with a configuration, whose unset fields are filled in as by Cluster.ConnectWith.
 func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	network, secure, login := n.node.Access()
-	return connectWithin(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
+	client, err := connectWithin(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
+	if err != nil {
+		return nil, err
+	}
+	client.dates = n.node.Broker.Clock()
+	return client, nil
 }
 
 // ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the

@@ -79,12 +79,12 @@ func (b *producerBatch) recycle() {
 	batchPool.Put(b)
 }
 
-// now returns the wall time in whole milliseconds. Within one it reads only the monotonic clock, which halves the cost.
+// now returns the date in whole milliseconds. Within one it reads only the monotonic clock, which halves the cost.
 func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
-		b.stamp = time.UnixMilli(now.UnixMilli())
-		b.stampUntil = now.Sub(b.created) + time.Millisecond - now.Sub(b.stamp)
+		b.stamp = time.UnixMilli(b.pp.p.c.dates.Now())
+		b.stampUntil = now.Sub(b.created) + time.Millisecond - time.Duration(now.Nanosecond())%time.Millisecond
 	}
 	return b.stamp
 }

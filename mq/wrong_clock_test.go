@@ -340,6 +340,41 @@ func TestBackwardStepLengthensNoTimeToLive(t *testing.T) {
 	})
 }
 
+func TestDuplicateWindowAcrossSteps(t *testing.T) {
+	for name, c := range map[string]struct {
+		sentAt  time.Duration   // how wrong the clock is at the first copy
+		then    []time.Duration // and after each further five seconds
+		restart bool
+	}{
+		"corrected":              {sentAt: time.Minute, then: []time.Duration{0}},
+		"corrected at a restart": {sentAt: time.Minute, then: []time.Duration{0}, restart: true},
+		"ahead and corrected":    {then: []time.Duration{time.Hour, 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withClocks(t, processes(1), func(t *clockTest) {
+				t.clocks[1].Set(c.sentAt)
+				cfg := QueueConfig{DuplicateWindow: 20 * time.Second}
+				q, receiver := t.queue(cfg), t.start(cfg, nil)
+				defer receiver.stop()
+				require.NoError(t, q.Send(t.ctx, &Message{ID: "id", Value: []byte("first")}))
+				for _, wrong := range c.then {
+					t.elapse(5 * time.Second)
+					t.clocks[1].Set(wrong)
+				}
+				if c.restart {
+					t.restartBroker()
+				}
+
+				require.NoError(t, q.Send(t.ctx, &Message{ID: "id", Value: []byte("within the window")}))
+				t.elapse(50 * time.Second) // the clock nears the date of the first copy
+				require.NoError(t, q.Send(t.ctx, &Message{ID: "id", Value: []byte("after it")}))
+				t.elapse(time.Second)
+				require.Equal(t, []string{"first", "after it"}, receiver.take())
+			})
+		})
+	}
+}
+
 // TestMutants breaks the rules about clocks, and demands that a test notices. Without the flag it only checks that the
 // mutants still apply.
 //

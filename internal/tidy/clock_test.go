@@ -26,7 +26,6 @@ var wallClockReaders = map[string]string{
 	"mq/internal/storage/partition/salvage_scan.go": "dates a batch without records",
 	"mq/internal/protocol/sasl/oauth_client.go":     "dates an unsigned token",
 	"mq/periodic/periodic.go":                       "ticks follow the sender's clock, which is checked against the brokers'",
-	"mq/producer_batch.go":                          "a record's timestamp is its sender's",
 	"mq/producer_sink.go":                           "aligns a timer",
 	"mq/queue_message.go":                           "the broker corrects the wait by its own clock",
 	"mq/relay_link.go":                              "aligns a timer",

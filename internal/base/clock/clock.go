@@ -12,12 +12,12 @@ import (
 
 // Reading is one look at a Clock. The package documentation explains its times.
 type Reading struct {
-	Steady, Now, Safe int64
+	Steady, Now, Expiry, Safe int64
 	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
 	Level int64
 }
 
-// Clock is safe for concurrent use. A nil Clock reads the wall clock for all three times, which is for tools and for
+// Clock is safe for concurrent use. A nil Clock reads the wall clock for all its times, which is for tools and for
 // tests of single parts.
 type Clock struct {
 	machine *Machine
@@ -34,11 +34,11 @@ type Clock struct {
 	}
 }
 
-// New returns a clock on a machine, or on that of the process if machine is nil. Nothing is old by Safe until the first
-// call of Asked, which an owner that has no use for Safe leaves out.
+// New returns a clock on a machine, or on that of the process if machine is nil. Nothing is old by Expiry or Safe until
+// the first call of Asked, which an owner that has no use for them leaves out.
 func New(machine *Machine, log *slog.Logger) *Clock {
-	now := time.Now()
 	c := &Clock{machine: cmp.Or(machine, Process), log: log, stepped: make(chan struct{}, 1)}
+	now := c.machine.now()
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
 	c.originMillis = now.UnixMilli() + c.machine.wrong.Load()
 	c.mu.byPeer, c.mu.absent, c.mu.started = map[int64]vote{}, -1, c.originMillis
@@ -48,7 +48,7 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 
 // sample reads the machine's two clocks.
 func (c *Clock) sample() (wall, steady int64) {
-	now := time.Now()
+	now := c.machine.now()
 	return now.UnixMilli() + c.machine.wrong.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
 }
 
@@ -56,7 +56,7 @@ func (c *Clock) sample() (wall, steady int64) {
 func (c *Clock) Read() Reading {
 	if c == nil {
 		now := time.Now().UnixMilli()
-		return Reading{Steady: now, Now: now, Safe: now}
+		return Reading{Steady: now, Now: now, Expiry: now, Safe: now}
 	}
 	for {
 		v := c.verdict.Load()
@@ -68,7 +68,7 @@ func (c *Clock) Read() Reading {
 		if v.outvoted {
 			now = steady + v.level
 		}
-		return Reading{Steady: steady, Now: now, Safe: max(now-v.doubt, 0), Level: v.level}
+		return Reading{Steady: steady, Now: now, Expiry: max(now-v.dispute, 0), Safe: max(now-v.doubt, 0), Level: v.level}
 	}
 }
 
@@ -77,10 +77,16 @@ func (c *Clock) Now() int64 { return c.Read().Now }
 
 // Steady is Read().Steady at half the cost.
 func (c *Clock) Steady() int64 {
-	if c == nil {
+	if c == nil || c.machine.simulated != nil {
 		return c.Read().Steady
 	}
 	return c.originMillis + time.Since(c.origin).Milliseconds()
+}
+
+// Earliest returns Now, or the earlier date if the clocks are evenly split. It needs no call of Asked.
+func (c *Clock) Earliest() int64 {
+	now := c.Read()
+	return min(now.Now, now.Steady+c.verdict.Load().earliest+tolerance)
 }
 
 // Report returns what to tell other processes: the machine's own time, even if that is outvoted.
@@ -101,12 +107,30 @@ func (c *Clock) Hear(peer int64, r Report) bool {
 	return witness
 }
 
+// HeardWithin reports whether a peer's last report is younger than d.
+func (c *Clock) HeardWithin(peer int64, d time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p, ok := c.mu.byPeer[peer]
+	return ok && c.Steady()-p.heardAt < d.Milliseconds()
+}
+
 // Asked records that all peers have been asked for their reports, and how many of them are down or silent.
 func (c *Clock) Asked(absent int) {
 	c.update(func(v *votes, _ int64) { v.absent = absent })
 }
 
-// Stepped is signalled when the machine's clock or Now has stepped. It is for one receiver.
+// Compared reports whether Asked has been called.
+func (c *Clock) Compared() bool {
+	if c == nil {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.absent >= 0
+}
+
+// Stepped is signalled when the machine's clock, Now or Expiry has stepped. It is for one receiver.
 func (c *Clock) Stepped() <-chan struct{} { return c.stepped }
 
 // Offsets returns by how much the machine's clock, and those of its peers, are ahead of Now. Clocks that agree with
@@ -155,7 +179,7 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	} else if was.outvoted && !is.outvoted {
 		c.log.Info("the clock of this machine is used again")
 	}
-	if is.own != was.own || is.level != was.level {
+	if is.own != was.own || is.level != was.level || is.dispute != was.dispute {
 		wake.Up(c.stepped)
 	}
 }

@@ -125,6 +125,35 @@ func TestStartWithAWrongClock(t *testing.T) {
 	})
 }
 
+func TestStartBesideSilentPeers(t *testing.T) {
+	withClock(t, time.Hour, func(s *subject) {
+		s.Asked(2)
+		time.Sleep(10*time.Minute - time.Second)
+		require.Zero(t, s.Read().Safe)
+		require.Zero(t, s.Read().Expiry)
+		time.Sleep(time.Second)
+		s.want(time.Hour, time.Hour) // the peers may be gone for good
+	})
+}
+
+func TestTieLastsWhileAPeerIsAbsent(t *testing.T) {
+	withClock(t, time.Hour, func(s *subject) {
+		s.Asked(1)
+		time.Sleep(time.Hour)
+		s.hear(0)
+		s.want(time.Hour, 0)
+		require.Equal(t, time.Now().UnixMilli(), s.Read().Expiry)
+	})
+}
+
+func TestExpiryOfOneProcessCountsSleep(t *testing.T) {
+	withClock(t, 0, func(s *subject) {
+		s.Asked(0)
+		s.machine.Set(time.Hour)
+		require.Equal(t, time.Now().Add(time.Hour).UnixMilli(), s.Read().Expiry)
+	})
+}
+
 func TestReadAllocatesNothing(t *testing.T) {
 	c := New(nil, new(testlog.Buffer).Logger())
 	require.Zero(t, testing.AllocsPerRun(100, func() { c.Read() }))

@@ -1,8 +1,9 @@
-// Package clock is a broker's or a server's source of time (R23). One Read gives three times, in milliseconds:
+// Package clock is a broker's or a server's source of time (R23). One Read gives four times, in milliseconds:
 //
 //	Steady  never steps. Sessions, locks and timeouts run on it.
-//	Now     is the date. Stamps, delays and times to live go by it, so they count time asleep.
-//	Safe    is the date up to which old data may be deleted. It is Now, unless Now is in doubt.
+//	Now     is the date. Stamps and delays go by it, so they count time asleep.
+//	Expiry  is the date by which times to live end. It is Now, unless peers that are absent could outvote Now.
+//	Safe    is the date up to which old data may be deleted. It is Expiry, unless Now has just stepped forward.
 //
 // Now is the machine's wall clock, unless the reports of other processes outvote it: then it is their median. A Clock
 // keeps each report as a distance from Steady, so a step of its own machine is outvoted at the first Read after it.

@@ -11,6 +11,8 @@ import (
 type Machine struct {
 	id    uint64
 	wrong atomic.Int64 // milliseconds
+	// simulated replaces time.Now, unless it is nil.
+	simulated func() time.Time
 }
 
 // Process is the wall clock of this process.
@@ -21,6 +23,21 @@ func NewMachine() *Machine {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return &Machine{id: binary.BigEndian.Uint64(b[:])}
+}
+
+// NewSimulated is NewMachine for a simulator, which has a true time of its own.
+func NewSimulated(now func() time.Time) *Machine {
+	m := NewMachine()
+	m.simulated = now
+	return m
+}
+
+// now returns the time without the error that Set adds.
+func (m *Machine) now() time.Time {
+	if m.simulated != nil {
+		return m.simulated()
+	}
+	return time.Now()
 }
 
 // Set makes the clock wrong by d. Set(0) corrects it.
@@ -34,6 +51,9 @@ type Report struct {
 	Machine uint64
 	Millis  int64
 }
+
+// ReportAgeMax bounds the time from a request to the report in its response. An older report must not be heard.
+const ReportAgeMax = time.Second
 
 // ReportBytes is the length of an encoded Report.
 const ReportBytes = 16

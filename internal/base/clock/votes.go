@@ -31,9 +31,11 @@ type vote struct {
 type verdict struct {
 	own      int64 // the level of the machine's clock
 	level    int64 // the level of Now
+	earliest int64 // the median level, or the lower one of two
 	outvoted bool
-	// doubt is Now minus Safe. At the time reviewAt the verdict is out of date even if nothing happens.
-	doubt, reviewAt int64
+	dispute  int64 // Now minus Expiry
+	doubt    int64 // Now minus Safe
+	reviewAt int64 // when the verdict is out of date even if nothing happens
 }
 
 // votes decides what time it is.
@@ -61,6 +63,9 @@ func (v *votes) decide(steady, own int64) {
 	if distance(median, v.level) > stepMin {
 		v.level = median
 	}
+	if distance(low, v.earliest) > stepMin {
+		v.earliest = low
+	}
 
 	v.reviewAt = steady + voteMillis
 	for _, p := range v.byPeer {
@@ -68,13 +73,24 @@ func (v *votes) decide(steady, own int64) {
 	}
 	confirmed := len(levels) > 1 && v.level-low <= leapMin
 	v.awaitCorrection(steady, confirmed)
+	v.awaitAbsent(steady, len(levels) == 1)
+}
+
+// awaitAbsent holds deletion back while the peers that are absent could outvote this clock.
+func (v *votes) awaitAbsent(steady int64, alone bool) {
+	lead := v.level - v.earliest
 	switch {
 	case v.absent < 0:
-		v.doubt = unbounded
-	case v.absent > 0 && v.level-low > leapMin && steady < v.started+waitMillis:
-		// The process may have started with a wrong clock, and the peer that would break the tie is down.
-		v.doubt, v.reviewAt = max(v.doubt, v.level-low), min(v.reviewAt, v.started+waitMillis)
+		v.dispute = unbounded
+	case v.absent > 1 && alone && steady < v.started+waitMillis: // the process may have started with a wrong clock
+		v.dispute = unbounded
+		v.reviewAt = min(v.reviewAt, v.started+waitMillis)
+	case v.absent > 0 && lead > leapMin: // an absent peer would break the tie
+		v.dispute = lead
+	default:
+		v.dispute = 0
 	}
+	v.doubt = max(v.doubt, v.dispute)
 }
 
 // levels returns the level of each process, ascending.

@@ -57,7 +57,7 @@ func TestMetricsForPrometheus(t *testing.T) {
 		require.Equal(t, dto.MetricType_COUNTER, families[own].GetType())
 		require.Contains(t, families, own)
 		delete(families, own)
-		for _, name := range []string{"disk_stalled", "disk_full", "disk_failing", "repairing", "repairs_total"} {
+		for _, name := range []string{"disk_stalled", "disk_full", "disk_failing", "repairing", "repairs_total", "clock_offset_seconds"} {
 			require.Contains(t, families, "vivarium_zookeeper_"+name)
 			delete(families, "vivarium_zookeeper_"+name)
 		}

@@ -4,9 +4,11 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // fetchWriter writes a Fetch response by hand, so that records go straight from the log into the response. Versions 4
@@ -25,6 +27,7 @@ import (
 //	          2 = snapshot (end offset int64, epoch int32)                 to followers: where ReadResult.Erased is
 //	          backend.ProducersTag                                         to followers: ReadResult.Producers
 //	tags: 0 = the addresses of those leaders
+//	      wire.ClockTag                                                    to followers
 type fetchWriter struct {
 	b       []byte
 	version int16
@@ -117,6 +120,14 @@ func (w *fetchWriter) trailer() {
 	}
 	w.b = binary.AppendUvarint(append(w.b, 1, 0), uint64(len(list.b)))
 	w.b = append(w.b, list.b...)
+}
+
+// clockTag ends a response to a follower with a report of the clock.
+func (w *fetchWriter) clockTag(r clock.Report) {
+	w.b = append(w.b, 1) // the number of tagged fields
+	w.b = binary.AppendUvarint(w.b, wire.ClockTag)
+	w.b = append(w.b, clock.ReportBytes)
+	w.b = r.AppendTo(w.b)
 }
 
 // topic begins a topic, and returns the position of its partition count.

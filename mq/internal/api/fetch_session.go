@@ -28,11 +28,12 @@ type fetchSession struct {
 	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
 	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
 	// to stop withdraw its fetches when it learns that it has left the ISR.
-	joining map[*followerPart]struct{}
-	joinAt  time.Time
-	held    int64 // of Server.parked
-	round   int64 // of Config.FollowerFetched
-	parking parking
+	joining  map[*followerPart]struct{}
+	joinAt   time.Time
+	held     int64 // of Server.parked
+	round    int64 // of Config.FollowerFetched
+	parking  parking
+	reportAt time.Time // when the follower is next told the time
 
 	changed struct {
 		sync.Mutex
@@ -291,13 +292,26 @@ func (op *sessionFetch) try(anyway bool) bool {
 		op.cl.release()
 		return false
 	}
-	op.w.tags()
+	op.endWithClock()
 	op.w.setCount(count, op.sent)
 	body := op.w.b
 	op.w.b = nil
 	<-op.turn
 	op.cl.end(body)
 	return true
+}
+
+// clockReportPeriod is the least time between two reports of the clock to a follower.
+const clockReportPeriod = time.Second
+
+// endWithClock writes the response's tagged fields: a report of this broker's clock if one is due, or none.
+func (op *sessionFetch) endWithClock() {
+	if op.s.cfg.Clock == nil || time.Until(op.reportAt) > 0 {
+		op.w.tags()
+		return
+	}
+	op.reportAt = time.Now().Add(clockReportPeriod)
+	op.w.clockTag(op.s.cfg.Clock.Report())
 }
 
 // readParts writes the partitions of a list that need a response. With news it also writes those with minor changes.

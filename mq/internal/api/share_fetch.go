@@ -314,7 +314,8 @@ func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.Sh
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
-		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(op.cl.c.s.cfg.Clock.Now())))
+		date := max(op.cl.c.s.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
+		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
 	}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {

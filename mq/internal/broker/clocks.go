@@ -17,15 +17,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
-const (
-	// clockPeriod is the time between two comparisons of clocks.
-	clockPeriod = 2 * time.Second
-	// clockWait bounds the wait for a report, and so its error.
-	clockWait = time.Second
-)
+// clockPeriod is the time between two comparisons of clocks.
+const clockPeriod = 2 * time.Second
 
-// clockWatch gets the reports of other brokers for this broker's clock. The broker asks, and takes no report that is
-// sent to it, so only registered brokers have a vote. Fetches would not do: not every two brokers share a partition.
+// clockWatch gets the reports for this broker's clock that its fetches do not bring, since it does not follow every
+// other broker. A report is always part of a response, so only registered brokers have a vote.
 type clockWatch struct {
 	*parts
 	stepped func()
@@ -55,9 +51,11 @@ func (w *clockWatch) run() {
 	tick := memnet.Pace(w.cfg.Network).New(clockPeriod)
 	defer tick.Stop()
 	for {
+		var ageMax time.Duration // after an event every broker is asked
 		select {
 		case <-tick.C:
 			tick.Again()
+			ageMax = clockPeriod * 3 / 4
 		case <-w.wake:
 		case <-w.cfg.Clock.Stepped():
 			w.stepped()
@@ -65,7 +63,7 @@ func (w *clockWatch) run() {
 			return
 		}
 		if img := w.view.Image(); len(img.Brokers) > 0 {
-			w.compare(sender, img)
+			w.compare(sender, img, ageMax)
 			w.nameWrongClocks()
 		}
 	}
@@ -78,12 +76,12 @@ type clockResponse struct {
 	heard, witness bool
 }
 
-// compare asks all witnesses at once.
-func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image) {
+// compare asks all witnesses at once, except those with a report that is younger than ageMax.
+func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ageMax time.Duration) {
 	var asked []*clockResponse
 	var wg sync.WaitGroup
 	for id, b := range img.Brokers {
-		if id != w.cfg.BrokerID && w.mute[id] != b.Owner {
+		if id != w.cfg.BrokerID && w.mute[id] != b.Owner && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
 			r := &clockResponse{broker: id, session: b.Owner}
 			asked = append(asked, r)
 			wg.Go(func() { r.heard, r.witness = w.ask(sender, id) })
@@ -93,14 +91,17 @@ func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *metadata.Imag
 
 	absent := 0
 	for _, r := range asked {
-		if !r.heard {
+		switch {
+		case !r.heard:
 			absent++
-		} else if !r.witness {
+		case r.witness:
+			delete(w.mute, r.broker)
+		default:
 			w.mute[r.broker] = r.session
 		}
 	}
 	for id := range img.Features {
-		if id != w.cfg.BrokerID && img.Brokers[id] == nil {
+		if id != w.cfg.BrokerID && img.Brokers[id] == nil && w.mute[id] == 0 {
 			absent++
 		}
 	}
@@ -109,14 +110,14 @@ func (w *clockWatch) compare(sender *peer.Sender[*peer.Call], img *metadata.Imag
 
 // ask passes a broker's report to the clock.
 func (w *clockWatch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witness bool) {
-	ctx, cancel := context.WithTimeout(w.ctx, clockWait)
+	ctx, cancel := context.WithTimeout(w.ctx, clock.ReportAgeMax)
 	defer cancel()
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-clock", "1"
 	req.UnknownTags.Set(wire.ClockTag, []byte{0})
 	began := time.Now()
 	resp, err := peer.Ask(ctx, sender, broker, req)
-	if err != nil || time.Since(began) > clockWait { // this process may have been paused with the response in hand
+	if err != nil || time.Since(began) > clock.ReportAgeMax { // this process may have been paused with the response in hand
 		return false, false
 	}
 	report, ok := clock.ParseReport(wire.Tagged(&resp.(*kmsg.ApiVersionsResponse).UnknownTags, wire.ClockTag))
@@ -134,6 +135,9 @@ func (w *clockWatch) nameWrongClocks() {
 		}
 	}
 }
+
+// Clock returns the broker's source of time.
+func (b *Broker) Clock() *clock.Clock { return b.cfg.Clock }
 
 // ClockOffset is mq.BrokerStats.ClockOffset.
 func (b *Broker) ClockOffset() time.Duration {

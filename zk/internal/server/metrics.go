@@ -249,7 +249,10 @@ func (s *Server) MetricsHandler() http.Handler {
 		}
 		w.Header().Set("Content-Type", promtext.ContentType)
 		st := s.Stats()
-		_, _ = w.Write(appendProcess(s.appendCertificates(appendPrometheus(nil, &st)))) // fails if the scraper has gone
+		text := appendPrometheus(nil, &st)
+		text = s.appendCertificates(text)
+		text = s.appendClockOffset(text)
+		_, _ = w.Write(appendProcess(text)) // fails if the scraper has gone
 	})
 }
 
@@ -268,6 +271,12 @@ func (s *Server) appendCertificates(b []byte) []byte {
 	}
 	add(promtext.NoLabels.With("use", "quorum"), s.cfg.PeerTLS)
 	return b
+}
+
+// appendClockOffset adds by how much the machine's clock is ahead of the time that most servers share.
+func (s *Server) appendClockOffset(b []byte) []byte {
+	ahead, _ := s.dates.Offsets()
+	return appendSingle(b, "vivarium_zookeeper_clock_offset_seconds", "gauge", ahead.Seconds())
 }
 
 // appendSingle appends a metric that has one sample. ZooKeeper repeats the name as the help text.

@@ -37,8 +37,9 @@ func (s *loop) reap(now time.Duration) {
 	}
 	if !r.busy() && now >= r.scanAt {
 		r.scanAt = now + min(s.cfg.ContainerCheckInterval, math.MaxInt64-now)
-		r.due = s.tree.Load().Reapable(nil, s.leaderTime(), neverUsed)
-		r.findOverdue(s.tree.Load().Mortals(s.leaderTime(), neverUsed), now)
+		date := min(s.leaderTime(), s.dates.Earliest())
+		r.due = s.tree.Load().Reapable(nil, date, neverUsed)
+		r.findOverdue(s.tree.Load().Mortals(date, neverUsed), now)
 	}
 	r.share = min(r.share, 1) + float64(s.cfg.ContainersPerMinute)*float64(s.tick)/float64(time.Minute)
 	for ; r.share >= 1 && len(r.due) > 0; r.share-- {

@@ -1,6 +1,8 @@
 package server_test
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +19,7 @@ type clockTest struct {
 	*testing.T
 	clocks clock.Machines
 	c      *zk.Client
+	e      *zk.Ensemble
 }
 
 func withClocks(t *testing.T, servers int, fn func(t *clockTest)) {
@@ -34,7 +37,7 @@ func withClocks(t *testing.T, servers int, fn func(t *clockTest)) {
 		c, err := e.Connect(t.Context())
 		require.NoError(t, err)
 		defer c.Close()
-		fn(&clockTest{t, clocks, c})
+		fn(&clockTest{t, clocks, c, e})
 	})
 }
 
@@ -65,6 +68,36 @@ func TestOneWrongClockExpiresNoZnode(t *testing.T) {
 				require.ElementsMatch(t, []string{"day", "zookeeper"}, t.after(3*time.Second))
 				t.clocks[id+1].Set(0)
 			}
+		}
+	})
+}
+
+// One server of three is down, and another has started with a clock that is far ahead.
+func TestTieOfClocksExpiresNoZnode(t *testing.T) {
+	for _, wrong := range []int64{1, 2} { // one of them leads
+		withClocks(t, 3, func(t *clockTest) {
+			t.create("/day", 24*time.Hour)
+			t.after(time.Second)
+			require.NoError(t, t.e.Kill(3))
+			require.NoError(t, t.e.Kill(wrong))
+			t.clocks[wrong].Set(48 * time.Hour)
+			require.NoError(t, t.e.Restart(t.Context(), wrong))
+
+			t.after(3 * time.Second)
+			t.create("/brief", 2*time.Second)
+			require.ElementsMatch(t, []string{"day", "zookeeper"}, t.after(4*time.Second))
+		})
+	}
+}
+
+func TestMetricsNameAWrongClock(t *testing.T) {
+	withClocks(t, 3, func(t *clockTest) {
+		t.clocks[1].Set(-time.Hour)
+		t.after(2 * time.Second)
+		for id, want := range map[int64]string{1: "-3600.0", 2: "0.0"} {
+			w := httptest.NewRecorder()
+			t.e.Server(id).MetricsHandler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+			require.Contains(t, w.Body.String(), "\nvivarium_zookeeper_clock_offset_seconds "+want+"\n")
 		}
 	})
 }

@@ -36,6 +36,7 @@ const (
 )
 
 // ClockTag is a tagged field of ApiVersions, with one byte in the request. The response has the broker's clock.Report.
+// So has a response in a follower's fetch session about once a second, unasked.
 const ClockTag = 10_140
 
 // ClockVersion is the first version of ApiVersions with tagged fields.

@@ -3,6 +3,8 @@ package queuehost
 import (
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -15,6 +17,16 @@ func (s *Service) now() int64 { return s.cfg.Clock.Now() }
 // until returns the duration until a date in milliseconds, and a minute at most.
 func (s *Service) until(at int64) time.Duration {
 	return time.Duration(min(at-s.now(), 60_000)) * time.Millisecond
+}
+
+// awaitClock waits until a broker that has just started has asked its peers for the time, which takes a second at most.
+// Before that it cannot tell which messages have expired.
+func (s *Service) awaitClock() {
+	for !s.cfg.Clock.Compared() {
+		if retry.Sleep(s.ctx, retryPause) != nil {
+			return
+		}
+	}
 }
 
 // ClockStepped wakes all that wait for a date. It does not block.
@@ -38,15 +50,17 @@ func (p *partition) nowLocked() int64 {
 		p.mu.level, p.mu.forgetAt = now.Level, 0
 		p.work.Wake()
 	}
+	p.mu.core.ExpiryLag = now.Now - now.Expiry
 	return now.Now
 }
 
 // followStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
-func (k *sweeper) followStep(level int64) {
-	if level == k.level {
+func (k *sweeper) followStep(now clock.Reading) {
+	disputed := now.Expiry != now.Now
+	if now.Level == k.level && disputed == k.disputed {
 		return
 	}
-	k.level, k.findAt = level, 0
+	k.level, k.disputed, k.findAt = now.Level, disputed, 0
 	for _, l := range k.logs {
 		l.workAt, l.deleteAt = 0, 0
 		for _, w := range l.watches {
@@ -71,4 +85,7 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 }
 
 // at returns the last moment at which the message may be delivered.
-func (e *expiry) at(level int64) int64 { return min(e.date, e.steadyEnd+level) }
+func (e *expiry) at(now clock.Reading) int64 {
+	lag := now.Now - now.Expiry
+	return min(e.date, e.steadyEnd+now.Level-lag) + lag
+}

@@ -301,6 +301,7 @@ func (p *partition) claim() bool {
 	// the end of the log, and skip records for good.
 	p.s.catchUp(p.s.ctx, p.group)
 	p.awaitHandOver()
+	p.s.awaitClock()
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
 	var trouble retry.Lasting
 	for p.alive() {

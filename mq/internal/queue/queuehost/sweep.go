@@ -112,6 +112,8 @@ type sweeper struct {
 	img    *metadata.Image
 	findAt int64
 	level  int64 // of the clock in the last round
+	// disputed says that times to live went by an earlier date in the last round.
+	disputed bool
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
 	// remembering has the running partitions that may have ids to forget.
@@ -212,7 +214,7 @@ func (p *partition) stir() {
 // round does what is due, and returns when the next round is.
 func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 	reading := k.s.cfg.Clock.Read()
-	k.followStep(reading.Level)
+	k.followStep(reading)
 	now := reading.Now
 	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
 		k.findLogs(img, now >= k.findAt)
@@ -466,7 +468,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 		needs = k.s.survey(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
 	}
 	for p, topic := range stale {
-		needs.Await(topic, now)
+		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
 		if !img.Wishes() || complete(img, needs, delay.Topic) {
 			p.forget(now, needs.Sent[topic]-transitMillis)
 		}

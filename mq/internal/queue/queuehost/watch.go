@@ -3,6 +3,7 @@ package queuehost
 import (
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
@@ -127,7 +128,7 @@ func (w *watch) tend() {
 	}
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
-	due, fresh := w.due(now, reading.Level)
+	due, fresh := w.due(reading)
 	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
 	if live {
 		w.recallAt = now + heldMillis
@@ -194,12 +195,12 @@ func (w *watch) scan(set *share.Settings) {
 }
 
 // due returns the unfinished messages that have expired, ascending, and whether some have since the last call.
-func (w *watch) due(now, level int64) (offsets []int64, fresh bool) {
+func (w *watch) due(now clock.Reading) (offsets []int64, fresh bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
 	since := w.dueAt
 	w.dueAt = share.Never
 	for _, e := range w.expiring {
-		if at := e.at(level); now <= at {
+		if at := e.at(now); now.Now <= at {
 			w.dueAt = min(w.dueAt, at)
 		} else {
 			offsets, fresh = append(offsets, e.offset), fresh || at >= since

@@ -96,7 +96,7 @@ func (p *Partition) room(f *Fetch) bool {
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
 	if p.recall < p.next {
-		p.recallIDs(page)
+		p.recallIDs(now, page)
 		return
 	}
 	if p.backlogs.starving > 0 {
@@ -154,7 +154,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		}
 		l := labelsOf(r, p.Topic)
 		mine := p.filterOf(f).Matches(l.subject, r.Headers)
-		key, ok := p.admits(r, l, mine)
+		key, ok := p.admits(now, r, l, mine)
 		if !ok || p.shelve(r, key) {
 			continue
 		}
@@ -178,7 +178,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
 // the member which reads it wants it.
-func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool) {
+func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint64, ok bool) {
 	if l.queue == nil && !p.set.KeyPattern.matches(r) {
 		return 0, false
 	}
@@ -190,7 +190,7 @@ func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool)
 	if l.queue != nil {
 		ok = string(l.queue) == p.group
 	} else if !l.skips || !Skips(r, p.group, p.Topic) {
-		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l, g))
+		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(now, r, l, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -199,10 +199,10 @@ func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool)
 }
 
 // recallIDs learns again the ids that the last leader knew.
-func (p *Partition) recallIDs(page *Page) {
+func (p *Partition) recallIDs(now int64, page *Page) {
 	records := page.Since(p.recall)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
-		p.admits(&records[i], labelsOf(&records[i], p.Topic), false)
+		p.admits(now, &records[i], labelsOf(&records[i], p.Topic), false)
 	}
 	p.recall = min(page.To, p.next)
 }
@@ -242,7 +242,7 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 // deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
 	e.quiet = l.quiet
-	if l.ttl > 0 && now > l.expiresAt(&r.Record) {
+	if l.ttl > 0 && now-p.ExpiryLag > l.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}

@@ -28,8 +28,29 @@ type dedupEntry struct {
 	previous               int64 // the number of the last entry with this id that opens a window, or -1
 	// reach is the number of the last duplicate that has opened no window because of this entry. A leader that reread
 	// the duplicate without this entry would take it for the first copy.
-	reach     int64
+	reach int64
+	// ahead is by how much the clock that has dated the record is ahead of the present one, as far as that is known.
+	ahead     int64
 	duplicate bool
+}
+
+// sentByPresentClock returns the time of sending, as if the clock had not been set back since.
+func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.ahead, 0) }
+
+// gapTo returns the time between the sending of this entry's record and that of a record which was just read.
+func (e *dedupEntry) gapTo(next *dedupEntry) int64 {
+	sent := e.sentByPresentClock()
+	if next.ahead > 0 { // both were dated before the clock was set back
+		sent = e.sent
+	}
+	return max(sent-next.sent, next.sent-sent)
+}
+
+// step follows a step of the date.
+func (s *dedupWindow) step(by int64) {
+	for i := range s.list {
+		s.list[i].ahead -= by
+	}
 }
 
 // oldest returns the offset of the first entry, or none if the window is empty.
@@ -54,7 +75,7 @@ func (s *dedupWindow) drop(n int) {
 // forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	reach := int64(0)
-	for i := 0; i < len(s.list) && (s.list[i].sent <= upTo || s.list[i].reach < 0); i++ {
+	for i := 0; i < len(s.list) && (s.list[i].sentByPresentClock() <= upTo || s.list[i].reach < 0); i++ {
 		if reach = max(reach, s.list[i].reach); reach <= s.first+int64(i) {
 			dropped = i + 1
 		}
@@ -64,12 +85,15 @@ func (s *dedupWindow) forget(upTo int64) (dropped int) {
 }
 
 // repeats adds a record's id, and reports whether an earlier record with that id was sent within the window of it.
-func (s *dedupWindow) repeats(r *Record, l labels, g Guarantees) (duplicate bool) {
+func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (duplicate bool) {
 	if len(s.list) >= dedupEntriesMax {
 		s.drop(1)
 	}
 	sum, number := sha256.Sum256(l.id), s.first+int64(len(s.list))
 	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: l.sentAt(&r.Record), appended: l.appendedAt(&r.Record), previous: -1}
+	if e.appended > now+AheadMax {
+		e.ahead = e.appended - now
+	}
 	if at, seen := s.newest[e.id]; seen {
 		e.previous = at
 	}
@@ -78,7 +102,7 @@ func (s *dedupWindow) repeats(r *Record, l labels, g Guarantees) (duplicate bool
 		if other.appended+2*SkewMax <= e.sent-g.DuplicateWindow { // and so were all before it
 			break
 		}
-		if duplicate = max(other.sent-e.sent, e.sent-other.sent) < g.DuplicateWindow; duplicate && g.FixedWindow {
+		if duplicate = other.gapTo(&e) < g.DuplicateWindow; duplicate && g.FixedWindow {
 			other.reach, e.reach = number, -1
 		}
 		at = other.previous
@@ -108,7 +132,7 @@ func (p *Partition) ForgetAt() int64 {
 	case len(p.ids.list) == 0:
 		return Never
 	}
-	return p.ids.list[0].sent + p.set.longestWindow()
+	return p.ids.list[0].sentByPresentClock() + p.set.longestWindow()
 }
 
 // Forget drops the ids that no record can repeat any more. The caller knows that no record from the offset end on was

@@ -53,6 +53,8 @@ type entry struct {
 type Partition struct {
 	// Topic is the name of the partition's topic. The caller sets it before the first fetch.
 	Topic string
+	// ExpiryLag is by how much the date that ends times to live is behind now. It is 0 unless clocks are in dispute.
+	ExpiryLag int64
 
 	group string
 	set   *Settings

@@ -3,8 +3,8 @@ package share
 import "slices"
 
 // A Partition goes by the date, since its times are stored and compared with timestamps. When the date steps, its
-// caller says so. A lock then lasts as long as it would have. A wait for a retry counts a forward step, which may be
-// time asleep, and is never lengthened by a backward one.
+// caller says so. A lock then lasts as long as it would have. A wait for a retry or a duplicate window counts a forward
+// step, which may be time asleep, and is never lengthened by a backward one.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
@@ -12,6 +12,7 @@ const AheadMax = 2000
 // Step tells the partition that the date has stepped by so many milliseconds. It comes before any call with a new date.
 func (p *Partition) Step(by int64) {
 	p.level += by
+	p.ids.step(by)
 	for i := range p.entries {
 		e := &p.entries[i]
 		if e.phase == locked {

@@ -52,7 +52,7 @@ func (p *Partition) Behind(end int64) (int64, bool) {
 // ReadAhead reads the records of a page below end, and delivers none.
 func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 	if p.recall < p.next {
-		p.recallIDs(page)
+		p.recallIDs(now, page)
 		return
 	}
 	next, records := min(page.To, end), page.Since(p.next)
@@ -63,9 +63,9 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			break
 		}
 		l := labelsOf(r, p.Topic)
-		key, ok := p.admits(r, l, false)
+		key, ok := p.admits(now, r, l, false)
 		e := entry{offset: r.Offset, key: key, cohort: 1, quiet: l.quiet}
-		if now > l.expiresAt(&r.Record) {
+		if now-p.ExpiryLag > l.expiresAt(&r.Record) {
 			e.doom, key = Expired, 0 // in a backlog it would wait for a fetch
 		}
 		if !ok || p.shelve(r, key) {

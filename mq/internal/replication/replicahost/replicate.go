@@ -298,7 +298,8 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	}
 	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
 	// Patience.
-	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
+	began := time.Now()
+	deadline := began.Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
 	_ = c.Net.SetReadDeadline(deadline)
 	if err := c.Send(req); err != nil {
 		return err
@@ -311,6 +312,7 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	_ = c.Net.SetReadDeadline(deadline)
 	resp, err := c.Receive(req, corr)
 	if err == nil {
+		f.hearClock(resp.(*kmsg.FetchResponse), began)
 		err = f.take(resp.(*kmsg.FetchResponse))
 	}
 	if err == nil && cut != nil {

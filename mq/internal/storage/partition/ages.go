@@ -136,12 +136,10 @@ func (p *Partition) cutAges(end int64) error {
 // clampFuture lowers ages.clampFrom to the first of p.headers that is dated in the future, before that is appended.
 // The caller holds change.
 func (p *Partition) clampFuture() error {
+	present := p.cfg.Clock.Now() + aheadSlack
 	for i := range p.headers {
 		h := &p.headers[i]
-		if h.MaxTimestamp <= p.present { // saves nearly all appends a look at the clock
-			continue
-		}
-		if p.present = p.cfg.Clock.Now() + aheadSlack; h.MaxTimestamp <= p.present {
+		if h.MaxTimestamp <= present {
 			continue
 		}
 		if a := p.ages.Load(); a != nil && a.clampFrom <= h.BaseOffset {
@@ -226,10 +224,11 @@ func (p *Partition) ExpireProducers(now, idleMax int64) error {
 	if newest < 0 || !stored || p.usable() != nil {
 		return nil
 	}
-	a, err := p.loadAges()
+	err := p.dropStampsAhead()
 	if err != nil {
 		return err
 	}
+	a := p.ages.Load()
 	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
 		err = p.stampEnd(now, idleMax)
 	}
@@ -238,6 +237,14 @@ func (p *Partition) ExpireProducers(now, idleMax int64) error {
 		p.forgetProducers(a.stamps[i].end)
 	}
 	return err
+}
+
+// dropStampsAhead removes the stamps of a clock that was ahead. No producer would expire until their date.
+func (p *Partition) dropStampsAhead() error {
+	now := p.cfg.Clock.Now()
+	return p.changeAges(func(a *ages) {
+		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool { return datedAhead(s.time, now) })
+	})
 }
 
 // lastExpired returns the index of the newest stamp that is older than idleMax, or -1.
@@ -258,7 +265,7 @@ func (p *Partition) stampEnd(now, idleMax int64) error {
 	}
 	s := stamp{p.leo.Load(), now}
 	if segments := l.Segments(); len(segments) > 0 {
-		s.time = segments[len(segments)-1].LastAppend
+		s.time = p.lastAppend(segments[len(segments)-1:])
 	}
 	return p.changeAges(func(a *ages) {
 		last := stamp{0, math.MinInt64}

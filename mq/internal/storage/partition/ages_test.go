@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -268,6 +269,29 @@ func TestProducersExpireAcrossRestarts(t *testing.T) {
 		stored, err := readAges(b.fs, b.path(agesFile))
 		require.NoError(t, err)
 		require.Len(t, stored.stamps, 6, "one that has expired, and those of the last hour")
+	})
+}
+
+// After a correction of the clock, producers expire and batches dated ahead are as old as their append.
+func TestAgesAfterAClockWasAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		machine := clock.NewMachine()
+		machine.Set(1000 * time.Hour)
+		dates := clock.New(machine, slog.New(slog.DiscardHandler))
+		b := newBench(t, vfs.NewMem(), func(c *Config) { c.Clock, c.Settings.RetentionMillis = dates, hour }).lead(1)
+		b.add(1, idempotent(1, 0, 0, 1))
+		b.expireIn(1000 * hour)
+
+		machine.Set(0)
+		b.add(1, idempotent(2, 0, 0, 1))
+		b.add(1, plain(1, 10, millis()+500*hour))
+		b.expireIn(0)
+		require.Len(t, b.Producers(), 2)
+
+		pass(hour + 1)
+		b.expireIn(0)
+		require.Empty(t, b.Producers())
+		require.EqualValues(t, 3, b.retain(millis()))
 	})
 }
 

@@ -90,3 +90,15 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 	}
 	return nil
 }
+
+// warnOfExpired logs the first batch that is too old for the retention when it arrives. The caller holds change.
+func (p *Partition) warnOfExpired(s *Settings, timestamp, now int64) {
+	expired := s.RetentionMillis > 0 && timestamp != batch.NoTimestamp && timestamp < now-max(s.RetentionMillis, warnAhead)
+	if !expired || s.Compacts || p.warnedOld {
+		return
+	}
+	p.warnedOld = true
+	p.cfg.Logger.Warn("records arrive with timestamps older than retention.ms, and may be deleted at once; "+
+		"correct the producer's clock, or set message.timestamp.type=LogAppendTime",
+		"topic", s.Topic, "timestamp", time.UnixMilli(timestamp).UTC())
+}

@@ -50,7 +50,7 @@ type Partition struct {
 	records   []wal.Record     // scratch
 	staged    []stagedProducer // scratch
 	sinceCkpt int64            // bytes appended since the last checkpoint
-	present   int64            // no timestamp up to this one is in the future
+	warnedOld bool             // see warnOfExpired
 	exists    bool             // the directory does
 	fresh     bool             // its log has yet to begin at the log end
 	dirty     atomic.Bool      // meta says that the log may have changed; read without change by Cold
