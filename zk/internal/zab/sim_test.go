@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
@@ -32,7 +33,7 @@ func simBatch(name string) sim.Batch {
 			"reconfig.leader-leaves", "reconfig.joins", "reconfig.pending-start", "history.wanted", "history.read", "propose.reconfig", "servers.grown", "disk.committed",
 			"fault.older-copy", "fault.lost-tail", "damage.full-outage", "damage.running", "damage.lost-committed", "damage.below-epoch-start",
 			"late.returned", "late.diverged", "late.later-epoch", "late.snapshot",
-			"fault.hang", "fault.repair", "stall.elected", "stall.LEADING", "stall.FOLLOWING", "stall.all-slow",
+			"fault.hang", "fault.repair", "stall.elected", "stall.LEADING", "stall.FOLLOWING", "stall.all-slow", "clock.ahead", "clock.behind",
 		},
 	}
 }
@@ -61,6 +62,7 @@ func simSeed(e *sim.Engine) error {
 	extra := []int{0, 0, 0, 1, 2, 3}[r.IntN(6)]
 	e.Mark(fmt.Sprintf("servers.%d", n))
 	c := newSimCluster(e, n, extra, sim.DrawNetFaults(r), drawConfig(r))
+	c.clocks = clocksim.New(e, len(c.nodes), c.net, c.failf)
 	c.reconf = extra > 0 || sim.Chance(r, 0.3)
 	c.codec = sim.Chance(r, 0.1)
 	c.fsync = time.Duration(sim.LogUniform(r, 1e5, 2e7))

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
@@ -50,6 +51,7 @@ type simNode struct {
 
 // simCluster is an ensemble, and all that an omniscient observer knows about it.
 type simCluster struct {
+	clocks *clocksim.Clocks
 	e      *sim.Engine
 	net    *sim.Net[Message]
 	nodes  []*simNode
@@ -135,6 +137,7 @@ func (c *simCluster) start(nd *simNode) {
 	nd.barriers = make(map[uint64]int)
 	nd.incarnation++
 	c.net.Up(int(nd.id) - 1)
+	c.clocks.Start(int(nd.id) - 1)
 	c.tick(nd, nd.incarnation)
 	c.drain(nd)
 }

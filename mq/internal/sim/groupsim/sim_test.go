@@ -23,7 +23,7 @@ func TestSim(t *testing.T) {
 	}
 	sim.Batch{
 		Package: "./mq/internal/sim/groupsim", Name: "TestSim", Seeds: seeds, RequiredSeeds: 100, Run: run,
-		Required: []string{"upgraded", "upgraded in a rebalance", "downgraded", "write failed", "compacted", "commit refused", "partitions lost"},
+		Required: []string{"upgraded", "upgraded in a rebalance", "downgraded", "write failed", "compacted", "commit refused", "partitions lost", "clock.ahead", "clock.behind"},
 	}.Test(t)
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
@@ -42,13 +43,14 @@ type world struct {
 	// What holds at the moment: no faults; no new members; the protocol of new members.
 	calm, ending, modern bool
 
-	topic   topic
-	m       *consumergroup.Groups
-	listed  consumergroup.Listed // the group when it was last looked at
-	log     []fsm.Record
-	queue   []fsm.Write // in flight to the log
-	token   fsm.Token
-	replies map[fsm.Token]func(any)
+	calendar fsm.Calendar // of the coordinator's machine
+	topic    topic
+	m        *consumergroup.Groups
+	listed   consumergroup.Listed // the group when it was last looked at
+	log      []fsm.Record
+	queue    []fsm.Write // in flight to the log
+	token    fsm.Token
+	replies  map[fsm.Token]func(any)
 
 	clients []*client // alive, oldest first
 	ids     int
@@ -66,6 +68,7 @@ func newWorld(e *sim.Engine) *world {
 	}
 	w.elect()
 	w.tick()
+	w.stepClock(e.Rand("clock"))
 	return w
 }
 
@@ -76,7 +79,7 @@ func (w *world) failf(format string, args ...any) {
 }
 
 // now is the time in milliseconds.
-func (w *world) now() int64 { return 1_000_000 + w.e.Now().Milliseconds() }
+func (w *world) now() int64 { return 1_800_000_000_000 + w.e.Now().Milliseconds() }
 
 func (w *world) newID() string { w.ids++; return fmt.Sprint("m", w.ids) }
 
@@ -87,6 +90,14 @@ func (w *world) tick() {
 	w.m.Tick(w.now())
 	w.act()
 	w.e.After(50*time.Millisecond, w.tick)
+}
+
+// stepClock sets the coordinator's wall clock, now and from time to time. That is no fault: it must cost no session.
+func (w *world) stepClock(r *rand.Rand) {
+	lead := clocksim.DrawError(w.e, r).Milliseconds()
+	w.calendar = fsm.Calendar{DateLead: lead, SafeLead: min(lead, 0)}
+	w.m.SetCalendar(w.calendar)
+	w.e.After(sim.Exp(r, 8*time.Second), func() { w.stepClock(r) })
 }
 
 func (w *world) grow() {
@@ -119,6 +130,7 @@ func (w *world) elect() {
 			w.failf("%v", err)
 		}
 	}
+	w.m.SetCalendar(w.calendar)
 	w.m.Tick(w.now())
 	w.m.SetTopics(w.topic)
 	w.act()

@@ -96,6 +96,7 @@ func (b *broker) start() {
 	b.lookout = lookout{watches: map[controller.Peer]*watch{}, accused: map[controller.Peer]bool{}}
 	b.watchdog = watchdog{silent: map[int32]int{}}
 	b.c.net.Up(b.node())
+	b.c.clocks.Start(b.node())
 	b.connect()
 	b.tick(0)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -15,6 +16,7 @@ import (
 
 // cluster is brokers, clients, a network and a model of ZooKeeper.
 type cluster struct {
+	clocks  *clocksim.Clocks
 	e       *sim.Engine
 	r       *rand.Rand
 	net     *sim.Net[msg]

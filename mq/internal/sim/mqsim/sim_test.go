@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -33,7 +34,7 @@ func TestSim(t *testing.T) {
 			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone", "reassign.deleted",
 			"rot.leader", "rot.follower", "repair.waits", "repair.set.aside", "repair.verified",
 			"damage.lost.committed", "damage.evidence", "isr.yield", "isr.overrule", "isr.confirm", "isr.inherit",
-			"suspended.stalled=true", "suspended.stalled=false",
+			"suspended.stalled=true", "suspended.stalled=false", "clock.ahead", "clock.behind",
 			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
 		},
 		Run: run,
@@ -43,6 +44,7 @@ func TestSim(t *testing.T) {
 // run is one seed.
 func run(e *sim.Engine) error {
 	c := draw(e)
+	c.clocks = clocksim.New(e, len(c.brokers), c.net, c.check.failf)
 	for _, b := range c.brokers {
 		e.After(sim.Exp(c.r, 200*time.Millisecond), b.start)
 	}

@@ -1,0 +1,147 @@
+package clocksim
+
+import (
+	"log/slog"
+	"math/rand/v2"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+)
+
+const (
+	// period is the time between two comparisons of a node.
+	period = 2 * time.Second
+	// earlyMax is how much too early a node may delete, and errorMax how wrong its time may be if it hears all others.
+	earlyMax = time.Minute + errorMax
+	errorMax = 3 * time.Second
+	// aloneMax is the time without a witness after which a node trusts its own clock.
+	aloneMax = 10 * time.Minute
+)
+
+// Network tells which nodes can exchange reports. A sim.Net is one.
+type Network interface {
+	IsDown(node int) bool
+	IsCut(from, to int) bool
+}
+
+// Clocks are the clocks of a simulation's nodes. A nil Clocks does nothing.
+type Clocks struct {
+	e     *sim.Engine
+	r     *rand.Rand
+	net   Network
+	failf func(format string, args ...any)
+	nodes []node
+	wrong int // the node whose machine is set
+}
+
+type node struct {
+	machine *clock.Machine
+	clock   *clock.Clock // nil before the first start
+	// witnessed says that the node has heard a peer since its start. aloneSince is the last such time, or the start.
+	witnessed  bool
+	aloneSince time.Duration
+}
+
+// New returns the clocks of n nodes, or nil if they are too few to outvote one. It reports violations to failf.
+func New(e *sim.Engine, n int, net Network, failf func(format string, args ...any)) *Clocks {
+	if n < 3 {
+		return nil
+	}
+	c := &Clocks{e: e, r: e.Rand("clocks"), net: net, failf: failf, nodes: make([]node, n)}
+	for i := range c.nodes {
+		c.nodes[i].machine = clock.NewSimulated(c.now)
+	}
+	c.wrong = c.r.IntN(n)
+	c.step()
+	return c
+}
+
+// DrawError returns by how much a clock is wrong: not at all, or by a second to a year in either direction.
+func DrawError(e *sim.Engine, r *rand.Rand) time.Duration {
+	d := time.Duration(sim.LogUniform(r, float64(time.Second), float64(365*24*time.Hour)))
+	switch r.IntN(3) {
+	case 0:
+		e.Mark("clock.ahead")
+		return d
+	case 1:
+		e.Mark("clock.behind")
+		return -d
+	}
+	return 0
+}
+
+// Start gives a node's new process its clock.
+func (c *Clocks) Start(i int) {
+	if c == nil {
+		return
+	}
+	n := &c.nodes[i]
+	own := clock.New(n.machine, slog.New(slog.DiscardHandler))
+	n.clock, n.witnessed, n.aloneSince = own, false, c.e.Now()
+
+	var round func()
+	round = func() {
+		if n.clock == own && c.runs(i) {
+			c.checkDeletion(i)
+			c.compare(i)
+			c.e.After(period, round)
+		}
+	}
+	c.e.After(0, round)
+}
+
+// now returns the true time.
+func (c *Clocks) now() time.Time { return time.Unix(1_800_000_000, 0).Add(c.e.Now()) }
+
+// ahead returns how far a date lies in the future.
+func (c *Clocks) ahead(millis int64) time.Duration { return time.UnixMilli(millis).Sub(c.now()) }
+
+func (c *Clocks) runs(i int) bool { return c.nodes[i].clock != nil && !c.net.IsDown(i) }
+
+// step sets the wrong machine's clock, now and from time to time.
+func (c *Clocks) step() {
+	d := DrawError(c.e, c.r)
+	c.e.Tracef("the clock of node %d is wrong by %v", c.wrong, d)
+	c.nodes[c.wrong].machine.Set(d)
+	if c.runs(c.wrong) {
+		c.checkDeletion(c.wrong)
+	}
+	c.e.After(sim.Exp(c.r, 15*time.Second), c.step)
+}
+
+// compare passes a node the reports of the peers that it reaches.
+func (c *Clocks) compare(i int) {
+	n, absent := &c.nodes[i], 0
+	for peer := range c.nodes {
+		switch {
+		case peer == i:
+		case !c.runs(peer) || c.net.IsCut(i, peer) || c.net.IsCut(peer, i):
+			absent++
+		default:
+			n.clock.Hear(int64(peer), c.nodes[peer].clock.Report())
+			n.witnessed, n.aloneSince = true, c.e.Now()
+		}
+	}
+	n.clock.Asked(absent)
+
+	if r := n.clock.Read(); absent == 0 && max(c.ahead(r.Now).Abs(), c.ahead(r.Safe).Abs()) > errorMax {
+		c.failf("R23: node %d hears all clocks, and is wrong by %v, for deletion by %v", i, c.ahead(r.Now), c.ahead(r.Safe))
+	}
+}
+
+// checkDeletion checks the dates by which a broker deletes, and that of a ZooKeeper leader, which has heard a peer.
+func (c *Clocks) checkDeletion(i int) {
+	n := &c.nodes[i]
+	if c.e.Now()-n.aloneSince >= aloneMax {
+		return
+	}
+	r := n.clock.Read()
+	date := max(r.Safe, r.Expiry)
+	if n.witnessed {
+		date = max(date, n.clock.Earliest())
+	}
+	if c.ahead(date) > earlyMax {
+		c.failf("R23: node %d would delete %v too early", i, c.ahead(date))
+	}
+}
