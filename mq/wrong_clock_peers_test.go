@@ -57,13 +57,17 @@ func TestClientsOfANodeDateRecordsByTheSharedTime(t *testing.T) {
 	})
 }
 
-func TestRecordsThatArriveExpiredAreLogged(t *testing.T) {
+func TestLossToAProducersClockIsLogged(t *testing.T) {
 	withClocks(t, processes(1), func(t *clockTest) {
-		const warning = "older than retention.ms"
-		t.fill("orders", nil, 1)
+		const warning = "because their timestamps are old"
+		t.fill("brief", briefly, 1)
+		t.elapse(4 * time.Second)
 		require.Zero(t, t.log.Count(warning))
+
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders"}))
 		for range 2 {
 			t.write(&Record{Topic: "orders", Timestamp: time.Now().Add(-200 * time.Hour)})
+			t.elapse(2 * time.Second)
 		}
 		require.Equal(t, 1, t.log.Count(warning))
 	})

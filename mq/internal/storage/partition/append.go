@@ -53,7 +53,6 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 		res.Duplicate = true
 		return res, nil
 	}
-	p.warnOfExpired(s, p.headers[0].MaxTimestamp, now)
 	return res, p.write(s, false)
 }
 

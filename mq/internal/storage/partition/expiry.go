@@ -91,14 +91,14 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 	return nil
 }
 
-// warnOfExpired logs the first batch that is too old for the retention when it arrives. The caller holds change.
-func (p *Partition) warnOfExpired(s *Settings, timestamp, now int64) {
-	expired := s.RetentionMillis > 0 && timestamp != batch.NoTimestamp && timestamp < now-max(s.RetentionMillis, warnAhead)
-	if !expired || s.Compacts || p.warnedOld {
+// warnOfEarlyExpiry logs the first segment that expires by its timestamps before it has been stored for half of the
+// retention. The caller holds upkeep.
+func (p *Partition) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now int64) {
+	stored := now - seg.FirstAppend
+	if p.warnedEarly || stored < 0 || stored+warnAhead > s.RetentionMillis/2 {
 		return
 	}
-	p.warnedOld = true
-	p.cfg.Logger.Warn("records arrive with timestamps older than retention.ms, and may be deleted at once; "+
-		"correct the producer's clock, or set message.timestamp.type=LogAppendTime",
-		"topic", s.Topic, "timestamp", time.UnixMilli(timestamp).UTC())
+	p.warnedEarly = true
+	p.cfg.Logger.Warn("retention removes records that have arrived lately, because their timestamps are old; "+
+		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }

@@ -50,7 +50,6 @@ type Partition struct {
 	records   []wal.Record     // scratch
 	staged    []stagedProducer // scratch
 	sinceCkpt int64            // bytes appended since the last checkpoint
-	warnedOld bool             // see warnOfExpired
 	exists    bool             // the directory does
 	fresh     bool             // its log has yet to begin at the log end
 	dirty     atomic.Bool      // meta says that the log may have changed; read without change by Cold
@@ -60,6 +59,7 @@ type Partition struct {
 	checkpoints int64 // end of the newest checkpoint on disk, -1 if none
 	active      activeSegment
 	oldest      segmentTime
+	warnedEarly bool // see warnOfEarlyExpiry
 	// appendAhead and tombstonesAhead stand in for the times of the last append and of the tombstones' compaction.
 	appendAhead, tombstonesAhead standIn
 	firstDirty                   firstDirty

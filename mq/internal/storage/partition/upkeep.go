@@ -152,6 +152,9 @@ func (p *Partition) applyRetention(byAge bool, now, upTo int64) (int64, error) {
 			if !old {
 				break
 			}
+			if next > start {
+				p.warnOfEarlyExpiry(s, &segments[i], now)
+			}
 		}
 		size -= segments[i].Bytes
 		start = max(start, next)
