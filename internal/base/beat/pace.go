@@ -9,27 +9,29 @@ import (
 const (
 	// AwakeFor is how long timers keep their periods after the last activity.
 	AwakeFor = time.Minute
-	// A round lasts the time for which the cluster has dozed, divided by roundShare, within these bounds.
+	// A round lasts the time for which the cluster has been in idle mode, divided by roundShare, within these bounds.
 	roundShare = 32
 	roundMin   = time.Second
 	// RoundMax is thus the most by which a timer is late.
 	RoundMax = 5 * time.Minute
 )
 
-// Pace lets a test's cluster doze, so that idle virtual time costs little. Once nothing has happened for AwakeFor, all
-// periodic timers that use the Pace fire together, once in each of a series of growing rounds. Servers count ticks to
-// judge one another, so to them the cluster merely runs in slow motion. Any activity restores every period at once.
+// Pace puts a test's cluster into idle mode, in which virtual time costs little. Once nothing has happened for
+// AwakeFor, all periodic timers that use the Pace fire together, once in each of a series of growing rounds. Servers
+// count ticks to judge one another, so to them the cluster merely runs in slow motion. Any activity restores every
+// period at once.
 //
-// A nil Pace never dozes, and that is what servers have outside of tests. All methods are safe for concurrent use.
+// A nil Pace never enters idle mode, and that is what servers have outside of tests. All methods are safe for
+// concurrent use.
 type Pace struct {
 	mu       sync.Mutex
-	until    time.Time // when dozing begins
+	until    time.Time // when idle mode begins
 	held     bool
 	roundEnd time.Time
 	// stretched has the timers that wait for roundEnd, with their own periods.
 	stretched map[*time.Timer]time.Duration
 	woken     chan struct{} // closed by Wake; nil if nobody rests
-	enlisted  sync.Map      // its keys are the sessions whose clients doze too
+	enlisted  sync.Map      // its keys are the sessions whose clients use the Pace
 }
 
 // NewPace returns a Pace that has just been woken.
@@ -72,12 +74,12 @@ func (p *Pace) Enlist(session int64) {
 }
 
 // Heard reports a request or ping of a session. A client that has not enlisted keeps the cluster awake, because servers
-// that doze would take hours to notice its silence.
+// in idle mode would take hours to notice its silence.
 func (p *Pace) Heard(session int64, timeout time.Duration) {
 	if p == nil {
 		return
 	}
-	if _, dozes := p.enlisted.Load(session); !dozes {
+	if _, paced := p.enlisted.Load(session); !paced {
 		p.WakeFor(timeout)
 	}
 }
@@ -116,8 +118,8 @@ func (p *Pace) leftLocked() time.Duration {
 	return p.roundEnd.Sub(now)
 }
 
-// Reset makes t fire after d, or at the end of the round if the cluster dozes and that is later. It reports whether it
-// has stretched d. Wake may reset such a timer to d even after it was stopped.
+// Reset makes t fire after d, or at the end of the round if the cluster is in idle mode and that is later. It reports
+// whether it has stretched d. Wake may reset such a timer to d even after it was stopped.
 func (p *Pace) Reset(t *time.Timer, d time.Duration) (stretched bool) {
 	return p.ResetWithin(t, d, RoundMax)
 }
@@ -165,7 +167,7 @@ func (p *Pace) Rest(ctx context.Context) bool {
 	return true
 }
 
-// New is the function New for a timer that dozes.
+// New is like the function New, for a timer that idle mode stretches.
 func (p *Pace) New(period time.Duration) Timer {
 	return Timer{time.NewTimer(until(period)), period, p}
 }

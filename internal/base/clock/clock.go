@@ -68,7 +68,7 @@ func (c *Clock) Read() Reading {
 		if v.outvoted {
 			now = steady + v.level
 		}
-		return Reading{Steady: steady, Now: now, Expiry: max(now-v.dispute, 0), Safe: max(now-v.doubt, 0), Level: v.level}
+		return Reading{Steady: steady, Now: now, Expiry: max(now-v.dispute, 0), Safe: max(now-v.safeLag, 0), Level: v.level}
 	}
 }
 

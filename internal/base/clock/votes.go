@@ -34,7 +34,7 @@ type verdict struct {
 	earliest int64 // the median level, or the lower one of two
 	outvoted bool
 	dispute  int64 // Now minus Expiry
-	doubt    int64 // Now minus Safe
+	safeLag  int64 // Now minus Safe
 	reviewAt int64 // when the verdict is out of date even if nothing happens
 }
 
@@ -90,7 +90,7 @@ func (v *votes) awaitAbsent(steady int64, alone bool) {
 	default:
 		v.dispute = 0
 	}
-	v.doubt = max(v.doubt, v.dispute)
+	v.safeLag = max(v.safeLag, v.dispute)
 }
 
 // levels returns the level of each process, ascending.
@@ -114,13 +114,13 @@ func (v *votes) levels() []int64 {
 func (v *votes) awaitCorrection(steady int64, confirmed bool) {
 	waited := v.waitUntil != 0 && steady >= v.waitUntil
 	if confirmed || waited || v.level-v.trusted <= leapMin {
-		v.trusted, v.waitUntil, v.doubt = v.level, 0, 0
+		v.trusted, v.waitUntil, v.safeLag = v.level, 0, 0
 		return
 	}
 	if v.waitUntil == 0 {
 		v.waitUntil = steady + waitMillis
 	}
-	v.doubt, v.reviewAt = v.level-v.trusted, min(v.reviewAt, v.waitUntil)
+	v.safeLag, v.reviewAt = v.level-v.trusted, min(v.reviewAt, v.waitUntil)
 }
 
 func distance(a, b int64) int64 { return max(a-b, b-a) }

@@ -119,7 +119,7 @@ func (s *Slot) OnTrial() bool {
 	return s.trial != nil || s.evicted
 }
 
-// Rank says how much of the descriptors that are kept from clients a connection on trial may claim.
+// Rank determines the share of the reserved descriptors that a connection on trial may claim.
 type Rank int
 
 // The ranks.

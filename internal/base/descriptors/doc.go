@@ -21,7 +21,11 @@ func GiveBack(f func() bool) { giver.Store(&f) }
 func Retry(open func() error, short func(error) bool) error {
 	for {
 		err := open()
-		if give := giver.Load(); err == nil || !short(err) || give == nil || !(*give)() {
+		give := giver.Load()
+		if err == nil || !short(err) {
+			return err
+		}
+		if give == nil || !(*give)() {
 			return err
 		}
 	}

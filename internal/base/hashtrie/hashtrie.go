@@ -161,7 +161,8 @@ func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
 	if n == other {
 		return true
 	}
-	if n != nil && other != nil && n.children != nil && other.children != nil {
+	bothExist := n != nil && other != nil
+	if bothExist && n.children != nil && other.children != nil {
 		for i, child := range n.children {
 			if !child.changed(other.children[i], yield) {
 				return false
@@ -169,10 +170,11 @@ func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
 		}
 		return true
 	}
+
 	if n != nil && n.children != nil {
 		n, other = other, n
 	}
-	var few []*entry[K, V] // those of n, a leaf, that other has not shown yet
+	var few []*entry[K, V] // entries of the leaf n that have not been seen in other
 	if n != nil {
 		few = slices.Clone(n.entries)
 	}

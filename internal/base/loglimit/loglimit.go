@@ -19,7 +19,8 @@ import (
 
 const (
 	window = time.Minute
-	// How many lines pass in a window: that are the same, that have the same message, and that have it as errors.
+	// These bound the lines per window: identical lines, lines with the same message, and error lines with the same
+	// message.
 	sameMax, messageMax, errorMax = 5, 100, 1000
 	// How many different lines and messages a window remembers. Further messages share one count.
 	linesKept, messagesKept = 1 << 15, 256
@@ -162,6 +163,7 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 		ended = l.endWindowLocked()
 		l.began, l.lines, l.messages = now, map[uint64]uint8{}, map[string]*message{}
 	}
+
 	text := r.Message
 	if l.messages[text] == nil && len(l.messages) >= messagesKept {
 		text = ""
@@ -181,6 +183,7 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 		}
 		return true, ended
 	}
+
 	m.omitted++
 	if m.omitted == 1 {
 		l.owed = append(l.owed, m)

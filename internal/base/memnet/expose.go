@@ -45,6 +45,7 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	if e == nil || asked.Port == e.private {
 		return nil
 	}
+
 	port := e.ports[asked]
 	if asked.Host == loopback || asked.Host == "localhost" {
 		port = cmp.Or(port, asked.Port)
@@ -53,6 +54,7 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	if err != nil {
 		return err
 	}
+
 	if port == 0 && asked.Port != 0 {
 		if err := e.reserve(tcp); err != nil {
 			return errors.Join(err, tcp.Close())
@@ -62,6 +64,7 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	if asked.Port != 0 {
 		e.ports[asked] = l.addr.Port
 	}
+
 	e.wg.Go(func() {
 		defer context.AfterFunc(e.ctx, func() { _ = tcp.Close() })()
 		for {

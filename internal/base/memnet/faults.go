@@ -62,7 +62,8 @@ func (n *Network) reshapeLocked() {
 // Reset breaks every connection between a and b; both ends learn at once.
 func (n *Network) Reset(a, b string) {
 	n.resetWhere(func(c *conn) bool {
-		return (c.from == a && c.to == b) || (c.from == b && c.to == a)
+		forward, backward := c.from == a && c.to == b, c.from == b && c.to == a
+		return forward || backward
 	})
 }
 

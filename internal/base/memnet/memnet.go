@@ -138,11 +138,13 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	}
 	owner := from
 	owner = cmp.Or(owner, addr.Host)
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.down[owner] {
 		return nil, opError("listen", network, addr, syscall.ENETDOWN)
 	}
+
 	asked := addr
 	for free := addr.Port == 0; free; {
 		addr.Port = n.portLocked()
@@ -151,6 +153,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	if _, taken := n.mu.listeners[addr.String()]; taken {
 		return nil, opError("listen", network, addr, syscall.EADDRINUSE)
 	}
+
 	l := &listener{net: n, addr: addr, name: addr, host: owner}
 	l.cond.L = &l.mu
 	if err := n.exposeLocked(l, asked); err != nil {
@@ -175,10 +178,12 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 	if err != nil {
 		return nil, opError("dial", network, nil, err)
 	}
+
 	stop := context.AfterFunc(ctx, n.wake)
 	defer stop()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for began, held := time.Now(), false; ; {
 		if err := ctx.Err(); err != nil {
 			return nil, opError("dial", network, addr, err)

@@ -31,9 +31,9 @@ type half struct {
 	writeLate bool // the writer's deadline has passed
 	ring      []byte
 	r, n      int
-	// lent is the rest of a Write that waits for free space. When the ring is empty the reader copies from here
+	// blockedWrite is the rest of a Write that waits for free space. When the ring is empty the reader copies from here
 	// directly.
-	lent []byte
+	blockedWrite []byte
 
 	cutLeft int64         // bytes until the connection is cut; negative: never
 	total   int64         // bytes ever written
@@ -129,7 +129,9 @@ func (d *deadline) stopLocked() {
 // changedLocked wakes everybody who waits for a change of the half.
 func (h *half) changedLocked() {
 	h.cond.Broadcast()
-	if resume := h.resume; resume != nil && (h.n > 0 || h.finished || h.abandoned || h.broken != nil || h.readLate) {
+	ended := h.finished || h.abandoned || h.broken != nil
+	readable := h.n > 0 || ended || h.readLate
+	if resume := h.resume; resume != nil && readable {
 		h.resume = nil
 		h.pool.Run(resume)
 	}
@@ -152,7 +154,7 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 		}
 		if ready := h.arrivedLocked(); ready > 0 {
 			n := h.takeLocked(p[:min(len(p), ready)])
-			return n + h.borrowLocked(p[n:]), nil
+			return n + h.readBlockedWriteLocked(p[n:]), nil
 		}
 		if h.finished && h.n == 0 && !h.stalled {
 			return 0, io.EOF
@@ -220,13 +222,15 @@ func (h *half) takeLocked(p []byte) int {
 	return c
 }
 
-// borrowLocked copies directly from a blocked Write, unless the ring holds earlier bytes or a fault must count them.
-func (h *half) borrowLocked(p []byte) int {
-	if len(h.lent) == 0 || h.n > 0 || h.latency > 0 || h.cutLeft >= 0 || h.writeErrorLocked() != nil {
+// readBlockedWriteLocked copies directly from a blocked Write, unless the ring holds earlier bytes or a fault must
+// count them.
+func (h *half) readBlockedWriteLocked(p []byte) int {
+	needsRing := h.n > 0 || h.latency > 0 || h.cutLeft >= 0
+	if len(h.blockedWrite) == 0 || needsRing || h.writeErrorLocked() != nil {
 		return 0
 	}
-	n := copy(p, h.lent)
-	h.lent = h.lent[n:]
+	n := copy(p, h.blockedWrite)
+	h.blockedWrite = h.blockedWrite[n:]
 	h.total += int64(n)
 	return n
 }
@@ -255,6 +259,7 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 		h.writing = false
 		h.changedLocked()
 	}()
+
 	for {
 		if err := h.writeErrorLocked(); err != nil {
 			return written, nil, err
@@ -267,10 +272,10 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 		}
 		space := ringMax - h.n
 		if space == 0 {
-			h.lent = p
+			h.blockedWrite = p
 			h.cond.Wait()
-			written += len(p) - len(h.lent)
-			if p, h.lent = h.lent, nil; len(p) == 0 {
+			written += len(p) - len(h.blockedWrite)
+			if p, h.blockedWrite = h.blockedWrite, nil; len(p) == 0 {
 				return written, nil, nil
 			}
 			continue

@@ -1,6 +1,7 @@
 //go:build unix
 
-// Package owner has what root makes belong to whom it is made for.
+// Package owner gives files that root creates in a data directory to that directory's owner, so that the server can
+// open them.
 package owner
 
 import (
@@ -14,12 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Keep is for before data directories are made or changed. It returns what gives to
-// their owners all that root has made there since: the server runs as another user, who
-// could not open it. Directories of another disk than the operating system's, and
-// names that are empty, have no owner.
+// Keep records the owners of data directories; call it before creating or changing them. The returned function
+// transfers root's files in each directory to that owner. Keep does nothing unless the process runs as root and disk is
+// vfs.OS. It skips empty names.
 func Keep(disk vfs.FS, dirs ...string) (give func() error) {
-	var gifts []func() error
+	var transfers []func() error
 	for _, dir := range dirs {
 		if os.Geteuid() != 0 || disk != vfs.OS || dir == "" {
 			continue
@@ -31,13 +31,13 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 			}
 		}
 		if owner != nil && owner.Uid != 0 {
-			gifts = append(gifts, func() error { return giveTo(owner, top) })
+			transfers = append(transfers, func() error { return giveTo(owner, top) })
 		}
 	}
 	return func() error {
 		var errs []error
-		for _, gift := range gifts {
-			errs = append(errs, gift())
+		for _, transfer := range transfers {
+			errs = append(errs, transfer())
 		}
 		return errors.Join(errs...)
 	}
@@ -52,9 +52,8 @@ func ownerOf(dir string) *syscall.Stat_t {
 	return st
 }
 
-// giveTo gives an owner what is root's below a directory. The owner may write there
-// already, so that nothing is taken for what its name says: a file with a second
-// name, a link or a device is left alone.
+// giveTo transfers root's files below dir to owner. The owner can already write there, and could plant links to other
+// files of root's. So hard links, symbolic links and devices are left alone.
 func giveTo(owner *syscall.Stat_t, dir string) error {
 	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -88,7 +87,9 @@ func giveOne(owner *syscall.Stat_t, root *os.Root, name string) error {
 		return err
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || st.Uid != 0 || (!info.IsDir() && (!info.Mode().IsRegular() || st.Nlink != 1)) {
+	plainFile := ok && info.Mode().IsRegular() && st.Nlink == 1
+	transferable := info.IsDir() || plainFile
+	if !ok || st.Uid != 0 || !transferable {
 		return nil
 	}
 	return f.Chown(int(owner.Uid), int(owner.Gid))

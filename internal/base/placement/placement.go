@@ -28,6 +28,7 @@ func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 	if start < 0 {
 		start, shift = rng.IntN(n), rng.IntN(n)
 	}
+
 	all := make([][]int32, 0, spec.Partitions)
 	for p := spec.First; p < spec.First+spec.Partitions; p++ {
 		if p > 0 && p%n == 0 {
@@ -112,8 +113,9 @@ func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
 	})
 }
 
-// even gives the counted places of partitions to other brokers, as far as may allows, for as long as that evens out a
-// topic, or the whole without making a topic less even. A broker that has another place in the partition swaps.
+// even balances the positions that counted selects in each partition: all replicas, or only the leader. It moves a
+// position to another broker if may allows it, and the move evens out the topic, or evens out the cluster without
+// harming the topic. If that broker is already in the partition, the two swap positions.
 func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, may func(replicas []int32, at int, to int32) bool) {
 	all, within := map[int32]int{}, make([]map[int32]int, len(topics))
 	for i, partitions := range topics {
@@ -125,6 +127,7 @@ func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []
 			}
 		}
 	}
+
 	step := func(own map[int32]int, replicas []int32, at int) bool {
 		from, to := replicas[at], replicas[at]
 		for _, b := range brokers {
@@ -142,6 +145,7 @@ func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []
 		own[from], own[to], all[from], all[to] = own[from]-1, own[to]+1, all[from]-1, all[to]+1
 		return true
 	}
+
 	for changed := true; changed; {
 		changed = false
 		for i, partitions := range topics {

@@ -98,6 +98,7 @@ func unescape(s string) (string, error) {
 	if strings.IndexByte(s, '\\') < 0 {
 		return s, nil
 	}
+
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {
 		if s[i] != '\\' {
@@ -157,7 +158,9 @@ func (p *Property) Suspect(known func(key string) bool) error {
 		switch {
 		case v[i] == '\\' && i+1 < len(v):
 			i++
-			if c := rune(v[i]); c < utf8.RuneSelf && (unicode.IsLetter(c) || unicode.IsDigit(c)) && !strings.ContainsRune("tnrfu", c) {
+			c := rune(v[i])
+			alphanumeric := c < utf8.RuneSelf && (unicode.IsLetter(c) || unicode.IsDigit(c))
+			if alphanumeric && !strings.ContainsRune("tnrfu", c) {
 				return fmt.Errorf(`the backslash before %q is dropped: `+twoBackslashes, c)
 			}
 		case strings.IndexByte(blanks, v[i]) >= 0 && beginsComment(v[i+1:]):
@@ -172,7 +175,8 @@ func quoted(v string) bool {
 	first, _ := utf8.DecodeRuneInString(v)
 	last, _ := utf8.DecodeLastRuneInString(v)
 	const quotes = "\"'`“”„‘’‚«»"
-	return v != "" && (strings.ContainsRune(quotes, first) || (strings.ContainsRune(quotes, last) && !strings.HasSuffix(v, `\`+string(last))))
+	endsInQuote := strings.ContainsRune(quotes, last) && !strings.HasSuffix(v, `\`+string(last))
+	return v != "" && (strings.ContainsRune(quotes, first) || endsInQuote)
 }
 
 func beginsComment(s string) bool {

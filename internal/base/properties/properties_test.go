@@ -20,7 +20,7 @@ func inUTF16(text string, order binary.AppendByteOrder) []byte {
 	return data
 }
 
-// A text says the same however an editor has saved it.
+// A file parses to the same values however an editor has saved it.
 func TestDecode(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"UTF-8":                    []byte(sample),

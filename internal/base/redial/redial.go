@@ -83,6 +83,7 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 	var counting sync.WaitGroup
 	defer counting.Wait()
 	defer cancel()
+
 	var steps atomic.Int64
 	counting.Go(func() {
 		for {
@@ -94,6 +95,7 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 			}
 		}
 	})
+
 	connect := func() (took time.Duration, ok bool) {
 		began := time.Now()
 		conn, err := Dial(ctx, dial, address)
@@ -102,12 +104,14 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 		}
 		return time.Since(began), err == nil
 	}
+
 	began := time.Now()
 	for _, ok := connect(); !ok; _, ok = connect() {
 		if retry.Sleep(ctx, Period/2) != nil {
 			return false
 		}
 	}
+
 	away := min(time.Since(began), time.Duration(steps.Load()+1)*step)
 	if away < Period*3/2 {
 		return false

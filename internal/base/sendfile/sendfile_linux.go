@@ -25,6 +25,7 @@ func Send(w io.Writer, f *os.File, off, n int64) (sent int64) {
 	if err != nil {
 		return 0
 	}
+
 	_ = file.Control(func(from uintptr) {
 		_ = socket.Write(func(to uintptr) (done bool) {
 			for sent < n {

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 )
 
-// This is the program in testdata/crash with the workaround. It tells most under the race detector.
+// This is the program in testdata/crash with the workaround. It is most sensitive under the race detector.
 func TestElapsedWaitsInABubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()

@@ -1,5 +1,5 @@
-// Package wake wakes a goroutine that waits on a channel of capacity one, and has locks that wait in the same
-// durable way.
+// Package wake wakes a goroutine that waits on a channel of capacity one. It also has locks whose waiters count as
+// durably blocked for testing/synctest.
 package wake
 
 // Up wakes the goroutine that receives from c, now or when it next receives. It never blocks: wake-ups that the
