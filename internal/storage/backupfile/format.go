@@ -26,10 +26,10 @@ const (
 	frameHeader = 18
 	// FrameBytesMax bounds a frame's payload. It is above the largest request of a producer.
 	FrameBytesMax = 256 << 20
-	// LargeBytes is above the usual frames. Of larger ones, readers and writers hold one at a time.
+	// LargeBytes exceeds the usual frame size. Readers and writers hold only one larger frame at a time.
 	LargeBytes = 4 << 20
 
-	// A ZooKeeper server takes no more than these, and so a reader allocates for no more.
+	// These are a ZooKeeper server's limits, so a reader need not allocate for more.
 	pathBytesMax, aclEntriesMax = 65535, 1024
 
 	codecNone, codecSnappy = 0, 1

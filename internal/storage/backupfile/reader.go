@@ -106,6 +106,7 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	if r.chain = crc32.Update(r.chain, castagnoli, head[:14]); r.chain != field(14) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
 	}
+
 	kind, codec, stored, length := Kind(head[0]), head[1], int64(field(2)), int64(field(6))
 	into := &buf
 	switch {
@@ -119,12 +120,14 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	default:
 		return 0, nil, Damaged("the frame at byte %d has codec %d, and %d bytes for %d", at, codec, stored, length)
 	}
+
 	if *into, err = r.append((*into)[:0], int(stored)); err != nil {
 		return 0, nil, err
 	}
 	if crc32.Checksum(*into, castagnoli) != field(10) {
 		return 0, nil, Damaged("the checksum of the frame at byte %d is wrong", at)
 	}
+
 	if codec == codecSnappy {
 		n, err := s2.DecodedLen(r.stored)
 		if err == nil && int64(n) == length {

@@ -130,6 +130,7 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 	if int64(length) > kind.bytesMax() {
 		return fmt.Errorf("a frame of %d bytes, and a backup takes %d in one of kind %q", length, kind.bytesMax(), byte(kind))
 	}
+
 	frames := 1
 	if length > LargeBytes { // it waits for all earlier frames
 		frames = framesAtOnce
@@ -146,6 +147,7 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 	for _, f := range taken[1:] {
 		w.free <- f
 	}
+
 	fill(taken[0])
 	go taken[0].seal(kind)
 	w.queue <- taken[0]

@@ -81,6 +81,7 @@ func (r *Reserve) Grow(size int64) error {
 			return err
 		}
 	}
+
 	if r.Size() >= size {
 		return nil
 	}
@@ -91,6 +92,7 @@ func (r *Reserve) Grow(size int64) error {
 		r.size.Store(size)
 		return nil
 	}
+
 	// Random bytes, since a file system may compress zeros. They need no sync: the system reserves the space at once.
 	piece := make([]byte, Step)
 	for r.Size() < size {
