@@ -23,8 +23,8 @@
 // the reason for every deletion is in the cut as well.
 //
 // The cut is thus a state in which a power failure could have left the cluster, and the restored brokers recover as
-// they would from that: coordinators write the markers that are missing, and delayed messages are sent again under
-// their tickets.
+// they would from that: coordinators write the markers that are missing, and delayed messages are sent again without
+// duplicates.
 package backupwire
 
 import (
@@ -49,7 +49,7 @@ const (
 	CommitWait = 5 * time.Second
 )
 
-// Op is what a request asks for. The numbers travel.
+// Op is what a request asks for. The numbers are part of the wire format.
 type Op uint8
 
 // The operations, with the body of their responses.
@@ -59,7 +59,7 @@ const (
 	Snapshot            // a backupfile.Header, as JSON
 	Cut                 // a list of Log, as JSON
 	Znodes              // the payload of the next frame of znodes; nothing after the last
-	Producers           // those below the start of a partition
+	Producers           // a partition's producer state below its log start
 	Batches             // whole batches of a partition from an offset on
 	Copy                // whether the copy is complete, as JSON; until then the request is repeated
 )
@@ -70,8 +70,8 @@ type Part struct {
 	Index int32       `json:"index"`
 }
 
-// Begun is what a broker knows of the cluster when a backup begins. It spares clients a pause that is bound to be in
-// vain.
+// Begun is what a broker knows of the cluster when a backup begins. It lets the backup avoid holding appends for a cut
+// that is certain to fail.
 type Begun struct {
 	Leaders []int32 `json:"leaders"`          // the brokers that lead any partition
 	Missing string  `json:"missing"`          // a partition that has no leader that serves, if there is one
@@ -88,7 +88,7 @@ type Log struct {
 	Problem      string `json:"problem,omitempty"` // why the log cannot be used
 }
 
-// Args are the fields of a request, which travel in this order and in big endian.
+// Args are the fields of a request, which are encoded in this order and in big endian.
 type Args struct {
 	Op Op
 	// The bounds of Begin.

@@ -19,18 +19,18 @@ import (
 
 // writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
 func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
-	loose, offsets := newLooseEnds(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
+	clients, offsets := newClientScan(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
 	err := w.withLogs(s, func(logs *logSet) error {
 		if err := logs.startAt(s); err != nil {
 			return err
 		}
 		for b := range blocks {
-			if err := errors.Join(loose.see(b, s.Start), offsets.see(b, s.Start), logs.append(b)); err != nil {
+			if err := errors.Join(clients.see(b, s.Start), offsets.see(b, s.Start), logs.append(b)); err != nil {
 				return err
 			}
 			w.recycle(b)
 		}
-		return logs.appendRecords(loose.now, loose.ends)
+		return logs.appendRecords(clients.now, clients.ends)
 	})
 	if found := offsets.suspects(); len(found) > 0 {
 		w.mu.Lock()
@@ -59,6 +59,7 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 			err = fmt.Errorf("%s-%d: %w", s.Topic, s.Partition, err)
 		}
 	}()
+
 	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, 1)
 	settings.Harden() // so that the disk works while the stream is read
 	key := logdir.Key{Topic: t.ID, Index: s.Partition}
@@ -80,9 +81,11 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 	if len(set.logs) == 0 {
 		return nil
 	}
+
 	if err := write(set); err != nil {
 		return err
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id, log := range set.logs {
@@ -134,18 +137,18 @@ func (set *logSet) appendRecords(now int64, values map[string][]byte) error {
 	return set.append(batches)
 }
 
-// looseEnds finds the records of an internal topic that stand for clients of the original: open transactions, and the
-// members of groups. It has a record that ends each. Otherwise those would block new clients until they time out.
-type looseEnds struct {
+// clientScan finds the open transactions and the group members in an internal topic, and builds a record that ends
+// each. They belong to clients of the original cluster, and would block new clients until they time out.
+type clientScan struct {
 	now int64
-	// end returns the value that ends what a record stands for; ok is false if nothing has to be ended. It is nil for
-	// other topics.
+	// end returns the value that ends a record's transaction or membership, or false if there is nothing to end. The
+	// function is nil for topics that have neither.
 	end  func(now int64, key, value []byte) (next []byte, ok bool)
 	ends map[string][]byte // by key
 }
 
-func newLooseEnds(topic string, now int64) *looseEnds {
-	l := &looseEnds{now: now, ends: map[string][]byte{}}
+func newClientScan(topic string, now int64) *clientScan {
+	l := &clientScan{now: now, ends: map[string][]byte{}}
 	switch topic {
 	case backend.TxnTopic:
 		l.end = txn.Abort
@@ -173,8 +176,8 @@ func dismissMembers(now int64, key, value []byte) ([]byte, bool) {
 	return classicgroup.AppendGroupValue(nil, classicgroup.Snapshot{Group: k.Group, ProtocolType: s.ProtocolType, Generation: s.Generation + 1, StateTimestamp: now}), true
 }
 
-// see takes the next batches of a log. Like a coordinator, it passes over a batch whose records it cannot read.
-func (l *looseEnds) see(batches []byte, start int64) error {
+// see scans the next batches of a log. Like a coordinator, it skips a batch whose records it cannot read.
+func (l *clientScan) see(batches []byte, start int64) error {
 	if l.end == nil {
 		return nil
 	}

@@ -18,7 +18,7 @@ type position struct {
 	offset, time int64
 }
 
-// suspects are the positions that may be of a deleted topic, by the keys of their records.
+// suspects holds the committed offsets that may belong to a deleted topic, by record key.
 type suspects map[string]*position
 
 // gone reports whether a position's partition is deleted.
@@ -42,7 +42,7 @@ func newOffsetScan(topic string, c *Catalog) *offsetScan {
 	return &offsetScan{catalog: c, committed: suspects{}, open: map[int64]suspects{}}
 }
 
-// see takes the next batches of the log. Like a coordinator, it passes over a batch whose records it cannot read.
+// see scans the next batches of the log. Like a coordinator, it skips a batch whose records it cannot read.
 func (s *offsetScan) see(batches []byte, start int64) error {
 	if s == nil {
 		return nil
@@ -93,8 +93,9 @@ func (s *offsetScan) commit(offsets suspects) {
 	}
 }
 
-// suspects returns what the log has left. An open transaction may yet be committed, if its coordinator has decided so.
-// So its suspects count, and no tombstone may take its other offsets along.
+// suspects returns the suspects at the end of the log. An open transaction may still commit, if its coordinator has
+// decided so. Its suspects are therefore included. Keys for which it has a valid offset are excluded, because a
+// tombstone would delete that offset too.
 func (s *offsetScan) suspects() suspects {
 	if s == nil {
 		return nil
@@ -113,9 +114,9 @@ func (s *offsetScan) suspects() suspects {
 	return s.committed
 }
 
-// forget appends tombstones for the suspects of a partition that are of deleted topics. It needs the ends of all logs:
-// a position that is older than its topic counts as such only beyond the end, or if a former topic of that name has
-// left a tombstone, since the two times are of different clocks.
+// forget appends tombstones for the suspects that belong to deleted topics. It needs the ends of all logs. A commit
+// time before the topic's creation is no proof, since the two times come from different clocks. So the offset must also
+// lie beyond the log's end, or an earlier topic of that name must have left a tombstone.
 func (w *restorer) forget(s *Section, found suspects) error {
 	tombstones := map[string][]byte{}
 	for key, p := range found {

@@ -66,12 +66,12 @@ type restorer struct {
 	dirs     map[int32]*logdir.Restoring
 	free     chan []byte // buffers
 
-	// These are of the last header.
+	// These fields are reset by each header in the stream.
 	*rewriter
 	znodes  bytes.Buffer
 	out     *backupfile.Writer // to znodes
 	writers errgroup.Group
-	blocks  chan []byte // to the writer of the last partition; nil if that has all
+	blocks  chan []byte // feeds the writer of the current partition; nil when that is complete
 
 	mu       sync.Mutex
 	ends     map[replicaID]int64
@@ -91,6 +91,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	w := &restorer{plan: plan, fail: fail, defaults: brokercfg.Config{}.WithDefaults(), dirs: map[int32]*logdir.Restoring{}}
 	w.free = make(chan []byte, partitionsAtOnce)
 	w.writers.SetLimit(partitionsAtOnce)
+
 	info, err := w.write(ctx, r)
 	if err == nil && info.Cluster == "" {
 		err = errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it")
@@ -100,6 +101,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 			return Info{}, err // the marks stay, since some servers may have their directories
 		}
 	}
+
 	if err != nil {
 		for _, d := range w.dirs {
 			err = errors.Join(err, d.Discard())
@@ -112,7 +114,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	return info, err
 }
 
-// Verify is backup.Verify. ensemble is that of a Plan, and gets the znodes without their data.
+// Verify is backup.Verify. ensemble is like Plan.Ensemble, but gets the znodes without their data.
 func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error) (Info, error) {
 	w := &restorer{plan: Plan{Brokers: 1}, verifies: true}
 	info, err := w.write(ctx, r)
@@ -133,6 +135,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		}
 		w.dirs[id] = d
 	}
+
 	info, err := scan(ctx, r, w)
 	if w.out != nil {
 		defer w.out.Abort()
@@ -140,11 +143,13 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	if err := cmp.Or(err, w.awaitWriters(), context.Cause(ctx)); err != nil {
 		return Info{}, err
 	}
+
 	for s, found := range w.suspects {
 		if err := w.forget(s, found); err != nil {
 			return Info{}, err
 		}
 	}
+
 	names := map[zklayout.ID]string{}
 	for name, t := range w.catalog.Topics {
 		names[t.ID] = name
@@ -158,6 +163,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 			return Info{}, err
 		}
 	}
+
 	if err = w.finish(w.emit); err == nil {
 		_, err = w.out.Close()
 	}
@@ -176,7 +182,7 @@ func (w *restorer) awaitWriters() error {
 	return w.writers.Wait()
 }
 
-// begin makes all that came before void.
+// begin handles a header, and discards everything restored from earlier frames.
 func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	if w.out != nil {
 		w.out.Abort()
@@ -194,7 +200,7 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	return backupfile.JSON(w.out, backupfile.KindHeader, h)
 }
 
-// znode takes a znode that the catalog has.
+// znode rewrites and stores a znode that has been added to the catalog.
 func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
 
 func (w *restorer) emit(z *backupfile.Znode) error {
@@ -222,8 +228,8 @@ func (w *restorer) partition(s *Section) {
 	})
 }
 
-// batches takes a buffer with batches of the last partition, and gives one back for the next frame. It waits for the
-// writer of a large buffer, so that there is only one.
+// batches hands a buffer to the current partition's writer, and returns a free buffer for the next frame. It waits
+// until a large buffer is written, so that only one exists at a time.
 func (w *restorer) batches(buf []byte) (free []byte) {
 	if w.verifies {
 		return buf
@@ -231,7 +237,7 @@ func (w *restorer) batches(buf []byte) (free []byte) {
 	w.blocks <- buf
 	if cap(buf) > backupfile.LargeBytes {
 		w.blocks <- nil
-		w.blocks <- nil // fits once the writer has finished with buf, and has taken the first
+		w.blocks <- nil // this second send blocks until the writer has finished with buf
 		if len(buf) > backupfile.LargeBytes {
 			return buf
 		}

@@ -44,7 +44,7 @@ type Section struct {
 
 // Catalog is what the znodes of a backup say about its cluster.
 type Catalog struct {
-	// Info has what the header and the znodes tell, and the counts of Add.
+	// Info holds the facts from the header, and the counts of AddZnode and AddSection.
 	Info   Info
 	Topics map[string]*Topic
 
@@ -79,7 +79,7 @@ func (c *Catalog) relative(path string) string {
 	return ""
 }
 
-// AddZnode takes the next znode. Like the brokers, it passes over a topic or a configuration that it cannot decode.
+// AddZnode takes the next znode. Like the brokers, it skips a topic or a configuration that it cannot decode.
 func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 	c.Info.Znodes++
 	ref := zklayout.ParsePath(c.relative(z.Path))
@@ -89,8 +89,8 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 	case ref.Kind == zklayout.KindDeleteTopic:
 		c.deleting[ref.Topic] = true
 	case ref.Kind == zklayout.KindTombstone:
-		if stone, err := zklayout.DecodeTombstone(z.Data); err == nil {
-			c.tombstoned[stone.Topic] = true
+		if tombstone, err := zklayout.DecodeTombstone(z.Data); err == nil {
+			c.tombstoned[tombstone.Topic] = true
 		}
 	case ref.Kind == zklayout.KindClusterID:
 		c.Info.Cluster, err = zklayout.DecodeClusterID(z.Data)
@@ -201,7 +201,8 @@ func (s *scanner) partition(payload []byte) error {
 		id.topic = t.ID
 		_, known = t.States[next.Partition]
 	}
-	if !known || s.seen[id] != "" || next.Start < 0 || next.End < next.Start || next.End > offsetMax {
+	validRange := next.Start >= 0 && next.End >= next.Start && next.End <= offsetMax
+	if !known || s.seen[id] != "" || !validRange {
 		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
 	}
 	s.seen[id], s.section, s.next, s.epoch = next.Topic, next, next.Start, -1
@@ -210,7 +211,7 @@ func (s *scanner) partition(payload []byte) error {
 	return nil
 }
 
-// batches checks all that a log checks before it takes batches.
+// batches applies the checks that a log would apply before appending the batches.
 func (s *scanner) batches(payload []byte) (err error) {
 	p := s.section
 	s.catalog.Info.BatchBytes += int64(len(payload))

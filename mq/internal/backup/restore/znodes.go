@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// The original has gone on after its backup, and clients may remember what it gave them then. The restored cluster
-// therefore skips so many leader epochs of each partition, and so many producer ids.
+// The original cluster has continued after its backup, and clients may remember leader epochs and producer ids from
+// that time. The restored cluster therefore skips this many of each.
 const (
 	leaderEpochsSkipped = 10_000
 	producerIDsSkipped  = 1_000_000_000
@@ -33,8 +33,8 @@ type rewriter struct {
 	directories []zklayout.ID        // by broker, from 1
 	replicas    map[string][][]int32 // by topic and partition
 	placed      int                  // partitions so far
-	hasIDs      bool                 // the block of producer ids has come
-	hasSystem   bool                 // so has systemPath
+	hasIDs      bool                 // the backup has a block of producer ids
+	hasSystem   bool                 // the backup has systemPath
 	clusterID   backupfile.Znode     // without its data
 }
 
@@ -55,7 +55,7 @@ func ofOldBrokers(path string) bool {
 	}, below)
 }
 
-// rewrite calls emit with what becomes of a znode that the catalog has: none, one or several.
+// rewrite calls emit with the znodes, if any, that replace z in the new cluster. z must be in the catalog already.
 func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) error) (err error) {
 	path := w.catalog.relative(z.Path)
 	ref := zklayout.ParsePath(path)
@@ -83,14 +83,15 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	case ref.Kind == zklayout.KindState && t != nil && int(ref.Partition) < len(t.Replicas):
 		z.Data, err = offline(t.States[ref.Partition], w.replicas[ref.Topic][ref.Partition])
 	}
+
 	if err != nil {
 		return backupfile.Damaged("znode %.300q: %v", z.Path, err)
 	}
 	return emit(z)
 }
 
-// register emits the parent of the incarnations, and one for each broker that names its directory. A broker trusts the
-// logs of no other.
+// register emits the parent of the incarnations, and one for each broker that names its directory. A broker trusts only
+// the logs in a registered directory.
 func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znode) error) error {
 	parent.Creates += int32(len(w.directories))
 	err := emit(parent)
@@ -115,7 +116,7 @@ func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 				return err
 			}
 		}
-		z := w.clusterID // which is as closed as the new znodes should be
+		z := w.clusterID // the new znodes inherit its ACL
 		z.Path, z.Data = zklayout.ChrootPath, []byte(w.header.Chroot)
 		if err := emit(&z); err != nil {
 			return err
@@ -138,7 +139,7 @@ func skipProducerIDs(data []byte) ([]byte, error) {
 	return zklayout.EncodeProducerIDBlock(block), err
 }
 
-// place deals a topic's partitions out to the brokers. A partition keeps its number of replicas as far as there are
+// place assigns a topic's partitions to the brokers. A partition keeps its number of replicas as far as there are
 // brokers. As when a cluster grows, one that was on every broker, or is internal, gets up to the usual number.
 func (w *rewriter) place(name string, t *Topic) [][]int32 {
 	brokers, all := len(w.directories), make([][]int32, len(t.Replicas))

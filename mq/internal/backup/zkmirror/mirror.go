@@ -7,9 +7,9 @@
 //
 // Freeze reads the changed znodes by one request, which sees one state of the tree. The events of all earlier writes
 // come before its response. If they name no other znode, the whole copy is of that state. Otherwise Freeze tries again
-// with those too. An application that keeps writing new znodes may never let that succeed. Freeze then makes do with
-// the brokers' znodes being of one moment, and says so. Each other znode is still of some moment of the cut, and so
-// consistent with the records.
+// with those too. An application that keeps writing new znodes may never let that succeed. Freeze then settles for a
+// consistent copy of the brokers' own znodes, and returns a warning. Each other znode is still of some moment of the
+// cut, and so consistent with the records.
 //
 // ZooKeeper has no event for a new ACL. One that is set during the backup may be missing.
 package zkmirror
@@ -35,7 +35,7 @@ const (
 	changedMax = 1 << 20
 	// catchUpRounds is how often Walk reads what has changed, so that little is left for Freeze.
 	catchUpRounds = 3
-	// Freeze tries for so many rounds, and so long, to get all znodes of one moment.
+	// exactRounds and exactTime bound the attempts of Freeze to read all znodes at one moment.
 	exactRounds, exactTime = 100, 200 * time.Millisecond
 	// namedBytesMax bounds the names in a warning.
 	namedBytesMax = 64 << 10
@@ -49,7 +49,7 @@ type Config struct {
 	// Chroot is where the brokers' znodes are. A znode below it that cannot be read is an error, which wraps
 	// zk.ErrNoAuth. Any other is left out with its descendants, and named by Freeze.
 	Chroot string
-	// Public leaves out the znodes outside Chroot that are not readable by everybody, too.
+	// Public also leaves out the znodes outside Chroot that are not world-readable.
 	Public bool
 	// BytesMax bounds the memory of the copy.
 	BytesMax int64
@@ -117,9 +117,10 @@ func (m *Mirror) Walk(ctx context.Context) error {
 	if err := m.c.AddWatch(ctx, "/", zk.WatchRecursive, m.event); err != nil {
 		return err
 	}
-	if err := m.c.Sync(ctx, "/"); err != nil { // for the ACLs, of which no event tells
+	if err := m.c.Sync(ctx, "/"); err != nil { // a stale ACL would go unnoticed, since ACL changes fire no event
 		return err
 	}
+
 	for todo := []string{"/"}; len(todo) > 0; {
 		rest := max(len(todo)-requestPaths, 0)
 		found, _, err := m.fetch(ctx, todo[rest:])
@@ -134,6 +135,7 @@ func (m *Mirror) Walk(ctx context.Context) error {
 			todo = append(todo, found[i].children...)
 		}
 	}
+
 	for range catchUpRounds {
 		changed, err := m.take()
 		if err != nil {
@@ -152,8 +154,8 @@ func (m *Mirror) Walk(ctx context.Context) error {
 	return nil
 }
 
-// Freeze brings the copy to a moment during the call. It returns the last zxid that the copy may have, and a text for
-// people if the copy lacks anything.
+// Freeze updates the copy to the state at some moment during the call. It returns the highest zxid that the copy may
+// contain, and a warning if the copy is incomplete.
 func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ error) {
 	if err := m.await(ctx, zk.SyncOp("/")); err != nil {
 		return 0, "", err
@@ -172,24 +174,27 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 	}
 }
 
-// refresh reads the changed znodes and the hot ones, and returns those that keep the copy from being of one moment. It
-// leaves in hot what the next call should read.
+// refresh reads the paths in hot and those that have changed. It returns the paths that changed meanwhile without being
+// covered by the read, which make the copy inconsistent. It leaves in hot the paths for the next call.
 func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []string, _ error) {
 	changed, err := m.take()
 	maps.Copy(hot, changed)
 	if err != nil || len(hot) == 0 {
 		return nil, err
 	}
+
 	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(hot)))
 	if err != nil {
 		return nil, err
 	}
+
 	if err := m.await(ctx, zk.ExistsOp(m.cfg.Chroot+zklayout.BrokersPath)); err != nil {
 		return nil, err
 	}
 	if changed, err = m.take(); err != nil {
 		return nil, err
 	}
+
 	if !atOnce {
 		clear(hot)
 	}
@@ -246,7 +251,7 @@ func (m *Mirror) warning(exact bool) string {
 func (m *Mirror) Each(fn func(*backupfile.Znode) error) error {
 	for _, p := range slices.Sorted(maps.Keys(m.znodes)) {
 		if m.znodes[path.Dir(p)] == nil {
-			delete(m.znodes, p) // and so are its descendants
+			delete(m.znodes, p) // its parent was left out; its own descendants will follow
 		} else if err := fn(m.znodes[p]); err != nil {
 			return err
 		}

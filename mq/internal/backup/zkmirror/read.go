@@ -42,6 +42,7 @@ func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atO
 	for i, p := range paths {
 		ops[i], size = zk.GetOp(p), size+len(p)
 	}
+
 	var results []zk.OpResult
 	err = zk.ErrTooLarge
 	if len(paths) <= requestPaths && size <= requestBytes {
@@ -59,6 +60,7 @@ func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atO
 		r.Data, r.Stat, r.Err = m.c.Get(ctx, paths[0])
 		results, err = []zk.OpResult{r}, nil
 	}
+
 	for i, r := range results {
 		r.Path = paths[i]
 		found = append(found, result{OpResult: r})
@@ -78,6 +80,7 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 		})
 	}
 	_ = reads.Wait() // the errors are in the results
+
 	for i := range found {
 		r := &found[i]
 		m.put(r.Path, nil)
@@ -92,7 +95,8 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
 		default:
 			m.closed[r.Path], r.children = true, nil
-			if next := m.towardsChroot(r.Path); next != "" { // the brokers' znodes need their ancestors, but no rights there
+			// The chroot needs its ancestors, even unreadable ones, so store a placeholder.
+			if next := m.towardsChroot(r.Path); next != "" {
 				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
 				r.children = []string{next}
 			}
@@ -116,8 +120,8 @@ func (m *Mirror) put(p string, z *backupfile.Znode) {
 	}
 }
 
-// complete reads a znode's ACL, unless the copy has it, and perhaps its children. A znode that no backup holds gives
-// zk.ErrNoNode.
+// complete reads a znode's ACL, unless the copy has it, and its children if withChildren is set. It returns
+// zk.ErrNoNode for znodes that backups omit: ephemerals and the configuration.
 func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) error {
 	if errors.Is(r.Err, zk.ErrNoAuth) {
 		if st, err := m.c.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
@@ -130,11 +134,15 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 	if r.Err != nil {
 		return r.Err
 	}
-	if old := m.znodes[r.Path]; old != nil && !m.closed[r.Path] && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion {
+
+	old := m.znodes[r.Path]
+	sameACL := old != nil && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion
+	if sameACL && !m.closed[r.Path] {
 		r.acl = old.ACL
 	} else if err := m.readACL(ctx, r); err != nil {
 		return err
 	}
+
 	if !withChildren || r.Stat.NumChildren == 0 {
 		return nil
 	}
@@ -151,12 +159,14 @@ func (m *Mirror) readACL(ctx context.Context, r *result) error {
 		return errVanished
 	}
 	for _, a := range list {
-		if a.ID.Scheme == "digest" && strings.HasSuffix(a.ID.ID, ":x") { // the server hides the hash from who may not change the ACL
+		// The server masks the hash for clients that may not change the ACL.
+		if a.ID.Scheme == "digest" && strings.HasSuffix(a.ID.ID, ":x") {
 			return fmt.Errorf("its ACL: %w", zk.ErrNoAuth)
 		}
 		r.acl = append(r.acl, backupfile.ACL{Perms: int32(a.Perms), Scheme: a.ID.Scheme, ID: a.ID.ID})
 	}
-	if err == nil && m.cfg.Public && !m.inChroot(r.Path) && !ReadableByAll(r.acl) {
+	mustBePublic := m.cfg.Public && !m.inChroot(r.Path)
+	if err == nil && mustBePublic && !ReadableByAll(r.acl) {
 		return zk.ErrNoAuth
 	}
 	return err
