@@ -19,6 +19,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// Many producers and consumers may ask for fresh metadata at once, and any broker may answer with stale data. One
+// goroutine therefore does all refreshes, and merges each response into the previous view (View.merge).
+//  1. Callers add their topics to mu.wanted, and wake run.
+//  2. run backs off if refreshes come in quick succession, and then fetches all wanted topics in one attempt.
+//  3. The attempt publishes the new view, notifies the topics' users, and then releases the callers of Refresh.
+
 const (
 	// refreshPauseMax is the longest pause between refreshes while callers keep asking for them.
 	refreshPauseMax = 2 * time.Second
@@ -81,7 +87,7 @@ func (c *Cluster) RefreshSoon(topics ...string) {
 	c.wantLocked(topics)
 }
 
-// refreshPeriodically asks for a refresh of all topics that concerns only the users of those that turn out changed.
+// refreshPeriodically asks for a refresh of all topics, which notifies only the users of topics that have changed.
 func (c *Cluster) refreshPeriodically() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,7 +113,7 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 			return err
 		}
 		updated := c.mu.updated
-		if c.mu.started == after { // or else an attempt has taken the wish, and a failure asks for all topics
+		if c.mu.started == after { // otherwise an attempt already includes the topics, and a failed one asks for all
 			c.wantLocked(topics)
 		}
 		c.mu.Unlock()
@@ -197,22 +203,24 @@ func (c *Cluster) run() {
 // that broker died there would be no other to ask.
 func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
 	left := c.pool.cfg.MetadataMaxAge - time.Since(complete)
-	if left <= 0 { // however often refreshes of single topics are wanted
+	if left <= 0 { // frequent refreshes of single topics must not postpone the full one
 		c.refreshPeriodically()
 		return
 	}
 	age := time.After(left)
+
 	const period = wire.LookoutMillis * time.Millisecond
-	lookout := time.NewTimer(period)
-	defer lookout.Stop()
+	pollTimer := time.NewTimer(period)
+	defer pollTimer.Stop()
 	if len(c.View().Brokers) != 1 {
-		lookout.Stop()
+		pollTimer.Stop()
 	}
+
 	for {
 		select {
-		case <-lookout.C:
+		case <-pollTimer.C:
 			c.pollBrokers()
-			c.pool.cfg.Pace.Reset(lookout, period)
+			c.pool.cfg.Pace.Reset(pollTimer, period)
 			continue
 		case <-c.wake:
 		case <-age:
@@ -291,7 +299,8 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	if stale {
 		c.mu.suspected[from] = time.Now()
 	}
-	if stale || (!w.all && !w.periodic && digest != c.digest.Load()) {
+	partial := !w.all && !w.periodic
+	if stale || (partial && digest != c.digest.Load()) {
 		digest = 0
 	}
 	c.digest.Store(digest)

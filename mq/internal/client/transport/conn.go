@@ -55,10 +55,10 @@ type Conn struct {
 		head        int           // pending[:head] have had their responses
 		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is
 		// zero.
-		unordered map[int32]pendingCall
-		muted     time.Time  // until then the broker throttles the connection and reads nothing
-		reauthAt  time.Time  // from then on requests wait for a new login; zero: never
-		held      []outgoing // the requests that wait for it
+		unordered      map[int32]pendingCall
+		throttledUntil time.Time  // until then the broker throttles the connection and reads nothing
+		reauthAt       time.Time  // from then on requests wait for a new login; zero: never
+		held           []outgoing // the requests that wait for it
 	}
 }
 
@@ -104,8 +104,8 @@ func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []by
 func (c *Conn) Throttle(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if until := time.Now().Add(d); until.After(c.mu.muted) {
-		c.mu.muted = until
+	if until := time.Now().Add(d); until.After(c.mu.throttledUntil) {
+		c.mu.throttledUntil = until
 	}
 	for i := range c.mu.pending[c.mu.head:] {
 		call := &c.mu.pending[c.mu.head+i]
@@ -131,6 +131,7 @@ func (c *Conn) submit(s outgoing, prompt bool) error {
 	}
 	binary.BigEndian.PutUint32(f.b, uint32(len(f.b)-frameHeaderBytes))
 	now := time.Now()
+
 	c.mu.Lock()
 	if c.mu.err != nil {
 		err := c.mu.err
@@ -139,7 +140,9 @@ func (c *Conn) submit(s outgoing, prompt bool) error {
 		return err
 	}
 	if c.mu.reauthAt.IsZero() || !c.holdLocked(s, now) {
-		if c.now != nil && s.done != nil && !c.mu.flushing && (prompt || len(c.mu.pending) == 0) && len(f.b) <= coalesceBytes {
+		mayWrite := c.now != nil && s.done != nil && !c.mu.flushing
+		urgent := prompt || len(c.mu.pending) == 0
+		if mayWrite && urgent && len(f.b) <= coalesceBytes {
 			c.writeNowLocked(s, now)
 		} else {
 			c.enqueueLocked(s, now)
@@ -149,8 +152,8 @@ func (c *Conn) submit(s outgoing, prompt bool) error {
 	return nil
 }
 
-// writeNowLocked saves starting flush for a single frame. It writes as much as the connection accepts without blocking,
-// and leaves the rest, and any error, to flush. It releases the mutex during the write.
+// writeNowLocked avoids starting a flush goroutine for a single frame. It writes as much as the connection accepts
+// without blocking, and leaves the rest, and any error, to flush. It releases the mutex during the write.
 func (c *Conn) writeNowLocked(s outgoing, now time.Time) {
 	c.mu.flushing = true
 	c.enqueueLocked(s, now)
@@ -170,8 +173,8 @@ func (c *Conn) writeNowLocked(s outgoing, now time.Time) {
 // enqueueLocked assigns the next correlation id to a request and queues it for flush.
 func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
 	f := s.f
-	if c.mu.muted.After(now) {
-		now = c.mu.muted
+	if c.mu.throttledUntil.After(now) {
+		now = c.mu.throttledUntil
 	}
 	c.mu.correlation++
 	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
@@ -241,6 +244,7 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 		_, err := c.conn.Write(frames[0].b)
 		return buf, err
 	}
+
 	buf = buf[:0]
 	var err error
 	write := func(b []byte) {
@@ -248,6 +252,7 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 			_, err = c.conn.Write(b)
 		}
 	}
+
 	for _, f := range frames {
 		if len(buf)+len(f.b) > coalesceBytes {
 			write(buf)

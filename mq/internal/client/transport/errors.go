@@ -53,8 +53,13 @@ func Temporary(err error) bool {
 		code := kerr.Code(coded.Code())
 		return code.Retriable() || code == kerr.BrokerNotAvailable
 	}
-	return !errors.Is(err, kerr.ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errors.ErrUnsupported) &&
-		!errors.Is(err, errRequestTooLarge) && !errors.Is(err, wire.ErrTooLong) && !tlsconn.Refused(err)
+	permanent := []error{kerr.ErrClosed, ErrVersion, ErrProtocol, errors.ErrUnsupported, errRequestTooLarge, wire.ErrTooLong}
+	for _, target := range permanent {
+		if errors.Is(err, target) {
+			return false
+		}
+	}
+	return !tlsconn.Refused(err)
 }
 
 // AuthenticationFailed reports whether the broker rejected the client's credentials, or the client the broker's.
@@ -75,8 +80,8 @@ const otherRequestBytesMax = 4 << 20
 // blameSize makes err permanent if the broker closed the connection on an oversized request. That is how brokers reject
 // one, so a retry would fail in the same way.
 func blameSize(err error, req kmsg.Request, size int) error {
-	if err == nil || size <= otherRequestBytesMax || req.Key() == int16(kmsg.Produce) ||
-		errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
+	oversized := err != nil && size > otherRequestBytesMax && req.Key() != int16(kmsg.Produce)
+	if !oversized || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 		return err
 	}
 	return fmt.Errorf("%s of %d bytes: %w: %w", kmsg.NameForKey(req.Key()), size, errRequestTooLarge, err)

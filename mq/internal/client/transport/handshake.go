@@ -52,7 +52,8 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 		return c, nil
 	}
 	c.Fail(err)
-	if again && version > 0 && ctx.Err() == nil && !AuthenticationFailed(err) {
+	tryOlder := again && version > 0
+	if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
 		return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
 	}
 	return nil, err
@@ -74,6 +75,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	if want.cluster != "" && version >= apiVersionsDefault {
 		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
 	}
+
 	for {
 		req.SetVersion(version)
 		body, err := newMailbox().exchange(ctx, c, req, cfg.RequestTimeout, cfg.RequestTimeout)
@@ -162,8 +164,8 @@ func (c *Conn) holdLocked(s outgoing, now time.Time) bool {
 				last = call.deadline
 			}
 		}
-		if c.mu.muted.After(last) {
-			last = c.mu.muted
+		if c.mu.throttledUntil.After(last) {
+			last = c.mu.throttledUntil
 		}
 		c.pool.wg.Go(func() { c.reauthenticate(last) })
 	}

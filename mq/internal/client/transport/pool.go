@@ -196,12 +196,13 @@ func (p *Pool) onFail(c *Conn, err error) {
 	}
 }
 
-// watch fails connections whose oldest request has timed out, reports slow and starved ones to the cluster, and has the
-// brokers of silent ones probed.
+// watch checks all connections periodically. It fails those whose oldest request has timed out, reports slow and
+// starved ones to the cluster, and starts a probe for silent ones.
 func (p *Pool) watch() {
 	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
 	tick := p.cfg.Pace.New(period)
 	defer tick.Stop()
+
 	for checked := time.Now(); ; {
 		select {
 		case <-p.ctx.Done():
@@ -285,7 +286,7 @@ func (p *Pool) Interrupt(class Class) {
 // CloseClass closes the connections of a class, which must not be used afterwards.
 func (p *Pool) CloseClass(class Class) {
 	var conns []*Conn
-	p.mu.Lock() // once: a dial that ended in between would leave a connection that nobody closes
+	p.mu.Lock() // one critical section, or a dial that ends in between would leak its connection
 	for key, slot := range p.mu.slots {
 		if key.class != class {
 			continue

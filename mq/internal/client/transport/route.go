@@ -38,8 +38,8 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 	return resp, err
 }
 
-// RequestOther is RequestAny for a question about the broker at addr, which it asks last. It begins with a random one
-// of the others, connected or not: one that is cut off from its cluster responds promptly, but with old knowledge.
+// RequestOther is RequestAny for a request about the broker at addr, which it asks last. It begins with a random one of
+// the others, connected or not: one that is cut off from its cluster responds promptly, but with stale metadata.
 func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
 	addrs := c.candidates()
 	best := c.best(addrs)
@@ -57,12 +57,12 @@ func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() km
 	return resp, err
 }
 
-// best returns how many of the candidates take turns.
+// best returns how many of the leading candidates take part in the rotation.
 func (c *Cluster) best(addrs []string) int {
 	return min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)
 }
 
-// rotated returns the candidates for a refresh, beginning with the one of the best whose turn lies furthest back.
+// rotated returns the candidates for a refresh, starting with the broker in the rotation that was asked least recently.
 func (c *Cluster) rotated() []string {
 	addrs := c.candidates()
 	c.mu.Lock()
@@ -81,6 +81,7 @@ func (c *Cluster) takeTurnLocked(addr string) {
 func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.pool.cfg.RequestTimeout)
 	defer cancel()
+
 	type result struct {
 		addr string
 		resp kmsg.Response
@@ -93,6 +94,7 @@ func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func()
 			results <- result{addr, resp, err}
 		})
 	}
+
 	hedge := time.NewTicker(hedgeAfter)
 	defer hedge.Stop()
 	var last error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
@@ -154,7 +156,7 @@ func (c *Cluster) crossCheck() {
 		c.pool.Go(func() {
 			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotated(), nil); digest != known {
 				c.mu.Lock()
-				delete(c.mu.turns, from) // its turn is not over
+				delete(c.mu.turns, from) // so that the refresh goes to the same broker
 				c.mu.Unlock()
 				refresh()
 			}
@@ -184,6 +186,7 @@ func (c *Cluster) candidates() []string {
 		}
 	}
 	c.mu.Unlock()
+
 	listed := len(addrs)
 	if listed > 1 {
 		first := c.pool.cfg.IntN(listed)
@@ -194,6 +197,7 @@ func (c *Cluster) candidates() []string {
 			addrs = append(addrs, seed)
 		}
 	}
+
 	if last := c.lastResponder.Load(); last != nil && !slices.Contains(addrs, *last) {
 		addrs = append(addrs, *last)
 	}

@@ -23,8 +23,8 @@ const sharedClasses = 4
 // shared returns the class of shared connections that stands in for a private one. Those classes are negative.
 func (c Class) shared() Class { return -1 - c%sharedClasses }
 
-// Link is the way of one share session to its broker: its part of a shared connection (see wire.SharedTag), or else a
-// connection of its own.
+// Link connects one share session to its broker, over either a shared connection (see wire.SharedTag) or a connection
+// of its own.
 type Link struct {
 	*Conn
 	slot *connSlot // nil unless the connection is shared
@@ -42,7 +42,7 @@ func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error
 			return l, nil
 		}
 		p.leave(connKey{addr, class.shared()}, l.slot)
-		if err != nil { // or else an earlier release has taken the address
+		if err != nil { // without an error, the address now has an older broker that cannot share
 			return nil, err
 		}
 	}
@@ -101,26 +101,29 @@ func (c *Conn) overtakes(key kmsg.Key) bool {
 	return c.key.class < 0 && (key == kmsg.ShareFetch || key == kmsg.ShareAcknowledge)
 }
 
-// keepAlive runs at each tick of Pool.watch. While requests of sessions wait on a shared connection, it shows the
-// broker that the client lives, and learns the same of the broker: a ping is watched like any other request. A
-// session's request that is overdue fails alone.
+// keepAlive runs at each tick of Pool.watch. While share requests wait on a shared connection, it sends pings. They
+// show the broker that the client is alive, and time out like any request if the broker is not. An overdue share
+// request fails without closing the connection.
 func (c *Conn) keepAlive(now time.Time) {
 	second := now.Truncate(wire.PingMillis * time.Millisecond) // all connections ping at the same tick
 	if c.key.class >= 0 || second.Equal(c.pinged) {
 		return
 	}
 	c.pinged = second
+
 	var overdue []pendingCall
 	slow := false
 	c.mu.Lock()
 	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending)
 	for id, call := range c.mu.unordered {
-		slow = slow || (call.done != nil && now.After(call.slow) && now.After(c.mu.muted.Add(slowAfter)))
-		if call.done != nil && now.After(call.deadline) && now.After(c.mu.muted.Add(c.pool.cfg.RequestTimeout)) {
+		late := call.done != nil && now.After(call.slow) && now.After(c.mu.throttledUntil.Add(slowAfter))
+		slow = slow || late
+		if call.done != nil && now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {
 			overdue, c.mu.unordered[id] = append(overdue, call), pendingCall{}
 		}
 	}
 	c.mu.Unlock()
+
 	if slow {
 		c.pool.cluster.Suspect(c.key.addr)
 	}
@@ -132,7 +135,7 @@ func (c *Conn) keepAlive(now time.Time) {
 	}
 }
 
-// skip passes over a response that is too long, and fails its request alone with err. It returns false if the
+// skip skips a response that is too long, and fails its request alone with err. It returns false if the
 // connection has to fail instead.
 func (c *Conn) skip(r *bufio.Reader, size int, err error) bool {
 	var id [4]byte

@@ -15,6 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
+// A connection that receives nothing may be waiting for a long poll, or its broker may be gone. Closing it in the first
+// case loses work, and waiting for the timeout in the second delays failover. The pool tells them apart:
+//  1. Pool.watch measures each connection's silence, and starts a probe after silentAfter.
+//  2. The probe pings the broker. As long as the broker responds, nothing happens.
+//  3. Otherwise the probe refreshes the metadata from other brokers, and decides whether to close the connection.
+
 const (
 	// silentAfter is how long a connection with a request in flight may receive nothing before the pool probes its
 	// broker, even if the request is a long poll.

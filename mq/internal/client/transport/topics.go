@@ -32,11 +32,11 @@ type scope struct {
 	periodic bool
 }
 
-// Track keeps topics in the view until shortly after ctx has ended. The first refresh is the caller's to ask for. With
+// Track keeps topics in the view until shortly after ctx has ended. The caller must ask for the first refresh. With
 // create, refreshes ask brokers to create the topics that are missing.
 //
 // changed, which may be nil, is called after each refresh that was asked for one of the topics, or has changed one of
-// them, the list of brokers or the cluster's id. That is before Refresh returns to its callers. changed must not block.
+// them, the list of brokers or the cluster's id. It runs before Refresh returns to its callers. changed must not block.
 func (c *Cluster) Track(ctx context.Context, create bool, changed func(), topics ...string) {
 	user, topics := &topicUser{create, changed}, slices.Clone(topics)
 	c.mu.Lock()
@@ -102,6 +102,7 @@ func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
 		default:
 		}
 	}
+
 	names, view := maps.Keys(w.topics), c.View()
 	if w.all || w.periodic {
 		names = maps.Keys(c.mu.topics)
@@ -116,6 +117,7 @@ func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
 			create = append(create, name)
 		}
 	}
+
 	slices.Sort(topics)
 	slices.Sort(create)
 	return w, topics, create
@@ -130,7 +132,7 @@ func (t *trackedTopic) creates() bool {
 	return false
 }
 
-// publishLocked merges a response into the view, and returns the users to tell. stale is that of View.merge.
+// publishLocked merges a response into the view, and returns the users to notify. stale comes from View.merge.
 func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.MetadataResponse) (users map[*topicUser]struct{}, stale bool) {
 	resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return t.Topic == nil || c.mu.topics[*t.Topic] == nil })
 	before := c.View()
@@ -147,8 +149,11 @@ func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.Metadata
 	}
 	users = map[*topicUser]struct{}{}
 	for _, name := range requested {
-		_, asked := w.topics[name]
-		if t := c.mu.topics[name]; t != nil && (asked || w.all || v.Topics.Get(name) != before.Topics.Get(name)) {
+		t := c.mu.topics[name]
+		if t == nil {
+			continue
+		}
+		if _, asked := w.topics[name]; asked || w.all || v.Topics.Get(name) != before.Topics.Get(name) {
 			maps.Copy(users, t.users)
 		}
 	}

@@ -32,11 +32,11 @@ type Topic struct {
 }
 
 func (t *Topic) equal(other *Topic) bool {
-	return other != nil && t.ID == other.ID && t.ErrorCode == other.ErrorCode && slices.Equal(t.rewinds, other.rewinds) &&
-		slices.EqualFunc(t.Partitions, other.Partitions, func(p, q Partition) bool {
-			return p.Leader == q.Leader && p.LeaderEpoch == q.LeaderEpoch &&
-				slices.Equal(p.Replicas, q.Replicas) && slices.Equal(p.ISR, q.ISR) && slices.Equal(p.Offline, q.Offline)
-		})
+	sameTopic := other != nil && t.ID == other.ID && t.ErrorCode == other.ErrorCode
+	return sameTopic && slices.Equal(t.rewinds, other.rewinds) && slices.EqualFunc(t.Partitions, other.Partitions, func(p, q Partition) bool {
+		sameReplicas := slices.Equal(p.Replicas, q.Replicas) && slices.Equal(p.ISR, q.ISR) && slices.Equal(p.Offline, q.Offline)
+		return p.Leader == q.Leader && p.LeaderEpoch == q.LeaderEpoch && sameReplicas
+	})
 }
 
 // Partition is a partition's metadata. It converts to mq.PartitionInfo, which documents the fields.
@@ -60,8 +60,8 @@ func (v *View) Leader(topic string, partition int32) (id, epoch int32, ok bool) 
 func Addr(host string, port int32) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
 // merge returns the view that follows v after a response. Topics that the response does not change keep their *Topic.
-// stale reports that the response has an older leader epoch than v. Then its other news are old too, so v's controller
-// and the leaders that v names stay.
+// stale reports that the response has an older leader epoch than v. Then the rest of the response is stale too, so v's
+// controller and the leaders that v names stay.
 func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	next = &View{
 		ClusterID: v.ClusterID, Controller: resp.ControllerID,
@@ -73,6 +73,7 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	for _, b := range resp.Brokers {
 		next.Brokers[b.NodeID] = Addr(b.Host, b.Port)
 	}
+
 	for i := range resp.Topics {
 		if t := &resp.Topics[i]; t.Topic != nil {
 			merged := mergeTopic(v.Topics.Get(*t.Topic), t)
@@ -88,6 +89,7 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 			}
 		}
 	}
+
 	if stale && next.keepBroker(v, v.Controller) {
 		next.Controller = v.Controller
 	}
@@ -108,7 +110,8 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 	// A topic that the client may no longer describe keeps its leaders too. They tell producers the reason, whereas
 	// records without a leader would only time out.
 	denied := kerr.Code(t.ErrorCode) == kerr.TopicAuthorizationFailed
-	if old != nil && len(t.Partitions) == 0 && (TemporaryTopicError(t.ErrorCode) || denied) {
+	partitionsUnknown := len(t.Partitions) == 0 && (TemporaryTopicError(t.ErrorCode) || denied)
+	if old != nil && partitionsUnknown {
 		kept := *old
 		kept.ErrorCode = t.ErrorCode
 		return &kept
@@ -120,7 +123,8 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 	}
 	for i := range min(len(old.Partitions), len(next.Partitions)) {
 		epoch := next.Partitions[i].LeaderEpoch
-		if epoch >= 0 && epoch < old.Partitions[i].LeaderEpoch && (old.rewinds[i] < epochRewindsMax || next.ID != [16]byte{}) {
+		rewound := epoch >= 0 && epoch < old.Partitions[i].LeaderEpoch
+		if rewound && (old.rewinds[i] < epochRewindsMax || next.ID != [16]byte{}) {
 			next.Partitions[i], next.rewinds[i] = old.Partitions[i], old.rewinds[i]+1
 		}
 	}
