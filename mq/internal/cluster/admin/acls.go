@@ -15,9 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Kafka keeps all ACLs of a resource in one znode, so a series of changes to a long list would rewrite the list each
+// time. Such changes go to a small journal znode instead. The effective ACLs are always the list plus its journal.
+//  1. UpdateACLs writes to the journal, on the condition that neither znode has changed since it was read.
+//  2. After journalAge, any broker folds the journal: one multi merges it into Kafka's znode.
+
 const (
-	// journalAge is how long the journal of a list of ACLs may wait to be folded. Only a change that comes sooner than
-	// this after the last write of Kafka's znode begins one.
+	// journalAge is how long the journal of a list of ACLs may wait to be folded. A change starts a journal only if
+	// Kafka's znode was written less than journalAge ago.
 	journalAge = 5 * time.Second
 	// foldTimeout bounds FoldACLs, and with it the delay of a shutdown without an ensemble.
 	foldTimeout = 5 * time.Second
@@ -45,8 +50,8 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Chang
 	return removed, out
 }
 
-// refusesJournal reports whether ZooKeeper may accept a write without its journal: for that, the path may be too long,
-// or the broker may lack the right or the space.
+// refusesJournal reports whether an error may be due to the journal alone, so that a write without it may succeed. The
+// journal's path may be too long, or the broker may lack the permission or the space for it.
 func refusesJournal(err error) bool {
 	return errors.Is(err, zk.ErrBadArguments) || errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded)
 }
@@ -56,7 +61,8 @@ func refusesJournal(err error) bool {
 func (a *Admin) KeepFoldingACLs(ctx context.Context) {
 	for a.view.Await(ctx, func(img *metadata.Image) bool { return img.Journaled.Len() > 0 }) == nil {
 		aging, cancel := context.WithTimeout(ctx, journalAge)
-		_ = a.view.Await(aging, func(img *metadata.Image) bool { return !img.ACLJournals() }) // that broker needs it now
+		// A broker that reads no journals needs the fold at once.
+		_ = a.view.Await(aging, func(img *metadata.Image) bool { return !img.ACLJournals() })
 		cancel()
 		pause := foldPause
 		if !a.FoldACLs(ctx) {
@@ -105,7 +111,7 @@ func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.I
 	known := img.ACLZnodes.Get(r)
 	var found []zk.OpResult
 	if len(known.Value()) > acl.ShortBytesMax {
-		// If Kafka's znode is still the image's afterwards, it was so while the journal was read.
+		// Read the journal first. If Kafka's znode then still matches the image, the two values are consistent.
 		data, stat, err := c.Get(ctx, r.JournalPath())
 		journal := zk.OpResult{Data: data, Stat: stat, Err: err}
 		if stat, err := c.Exists(ctx, r.Path()); err == nil && stat.Mzxid == known.Mzxid {
@@ -117,6 +123,7 @@ func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.I
 			return nil, err
 		}
 	}
+
 	z := &aclZnodes{resource: r}
 	if z.kafka, err = znodeOf(r.Path(), found[0]); err != nil {
 		return nil, err

@@ -40,15 +40,15 @@ type Admin struct {
 	mu sync.Mutex
 	// creating are the topics that this broker is creating automatically.
 	creating map[string]bool
-	// missed is when it was last logged that an internal topic cannot be created, by topic.
-	missed map[string]time.Time
+	// warnedAt holds, by internal topic, when reportTooFewBrokers last logged it.
+	warnedAt map[string]time.Time
 	// notifications are the names of change notifications that were listed and have not expired, by their parent.
 	notifications map[string][]string
 }
 
 // New returns an admin that works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
-	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, missed: map[string]time.Time{}}
+	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, warnedAt: map[string]time.Time{}}
 	a.notifications = map[string][]string{}
 	a.producerIDs.lock = make(chan struct{}, 1)
 	return a
@@ -107,6 +107,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	if c == nil || c.ID == a.cfg.BrokerID {
 		return nil, &noControllerError{img.Controller}
 	}
+
 	sealed, sent := img.Features[c.ID].Envelopes, req
 	if sealed {
 		var err error
@@ -114,6 +115,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 			return nil, err
 		}
 	}
+
 	conn, err := a.dialer.DialBroker(ctx, img, c.ID, forwardClientID, peer.ResponseBytesMax)
 	if err != nil {
 		return nil, err
@@ -127,6 +129,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", backend.ErrResponseLost, err)
 	}
+
 	if sealed {
 		if resp, err = backend.Unseal(req, resp); err != nil {
 			return nil, err
@@ -154,13 +157,13 @@ func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
 	}
 }
 
-// awaitTopic waits until the image has a topic with the states of all its partitions or, unless there is set, no longer
-// has it.
-func (a *Admin) awaitTopic(ctx context.Context, name string, there bool) {
+// awaitTopic waits until the image has a topic with the states of all its partitions. If exists is false, it waits
+// until the topic is gone.
+func (a *Admin) awaitTopic(ctx context.Context, name string, exists bool) {
 	a.awaitImage(ctx, func(img *metadata.Image) bool {
 		t := img.Topics.Get(name)
-		if t == nil || !there {
-			return (t != nil) == there
+		if t == nil || !exists {
+			return (t != nil) == exists
 		}
 		for i := range t.Partitions {
 			if t.Partitions[i].Version < 0 {
@@ -180,7 +183,7 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 }
 
 // defaultReplicas returns the replication factor of a topic that asks for none. Nodes that are down count, since a new
-// release creates its topics while they restart. Other brokers that are down may have been retired, and do not.
+// release creates its topics while they restart. Other brokers that are down may have been retired, and do not count.
 func (a *Admin) defaultReplicas() int {
 	factor := int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
 	if a.cfg.DefaultReplicationFactor > 0 || a.cfg.Owner.IsNode == nil {
@@ -260,7 +263,10 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 		defer cancel()
 		_ = a.view.Await(ctx, func(img *metadata.Image) bool {
 			p := img.Partition(topic, partition)
-			return p == nil || (img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0]))
+			if p == nil {
+				return true
+			}
+			return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
 		})
 	}
 	return out
@@ -339,12 +345,16 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
 		a.awaitBrokers(ctx)
 	}
+
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
-		if can, known := img.Features[id]; replicas != nil && !can.Reassignments && (known || img.Brokers[id] != nil) {
+		can, known := img.Features[id]
+		olderRelease := !can.Reassignments && (known || img.Brokers[id] != nil)
+		if replicas != nil && olderRelease {
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
 		}
 	}
+
 	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}
 	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
 	if out.Code == kerr.None {

@@ -145,9 +145,9 @@ func (a *Admin) EnsureStateTopic(ctx context.Context, topic string, partitions i
 // is available, as from Kafka, and keep asking: a Java consumer does so for 30 s even while it closes.
 func (a *Admin) reportTooFewBrokers(topic string, replicas int16) {
 	a.mu.Lock()
-	due := time.Since(a.missed[topic]) >= time.Minute
+	due := time.Since(a.warnedAt[topic]) >= time.Minute
 	if due {
-		a.missed[topic] = time.Now()
+		a.warnedAt[topic] = time.Now()
 	}
 	a.mu.Unlock()
 	if !due {

@@ -147,12 +147,14 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 	if session == nil {
 		return backend.Outcome{Code: kerr.NotController}
 	}
+
 	node := configNodeOf(of)
 	if node.in(a.Image()) == nil { // another broker may have just created it
 		if err := session.ZK.Sync(ctx, node.path); err != nil {
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
+
 	for {
 		config, version, err := node.read(ctx, session.ZK)
 		if errors.Is(err, zk.ErrNoNode) {
@@ -237,7 +239,7 @@ func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[stri
 const notificationAge = 15 * time.Minute
 
 // expireNotifications removes old change notifications, the oldest first. It lists them again only when all of the last
-// list are gone. What fails is left to the next list.
+// list are gone. A failed deletion is retried after the next listing.
 func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent string) {
 	a.mu.Lock()
 	names := a.notifications[parent]

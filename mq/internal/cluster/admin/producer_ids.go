@@ -73,6 +73,7 @@ func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
 	if session == nil {
 		return 0, errors.New("mq: no session with the ensemble")
 	}
+
 	for {
 		var block zklayout.ProducerIDBlock
 		data, st, err := session.ZK.Get(ctx, zklayout.ProducerIDPath)

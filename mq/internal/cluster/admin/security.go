@@ -94,8 +94,8 @@ func (w *znodeWrite) op(cfg *brokercfg.Config) zk.Op {
 // attempt reads znodes, and writes them on the condition that they are unchanged.
 type attempt func(context.Context, *zksession.Session) (backend.Outcome, error)
 
-// update repeats an attempt to change the znode at path, which any broker may do, until no other write comes between.
-// Then it waits until the image shows the change.
+// update retries a change of the znode at path until no other broker's write interferes. It then waits until the image
+// shows the change.
 func (a *Admin) update(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
 	if zk.ValidatePath(path) != nil || len(path) > securityPathMax {
 		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", path)}
@@ -106,6 +106,7 @@ func (a *Admin) update(ctx context.Context, path string, try attempt, shown func
 	}
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
+
 	for {
 		var out backend.Outcome
 		err := session.ZK.Sync(ctx, "/") // or a stale value could make a revocation seem needless
