@@ -7,29 +7,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Controller decides for a cluster. Create it with New.
+// Controller holds one broker's view of the cluster's znodes, and plans changes to them. Create it with New.
 type Controller struct {
 	cfg Config
 	znodes
 
-	standing bool
-	session  int64
-	now      int64
-	role     Role
-	told     Role // as last handed out
+	candidate    bool
+	session      int64
+	now          int64
+	role         Role
+	reportedRole Role // the role that Ready last returned
 
 	lastWrite uint64
 	pending   map[uint64]*pending
 	electing  bool
 	blocked   int // reads of /controller and /controller_epoch under way
 
-	// What is to be looked at, in the order in which it came up.
+	// queue holds the partitions and topics that need planning, oldest first.
 	queue  []TopicPartition
 	queued map[TopicPartition]bool
 
 	requests
 	failover
-	resignations
+	healthState
 	out Ready
 }
 
@@ -41,7 +41,7 @@ type pending struct {
 	tombstone zklayout.ID
 	failover  bool   // a write of planFailover
 	accused   []Peer // the suspicions that it records
-	// session that the write was handed out in; an ephemeral znode belongs to it
+	// session is the ZooKeeper session in which the write was issued. It owns the write's ephemeral znodes.
 	session int64
 }
 
@@ -55,34 +55,35 @@ func New(cfg Config) *Controller {
 	}
 	return &Controller{
 		cfg: cfg, znodes: newZnodes(), requests: newRequests(), failover: newFailover(),
-		resignations: resignations{reports: make(map[int32]zklayout.Report), own: zklayout.Report{Incarnation: zklayout.NoIncarnation}},
-		pending:      make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
+		healthState: healthState{reports: make(map[int32]zklayout.Report), own: zklayout.Report{Incarnation: zklayout.NoIncarnation}},
+		pending:     make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
 	}
 }
 
-// Start lets it stand for election under this session: it wants to be the controller while there is none. Call it once
-// all znodes have been shown, after the scan that follows registering, and again for each new session. nowMillis is
-// milliseconds since 1970, for /controller.
+// Start makes this broker a candidate in the given session: it stands for election whenever there is no controller.
+// Call Start after the broker has registered and all znodes have been passed to Put, and again for each new session.
+// nowMillis is the Unix time that is stored in /controller.
 func (c *Controller) Start(session, nowMillis int64) {
-	c.standing, c.session, c.now = true, session, nowMillis
-	c.consider()
+	c.candidate, c.session, c.now = true, session, nowMillis
+	c.updateRole()
 }
 
-// Stop ends its controllership or its candidature: the session has expired, or the broker shuts down. Requests under
-// way are answered NotController. Writes under way may still be reported.
+// Stop ends this broker's time as controller or candidate, because its session has expired or it is shutting down.
+// Pending requests fail with NotController. The shell may still call Done for writes in flight.
 func (c *Controller) Stop() {
-	c.standing = false
-	c.consider()
+	c.candidate = false
+	c.updateRole()
 }
 
-// Role says whether this controller acts, and in which epoch.
+// Role reports whether this controller acts, and in which epoch.
 func (c *Controller) Role() Role { return c.role }
 
-// consider decides by the znodes whether this controller acts.
-func (c *Controller) consider() {
-	c.stirred = true
+// updateRole derives this broker's role from /controller. A change of role fails all pending requests.
+func (c *Controller) updateRole() {
+	c.failoverDirty = true
 	e := c.entry
-	active := c.standing && c.hasEntry && e.Broker == c.cfg.Broker && c.entryOwner == c.session && e.Epoch >= 0
+	holdsEntry := c.hasEntry && e.Broker == c.cfg.Broker && c.entryOwner == c.session
+	active := c.candidate && holdsEntry && e.Epoch >= 0
 	next := Role{Active: active}
 	if active {
 		next.Epoch = e.Epoch
@@ -99,16 +100,16 @@ func (c *Controller) consider() {
 	}
 }
 
-// Put shows a znode as it has been seen. Nodes that are no business of the controller are ignored.
+// Put records a znode that the shell has read. It ignores paths that do not concern the controller.
 func (c *Controller) Put(n Node) { c.show(n, false) }
 
-// Remove says that there is no such znode, as of zxid (0: as of now).
+// Remove records that a znode did not exist at zxid. A zxid of 0 means now.
 func (c *Controller) Remove(path string, zxid int64) {
 	m, ok := c.seen[path]
 	switch {
 	case !ok || (zxid != 0 && m.mzxid > zxid):
 	case m.local && c.reads[path] == 0:
-		c.wantRead(path) // written by ourselves and not seen since: this may be about the one that was there before
+		c.wantRead(path) // we have just written this path, so the deletion may be that of an earlier znode
 	default:
 		c.drop(path)
 	}
@@ -127,7 +128,7 @@ func (c *Controller) send(reason string, p pending) {
 	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWrite, Ops: p.ops, Reason: reason})
 }
 
-// Done reports the outcome of a write. Every write is reported, given up ones as Unknown.
+// Done reports the outcome of a write. The shell must report every write, and an abandoned one as Unknown.
 func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 	p, ok := c.pending[id]
 	if !ok {
@@ -138,6 +139,7 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		c.failoverDone(p, outcome)
 		return
 	}
+
 	c.release(p, outcome)
 	if outcome == zklayout.Committed {
 		c.apply(p)
@@ -147,6 +149,7 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		}
 		c.wantRead(zklayout.ControllerPath)
 	}
+
 	if p.topic == "" {
 		return
 	}
@@ -158,7 +161,7 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 	}
 }
 
-// release lets go of what the write held.
+// release clears the busy marks that a finished write had set, and counts the topic's refused writes.
 func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 	if p.topic == "" {
 		if p.tombstone.IsZero() {
@@ -168,6 +171,7 @@ func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 		}
 		return
 	}
+
 	t := c.topic(p.topic)
 	c.touch(p.topic)
 	if p.parts == nil {
@@ -183,6 +187,7 @@ func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 		}
 		t.writes--
 	}
+
 	switch outcome {
 	case zklayout.Committed:
 		t.refusals = 0
@@ -214,7 +219,7 @@ func (c *Controller) apply(p *pending) {
 	}
 }
 
-// wantRead asks for a path to be read again; what depends on it waits.
+// wantRead asks the shell to read a path again. Planning that depends on the path waits for the read.
 func (c *Controller) wantRead(path string) {
 	ref := zklayout.ParsePath(path)
 	if c.reads[path] > 0 || ref.Kind == zklayout.KindOther {
@@ -225,7 +230,7 @@ func (c *Controller) wantRead(path string) {
 	c.hold(ref, 1)
 }
 
-// hold counts the reads that an entity waits for.
+// hold adds n to the count of pending reads of the topic, tombstone or controller znode that ref names.
 func (c *Controller) hold(ref zklayout.Ref, n int) {
 	switch {
 	case ref.Topic != "":
@@ -244,14 +249,14 @@ func (c *Controller) hold(ref zklayout.Ref, n int) {
 		}
 	case ref.Kind == zklayout.KindController || ref.Kind == zklayout.KindControllerEpoch:
 		c.blocked += n
-		c.stirred = true
+		c.failoverDirty = true
 	case ref.Kind == zklayout.KindSuspicion || ref.Kind == zklayout.KindReport:
-		c.stirred = true
+		c.failoverDirty = true
 	}
 }
 
-// ReadDone says that a path of Ready.Reads has been shown again or, if not ok, that it could not be read: then it is
-// asked for again, and the shell paces that.
+// ReadDone reports that the shell has read a path of Ready.Reads and called Put or Remove. If ok is false, the read
+// failed and the next Ready asks for it again; the shell must pace such retries.
 func (c *Controller) ReadDone(path string, ok bool) {
 	switch {
 	case c.reads[path] == 0:
@@ -263,12 +268,13 @@ func (c *Controller) ReadDone(path string, ok bool) {
 	}
 }
 
-// Ready returns what the shell has to carry out; false: nothing.
+// Ready returns the work that the shell has to carry out, or false if there is none.
 func (c *Controller) Ready() (Ready, bool) {
-	if c.standing && !c.hasEntry && !c.electing && c.blocked == 0 {
+	vacant := !c.hasEntry && c.blocked == 0
+	if c.candidate && vacant && !c.electing {
 		c.stand()
 	}
-	if c.stirred {
+	if c.failoverDirty {
 		c.planFailover()
 	}
 	if c.role.Active && c.blocked == 0 {
@@ -277,15 +283,15 @@ func (c *Controller) Ready() (Ready, bool) {
 	c.respond()
 	rd := c.out
 	c.out = Ready{}
-	if c.told != c.role {
-		c.told = c.role
+	if c.reportedRole != c.role {
+		c.reportedRole = c.role
 		rd.Role = &Role{Active: c.role.Active, Epoch: c.role.Epoch}
 	}
 	return rd, rd.Role != nil || rd.Watch || len(rd.Suspected)+len(rd.Writes)+len(rd.Reads)+len(rd.Replies)+len(rd.Notes) > 0
 }
 
-// stand tries to become the controller: /controller and the next epoch in one multi (KAFKA-6082). /controller says
-// which epoch is its own, so that reading it alone shows who won, also after an unknown outcome.
+// stand tries to become the controller. One multi creates /controller and raises the epoch (KAFKA-6082). /controller
+// also records its epoch, so reading that znode alone shows who won, even after an unknown outcome.
 func (c *Controller) stand() {
 	e := zklayout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: c.epoch + 1, EpochVersion: c.epochVersion + 1}
 	bump := zklayout.Set(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch), c.epochVersion)
@@ -299,10 +305,10 @@ func (c *Controller) stand() {
 	}})
 }
 
-// work looks at what is queued, as long as there is space for writes.
+// work plans the queued topics and partitions until Config.WritesMax writes are in flight.
 func (c *Controller) work() {
 	if len(c.tombstoneQueue) > 0 {
-		c.workStones()
+		c.planTombstones()
 	}
 	if !c.none() {
 		c.planCreations()
@@ -317,7 +323,7 @@ func (c *Controller) work() {
 	}
 }
 
-func (c *Controller) workStones() {
+func (c *Controller) planTombstones() {
 	if len(c.pending) >= c.cfg.WritesMax {
 		return
 	}
@@ -326,6 +332,6 @@ func (c *Controller) workStones() {
 			return
 		}
 		delete(c.tombstoneQueue, id)
-		c.planStone(id)
+		c.planTombstone(id)
 	}
 }

@@ -147,7 +147,7 @@ func TestGivesUpWhatIsRefusedThoughNothingChanges(t *testing.T) {
 	require.NotZero(t, n, "something changed")
 }
 
-// A topic that was given up is looked at again when a broker comes or goes: it may have been the leader.
+// A topic that was given up is planned again when a broker comes or goes, because that broker may be its leader.
 func TestGivenUpUntilABrokerChanges(t *testing.T) {
 	c := acting(1)
 	carryOut(c)
@@ -237,7 +237,7 @@ func TestTopicsExistWhenTheyAreCreated(t *testing.T) {
 	}
 }
 
-// A topic deleted by its id is that one, whichever has its name by now.
+// Deletion by id affects only the topic with that id, even if another topic has taken its name.
 func TestDeletionByID(t *testing.T) {
 	c := acting(1)
 	c.DeleteTopic(1, "topic-0", zklayout.ID{9})

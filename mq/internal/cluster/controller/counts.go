@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// topicCounts is what a new topic is checked against. It is maintained incrementally, as recounting would be quadratic.
+// topicCounts holds the totals and names against which a new topic is checked. It is maintained incrementally, as
+// recounting would be quadratic.
 type topicCounts struct {
 	partitions int                 // of all topics
 	alike      map[string][]string // the topics' names, by flatName

@@ -1,20 +1,22 @@
-// Package controller is the cluster's controller: from the znodes of the cluster in ZooKeeper to the znode operations
-// that bring it to what it should be. It is a state machine without I/O; every broker runs one, and the one whose
-// broker holds /controller acts.
+// Package controller is the cluster's controller. It takes the cluster's znodes as input, and returns the znode
+// operations that bring the cluster to its desired state. It is a state machine without I/O. Every broker runs one, but
+// only the broker that holds /controller is the active controller.
 //
 // # Use
 //
-// The shell shows it every znode that it sees under the paths of package zklayout, and every one that is gone:
-// [Controller.Put] and [Controller.Remove], in the order seen. [Controller.Ready] returns multis to carry out, each
-// answered by [Controller.Done], and paths to read again, each answered by Put or Remove, then [Controller.ReadDone].
-// Requests of clients ([Controller.CreateTopic] and its like) are answered by [Ready.Replies] under the caller's token.
+// The shell is the caller, which does the I/O. It passes every znode that it sees under the paths of package zklayout
+// to [Controller.Put], and every deletion to [Controller.Remove], in the order seen. [Controller.Ready] returns:
+//   - multis to execute. The shell reports each outcome to [Controller.Done];
+//   - paths to read again. For each the shell calls Put or Remove, and then [Controller.ReadDone];
+//   - replies to client requests such as [Controller.CreateTopic], under the caller's token.
 //
 // # Why nothing is lost
 //
-// Nothing is remembered but the znodes: each decision is a difference between what they say and what they should, so a
-// lost event, a failed write or a write of unknown outcome is healed by reading again. Every write checks the data
-// version of /controller_epoch as it was when this controller was elected, so that none of a former controller's takes
-// effect, and the version of the state that it replaces. A stale znode costs a refused write, never a wrong one.
+// The znodes are the only durable state. Each decision comes from comparing them with the desired state, so reading
+// them again repairs a lost event, a failed write or a write of unknown outcome. Every write checks that
+// /controller_epoch still has the data version from this controller's election, which fences former controllers. A
+// write also checks the version of the state that it replaces, so a stale znode causes a refused write, never a wrong
+// one.
 //
 // # What it does
 //
@@ -25,10 +27,11 @@
 //     replica. A controller that refuses is replaced. See failover.go.
 //   - A broker reports a fault of its disk or its links ([Controller.Report]): healthy in-sync replicas get the
 //     partitions that it cannot lead, and a healthy broker replaces it as the controller (R18). See resign.go.
-//   - A leader is the first assigned replica that is live, in the ISR and not suspect; with unclean election any live
-//     one, which is then the whole ISR, and hands over to the best log (package replicastate). A leader that has
-//     registered anew since it was elected is no leader.
-//   - A topic without states gets them: leader the first live replica, ISR the live ones. One without id gets an id.
+//   - The leader is the first assigned replica that is live, in the ISR and not suspect. An unclean election picks any
+//     live replica, which becomes the whole ISR and then hands over to the replica with the best log (package
+//     replicastate). A broker that has registered again since its election no longer counts as the leader.
+//   - A new partition gets its first state: the live replicas are the ISR, and the first of them leads. A topic without
+//     an id gets one.
 //   - A partition that is being reassigned loses its old replicas once all that stay are in sync.
 //   - A topic under /admin/delete_topics is replaced by a tombstone, which goes when every assigned broker has
 //     confirmed (R12).

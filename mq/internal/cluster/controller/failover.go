@@ -10,16 +10,16 @@ import (
 
 // A killed process keeps its registration until its session ends, but its address refuses connections at once. So every
 // broker keeps a connection to every other. A broker that refuses the controller twice in a row is suspected, and loses
-// what other in-sync replicas can take over. A controller that refuses another broker is suspected too, and replaced by
-// that broker.
+// the partitions that other in-sync replicas can take over. A controller that refuses another broker is suspected too,
+// and replaced by that broker.
 //
 // A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and
-// controller epoch. Against flapping and duels, a broker's refusals stop counting until it accepts a connection again,
-// as soon as
+// controller epoch. To prevent flapping and mutual accusations, broker A ignores the refusals of broker B, until B
+// accepts a connection again, once
 //
-//   - it has been suspected, by any broker;
-//   - it has won an election for controller in spite of them;
-//   - the broker that is refused is suspected itself, which points to the network.
+//   - any broker has suspected B;
+//   - B has won an election for controller although it refuses A; or
+//   - A is suspected itself, which points to a fault of the network.
 //
 // A firewall can also make all others refuse one broker. If that broker suspected them all, it would be the only
 // member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
@@ -54,28 +54,28 @@ type failover struct {
 	suspicions map[int32]*suspicion
 	watched    []Peer
 
-	stirred  bool // the plan is out of date
-	writing  bool
-	setbacks int // writes refused since a broker or a suspicion last changed
+	failoverDirty bool // planFailover must run again
+	writing       bool
+	refusedWrites int // writes refused since a broker or a suspicion last changed
 }
 
-// contact is a registration, and what dialing it has shown.
+// contact holds a broker's registration and the results of dialing that broker.
 type contact struct {
-	endpoints []zklayout.Endpoint
-	session   int64
-	refused   int  // dials in a row
-	spent     bool // its refusals do not count
-	shut      bool // it has refused a dial since it last accepted one
+	endpoints       []zklayout.Endpoint
+	session         int64
+	refused         int  // consecutive refused dials
+	refusalsIgnored bool // the broker's refusals are no reason for a new suspicion
+	portClosed      bool // the broker has refused a dial since it last accepted one
 }
 
 // suspicion is a znode below /brokers/suspicions.
 type suspicion struct {
 	incarnation int64
-	returned    map[TopicPartition]bool // the ISRs that the broker has joined since
+	returned    map[TopicPartition]bool // the ISRs that the suspect has rejoined
 	refuted     bool                    // the znode is to be deleted
-	dialed      bool                    // this broker has dialed any other since,
-	dialedAt    int64                   // first at this time
-	confirmed   bool                    // the suspect has had the time to refute it
+	dialed      bool                    // this broker has dialed some broker since it saw the suspicion
+	dialedAt    int64                   // the time of the first such dial
+	confirmed   bool                    // the time for a refutation has passed
 }
 
 func newFailover() failover {
@@ -106,8 +106,8 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	if k == nil || !slices.Contains(c.watched, p) {
 		return
 	}
-	c.stirred = true
-	for _, s := range c.suspicions { // all of them: a dial of the suspect itself may take until it times out
+	c.failoverDirty = true
+	for _, s := range c.suspicions { // any dial ages all suspicions, since a dial of the suspect itself may hang
 		if !s.dialed {
 			s.dialed, s.dialedAt = true, nowMillis
 		}
@@ -115,10 +115,10 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	}
 	switch outcome {
 	case DialAccepted:
-		k.refused, k.spent = 0, false
-		k.shut = false
+		k.refused, k.refusalsIgnored = 0, false
+		k.portClosed = false
 	case DialRefused:
-		k.refused, k.shut = min(k.refused+1, refusedDials), true
+		k.refused, k.portClosed = min(k.refused+1, refusedDials), true
 	case DialFailed:
 		k.refused = 0
 	}
@@ -128,7 +128,7 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 // partitions, and calls Refute.
 func (c *Controller) Suspected() bool { return c.suspected(c.cfg.Broker) }
 
-// Refute ends the suspicion of this broker, which may have no partition to fetch.
+// Refute ends the suspicion of this broker. Rejoining ISRs would end it too, but the broker may have no replicas.
 func (c *Controller) Refute() { c.refute(c.cfg.Broker) }
 
 func (c *Controller) refute(broker int32) {
@@ -141,11 +141,12 @@ func (c *Controller) refute(broker int32) {
 // suspected reports whether a live broker, as it is registered now, is taken for dead.
 func (c *Controller) suspected(broker int32) bool {
 	s := c.suspicions[broker]
-	return s != nil && !s.refuted && c.isLive(broker) && s.incarnation == c.brokers[broker]
+	open := s != nil && !s.refuted
+	return open && c.isLive(broker) && s.incarnation == c.brokers[broker]
 }
 
-// refuses reports whether a broker refuses this one's connections. Even if it is known to live, it is the last choice
-// for a leader.
+// refuses reports whether a broker refuses this broker's connections. Such a broker is the last choice for a leader,
+// even if it is known to be alive.
 func (c *Controller) refuses(broker int32) bool {
 	k := c.contacts[broker]
 	return k != nil && k.refused >= refusedDials
@@ -153,25 +154,27 @@ func (c *Controller) refuses(broker int32) bool {
 
 // accuses reports whether this broker has reason for a new suspicion of another.
 func (c *Controller) accuses(broker int32) bool {
-	return c.refuses(broker) && !c.contacts[broker].spent && !c.isLeaving(broker) && !c.mayBeCutOff()
+	refusalsCount := c.refuses(broker) && !c.contacts[broker].refusalsIgnored
+	return refusalsCount && !c.isLeaving(broker) && !c.mayBeCutOff()
 }
 
-// mayBeCutOff reports whether a broker that has been suspected has not accepted this one again, and may be alive.
+// mayBeCutOff reports whether a firewall may be isolating this broker: an earlier suspect has neither accepted a
+// connection again nor proved dead.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
 		dead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
-		return c.contacts[p.Broker].shut && c.contacts[p.Broker].spent && !dead
+		return c.contacts[p.Broker].portClosed && c.contacts[p.Broker].refusalsIgnored && !dead
 	})
 }
 
-// noteElected follows the election of a controller, which shows that its broker is alive.
+// noteElected records that a broker was elected controller, which proves it alive despite any refusals.
 func (c *Controller) noteElected(broker int32) {
 	if c.refuses(broker) {
-		c.contacts[broker].spent = true
+		c.contacts[broker].refusalsIgnored = true
 	}
 }
 
-// showSuspicion takes a suspicion's znode. One that cannot be read is deleted.
+// showSuspicion records a suspicion's znode. An undecodable suspicion counts as refuted, so it will be deleted.
 func (c *Controller) showSuspicion(broker int32, data []byte) error {
 	v, err := zklayout.DecodeSuspicion(data)
 	c.suspicions[broker] = &suspicion{incarnation: v.Incarnation, returned: make(map[TopicPartition]bool), refuted: err != nil}
@@ -179,9 +182,9 @@ func (c *Controller) showSuspicion(broker int32, data []byte) error {
 	return err
 }
 
-// brokerChanged follows a change of a broker's registration or suspicion.
+// brokerChanged schedules the planning that is needed after a change of a broker's registration or suspicion.
 func (c *Controller) brokerChanged(broker int32) {
-	c.stirred, c.setbacks = true, 0
+	c.failoverDirty, c.refusedWrites = true, 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker
 	c.enqueueBroker(broker)
 	c.diagnose()
@@ -204,18 +207,21 @@ func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
 
 // planFailover decides which brokers to watch, and starts the next write about suspicions.
 func (c *Controller) planFailover() {
-	c.stirred = false
+	c.failoverDirty = false
 	c.watch()
 	reading := c.blocked > 0
 	for b, k := range c.contacts {
-		k.spent = k.spent || c.suspected(b) || (c.Suspected() && c.refuses(b))
+		networkAtFault := c.Suspected() && c.refuses(b)
+		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
 		reading = reading || c.reads[zklayout.SuspicionPath(b)] > 0
 	}
-	if !c.writing && c.setbacks < refusalsMax && c.planReport() {
+
+	if !c.writing && c.refusedWrites < refusalsMax && c.planReport() {
 		return
 	}
 	switch self := c.suspicions[c.cfg.Broker]; {
-	case !c.standing || c.writing || reading || c.setbacks >= refusalsMax:
+	case !c.candidate || c.refusedWrites >= refusalsMax:
+	case c.writing || reading: // the end of the write or read triggers another plan
 	case c.role.Active:
 		c.planSuspicions()
 	case self != nil && self.refuted:
@@ -223,22 +229,22 @@ func (c *Controller) planFailover() {
 		c.send("this broker is alive", pending{failover: true, ops: []zklayout.Op{zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)}})
 	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker):
 		c.depose()
-	case c.relieves():
+	case c.shouldReplaceSick():
 		c.depose()
 	}
 }
 
-// controls reports whether a live broker holds /controller, in the session of the registration that is known.
+// controls reports whether a live broker holds /controller, in the session of its current registration.
 func (c *Controller) controls(b int32) bool {
 	return c.hasEntry && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
 }
 
-// watch updates Watched. It is empty while a live broker lacks the ability: that broker would not refute a suspicion,
-// or honor one as the controller.
+// watch updates the list that Watched returns. The list is empty while any live broker lacks the Failover feature,
+// because that broker would neither refute a suspicion nor honor one as the controller.
 func (c *Controller) watch() {
 	var peers []Peer
 	for _, b := range slices.Sorted(maps.Keys(c.brokers)) {
-		if !c.standing || !c.features[b].Failover || int64(c.seen[zklayout.IncarnationPath(b)].version) < c.brokers[b] {
+		if !c.candidate || !c.features[b].Failover || int64(c.seen[zklayout.IncarnationPath(b)].version) < c.brokers[b] {
 			peers = nil
 			break
 		}
@@ -248,7 +254,7 @@ func (c *Controller) watch() {
 	}
 	for _, p := range c.watched {
 		if k := c.contact(p); k != nil && !slices.Contains(peers, p) {
-			k.refused = 0 // no dial keeps it up to date
+			k.refused = 0 // without dials the count would go stale
 		}
 	}
 	c.out.Watch = c.out.Watch || !slices.Equal(peers, c.watched)
@@ -306,7 +312,7 @@ func (c *Controller) depose() {
 // failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read
 // again even after a success.
 func (c *Controller) failoverDone(write *pending, outcome zklayout.Outcome) {
-	c.writing, c.stirred = false, true
+	c.writing, c.failoverDirty = false, true
 	for _, op := range write.ops {
 		if op.Type != zklayout.OpCheck {
 			c.wantRead(op.Path)
@@ -315,13 +321,13 @@ func (c *Controller) failoverDone(write *pending, outcome zklayout.Outcome) {
 	if outcome != zklayout.Committed {
 		c.wantRead(zklayout.ControllerPath)
 		if outcome == zklayout.Refused {
-			c.setbacks++
+			c.refusedWrites++
 		}
 		return
 	}
 	for _, p := range write.accused {
 		if k := c.contact(p); k != nil {
-			k.spent = true
+			k.refusalsIgnored = true
 		}
 		c.out.Suspected = append(c.out.Suspected, p.Broker)
 	}

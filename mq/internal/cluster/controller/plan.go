@@ -8,9 +8,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// plan looks at a partition, or at a topic as a whole, and writes what differs from what should be.
+// Planning compares one topic or partition with its desired state, and emits at most one multi to close the gap. The
+// topic or partition is then busy, and is not planned again until the shell reports the outcome. Done queues it again,
+// so a change that needs several multis advances one multi at a time.
+//
+// A znode's version starts over when a topic is deleted and created again. Writes of partition states therefore also
+// check the topic's mark, a znode that is named after the topic's id.
+
+// plan emits the next write that a partition needs, or that the topic needs if partition is whole.
 func (c *Controller) plan(t *topic, partition int32) {
-	c.endHopelessWishes(t)
+	c.failUnwritableMoves(t)
 	if t.busy && partition != whole {
 		t.postponed = append(t.postponed, partition)
 	}
@@ -54,6 +61,7 @@ func (c *Controller) planTopic(t *topic) {
 	if c.growths[t.name] != nil && c.planGrowth(t) {
 		return
 	}
+
 	if t.value.ID.IsZero() || !c.has(zklayout.TopicMarkPath(t.name, t.value.ID)) {
 		var ops []zklayout.Op
 		v := t.value
@@ -67,10 +75,11 @@ func (c *Controller) planTopic(t *topic) {
 		c.emit("name topic "+t.name, pending{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicMarkPath(t.name, v.ID), nil))...)
 		return
 	}
+
 	var ops []zklayout.Op
 	n := 0
-	for p := t.unstated(); p < len(t.value.Replicas) && n < c.cfg.ChunkMax; p++ {
-		if t.part(int32(p)).there {
+	for p := t.firstWithoutState(); p < len(t.value.Replicas) && n < c.cfg.ChunkMax; p++ {
+		if t.part(int32(p)).present {
 			continue
 		}
 		replicas := t.value.Replicas[p]
@@ -85,11 +94,12 @@ func (c *Controller) planTopic(t *topic) {
 		c.emit(fmt.Sprintf("%d partitions of topic %s", n, t.name), pending{topic: t.name}, ops...)
 		return
 	}
+
 	c.planMoves(t)
 }
 
-// firstState is the state of a partition that never had one: leader and ISR are the live replicas, suspected ones only
-// if there is no other.
+// firstState returns the state of a new partition, or false if no replica is live. The ISR consists of the live
+// replicas, and includes suspected brokers only if there are no others.
 func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool) {
 	s := zklayout.PartitionState{ControllerEpoch: c.role.Epoch}
 	for _, b := range replicas {
@@ -108,7 +118,8 @@ func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool
 	return s, true
 }
 
-// createState adds the operations that create a partition's znodes, and before the first one their parent's.
+// createState appends the operations that create a partition's znodes. If parent is set, it also creates the topic's
+// partitions znode where that is missing.
 func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zklayout.PartitionState, parent bool) []zklayout.Op {
 	if parent && !c.has(zklayout.PartitionsPath(topic)) {
 		ops = append(ops, zklayout.Create(zklayout.PartitionsPath(topic), nil))
@@ -119,15 +130,16 @@ func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zkl
 	return append(ops, zklayout.Create(zklayout.StatePath(topic, p), zklayout.EncodeState(s)))
 }
 
-// planPartition writes a partition's state if it should be another.
+// planPartition writes a partition's state if it differs from the desired state.
 func (c *Controller) planPartition(t *topic, n int32) {
 	p := t.parts[n]
-	if p == nil || !p.exists || p.busy || int(n) >= len(t.value.Replicas) || !c.has(zklayout.TopicMarkPath(t.name, t.value.ID)) {
+	idle := p != nil && p.exists && !p.busy
+	if !idle || int(n) >= len(t.value.Replicas) || !c.has(zklayout.TopicMarkPath(t.name, t.value.ID)) {
 		return
 	}
-	next, reason := c.desire(t, n)
+	next, reason := c.desiredState(t, n)
 	if reason == "" {
-		if t.assignment(n).moving() || c.wishes[t.name][n] != nil {
+		if t.assignment(n).moving() || c.moves[t.name][n] != nil {
 			c.enqueue(t.name, whole)
 		}
 		return
@@ -140,15 +152,20 @@ func (c *Controller) planPartition(t *topic, n int32) {
 		zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(next), p.version))
 }
 
-// desire returns what a partition's state should be, and why; no reason: what it is.
-func (c *Controller) desire(t *topic, n int32) (zklayout.PartitionState, string) {
+// desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
+func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
 	s, replicas := t.parts[n].state, t.value.Replicas[n]
 	led := c.leads(s)
-	if how, ok := c.elections[TopicPartition{t.name, n}]; ok && (how.how != Preferred || (len(replicas) > 0 && c.able(replicas[0], t, n))) {
+	how, requested := c.elections[TopicPartition{t.name, n}]
+	if requested && how.how == Preferred {
+		requested = len(replicas) > 0 && c.canLead(replicas[0], t, n)
+	}
+	if requested {
 		if next, reason := c.electOnRequest(s, replicas, led, how.how); reason != "" {
 			return next, reason
 		}
 	}
+
 	if led && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
 		next, _ := c.restate(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
@@ -165,17 +182,19 @@ func (c *Controller) desire(t *topic, n int32) (zklayout.PartitionState, string)
 		}
 		return c.withoutDead(s)
 	}
+
 	if leader, ok := c.eligible(s, replicas); ok {
 		return c.elect(s, leader), fmt.Sprintf("broker %d leads", leader)
 	}
 	switch {
 	case led:
-		return s, "" // it is about to stop or suspected, and nobody can take over
+		return s, "" // the leader is about to stop or suspected, and nobody can take over
 	case unclean:
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
 		}
 	}
+
 	if s.Leader == zklayout.NoLeader {
 		return s, ""
 	}
@@ -185,18 +204,25 @@ func (c *Controller) desire(t *topic, n int32) (zklayout.PartitionState, string)
 	return next, "offline"
 }
 
-// leads reports whether a state's leader is registered as it was when it was elected, and may lead.
+// leads reports whether a state's leader still has the registration under which it was elected, and is a trusted member
+// of the ISR.
 func (c *Controller) leads(s zklayout.PartitionState) bool {
 	incarnation, ok := c.brokers[s.Leader]
-	return ok && incarnation == s.LeaderIncarnation && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Suspect, s.Leader)
+	sameRegistration := ok && incarnation == s.LeaderIncarnation
+	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Suspect, s.Leader)
 }
 
 func (c *Controller) isLeaving(broker int32) bool { _, ok := c.leaving[broker]; return ok }
 
-// stays reports whether a member of an ISR remains one.
+// stays reports whether a broker may remain in an ISR: it is live, not shutting down and not suspected.
 func (c *Controller) stays(broker int32) bool {
 	_, live := c.brokers[broker]
 	return live && !c.isLeaving(broker) && !c.suspected(broker)
+}
+
+// cleanlyElectable reports whether a replica can become the leader without the loss of acknowledged records.
+func (c *Controller) cleanlyElectable(s zklayout.PartitionState, broker int32) bool {
+	return c.serves(s, broker) && slices.Contains(s.ISR, broker) && !slices.Contains(s.Suspect, broker)
 }
 
 // serves reports whether a replica is there to be elected.
@@ -204,7 +230,7 @@ func (c *Controller) serves(s zklayout.PartitionState, broker int32) bool {
 	return c.stays(broker) && !slices.Contains(s.Offline, broker)
 }
 
-// withoutDead takes members that do not live out of the ISR of a partition that has a leader (R11).
+// withoutDead removes dead, stopping and suspected brokers from the ISR of a partition that has a leader (R11).
 func (c *Controller) withoutDead(s zklayout.PartitionState) (zklayout.PartitionState, string) {
 	if !slices.ContainsFunc(s.ISR, func(b int32) bool { return !c.stays(b) }) {
 		return s, ""
@@ -215,13 +241,13 @@ func (c *Controller) withoutDead(s zklayout.PartitionState) (zklayout.PartitionS
 	return next, "dead members leave the ISR"
 }
 
-// eligible returns the first assigned replica that may be elected without losing anything, one that refuses connections
-// or is sick only if there is no other.
+// eligible returns the first assigned replica that can be elected cleanly. It picks a broker that is sick or refuses
+// connections only if there is no other.
 func (c *Controller) eligible(s zklayout.PartitionState, replicas []int32) (int32, bool) {
 	replicas = c.fitFirst(replicas)
 	for _, refuses := range [...]bool{false, true} {
 		for _, b := range replicas {
-			if c.serves(s, b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) && c.refuses(b) == refuses {
+			if c.cleanlyElectable(s, b) && c.refuses(b) == refuses {
 				return b, true
 			}
 		}
@@ -229,9 +255,9 @@ func (c *Controller) eligible(s zklayout.PartitionState, replicas []int32) (int3
 	return 0, false
 }
 
-// electUncleanly elects a live replica, whatever it holds. That replica finds the best log among the live ones and
-// hands the partition over to it, so one of a release that compares logs comes first. Of the others, a suspect one
-// comes last. Nobody but the leader stays in the ISR: what the others hold may differ below the high watermark.
+// electUncleanly elects a live replica even if it lacks records. It prefers a broker with the Comparisons feature,
+// which will find the best log among the live replicas and hand the partition over. Failing that, it prefers a replica
+// that is not suspect. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
 func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32) (zklayout.PartitionState, bool) {
 	live := slices.DeleteFunc(slices.Clone(c.fitFirst(replicas)), func(b int32) bool { return !c.serves(s, b) })
 	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected broker may be alive: no records are given up
@@ -256,7 +282,7 @@ func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.Par
 		return b != leader && (!c.stays(b) || slices.Contains(s.Suspect, b))
 	})
 	next.Suspect = nil
-	if !c.features[leader].Comparisons { // an earlier release would never clear it
+	if !c.features[leader].Comparisons { // an earlier release would never clear Pending
 		next.Pending = ""
 	}
 	return next
@@ -267,7 +293,7 @@ func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32,
 	switch {
 	case len(replicas) == 0:
 	case how == Preferred:
-		if b := replicas[0]; s.Leader != b && c.serves(s, b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) {
+		if b := replicas[0]; s.Leader != b && c.cleanlyElectable(s, b) {
 			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
 		}
 	default:
@@ -281,8 +307,8 @@ func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32,
 	return s, ""
 }
 
-// planDeletion replaces a topic by its tombstone, in as many multis as its size takes; the last one takes the topic
-// itself.
+// planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
+// topic's own znode.
 func (c *Controller) planDeletion(t *topic) {
 	if t.writes > 0 {
 		return
@@ -298,12 +324,13 @@ func (c *Controller) planDeletion(t *topic) {
 		return
 	}
 	if !t.exists {
-		return // its assignment cannot be read, so nobody could say who holds data of it
+		return // without a readable assignment, the tombstone could not list the brokers that hold data
 	}
 	if t.value.ID.IsZero() {
 		c.planTopic(t)
 		return
 	}
+
 	id := t.value.ID
 	var ops []zklayout.Op
 	if !c.has(zklayout.TombstonePath(id)) {
@@ -312,7 +339,7 @@ func (c *Controller) planDeletion(t *topic) {
 	left := 0
 	for _, p := range sortedParts(t) {
 		part := t.part(p)
-		if !part.there && !part.dir {
+		if !part.present && !part.dir {
 			continue
 		}
 		left++
@@ -321,6 +348,7 @@ func (c *Controller) planDeletion(t *topic) {
 		}
 		ops = append(ops, deletes(c.present(zklayout.StatePath(t.name, p), zklayout.PartitionPath(t.name, p)))...)
 	}
+
 	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 	if left <= c.cfg.ChunkMax {
 		ops = append(ops[1:], deletes(c.present(zklayout.PartitionsPath(t.name), zklayout.TopicMarkPath(t.name, id)))...)
@@ -358,14 +386,17 @@ func deletes(paths []string) []zklayout.Op {
 	return ops
 }
 
-// planStone removes a tombstone that every assigned broker has confirmed.
-func (c *Controller) planStone(id zklayout.ID) {
+// planTombstone removes a tombstone that every assigned broker has confirmed.
+func (c *Controller) planTombstone(id zklayout.ID) {
 	s := c.tombstones[id]
-	if s == nil || !s.exists || s.busy || s.reads > 0 {
+	if s == nil || !s.exists {
+		return
+	}
+	if s.busy || s.reads > 0 {
 		return
 	}
 	if t := c.topics[s.value.Topic]; t != nil && t.exists && t.value.ID == id {
-		return // its deletion is not complete
+		return // the topic's znodes are still being deleted
 	}
 	for _, b := range s.value.Brokers() {
 		if !s.confirmed[b] {

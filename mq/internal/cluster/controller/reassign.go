@@ -10,29 +10,29 @@ import (
 )
 
 // A reassignment (KIP-455) is two writes. The first adds the new replicas to the assignment; the second, once all that
-// stay are in sync, removes the old ones. The topic's znode says in between which are which, so that any controller
-// finishes what another has begun.
+// stay are in sync, removes the old ones. In between, the topic's znode lists the replicas being added and removed, so
+// that a new controller can finish the reassignment.
 //
 // Each write also begins a leader epoch, with an ISR of replicas that are assigned both before and after it. So a
 // broker that was removed, and may have deleted its data, gets into the ISR only by a fetch that it makes after it was
 // added again.
 
-// Move is a client's wish for one partition.
+// Move is a client's request to reassign one partition.
 type Move struct {
 	TopicPartition
-	// Replicas are where the partition is to be; nil: where it was before the reassignment under way.
+	// Replicas is the target assignment. Nil cancels the reassignment in progress.
 	Replicas []int32
-	// KeepFactor refuses another number of replicas than the partition has.
+	// KeepFactor refuses a move that would change the replication factor.
 	KeepFactor bool
 }
 
-// wish is a Move that has not been answered.
-type wish struct {
+// pendingMove is a Move that awaits its reply.
+type pendingMove struct {
 	Move
 	token uint64
 }
 
-// assignment is what a topic's znode says of one partition.
+// assignment is one partition's entry in its topic's znode.
 type assignment struct{ replicas, adding, removing []int32 }
 
 func (t *topic) assignment(n int32) assignment {
@@ -43,7 +43,7 @@ func (a assignment) moving() bool    { return len(a.adding)+len(a.removing) > 0 
 func (a assignment) origin() []int32 { return without(a.replicas, a.adding) }
 func (a assignment) target() []int32 { return without(a.replicas, a.removing) }
 
-// towards is the assignment on the way from a's origin to target.
+// towards returns the intermediate assignment of a move from a's original replicas to target.
 func (a assignment) towards(target []int32) assignment {
 	removing := without(a.origin(), target)
 	return assignment{slices.Concat(target, removing), without(target, a.origin()), removing}
@@ -55,8 +55,8 @@ func without(all, some []int32) []int32 {
 
 func among(all, some []int32) []int32 { return without(all, without(all, some)) }
 
-// Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode says so, not when the
-// replicas have moved.
+// Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode records the change, not
+// when the replicas have moved.
 func (c *Controller) Reassign(token uint64, m Move) {
 	t := c.topics[m.Topic]
 	switch {
@@ -64,43 +64,44 @@ func (c *Controller) Reassign(token uint64, m Move) {
 		c.notController(token)
 	case t == nil || !t.exists || t.deleting:
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", m.Topic)
-	case c.wishes[m.Topic][m.Partition] != nil:
+	case c.moves[m.Topic][m.Partition] != nil:
 		c.refuse(token, kerr.ReassignmentInProgress, "another request is changing the replicas of %s-%d", m.Topic, m.Partition)
 	default:
-		if c.wishes[m.Topic] == nil {
-			c.wishes[m.Topic] = map[int32]*wish{}
+		if c.moves[m.Topic] == nil {
+			c.moves[m.Topic] = map[int32]*pendingMove{}
 		}
-		c.wishes[m.Topic][m.Partition] = &wish{m, token}
+		c.moves[m.Topic][m.Partition] = &pendingMove{m, token}
 		c.enqueue(m.Topic, whole)
 	}
 }
 
-func (c *Controller) endWish(w *wish, code kerr.Code, text string) {
-	delete(c.wishes[w.Topic], w.Partition)
-	if len(c.wishes[w.Topic]) == 0 {
-		delete(c.wishes, w.Topic)
+func (c *Controller) finishMove(w *pendingMove, code kerr.Code, text string) {
+	delete(c.moves[w.Topic], w.Partition)
+	if len(c.moves[w.Topic]) == 0 {
+		delete(c.moves, w.Topic)
 	}
 	c.reply(Reply{Token: w.token, Code: code, Text: text})
 }
 
-// endHopelessWishes answers the wishes for a topic that will not be written.
-func (c *Controller) endHopelessWishes(t *topic) {
-	wishes := c.wishes[t.name]
-	if wishes == nil || (t.exists && !t.deleting && t.refusals < refusalsMax) {
+// failUnwritableMoves fails a topic's pending moves if the topic is deleted or its writes keep being refused.
+func (c *Controller) failUnwritableMoves(t *topic) {
+	moves := c.moves[t.name]
+	writable := t.exists && !t.deleting && t.refusals < refusalsMax
+	if moves == nil || writable {
 		return
 	}
-	for _, n := range slices.Sorted(maps.Keys(wishes)) {
+	for _, n := range slices.Sorted(maps.Keys(moves)) {
 		if t.refusals >= refusalsMax {
-			c.endWish(wishes[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
+			c.finishMove(moves[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
 		} else {
-			c.endWish(wishes[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
+			c.finishMove(moves[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
 		}
 	}
 }
 
 // planMoves writes the next step of a topic's reassignments.
 func (c *Controller) planMoves(t *topic) {
-	numbers := slices.Concat(slices.Collect(maps.Keys(c.wishes[t.name])), slices.Collect(maps.Keys(t.value.Adding)), slices.Collect(maps.Keys(t.value.Removing)))
+	numbers := slices.Concat(slices.Collect(maps.Keys(c.moves[t.name])), slices.Collect(maps.Keys(t.value.Adding)), slices.Collect(maps.Keys(t.value.Removing)))
 	slices.Sort(numbers)
 	var states []zklayout.Op
 	next := map[int32]assignment{}
@@ -122,7 +123,7 @@ func (c *Controller) planMoves(t *topic) {
 		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
 }
 
-// with returns the topic's value with other assignments of some partitions.
+// with returns the value of the topic's znode with the assignments in next replacing the current ones.
 func (t *topic) with(next map[int32]assignment) zklayout.Topic {
 	v := zklayout.Topic{ID: t.value.ID, Adding: map[int32][]int32{}, Removing: map[int32][]int32{}}
 	for n := range int32(len(t.value.Replicas)) {
@@ -141,18 +142,20 @@ func (t *topic) with(next map[int32]assignment) zklayout.Topic {
 	return v
 }
 
-// step returns what is to be written for a partition, if anything. It answers a wish that has come true, or cannot.
+// step returns the next assignment and state of a partition, or false if there is nothing to write. It also replies to
+// the partition's pending move, once that move is recorded or proves invalid.
 func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
-	p, w := t.parts[n], c.wishes[t.name][n]
+	p, w := t.parts[n], c.moves[t.name][n]
 	if p == nil || !p.exists || int(n) >= len(t.value.Replicas) {
 		if w != nil {
-			c.endWish(w, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
+			c.finishMove(w, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
 		}
 		return next, s, false
 	}
 	if p.busy {
-		return next, s, false // planPartition comes back to it
+		return next, s, false // planPartition queues the topic again after the write
 	}
+
 	now := t.assignment(n)
 	if w != nil {
 		if w.Replicas == nil && now.moving() {
@@ -166,8 +169,9 @@ func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.Partit
 			}
 			code, text = kerr.InvalidReplicaAssignment, fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
 		}
-		c.endWish(w, code, text)
+		c.finishMove(w, code, text)
 	}
+
 	next = assignment{replicas: now.target()}
 	if !now.moving() || slices.ContainsFunc(next.replicas, func(b int32) bool { _, ready := c.eligible(p.state, []int32{b}); return !ready }) {
 		return next, s, false
@@ -190,8 +194,8 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 	return kerr.None, ""
 }
 
-// restate begins a leader epoch with only these replicas in the ISR; false if none of them can stand in for those that
-// go.
+// restate begins a leader epoch whose ISR is restricted to keep. It returns false if a new leader is needed and no
+// replica in keep is eligible.
 func (c *Controller) restate(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
 	next := s.Clone()
 	next.ISR, next.Suspect, next.ControllerEpoch = among(s.ISR, keep), among(s.Suspect, keep), c.role.Epoch

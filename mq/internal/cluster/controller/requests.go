@@ -19,7 +19,7 @@ type requests struct {
 	growths   map[string]*growth
 	deletions map[string]*deletion
 	elections map[TopicPartition]*election
-	wishes    map[string]map[int32]*wish // by topic and partition
+	moves     map[string]map[int32]*pendingMove // by topic and partition
 	shutdowns []shutdown
 	leaving   map[int32]int64 // brokers about to stop: incarnation
 	// touched holds the topics that have changed since the requests were last checked.
@@ -64,7 +64,7 @@ func newRequests() requests {
 	return requests{
 		creations: make(map[string]*creation), growths: make(map[string]*growth), deletions: make(map[string]*deletion),
 		elections: make(map[TopicPartition]*election), leaving: make(map[int32]int64),
-		touched: make(map[string]bool), wishes: make(map[string]map[int32]*wish),
+		touched: make(map[string]bool), moves: make(map[string]map[int32]*pendingMove),
 	}
 }
 
@@ -119,11 +119,12 @@ func (c *Controller) failRequests() {
 	for _, r := range c.shutdowns {
 		tokens = append(tokens, r.token)
 	}
-	for _, wishes := range c.wishes {
-		for _, w := range wishes {
+	for _, moves := range c.moves {
+		for _, w := range moves {
 			tokens = append(tokens, w.token)
 		}
 	}
+
 	slices.Sort(tokens)
 	for _, token := range tokens {
 		c.notController(token)
@@ -145,6 +146,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		r.also = append(r.also, token) // the topic does not exist yet, and may never
 		return
 	}
+
 	replicas, code, text := c.checkTopic(spec)
 	if code == kerr.None && !spec.Internal {
 		code, text = c.checkPartitionLimit(spec.Name, len(replicas))
@@ -153,6 +155,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		c.refuse(token, code, "%s", text)
 		return
 	}
+
 	topic := Created{ID: zklayout.NewID(c.cfg.Rand), Replicas: replicas}
 	if spec.ValidateOnly {
 		topic.ID = zklayout.ID{}
@@ -182,12 +185,15 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 	if text := checkName(spec.Name); text != "" {
 		return nil, kerr.InvalidTopicException, text
 	}
-	if t := c.topics[spec.Name]; t != nil && !t.deleting && (t.exists || c.has(zklayout.TopicPath(t.name))) {
+	t := c.topics[spec.Name]
+	present := t != nil && (t.exists || c.has(zklayout.TopicPath(t.name)))
+	if present && !t.deleting {
 		return nil, kerr.TopicAlreadyExists, fmt.Sprintf("topic %q already exists", spec.Name)
 	}
 	if other := c.collides(spec.Name); other != "" {
 		return nil, kerr.InvalidTopicException, fmt.Sprintf("topic %q collides with %q: in metrics both look the same", spec.Name, other)
 	}
+
 	if spec.Assignment != nil {
 		if len(spec.Assignment) == 0 || len(spec.Assignment) > PartitionsMax {
 			return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, len(spec.Assignment), PartitionsMax)
@@ -195,6 +201,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.takesReplicas, c.stays)
 		return spec.Assignment, code, text
 	}
+
 	factor := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.live()))
 	if spec.Replicas < 1 {
 		return nil, kerr.InvalidReplicationFactor, factor
@@ -279,14 +286,17 @@ func (c *Controller) planCreations() {
 		if c.creations[name] == nil {
 			continue
 		}
-		if t := c.topic(name); !t.busy && t.reads == 0 && !t.deleting && !c.has(zklayout.TopicPath(name)) && !c.lingers(name) {
+		t := c.topic(name)
+		absent := !t.deleting && !c.has(zklayout.TopicPath(name))
+		if t.quiet() && absent && !c.deletionPending(name) {
 			c.writeCreation(t, c.creations[name])
 		}
 	}
 	for _, name := range touched {
 		r := c.deletions[name]
 		t := c.topics[name]
-		if r == nil || t == nil || t.busy || t.reads > 0 || !t.exists || t.deleting {
+		deletable := t != nil && t.exists && !t.deleting
+		if r == nil || !deletable || !t.quiet() {
 			continue
 		}
 		r.tries++
@@ -296,10 +306,10 @@ func (c *Controller) planCreations() {
 	}
 }
 
-// lingers reports whether a live broker may still have replicas of a deleted topic of this name, into which it would
-// put the new topic's records. A dead broker checks again before it rejoins, and one whose disk has stalled stops
+// deletionPending reports whether a live broker may still have replicas of a deleted topic of this name, into which it
+// would put the new topic's records. A dead broker checks again before it rejoins, and one whose disk has stalled stops
 // serving a topic when it sees the tombstone.
-func (c *Controller) lingers(name string) bool {
+func (c *Controller) deletionPending(name string) bool {
 	for _, s := range c.tombstonesOf[name] {
 		if slices.ContainsFunc(s.value.Brokers(), func(b int32) bool {
 			return c.isLive(b) && !s.confirmed[b] && c.diagnosis.Disk(b) != zklayout.DiskStalled
@@ -417,7 +427,7 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
 		c.notController(token)
 	case c.cfg.KeepTopics:
 		c.refuse(token, kerr.TopicDeletionDisabled, "delete.topic.enable is false")
-	case t == nil || !t.exists || (!id.IsZero() && t.value.ID != id):
+	case t == nil || !t.exists, !id.IsZero() && t.value.ID != id:
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", topic)
 	case t.deleting || c.deletions[topic] != nil:
 		c.reply(Reply{Token: token})
@@ -434,7 +444,7 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 	switch {
 	case !c.role.Active:
 		c.notController(token)
-	case t == nil || !t.exists || partition < 0 || int(partition) >= len(t.value.Replicas) || t.parts[partition] == nil:
+	case !t.hasPartition(partition):
 		c.refuse(token, kerr.UnknownTopicOrPartition, "partition %s-%d does not exist", topic, partition)
 	case c.elections[tp] != nil && c.elections[tp].reply:
 		c.refuse(token, kerr.InvalidRequest, "an election for %s-%d is under way", topic, partition)
@@ -445,7 +455,7 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 }
 
 // ShutDown moves leadership and ISR membership away from a stopping broker, registered as incarnation. The reply lists
-// what it still leads; another call retries. A new registration of the broker ends the shutdown.
+// the partitions that the broker still leads; another call retries. A new registration of the broker ends the shutdown.
 func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	switch was, ok := c.brokers[broker]; {
 	case !c.role.Active:
@@ -461,28 +471,32 @@ func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	}
 }
 
-// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance, for each broker that does not lead
-// more than percent of the partitions that prefer it.
+// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance. It acts for a broker if it could
+// take over more than percent of the partitions that prefer it.
 func (c *Controller) Rebalance(percent int) {
 	if !c.role.Active {
 		return
 	}
+
 	prefer := make(map[int32]int)
 	missed := make(map[int32][]TopicPartition)
 	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
 		t := c.topics[name]
 		for n, replicas := range t.value.Replicas {
 			p := t.parts[int32(n)]
-			if !t.exists || p == nil || !p.exists || len(replicas) == 0 {
+			hasState := t.exists && p != nil && p.exists
+			if !hasState || len(replicas) == 0 {
 				continue
 			}
 			b := replicas[0]
 			prefer[b]++
-			if p.state.Leader != b && c.serves(p.state, b) && !c.refuses(b) && slices.Contains(p.state.ISR, b) {
+			available := p.state.Leader != b && c.serves(p.state, b) && !c.refuses(b)
+			if available && slices.Contains(p.state.ISR, b) {
 				missed[b] = append(missed[b], TopicPartition{name, int32(n)})
 			}
 		}
 	}
+
 	for _, b := range slices.Sorted(maps.Keys(missed)) {
 		if len(missed[b])*100 <= percent*prefer[b] {
 			continue
@@ -496,9 +510,9 @@ func (c *Controller) Rebalance(percent int) {
 	}
 }
 
-// NoRoom is Done for a write that the ensemble has refused for lack of space. That passes, so the controller keeps
-// trying what the cluster needs. A client that waits for a new topic or for more partitions is told why, after some
-// attempts.
+// NoRoom replaces Done for a write that the ensemble has refused for lack of space. The shortage is temporary, so the
+// controller keeps retrying its own writes. A client's request to create, extend or delete a topic fails with the
+// reason after refusalsMax attempts.
 func (c *Controller) NoRoom(id uint64) {
 	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
 	if p := c.pending[id]; p != nil && p.parts == nil {
@@ -517,8 +531,8 @@ func (c *Controller) NoRoom(id uint64) {
 	c.Done(id, zklayout.Unknown)
 }
 
-// checkAssignment validates a client's assignment of consecutive partitions from first on. Known brokers may be dead,
-// but not all replicas of a partition.
+// checkAssignment validates an assignment from a client. It may name known brokers that are dead, but each partition
+// needs one live replica.
 func checkAssignment(assignment [][]int32, replicas int, known, live func(int32) bool) (kerr.Code, string) {
 	for p, r := range assignment {
 		if text := checkBrokers(p, r, known); text != "" {

@@ -18,41 +18,43 @@ import (
 // The elections are clean ones, so a wrong report costs no acknowledged record. The controller leaves the sick broker
 // in the ISR: the leader knows min.insync.replicas, and decides whether the partition is better off without it.
 
-// resignations is what a broker knows about the health of all brokers.
-type resignations struct {
-	reports   map[int32]zklayout.Report // as their znodes have them
-	diagnosis zklayout.Diagnosis
-	own       zklayout.Report // what this broker has to say
-	sparing   bool            // see Spare
+// healthState is what a broker knows about the health of all brokers.
+type healthState struct {
+	reports        map[int32]zklayout.Report // as stored in ZooKeeper
+	diagnosis      zklayout.Diagnosis
+	own            zklayout.Report // the report that this broker wants stored
+	tolerateStalls bool            // see Spare
 }
 
-// Report sets what this broker has to say about its disks and links. The core keeps the broker's znode so, while the
-// broker is registered in that incarnation and every live broker knows reports. It keeps r's slices and map.
+// Report sets this broker's report on its disks and links. The controller keeps the report's znode up to date while the
+// broker is registered in r's incarnation and every live broker supports reports. Report retains r's slices and map.
 func (c *Controller) Report(r zklayout.Report) {
 	if c.own.Disk == zklayout.DiskStalled && r.Disk != zklayout.DiskStalled {
-		c.enqueueAll() // handOver has held back
+		c.enqueueAll() // handOver postponed elections during the stall
 	}
 	if !r.Equal(c.own) {
-		c.own, c.stirred, c.setbacks = r, true, 0
+		c.own, c.failoverDirty, c.refusedWrites = r, true, 0
 	}
 }
 
-// Spare sets whether brokers with stalled disks keep their partitions and the controller for now, because this broker's
-// disk has just been slow too.
-func (c *Controller) Spare(sparing bool) {
-	if c.sparing && !sparing && !c.diagnosis.Empty() {
-		c.stirred = true
+// Spare sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The shell
+// sets it when this broker's disk has just been slow too.
+func (c *Controller) Spare(tolerateStalls bool) {
+	if c.tolerateStalls && !tolerateStalls && !c.diagnosis.Empty() {
+		c.failoverDirty = true
 		c.enqueueAll()
 	}
-	c.sparing = sparing
+	c.tolerateStalls = tolerateStalls
 }
 
-// spares reports whether Spare holds for a sick broker. While this broker's own disk stalls, stricter rules do.
-func (c *Controller) spares(broker int32) bool {
-	return c.sparing && c.own.Disk != zklayout.DiskStalled && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
+// toleratesStall reports whether Spare protects a sick broker. While this broker's own disk is stalled, the stricter
+// rules in handOver and shouldReplaceSick apply instead.
+func (c *Controller) toleratesStall(broker int32) bool {
+	tolerant := c.tolerateStalls && c.own.Disk != zklayout.DiskStalled
+	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
 }
 
-// showReport takes a report's znode. One that cannot be read is void, and its broker replaces it.
+// showReport records a report's znode. An undecodable report is ignored until its broker replaces it.
 func (c *Controller) showReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
 	if err != nil {
@@ -63,16 +65,16 @@ func (c *Controller) showReport(broker int32, data []byte) error {
 	return err
 }
 
-// diagnose follows a change of a report or a registration.
+// diagnose recomputes which brokers are sick, after a report or a registration has changed.
 func (c *Controller) diagnose() {
 	before := c.diagnosis
-	c.diagnosis, c.stirred, c.setbacks = zklayout.Diagnose(c.reports, c.brokers), true, 0
+	c.diagnosis, c.failoverDirty, c.refusedWrites = zklayout.Diagnose(c.reports, c.brokers), true, 0
 	if !before.Equal(&c.diagnosis) {
 		c.enqueueAll()
 	}
 }
 
-// planReport starts the write that makes this broker's report true. It returns false if none is due.
+// planReport starts a write that brings this broker's report znode up to date. It returns false if none is needed.
 func (c *Controller) planReport() bool {
 	path := zklayout.ReportPath(c.cfg.Broker)
 	if incarnation, ok := c.brokers[c.cfg.Broker]; !ok || incarnation != c.own.Incarnation || c.reads[path] > 0 {
@@ -98,33 +100,35 @@ func (c *Controller) planReport() bool {
 	return true
 }
 
-// relieves reports whether this broker should replace the controller because only that one is sick.
-func (c *Controller) relieves() bool {
-	if c.own.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // its report is on its way
+// shouldReplaceSick reports whether this broker is healthy and should replace a sick controller.
+func (c *Controller) shouldReplaceSick() bool {
+	if c.own.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // the stall is not reported yet
 		return false
 	}
 	old := c.entry.Broker
-	if c.spares(old) {
+	if c.toleratesStall(old) {
 		return false
 	}
-	return c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker) && !c.Suspected() && c.controls(old)
+	healthier := c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker)
+	return healthier && !c.Suspected() && c.controls(old)
 }
 
-// able reports whether a broker's health allows it to lead a partition.
-func (c *Controller) able(broker int32, t *topic, n int32) bool {
+// canLead reports whether a broker's health allows it to lead a partition.
+func (c *Controller) canLead(broker int32, t *topic, n int32) bool {
 	return c.diagnosis.Leads(broker, t.value.ID, n)
 }
 
-// handOver elects a healthy in-sync replica in place of a sick leader. It gives no reason if there is nothing to do.
+// handOver elects a healthy in-sync replica in place of a sick leader. The returned reason is empty if there is nothing
+// to do.
 func (c *Controller) handOver(t *topic, n int32) (zklayout.PartitionState, string) {
 	s := t.parts[n].state
-	if c.able(s.Leader, t, n) {
+	if c.canLead(s.Leader, t, n) {
 		return s, ""
 	}
-	if c.spares(s.Leader) {
+	if c.toleratesStall(s.Leader) {
 		return s, ""
 	}
-	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.able(b, t, n) })
+	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.canLead(b, t, n) })
 	if c.own.Disk == zklayout.DiskStalled {
 		// All disks may have stalled, the ensemble's too, which delays the reports. A broker that is really healthy
 		// replaces this controller, and then takes over.

@@ -10,20 +10,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// respond replies to the requests that are done, as the znodes show.
+// respond replies to the requests whose outcome is visible in the znodes.
 func (c *Controller) respond() {
 	if !c.role.Active || c.none() {
 		return
 	}
 	touched := slices.Sorted(maps.Keys(c.touched))
-	if c.blocked == 0 { // else what is to be written for them has not been looked at
+	if c.blocked == 0 { // otherwise Ready has skipped work, which still needs the set
 		clear(c.touched)
 	}
+
 	for _, name := range touched {
 		if r := c.creations[name]; r != nil {
 			c.respondToCreation(name, r)
 		}
 	}
+
 	for _, name := range touched {
 		g := c.growths[name]
 		if g == nil {
@@ -35,20 +37,22 @@ func (c *Controller) respond() {
 		} else if t.quiet() && len(t.value.Replicas) >= g.total && c.complete(t) {
 			delete(c.growths, name)
 			c.reply(Reply{Token: g.token})
-		} else if t.refusals >= refusalsMax { // not for want of trying: what else the topic needs is not given up with it
+		} else if t.refusals >= refusalsMax { // fail the request, but retry the topic's other writes
 			delete(c.growths, name)
 			t.refusals = 0
 			c.enqueueTopic(t)
 			c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
 		}
 	}
+
 	for _, name := range touched {
 		r := c.deletions[name]
 		t := c.topics[name]
-		if r == nil || (t != nil && (t.busy || t.reads > 0)) {
+		if r == nil || (t != nil && !t.quiet()) {
 			continue
 		}
-		if t == nil || t.deleting || !t.exists || t.value.ID != r.id {
+		deleted := t == nil || t.deleting || !t.exists
+		if deleted || t.value.ID != r.id {
 			delete(c.deletions, name)
 			c.reply(Reply{Token: r.token})
 		} else if r.tries > refusalsMax {
@@ -56,17 +60,26 @@ func (c *Controller) respond() {
 			c.refuse(r.token, kerr.RequestTimedOut, "the deletion of topic %q could not be written", name)
 		}
 	}
+
 	c.respondToElections()
 	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.respondToShutdown)
 }
 
-// quiet reports whether nothing about the topic as a whole is under way.
+// hasPartition reports whether the topic exists and partition n is assigned and tracked. t may be nil.
+func (t *topic) hasPartition(n int32) bool {
+	if t == nil || !t.exists {
+		return false
+	}
+	return n >= 0 && int(n) < len(t.value.Replicas) && t.parts[n] != nil
+}
+
+// quiet reports whether no read of the topic's znodes, and no write of the whole topic, is in flight.
 func (t *topic) quiet() bool { return !t.busy && t.reads == 0 }
 
 // complete reports whether every partition that can have a state has one.
 func (c *Controller) complete(t *topic) bool {
-	for n := t.unstated(); n < len(t.value.Replicas); n++ {
-		if t.part(int32(n)).there {
+	for n := t.firstWithoutState(); n < len(t.value.Replicas); n++ {
+		if t.part(int32(n)).present {
 			continue
 		}
 		if _, ok := c.firstState(t.value.Replicas[n]); ok {
@@ -78,11 +91,15 @@ func (c *Controller) complete(t *topic) bool {
 
 func (c *Controller) respondToCreation(name string, r *creation) {
 	t := c.topics[name]
-	if t != nil && t.exists && t.deleting && t.value.ID == r.topic.ID {
-		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name) // or it would be created again when it is gone
+	if t == nil {
 		return
 	}
-	if t == nil || !t.quiet() || t.deleting || !c.has(zklayout.TopicPath(name)) {
+	if t.exists && t.deleting && t.value.ID == r.topic.ID {
+		// A request that stayed pending would create the topic again after the deletion.
+		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
+		return
+	}
+	if !t.quiet() || t.deleting || !c.has(zklayout.TopicPath(name)) {
 		return
 	}
 	switch {
@@ -97,21 +114,23 @@ func (c *Controller) respondToElections() {
 	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
 		e := c.elections[tp]
 		t := c.topics[tp.Topic]
-		if t != nil && (!t.quiet() || c.queued[tp] || (t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy)) {
+		awaitsPlan := t != nil && (!t.quiet() || c.queued[tp])
+		awaitsWrite := t != nil && t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy
+		if awaitsPlan || awaitsWrite {
 			continue
 		}
 		delete(c.elections, tp)
 		if !e.reply {
 			continue
 		}
-		code, text := c.judge(t, tp, e)
+		code, text := c.electionResult(t, tp, e)
 		c.reply(Reply{Token: e.token, Code: code, Text: text})
 	}
 }
 
-// judge says how an election ended.
-func (c *Controller) judge(t *topic, tp TopicPartition, e *election) (kerr.Code, string) {
-	if t == nil || !t.exists || int(tp.Partition) >= len(t.value.Replicas) || t.parts[tp.Partition] == nil || !t.parts[tp.Partition].exists {
+// electionResult returns the error code and message with which a finished election is answered.
+func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (kerr.Code, string) {
+	if !t.hasPartition(tp.Partition) || !t.parts[tp.Partition].exists {
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
 	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
@@ -124,7 +143,7 @@ func (c *Controller) judge(t *topic, tp TopicPartition, e *election) (kerr.Code,
 		return kerr.None, ""
 	case good:
 		return kerr.ElectionNotNeeded, ""
-	case e.how == Preferred && len(replicas) > 0 && !c.able(replicas[0], t, tp.Partition):
+	case e.how == Preferred && len(replicas) > 0 && !c.canLead(replicas[0], t, tp.Partition):
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)
 	case e.how == Preferred:
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is not there or not in the ISR", tp.Topic, tp.Partition)
@@ -143,14 +162,16 @@ func (c *Controller) respondToShutdown(r shutdown) bool {
 		return true
 	}
 	if len(c.queue) > 0 {
-		return false // partitions of the broker may be among them, and looking for them takes as long as there are partitions
+		return false // the queue may hold partitions of the broker, and searching it would be slow
 	}
+
 	var remaining []TopicPartition
 	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
 		t := c.topics[name]
 		for n := range t.value.Replicas {
 			p := t.parts[int32(n)]
-			if p == nil || !p.exists || (p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker)) {
+			hasState := p != nil && p.exists
+			if !hasState || (p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker)) {
 				continue
 			}
 			if p.busy || !t.quiet() || c.queued[TopicPartition{name, int32(n)}] {
@@ -161,6 +182,7 @@ func (c *Controller) respondToShutdown(r shutdown) bool {
 			}
 		}
 	}
+
 	c.reply(Reply{Token: r.token, Remaining: remaining})
 	return true
 }

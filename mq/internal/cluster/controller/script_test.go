@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// stage is a controller in front of a ZooKeeper that the script plays: nothing is shown and nothing is written unless
-// it says so.
+// stage runs a controller against a scripted ZooKeeper. The controller sees a znode, and its writes are applied, only
+// when the script says so.
 type stage struct {
 	nodes  map[string]Node
 	zxid   int64
@@ -136,7 +136,7 @@ func (s *stage) request(c *script.Cmd) {
 	}
 }
 
-// parseAssignment reads 1,2/2,3: partitions apart by slashes.
+// parseAssignment parses 1,2/2,3, where slashes separate the partitions.
 func parseAssignment(c *script.Cmd, text string) [][]int32 {
 	var all [][]int32
 	for part := range strings.SplitSeq(text, "/") {
@@ -153,8 +153,8 @@ func parseAssignment(c *script.Cmd, text string) [][]int32 {
 	return all
 }
 
-// set writes a znode as somebody else does; hide writes it without showing it. Topic ids may be named as they are
-// printed.
+// set writes a znode as another client would; hide does so without notifying the controller. Topic ids may be given as
+// they are printed.
 func (s *stage) set(c *script.Cmd) {
 	owner := int64(c.IntOr("owner", 0))
 	path := c.Positional()[0]
@@ -184,7 +184,7 @@ func (s *stage) remove(path string, show bool) {
 	}
 }
 
-// multi carries a write out, or none of it.
+// multi applies a write atomically.
 func (s *stage) multi(ops []zklayout.Op, session int64) bool {
 	saved := maps.Clone(s.nodes)
 	for _, op := range ops {
@@ -216,8 +216,8 @@ func (s *stage) multi(ops []zklayout.Op, session int64) bool {
 	return true
 }
 
-// do carries out what is waiting, until nothing is: "do unanswered" tells the controller nothing of the outcome of the
-// first write, "do lost" drops it, "do once" stops after what is waiting now.
+// do carries out the pending work until none is left. "do unanswered" withholds the outcome of the first write, "do
+// lost" drops that write, and "do once" stops after the work that is pending now.
 func (s *stage) do(c *script.Cmd) {
 	for first := true; len(s.writes)+len(s.reads) > 0; first = false {
 		writes, reads := s.writes, s.reads

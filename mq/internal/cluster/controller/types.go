@@ -7,11 +7,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Config of a controller.
+// Config configures a Controller.
 type Config struct {
 	Broker          int32      // this broker
-	Rand            *rand.Rand // topic ids, where an assignment starts
-	UncleanElection bool       // unclean.leader.election.enable where neither a topic nor /config/brokers says
+	Rand            *rand.Rand // draws topic ids and the first broker of an assignment
+	UncleanElection bool       // the default of unclean.leader.election.enable
 	KeepTopics      bool       // delete.topic.enable=false
 	WritesMax       int        // writes outstanding; 0: 256
 	ChunkMax        int        // partitions in one multi; 0: 200
@@ -19,7 +19,7 @@ type Config struct {
 	ClusterPartitionsMax int
 }
 
-// Node is a znode as it has been seen.
+// Node is a znode as the shell has read it.
 type Node struct {
 	Path    string
 	Data    []byte // not kept
@@ -31,12 +31,12 @@ type Node struct {
 // TopicSpec is a topic to create.
 type TopicSpec struct {
 	Name         string
-	Partitions   int               // with Assignment nil
-	Replicas     int               // with Assignment nil: the replication factor
+	Partitions   int               // used if Assignment is nil
+	Replicas     int               // the replication factor, used if Assignment is nil
 	Assignment   [][]int32         // by partition; nil: round robin over the live brokers, as Kafka's AdminUtils without racks
 	Config       map[string]string // topic configuration
 	ValidateOnly bool
-	// Internal topics are created even in a cluster that has ClusterPartitionsMax.
+	// Internal topics are created even in a cluster that has reached ClusterPartitionsMax.
 	Internal bool
 }
 
@@ -77,15 +77,15 @@ type TopicPartition struct {
 	Partition int32
 }
 
-// Role says whether this controller acts.
+// Role reports whether this controller acts.
 type Role struct {
 	Active bool
 	Epoch  int32
 }
 
-// Ready is what the shell carries out. Slices are the caller's.
+// Ready is the work that the shell must carry out. The caller owns the slices.
 type Ready struct {
-	Writes    []Write  // independent of one another: in any order, also concurrently; each then Done
+	Writes    []Write  // may run in any order, or concurrently; call Done for each
 	Reads     []string // sync with ZooKeeper, read, Put or Remove, then ReadDone
 	Replies   []Reply
 	Notes     []string // for the log: znodes that cannot be read, writes given up

@@ -51,21 +51,21 @@ type seen struct {
 
 // topic is a topic, or what is left of one.
 type topic struct {
-	name       string
-	value      zklayout.Topic
-	marked     zklayout.ID // of its newest mark, which may be gone
-	exists     bool        // /brokers/topics/T is there and could be read
-	version    int32       // of /brokers/topics/T
-	deleting   bool        // under /admin/delete_topics
-	unclean    bool        // unclean.leader.election.enable
-	uncleanSet bool        // the topic's configuration sets it
-	parts      map[int32]*part
-	stated     int // partitions below this are known to have a state znode; see topic.unstated
+	name        string
+	value       zklayout.Topic
+	marked      zklayout.ID // the id in the topic's newest mark, even if that znode is gone
+	exists      bool        // /brokers/topics/T is there and could be read
+	version     int32       // of /brokers/topics/T
+	deleting    bool        // under /admin/delete_topics
+	unclean     bool        // unclean.leader.election.enable
+	uncleanSet  bool        // the topic's configuration sets it
+	parts       map[int32]*part
+	statesKnown int // partitions below this are known to have a state znode; see topic.firstWithoutState
 
 	busy     bool // a write of the topic as a whole is under way
 	writes   int  // writes of partitions under way
 	reads    int  // reads under way
-	refusals int  // in a row
+	refusals int  // consecutive refused writes
 	// postponed are the partitions whose turn came while the topic was busy.
 	postponed []int32
 }
@@ -75,7 +75,7 @@ type part struct {
 	state   zklayout.PartitionState
 	version int32
 	exists  bool // the state znode is there and could be read
-	there   bool // the state znode is there
+	present bool // the state znode is there, readable or not
 	dir     bool // its parent is there
 	busy    bool // a write is under way
 }
@@ -134,20 +134,22 @@ func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
 	c.touch(name)
 }
 
-// unstated returns the first partition without a state znode, or len(t.value.Replicas). It resumes from t.stated,
-// because searching from the start each time would be quadratic.
-func (t *topic) unstated() int {
-	for t.stated < len(t.value.Replicas) {
-		if p := t.parts[int32(t.stated)]; p == nil || !p.there {
+// firstWithoutState returns the first partition without a state znode, or len(t.value.Replicas). It resumes from
+// t.statesKnown, because searching from the start each time would be quadratic.
+func (t *topic) firstWithoutState() int {
+	for t.statesKnown < len(t.value.Replicas) {
+		if p := t.parts[int32(t.statesKnown)]; p == nil || !p.present {
 			break
 		}
-		t.stated++
+		t.statesKnown++
 	}
-	return t.stated
+	return t.statesKnown
 }
 
 func (p *znodes) forgetTombstone(id zklayout.ID) {
-	if s := p.tombstones[id]; s != nil && !s.exists && len(s.confirmed) == 0 && s.reads == 0 && !s.busy {
+	s := p.tombstones[id]
+	gone := s != nil && !s.exists && len(s.confirmed) == 0
+	if gone && s.reads == 0 && !s.busy {
 		delete(p.tombstones, id)
 		delete(p.tombstoneQueue, id)
 	}
@@ -157,14 +159,15 @@ func (p *znodes) has(path string) bool { _, ok := p.seen[path]; return ok }
 
 func compareID(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
 
-// show applies a znode; local means that it is our own write.
+// show records a znode unless a newer version is known. local means that the data comes from our own write.
 func (c *Controller) show(n Node, local bool) {
 	ref := zklayout.ParsePath(n.Path)
 	if ref.Kind == zklayout.KindOther {
 		return
 	}
 	m, ok := c.seen[n.Path]
-	if ok && !local && (n.Mzxid < m.mzxid || (n.Mzxid == m.mzxid && n.Version < m.version)) {
+	older := n.Mzxid < m.mzxid || (n.Mzxid == m.mzxid && n.Version < m.version)
+	if ok && !local && older {
 		return
 	}
 	same := ok && m == seen{version: n.Version, mzxid: n.Mzxid}
@@ -189,7 +192,7 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 		c.entry, err = zklayout.DecodeController(n.Data)
 		c.hasEntry, c.entryOwner = true, n.Owner
 		c.noteElected(c.entry.Broker)
-		c.consider()
+		c.updateRole()
 	case zklayout.KindControllerEpoch:
 		c.epoch, err = zklayout.DecodeControllerEpoch(n.Data)
 		c.epochVersion, c.hasEpoch = n.Version, true
@@ -202,7 +205,7 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindIncarnation:
 		var v zklayout.Incarnation
 		v, err = zklayout.DecodeIncarnation(n.Data)
-		c.features[ref.Broker], c.stirred = v.Features, true
+		c.features[ref.Broker], c.failoverDirty = v.Features, true
 	case zklayout.KindSuspicion:
 		err = c.showSuspicion(ref.Broker, n.Data)
 	case zklayout.KindReport:
@@ -247,7 +250,7 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		p := t.part(ref.Partition)
 		var s zklayout.PartitionState
 		s, err = zklayout.DecodeState(n.Data)
-		p.exists, p.there = err == nil, true
+		p.exists, p.present = err == nil, true
 		if err == nil {
 			if n.Version > p.version {
 				c.noteReturns(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
@@ -272,6 +275,7 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 			c.enqueueTopic(t)
 		}
 	}
+
 	c.enqueue(t.name, whole)
 	return err
 }
@@ -299,7 +303,8 @@ func (c *Controller) setUnclean(entity string, config map[string]string) {
 	}
 }
 
-// mayElectUncleanly uses the controller's own broker configuration for a topic without a setting, as Apache Kafka does.
+// mayElectUncleanly reports whether topics without a setting of their own allow unclean elections. As in Apache Kafka,
+// the configuration of the controller's broker decides.
 func (c *Controller) mayElectUncleanly() bool {
 	for _, entity := range [...]string{strconv.Itoa(int(c.cfg.Broker)), zklayout.DefaultEntity} {
 		if v, ok := c.unclean[entity]; ok {
@@ -324,11 +329,12 @@ func (c *Controller) drop(path string) {
 		return
 	}
 	delete(c.seen, path)
+
 	ref := zklayout.ParsePath(path)
 	switch ref.Kind {
 	case zklayout.KindController:
 		c.hasEntry = false
-		c.consider()
+		c.updateRole()
 	case zklayout.KindControllerEpoch:
 		c.hasEpoch, c.epoch, c.epochVersion = false, 0, 0
 	case zklayout.KindBroker:
@@ -364,6 +370,7 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 	t := c.topic(ref.Topic)
 	t.refusals = 0
 	c.touch(ref.Topic)
+
 	switch ref.Kind {
 	case zklayout.KindTopic:
 		c.uncount(t)
@@ -373,9 +380,9 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 		}
 	case zklayout.KindState:
 		if p := t.parts[ref.Partition]; p != nil {
-			p.exists, p.there = false, false
+			p.exists, p.present = false, false
 		}
-		t.stated = min(t.stated, int(ref.Partition))
+		t.statesKnown = min(t.statesKnown, int(ref.Partition))
 	case zklayout.KindPartition:
 		if p := t.parts[ref.Partition]; p != nil {
 			p.dir = false
@@ -435,6 +442,7 @@ func (c *Controller) enqueueBroker(broker int32) {
 	if !c.role.Active {
 		return
 	}
+
 	names := slices.Sorted(maps.Keys(c.topics))
 	for _, t := range c.topics {
 		t.refusals = 0 // something has changed
@@ -455,6 +463,7 @@ func (c *Controller) enqueueBroker(broker int32) {
 			}
 		}
 	}
+
 	for _, name := range names {
 		c.enqueue(name, whole)
 	}
