@@ -34,14 +34,14 @@ type Builder struct {
 	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
-	// other parts that the next image must not share with the last
+	// These flags mark the parts that have been copied for the next image.
 	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
 	suspicionsDirty bool
 	security        securityChanges
 }
 
-// topicNodes is what the znodes of one topic said.
+// topicNodes holds the decoded znodes of one topic.
 type topicNodes struct {
 	topic          *zklayout.Topic // nil: the znode is missing or cannot be read
 	created, czxid int64
@@ -99,7 +99,7 @@ func (b *Builder) Set(n Node) error {
 	return err
 }
 
-// see records the version of a znode. 0 stands for none that is known.
+// see records a znode's mzxid, or 0 if it is unknown, and updates the digest.
 func (b *Builder) see(path string, mzxid int64) {
 	b.digest ^= digestOf(path, b.seen[path]) ^ digestOf(path, mzxid)
 	b.seen[path] = mzxid
@@ -205,7 +205,7 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 	return nil
 }
 
-// putOther is put for what changes rarely.
+// putOther is put for the znodes that rarely change.
 func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 	switch ref.Kind {
 	case zklayout.KindController:
@@ -390,6 +390,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 	if b.digest != b.image.Digest {
 		b.other().Digest = b.digest
 	}
+
 	b.diagnose()
 	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
 	b.suspicionsDirty = false
@@ -405,6 +406,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 			next.byID = next.byID.Without(old.ID)
 		}
 	}
+
 	n := b.topics[name]
 	if n.topic == nil {
 		if n.config == nil && len(n.states) == 0 && n.marked.IsZero() {
@@ -412,6 +414,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 		}
 		return
 	}
+
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
 	if t.ID.IsZero() && n.markCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
 		t.ID = n.marked

@@ -84,7 +84,7 @@ func TestBuilderTombstonesAndRest(t *testing.T) {
 	require.True(t, img.Tombstones[id].Confirmed[1])
 	require.Equal(t, []int32{1, 2}, img.Tombstones[id].Brokers())
 
-	// What cannot be read counts as missing, and says so.
+	// An unreadable znode counts as missing, and is reported.
 	require.Error(t, b.Set(node(zklayout.ClusterIDPath, []byte("{"), 3, 1)))
 	img, _ = b.Image()
 	require.Empty(t, img.ClusterID)

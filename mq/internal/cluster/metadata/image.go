@@ -42,7 +42,7 @@ type Image struct {
 	mark, brokersMark Mark
 }
 
-// groupConfig is a group's own configuration, as the transaction mzxid has left it.
+// groupConfig is a group's own configuration, with the mzxid of its znode.
 type groupConfig struct {
 	values map[string]string
 	mzxid  int64
@@ -126,7 +126,7 @@ func (img *Image) GroupVersion(group string) int64 {
 	return 0
 }
 
-// Mark stands for a part of an image. Images with the same mark have the same part.
+// Mark identifies a version of part of an image. If two images have the same mark, that part is equal.
 type Mark *byte
 
 // BrokersMark returns the mark of Brokers, Features and BrokerConfigs.
@@ -251,8 +251,9 @@ func (img *Image) Packs() bool {
 	return img.all(func(a zklayout.Features) bool { return a.Packs })
 }
 
-// Pass returns the correlation id with which brokers begin a connection to a broker, and so get one of the places that
-// it keeps from clients. It comes from that broker's session id, which no response to a client contains.
+// Pass returns the correlation id with which other brokers open a connection to this broker, to get one of the
+// connection slots that it withholds from clients. The id derives from the broker's session id, which no response to a
+// client reveals.
 func (img *Image) Pass(broker int32) int32 {
 	if b := img.Brokers[broker]; b != nil {
 		return int32(b.Owner&(1<<29-1) | 1<<29) // far from an overflow, and from the ids with which clients begin

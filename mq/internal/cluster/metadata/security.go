@@ -43,7 +43,8 @@ type securityChanges struct {
 }
 
 // Torn returns the resources whose two znodes may have been read on either side of a write to both. The caller reads
-// each pair again, with one request, before it asks for the next Image. Otherwise the resource may be closed in that.
+// each pair again, with one request, before it asks for the next Image. Otherwise that Image may deny access to the
+// resource.
 func (b *Builder) Torn() []acl.Resource {
 	return slices.SortedFunc(maps.Keys(b.security.torn), func(x, y acl.Resource) int { return strings.Compare(x.Path(), y.Path()) })
 }
@@ -104,12 +105,14 @@ func (b *Builder) putACLs(path string, n Node) (err error) {
 	} else {
 		return nil
 	}
+
 	set.Put(r, z.List())
 	if z.Value() == nil && z.Journal() == nil {
 		next.ACLZnodes = next.ACLZnodes.Without(r)
 	} else {
 		next.ACLZnodes = next.ACLZnodes.With(r, z)
 	}
+
 	next.Journaled = next.Journaled.Without(r)
 	if z.Journaled() {
 		next.Journaled = next.Journaled.With(r, true)
