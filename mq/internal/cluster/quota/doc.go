@@ -1,5 +1,5 @@
-// Package quota has the users, client ids and addresses that Kafka keeps configurations of, which of their quotas holds
-// for a client, and the bucket that measures against one.
+// Package quota models Kafka's client quotas. It defines the entities that can be configured (users, client ids and
+// addresses), finds the quota that applies to a client, and measures usage against it.
 //
 //	/config/users/U             quotas, and the passwords for SCRAM
 //	/config/users/U/clients/C

@@ -19,7 +19,7 @@ const (
 	IPType     = "ip"
 )
 
-// Types are all of them.
+// Types lists the types of parts.
 var Types = []string{UserType, ClientType, IPType}
 
 // Part is a user, a client id or an address of an entity. The zero Part says that the entity has none.
@@ -28,7 +28,7 @@ type Part struct {
 	Name           string
 }
 
-// Default stands for each one without a quota of its own.
+// Default is the part that matches every name without a quota of its own.
 var Default = Part{Given: true, Default: true}
 
 // Named is the part of this name.
@@ -83,7 +83,7 @@ func EntityOf(parts []kmsg.AlterClientQuotasRequestEntryEntity) (e Entity, err e
 // Path is the znode with the entity's configuration.
 func (e Entity) Path() string {
 	switch {
-	case e.IP.Name != "": // as it is: Kafka resolves the znode's name
+	case e.IP.Name != "": // colons stay unescaped, because Kafka resolves the znode's name
 		return zklayout.IPConfigsPath + "/" + strings.ReplaceAll(e.IP.znode(), "%3A", ":")
 	case e.IP.Given:
 		return zklayout.IPConfigsPath + "/" + e.IP.znode()
@@ -95,7 +95,7 @@ func (e Entity) Path() string {
 	return zklayout.UserConfigsPath + "/" + e.User.znode()
 }
 
-// asInKafka makes Kafka's encoding of Go's.
+// asInKafka converts the output of url.QueryEscape to Kafka's percent-encoding.
 var asInKafka = strings.NewReplacer("+", "%20", "~", "%7E")
 
 func (p Part) znode() string {
@@ -105,7 +105,7 @@ func (p Part) znode() string {
 	return asInKafka.Replace(url.QueryEscape(p.Name))
 }
 
-// ParsePath returns the entity of a znode; false if it is none's.
+// ParsePath returns the entity that a znode configures, or false if there is none.
 func ParsePath(path string) (e Entity, ok bool) {
 	part := func(znode string) Part {
 		if znode == zklayout.DefaultEntity {
@@ -125,5 +125,5 @@ func ParsePath(path string) (e Entity, ok bool) {
 	} else {
 		e.IP = part(strings.TrimPrefix(path, zklayout.IPConfigsPath+"/"))
 	}
-	return e, e.Path() == path // an entity has one znode, so that no other spelling outlives its deletion
+	return e, e.Path() == path // accept only the canonical path, so that no other spelling outlives a deletion
 }

@@ -14,7 +14,7 @@ import (
 // Kind is what a quota limits.
 type Kind uint8
 
-// The kinds, each a second.
+// The kinds of quotas. Each is a rate per second.
 const (
 	Produce     Kind = iota // bytes
 	Fetch                   // bytes
@@ -38,17 +38,22 @@ func KindOf(e Entity, key string) (Kind, error) {
 	return Kind(slices.Index(Keys[:], key)), nil
 }
 
-// Format returns a limit as configurations have it, or what is wrong with it. An address may have no connections at
-// all; other limits are above 0.
+// valid reports whether a limit is finite and positive. A rate of connections may also be 0.
+func (k Kind) valid(limit float64) bool {
+	inRange := limit > 0 || (limit == 0 && k == Connections)
+	return inRange && !math.IsInf(limit, 0)
+}
+
+// Format validates a limit and returns it as configuration text.
 func (k Kind) Format(limit float64) (string, error) {
 	switch {
-	case !(limit > 0 || (limit == 0 && k == Connections)) || math.IsInf(limit, 0):
+	case !k.valid(limit):
 		return "", fmt.Errorf("%s is %v, want a number above 0", Keys[k], limit)
 	case k == Request || k == Mutation:
 		return strconv.FormatFloat(limit, 'g', -1, 64), nil
 	case limit != math.Trunc(limit), limit > math.MaxInt64, k == Connections && limit > math.MaxInt32:
 		return "", fmt.Errorf("%s is %v, want a whole number in range", Keys[k], limit)
-	case limit == math.MaxInt64: // which a float rounds up
+	case limit == math.MaxInt64: // as a float64 this is 2^63, which would overflow an int64
 		return strconv.FormatInt(math.MaxInt64, 10), nil
 	}
 	return strconv.FormatInt(int64(limit), 10), nil
@@ -57,7 +62,7 @@ func (k Kind) Format(limit float64) (string, error) {
 // In returns the limit of this kind in a configuration; false if it has none that can be read.
 func (k Kind) In(config map[string]string) (float64, bool) {
 	limit, err := strconv.ParseFloat(strings.TrimSpace(config[Keys[k]]), 64)
-	return limit, err == nil && !math.IsInf(limit, 0) && (limit > 0 || (limit == 0 && k == Connections))
+	return limit, err == nil && k.valid(limit)
 }
 
 // Table has the limits of all entities, by kind. It does not change.
@@ -105,8 +110,8 @@ func (t *Table) limit(k Kind, e Entity) (least float64, ok bool) {
 	return least, ok
 }
 
-// Find returns the limit that holds for a client, by Kafka's order from the most specific entity on. All clients with
-// the same sharers have it together.
+// Find returns the limit that applies to a client, trying the most specific entity first, as Kafka does. Clients for
+// which it returns the same sharers share that limit.
 func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity, ok bool) {
 	if t[k].Len() == 0 {
 		return 0, sharers, false
@@ -136,18 +141,18 @@ func (t *Table) ConnectionRate(host string) (limit float64, ok bool) {
 	return limit, ok
 }
 
-// Bucket measures use against a rate: what is used fills it, and it drains at the rate. Times are seconds on any clock.
-// The zero value is empty.
+// Bucket is a leaky bucket: usage fills it, and it drains at the rate. Times are seconds on any clock. The zero value
+// is empty.
 type Bucket struct{ level, rate, at float64 }
 
-// Use adds an amount and returns how long the user must pause, until the bucket holds no more than drains in window. A
-// negative amount takes a use back.
+// Use adds an amount, and returns how long the client must pause until the level is at most rate*window. A negative
+// amount undoes earlier usage.
 func (b *Bucket) Use(now, amount, rate, window float64) (pause float64) {
 	b.level, b.rate, b.at = max(b.left(now)+amount, 0), rate, max(now, b.at)
 	return max(b.level/rate-window, 0)
 }
 
-// Empty says that the bucket is as good as a new one.
+// Empty reports whether the bucket has drained completely.
 func (b *Bucket) Empty(now float64) bool { return b.left(now) == 0 }
 
 func (b *Bucket) left(now float64) float64 { return max(b.level-max(now-b.at, 0)*b.rate, 0) }
