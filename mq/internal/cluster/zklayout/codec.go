@@ -59,6 +59,7 @@ func DecodeBroker(data []byte) (Broker, error) {
 	if v.Version < 1 {
 		return Broker{}, decodeError("broker", data, errUnversioned)
 	}
+
 	b := Broker{Rack: v.Rack, Lock: v.Lock, Incarnation: NoIncarnation, Timestamp: looseInt(v.Timestamp)}
 	if v.Incarnation != nil && *v.Incarnation >= 0 && *v.Incarnation <= math.MaxInt32 {
 		b.Incarnation = *v.Incarnation
@@ -73,6 +74,7 @@ func DecodeBroker(data []byte) (Broker, error) {
 		}
 		b.Endpoints = append(b.Endpoints, e)
 	}
+
 	if len(b.Endpoints) == 0 && v.Host != nil {
 		if v.Port < 0 || v.Port > math.MaxUint16 {
 			return Broker{}, decodeError("broker", data, fmt.Errorf("port %d of host %q is none", v.Port, *v.Host))
@@ -180,6 +182,7 @@ func DecodeTopic(data []byte) (Topic, error) {
 	if v.Version < 1 {
 		return Topic{}, decodeError("topic", data, errUnversioned)
 	}
+
 	var t Topic
 	var err error
 	if v.TopicID != "" {
@@ -187,6 +190,7 @@ func DecodeTopic(data []byte) (Topic, error) {
 			return Topic{}, decodeError("topic", data, err)
 		}
 	}
+
 	if t.Replicas, err = fromNames(v.Partitions); err != nil {
 		return Topic{}, decodeError("topic", data, err)
 	}
@@ -341,7 +345,8 @@ func DecodeController(data []byte) (ControllerEntry, error) {
 		return ControllerEntry{}, decodeError("controller", data, errors.New("has no brokerid"))
 	}
 	c := ControllerEntry{Broker: *v.Broker, Timestamp: looseInt(v.Timestamp), Epoch: -1, EpochVersion: -1}
-	if v.Epoch != nil && v.EpochVersion != nil && *v.Epoch >= 0 && *v.EpochVersion >= 0 {
+	hasEpoch := v.Epoch != nil && v.EpochVersion != nil
+	if hasEpoch && *v.Epoch >= 0 && *v.EpochVersion >= 0 {
 		c.Epoch, c.EpochVersion = *v.Epoch, *v.EpochVersion
 	}
 	return c, nil
@@ -482,9 +487,9 @@ func DecodeProducerIDBlock(data []byte) (ProducerIDBlock, error) {
 	return ProducerIDBlock{Broker: v.Broker, Start: start, End: end}, nil
 }
 
-// plainState reads a state as EncodeState writes that of a healthy partition, ten times as fast as package json does.
-// Every broker reads every state at its start and after each election. false: the state is another, and v means
-// nothing.
+// plainState is a fast path for the bytes that EncodeState writes for a healthy partition, ten times as fast as package
+// json. That matters because every broker reads every state at its start and after each election. For any other input
+// ok is false and v is meaningless.
 func plainState(data []byte) (v stateJSON, ok bool) {
 	t := plainText{rest: data}
 	v.Version = int(t.number(`{"version":`))
@@ -499,19 +504,20 @@ func plainState(data []byte) (v stateJSON, ok bool) {
 	return v, !t.bad && string(t.rest) == "}"
 }
 
-// plainText is a sticky reader of JSON whose every byte is known but for its numbers.
+// plainText reads JSON in which only the numbers vary. Its error flag is sticky.
 type plainText struct {
 	rest []byte
 	bad  bool
 }
 
-// number reads a text, and a number of up to nine digits behind it.
+// number consumes the text before, and then a number of up to nine digits.
 func (t *plainText) number(before string) (n int32) {
 	rest, found := bytes.CutPrefix(t.rest, []byte(before))
 	digits := 0
 	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {
 		n = 10*n + int32(rest[digits]-'0')
 	}
-	t.rest, t.bad = rest[digits:], t.bad || !found || digits == 0 || (digits > 1 && rest[0] == '0')
+	malformed := digits == 0 || (digits > 1 && rest[0] == '0')
+	t.rest, t.bad = rest[digits:], t.bad || !found || malformed
 	return n
 }

@@ -1,8 +1,8 @@
-// Package zklayout is what a cluster looks like in ZooKeeper: the paths of Kafka's znodes and the JSON in them.
+// Package zklayout defines a cluster's layout in ZooKeeper: the paths of Kafka's znodes and the JSON in them.
 //
 // The paths and values are those of Apache Kafka 2.7 and 2.8 (kafka.zk.ZkData), so that a tool which reads them sees
 // what it expects, and what such a tool writes (a topic, more partitions, a deletion, a configuration) is understood.
-// Fields that Kafka does not know are added where a ruling needs them; Kafka's decoders ignore them:
+// Fields that Kafka does not know are added where our brokers need them; Kafka's decoders ignore them:
 //
 //	/controller                            controller_epoch, controller_epoch_zk_version   the fencing tokens of this controller
 //	/brokers/ids/N                         incarnation, lock                               see Broker
@@ -20,8 +20,8 @@
 //	/brokers/tombstones/ID/N       broker N has deleted what it had of it.
 //	/kafka-acl-extended/journals/R the latest changes to a long list of ACLs, for some seconds; see package acl.
 //
-// Encoding is deterministic: equal values give equal bytes. Decoding takes older versions of a value, ignores unknown
-// fields, and never panics; a value that it cannot take gives an error that names the path's kind and the reason.
+// Encoding is deterministic: equal values give equal bytes. Decoding accepts older versions of a value, ignores unknown
+// fields, and never panics; a value that it cannot decode gives an error that names the path's kind and the reason.
 //
 // The package is pure: values in, values out; safe for concurrent use, since it has no state.
 package zklayout

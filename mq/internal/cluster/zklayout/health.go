@@ -9,10 +9,10 @@ import (
 // ReportsPath is the parent of all health reports.
 const ReportsPath = "/brokers/reports"
 
-// ReportPath is what a broker reports about its disks and links. The znode exists only while there is something to say.
+// ReportPath is the znode of a broker's report on its disks and links. It exists only while the report is not empty.
 func ReportPath(broker int32) string { return ReportsPath + "/" + itoa(broker) }
 
-// DiskFault is why a data directory takes no records. The empty string is none.
+// DiskFault is the reason why a data directory accepts no records. The empty string means no fault.
 type DiskFault string
 
 // The faults of a data directory.
@@ -42,13 +42,15 @@ type Report struct {
 	Acknowledged []int32 `json:"acknowledged,omitempty"`
 }
 
-// Empty reports whether there is nothing to say.
+// Empty reports whether the report names no disk fault and no broker.
 func (r Report) Empty() bool { return r.Disk == "" && len(r.Unreached)+len(r.Acknowledged) == 0 }
 
 // Equal reports whether two reports are the same.
 func (r Report) Equal(o Report) bool {
-	return r.Incarnation == o.Incarnation && r.Disk == o.Disk && (r.Partitions == nil) == (o.Partitions == nil) &&
-		maps.EqualFunc(r.Partitions, o.Partitions, slices.Equal) && slices.Equal(r.Unreached, o.Unreached) && slices.Equal(r.Acknowledged, o.Acknowledged)
+	samePartitions := (r.Partitions == nil) == (o.Partitions == nil) && maps.EqualFunc(r.Partitions, o.Partitions, slices.Equal)
+	sameDisk := r.Disk == o.Disk && samePartitions
+	sameLinks := slices.Equal(r.Unreached, o.Unreached) && slices.Equal(r.Acknowledged, o.Acknowledged)
+	return r.Incarnation == o.Incarnation && sameDisk && sameLinks
 }
 
 // concerns reports whether the disk fault concerns a partition.
@@ -77,8 +79,8 @@ func DecodeReport(data []byte) (Report, error) {
 	return v.Report, nil
 }
 
-// Diagnosis is what the reports of a cluster amount to (R18). Every broker derives the same one from the same znodes.
-// The zero value says that all brokers are healthy. It is immutable.
+// Diagnosis says which brokers are sick, judging by all reports (R18). Every broker derives the same one from the same
+// znodes. The zero value says that all brokers are healthy. It is immutable.
 type Diagnosis struct {
 	live    map[int32]int64  // incarnations
 	reports map[int32]Report // of those incarnations
@@ -86,7 +88,7 @@ type Diagnosis struct {
 	blamed  []int32
 }
 
-// link is the way from one broker to the listener of another.
+// link is the network path from one broker to the listener of another.
 type link struct{ from, to int32 }
 
 func (l link) touches(broker int32) bool { return l.from == broker || l.to == broker }
@@ -121,8 +123,9 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 	return d
 }
 
-// culprit returns the end of an open link that has the most reported links; of those, the one that most brokers do not
-// reach; of those, the highest id. Links that await their acknowledgement count, so that its order does not matter.
+// culprit picks the broker to blame among the ends of the open links. It prefers the broker with the most reported
+// links, then the one that most brokers cannot reach, then the highest id. Unacknowledged links count too, so that the
+// order of the acknowledgements does not matter.
 func culprit(open, reported []link) int32 {
 	all, incoming := map[int32]int{}, map[int32]int{}
 	for _, l := range reported {
@@ -144,7 +147,7 @@ func (d *Diagnosis) registered(r Registration) bool {
 	return ok && incarnation == r.Incarnation
 }
 
-// Empty reports whether no live broker has anything to say.
+// Empty reports whether no live broker has a report.
 func (d *Diagnosis) Empty() bool { return len(d.reports) == 0 }
 
 // Equal reports whether two diagnoses follow from the same znodes.

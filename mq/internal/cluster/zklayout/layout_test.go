@@ -204,7 +204,7 @@ func TestID(t *testing.T) {
 	}
 }
 
-// Whatever a decoder takes, its encoder writes back, and both never panic.
+// Every value that a decoder accepts can be encoded again, and neither direction panics.
 func FuzzDecode(f *testing.F) {
 	for _, s := range []string{
 		`{"version":5,"host":"h","port":1,"endpoints":["A://h:1"],"listener_security_protocol_map":{"A":"SSL"},"timestamp":"1","incarnation":3}`,

@@ -94,8 +94,8 @@ func TopicConfigPath(topic string) string { return TopicConfigsPath + "/" + topi
 // BrokerConfigPath holds the dynamic configuration of a broker; of every broker for DefaultEntity.
 func BrokerConfigPath(entity string) string { return BrokerConfigsPath + "/" + entity }
 
-// BrokerEntity is the name below BrokerConfigsPath of a broker that a client calls so; an empty name stands for every
-// broker.
+// BrokerEntity converts the broker name in a client's request to a name below BrokerConfigsPath. An empty name means
+// all brokers.
 func BrokerEntity(name string) string {
 	id, err := strconv.ParseInt(name, 10, 32)
 	if err != nil {
@@ -140,7 +140,7 @@ const (
 	KindLeaving // Ref.Broker
 )
 
-// Ref is a path taken apart.
+// Ref is a parsed path.
 type Ref struct {
 	Kind      Kind
 	Broker    int32
@@ -163,6 +163,7 @@ func ParsePath(path string) Ref {
 	case ProducerIDPath:
 		return Ref{Kind: KindProducerID}
 	}
+
 	if rest, ok := strings.CutPrefix(path, TopicsPath+"/"); ok {
 		return parseTopic(rest)
 	}
@@ -172,6 +173,7 @@ func ParsePath(path string) Ref {
 	if name, ok := strings.CutPrefix(path, LeavingPrefix); ok {
 		return parseLeaf(KindLeaving, name)
 	}
+
 	for _, e := range [...]struct {
 		parent string
 		kind   Kind
@@ -187,7 +189,8 @@ func ParsePath(path string) Ref {
 		{ConfigChangesPath, KindConfigChange},
 	} {
 		name, ok := strings.CutPrefix(path, e.parent)
-		if !ok || len(name) < 2 || name[0] != '/' || strings.Contains(name[1:], "/") {
+		below := ok && len(name) >= 2 && name[0] == '/'
+		if !below || strings.Contains(name[1:], "/") {
 			continue
 		}
 		return parseLeaf(e.kind, name[1:])
@@ -220,6 +223,7 @@ func parseTopic(rest string) Ref {
 	case rest == "partitions":
 		return Ref{Kind: KindPartitions, Topic: topic}
 	}
+
 	if text, ok := strings.CutPrefix(rest, markPrefix); ok {
 		id, err := ParseID(text)
 		if err != nil {
@@ -227,6 +231,7 @@ func parseTopic(rest string) Ref {
 		}
 		return Ref{Kind: KindTopicMark, Topic: topic, ID: id}
 	}
+
 	rest, ok := strings.CutPrefix(rest, "partitions/")
 	if !ok {
 		return Ref{}
@@ -262,9 +267,10 @@ func parseTombstone(rest string) Ref {
 
 func itoa(n int32) string { return strconv.FormatInt(int64(n), 10) }
 
-// atoi reads a number of the only form that itoa writes for n >= 0.
+// atoi parses a non-negative number, and accepts only the form that itoa writes.
 func atoi(s string) (int32, bool) {
-	if len(s) == 0 || len(s) > 10 || (len(s) > 1 && s[0] == '0') {
+	leadingZero := len(s) > 1 && s[0] == '0'
+	if len(s) == 0 || len(s) > 10 || leadingZero {
 		return 0, false
 	}
 	var n int64
@@ -291,7 +297,8 @@ func GroupEntity(group string) string {
 	done := 0
 	for i := range len(group) {
 		c := group[i]
-		if ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '-' || c == '_' || (c == '.' && i > 0) {
+		switch {
+		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '-', c == '_', c == '.' && i > 0:
 			continue
 		}
 		b.WriteString(group[done:i])

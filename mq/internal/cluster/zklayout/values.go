@@ -93,9 +93,10 @@ type Features struct {
 	Repairs bool `json:"repairs,omitempty"`
 	// PrivateTopics: it closes the private topics and groups of gateways to wildcards.
 	PrivateTopics bool `json:"privateTopics,omitempty"`
-	// Passes: it begins each connection to another broker with that one's pass.
+	// Passes: it opens each connection to another broker with the correlation id from metadata.Image.Pass.
 	Passes bool `json:"passes,omitempty"`
-	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes that.
+	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes
+	// removals.
 	Removals bool `json:"removals,omitempty"`
 	// ACLJournals: it reads the journals of long lists of ACLs, and folds them into Kafka's znodes.
 	ACLJournals bool `json:"aclJournals,omitempty"`
@@ -166,10 +167,14 @@ func (s PartitionState) Clone() PartitionState {
 
 // Equal reports whether two states are the same.
 func (s PartitionState) Equal(o PartitionState) bool {
-	return s.ControllerEpoch == o.ControllerEpoch && s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch &&
-		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) &&
-		s.Pending == o.Pending && slices.Equal(s.Overruled, o.Overruled) && s.Inherited == o.Inherited && s.LogStart == o.LogStart &&
-		slices.Equal(s.Damaged, o.Damaged)
+	sameLeader := s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch && s.LeaderIncarnation == o.LeaderIncarnation
+	sameLog := s.Pending == o.Pending && s.Inherited == o.Inherited && s.LogStart == o.LogStart
+	if s.ControllerEpoch != o.ControllerEpoch || !sameLeader || !sameLog {
+		return false
+	}
+
+	sameFaults := slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) && slices.Equal(s.Damaged, o.Damaged)
+	return sameFaults && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Overruled, o.Overruled)
 }
 
 // ControllerEntry is the value of /controller.
@@ -259,7 +264,7 @@ const (
 	IPConfigsPath          = "/config/ips"
 )
 
-// parseSecurity takes a path below one of these apart.
+// parseSecurity parses the path of a znode with ACLs, passwords or quotas.
 func parseSecurity(path string) Ref {
 	below := func(parent string) bool {
 		rest, ok := strings.CutPrefix(path, parent)
