@@ -99,14 +99,14 @@ func (r *Controller) Stop() {
 	}
 }
 
-// Report sets what the broker has to say about its disks and links.
+// Report sets the broker's report on its disks and links.
 func (r *Controller) Report(report zklayout.Report) {
 	r.step(func(c *controller.Controller) { c.Report(report) })
 }
 
 // Spare is controller.Controller.Spare.
-func (r *Controller) Spare(sparing bool) {
-	r.step(func(c *controller.Controller) { c.Spare(sparing) })
+func (r *Controller) Spare(tolerateStalls bool) {
+	r.step(func(c *controller.Controller) { c.Spare(tolerateStalls) })
 }
 
 // Active reports whether this broker is the controller.
@@ -134,8 +134,8 @@ func (r *Controller) step(fn func(*controller.Controller)) {
 	}
 }
 
-// noRoomPause is the pause after a write for which the ensemble's disks or quotas had no room.
-const noRoomPause = 250 * time.Millisecond
+// noSpacePause is the pause after a write for which the ensemble's disks or quotas had no space.
+const noSpacePause = 250 * time.Millisecond
 
 // carryOut starts writes and reads, and delivers replies. It does not wait for anything.
 func (r *Controller) carryOut(rd *controller.Ready) {
@@ -148,6 +148,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 	if rd.Watch {
 		wake.Up(r.rewatch)
 	}
+
 	for _, reply := range rd.Replies {
 		r.mu.Lock()
 		ch := r.mu.waiting[reply.Token]
@@ -157,6 +158,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 			ch <- reply
 		}
 	}
+
 	for i := range rd.Writes {
 		w := &rd.Writes[i]
 		id, reason := w.ID, w.Reason
@@ -165,14 +167,16 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 			if outcome != zklayout.Committed {
 				r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
 			}
-			if errors.Is(err, zk.ErrQuotaExceeded) { // the core would give a topic up after a few refusals, but this passes
+			// Unlike other refusals this one is temporary, so the core must not give the topic up.
+			if errors.Is(err, zk.ErrQuotaExceeded) {
 				r.log.Warn("the ensemble has no room for a change, which is tried again", "change", reason, "err", err)
-				time.AfterFunc(noRoomPause, func() { r.step(func(c *controller.Controller) { c.NoRoom(id) }) })
+				time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoRoom(id) }) })
 				return
 			}
 			r.step(func(c *controller.Controller) { c.Done(id, outcome) })
 		}, Ops(r.cfg, w.Ops)...)
 	}
+
 	if len(rd.Reads) > 0 {
 		paths := rd.Reads
 		r.wg.Go(func() { r.readAgain(paths) })

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// expiryStepMax is the most that the time between two calls of Expiry.Overdue counts for. In a longer gap the quorum
-// was probably away, or this process was paused.
+// expiryStepMax caps the time that Expiry counts between two calls of Overdue. A longer gap probably means that the
+// quorum was away, or that this process was paused.
 const expiryStepMax = time.Second
 
 // Expiry tells when the session of a process that has just died must have expired, so that a session which is still

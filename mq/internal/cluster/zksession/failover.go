@@ -40,9 +40,10 @@ func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.Cance
 	return cancel
 }
 
-// AwaitFailover holds up a response that would name a broker which has just died. Clients request metadata the moment
+// AwaitFailover delays a response that would name a broker which has just died. Clients request metadata the moment
 // their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. A client that is already
-// working rarely asks for another reason, so with working set it also waits for this broker to notice the death.
+// working rarely asks for another reason, so if working is set, AwaitFailover first waits for this broker to notice the
+// death.
 func (v *View) AwaitFailover(working bool) {
 	session := v.Session()
 	if session == nil {
@@ -105,6 +106,7 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	if i < 0 {
 		return
 	}
+
 	endWait, redial := func() {}, retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)

@@ -208,7 +208,8 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	return nil
 }
 
-// readTorn reads both znodes of a resource's ACLs from one state of the tree, where they do not fit together.
+// readTorn rereads the list and the journal of each resource whose two ACL znodes are inconsistent. One request reads
+// both, so they come from the same state of the tree.
 func (r *metadataLoop) readTorn(ctx context.Context) error {
 	for _, resource := range r.builder.Torn() {
 		list, journal := resource.Path(), resource.JournalPath()
@@ -222,7 +223,8 @@ func (r *metadataLoop) readTorn(ctx context.Context) error {
 	return nil
 }
 
-// showOwn shows the value of a write without transferring it. It returns false unless the znode has that value now.
+// showOwn applies the value of this broker's own write without reading it back. It returns false if the znode no longer
+// holds that value.
 func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
 	r.own.CompareAndSwap(w, nil)
 	select {
@@ -271,8 +273,8 @@ func (r *metadataLoop) show(path string, res *zk.OpResult) {
 	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
 }
 
-// scan reads everything, and takes what is missing as deleted while there was no watch. The old image holds until the
-// caller publishes the new one.
+// scan reads everything, and removes the znodes that were deleted while there was no watch. The old image holds until
+// the caller publishes the new one.
 func (r *metadataLoop) scan(ctx context.Context) error {
 	found := map[string]bool{}
 	level := scanRoots
@@ -305,10 +307,14 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 	if err != nil {
 		return nil, err
 	}
+
 	var children []string
 	for i, p := range paths {
 		get, list := &results[2*i], &results[2*i+1]
-		if kind := zklayout.ParsePath(p).Kind; (kind != zklayout.KindOther && get.Err == nil) || (kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)) {
+		kind := zklayout.ParsePath(p).Kind
+		readable := kind != zklayout.KindOther && get.Err == nil
+		existingACL := kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)
+		if readable || existingACL {
 			found[p] = true
 			r.show(p, get)
 		}

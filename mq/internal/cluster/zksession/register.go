@@ -15,6 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A restarted broker may have lost records while its former registration still exists, and two processes may be started
+// with one id. The incarnation, which only conditional writes raise, tells such processes apart.
+//  1. CheckCluster refuses a start in a foreign cluster, or under the id of a live broker.
+//  2. Fence raises the incarnation, so that no leader admits the former process to an ISR.
+//  3. Register creates the ephemeral registration, provided that the incarnation has not changed since Fence.
+
 // Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
 // former incarnation and the znode's new version.
 func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
@@ -54,9 +60,9 @@ type Registration struct {
 	Lock string
 }
 
-// replaces reports whether this process has taken the place of a registered one. The same locks prove that one dead.
-// With other locks it may be the original of a copy, even if both advertise the same addresses. Only where the locks
-// are unknown do the addresses decide, and only if byAddress is set.
+// replaces reports whether this process is the successor of a registered one. If it holds the same directory locks, the
+// former process must be dead. If the locks differ, this process may run on a copy of a live broker's data, even with
+// equal addresses. The addresses decide only if the locks are unknown and byAddress is set.
 func (r *Registration) replaces(former *zklayout.Broker, byAddress bool) bool {
 	if r.Lock != "" && former.Lock != "" {
 		return r.Lock == former.Lock
@@ -70,8 +76,9 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
 	ops := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
 	path := zklayout.BrokerPath(s.cfg.BrokerID)
+
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
-	told := false
+	logged := false
 	for {
 		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.formerZnodeOps(ctx, &r), ops...))...)
 		if err == nil {
@@ -88,8 +95,8 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 			other, _ := zklayout.DecodeBroker(data)
 			return registeredError(s.cfg.BrokerID, other.Endpoints)
 		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
-			if gerr == nil && !told {
-				told = true
+			if gerr == nil && !logged {
+				logged = true
 				other, _ := zklayout.DecodeBroker(data)
 				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
@@ -103,6 +110,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		}
 		break
 	}
+
 	s.inc.Store(reg.Incarnation)
 	return nil
 }
@@ -169,8 +177,9 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 	if err != nil {
 		return err
 	}
+
 	own := owns(former.Directories)
-	for expiry, told := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; told = true {
+	for expiry, logged := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; logged = true {
 		overdue := expiry.Overdue(ctx)
 		other := s.view.Image().Brokers[id]
 		switch {
@@ -178,9 +187,9 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 			return nil
 		case overdue:
 			return registeredError(id, other.Endpoints)
-		case !told && own:
+		case !logged && own:
 			s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
-		case !told:
+		case !logged:
 			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
 		}
 		_ = retry.Sleep(ctx, RetryPause)

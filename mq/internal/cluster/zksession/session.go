@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Session is what a broker has for as long as one ZooKeeper session lasts. When the session expires, the broker begins
+// Session holds the parts of a broker that last for one ZooKeeper session. When the session expires, the broker begins
 // another one; its replicas outlive the session.
 type Session struct {
 	// ZK is the session's client.
@@ -42,7 +42,7 @@ func (s *Session) Context() context.Context { return s.ctx }
 // Incarnation returns the incarnation that the broker is registered with, or -1 before it is registered.
 func (s *Session) Incarnation() int64 { return s.inc.Load() }
 
-// Reread has a znode read again, and a new image published.
+// Reread makes the metadata reader read a znode again and publish a new image.
 func (s *Session) Reread(path string) { s.reader.mark(path) }
 
 // Write executes a multi whose first operation leaves data in the znode at path. The next image may keep data instead
@@ -60,7 +60,8 @@ func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk
 	return results, err
 }
 
-// Start begins the duties of a registered broker: it keeps the cluster's znodes closed, and stands for controller.
+// Start begins the duties of a registered broker: it enforces the ACLs of the cluster's znodes, and stands for
+// controller.
 func (s *Session) Start() {
 	s.keepZnodesClosed()
 	s.Controller.start(s.cfg.Clock.Now())

@@ -64,6 +64,7 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Session{view: v, cfg: cfg, ZK: c}
 	s.inc.Store(-1)
 	s.ctx, s.cancel = context.WithCancel(v.ctx)
@@ -81,6 +82,7 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 		s.end(false)
 		return nil, err
 	}
+
 	s.wg.Go(func() { s.reader.run(s.ctx) })
 	select {
 	case <-s.reader.scanned:
@@ -113,7 +115,7 @@ func (v *View) publish(img *metadata.Image, changed []string) {
 	v.cfg.Changed(before, img, changed)
 }
 
-// Await waits for an image that fits. It fails with kerr.ErrClosed when the broker ends.
+// Await waits for an image for which fits returns true. It fails with kerr.ErrClosed when the broker ends.
 func (v *View) Await(ctx context.Context, fits func(*metadata.Image) bool) error {
 	for {
 		v.mu.Lock()

@@ -78,6 +78,7 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil {
 		return "", err
 	}
+
 	missing := make(chan error, len(zklayout.RootPaths()))
 	for _, p := range zklayout.RootPaths() {
 		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
@@ -90,16 +91,18 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 			return "", err
 		}
 	}
-	if full { // an ensemble without room may not even say that they exist
+	if full { // a full ensemble may refuse a create even if the znode exists
 		if err := EnsurePaths(ctx, cfg, c, zklayout.RootPaths()...); err != nil {
 			return "", err
 		}
 	}
+
 	if cfg.Authorizer != nil {
 		if err := EnsurePaths(ctx, cfg, c, acl.Parents()...); err != nil {
 			return "", err
 		}
 	}
+
 	for {
 		data, _, err := c.Get(ctx, zklayout.ClusterIDPath)
 		if err == nil {
@@ -134,6 +137,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	} else {
 		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
 	}
+
 	bounded, timeout := ctx, c.ZookeeperConnectionTimeout
 	if timeout > 0 {
 		var cancel context.CancelFunc
@@ -146,6 +150,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 			_ = client.Close()
 		}
 	}
+
 	switch {
 	case err == nil:
 		return client, nil
