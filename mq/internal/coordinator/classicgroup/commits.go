@@ -29,7 +29,7 @@ type Commit struct {
 	Offsets []OffsetCommit
 }
 
-// OffsetFetched is a committed offset, or that there is none (Known false).
+// OffsetFetched is the result of fetching one partition's offset. Known is false if none is committed.
 type OffsetFetched struct {
 	TopicPartition
 	Offset
@@ -58,6 +58,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 		g.reply(token, code)
 		return
 	}
+
 	w := &write{token: token, txn: txn}
 	records := make([]fsm.Record, len(c.Offsets))
 	for i := range c.Offsets {
@@ -69,6 +70,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 		records[i] = fsm.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
 		w.commits = append(w.commits, groupPartition{c.Group, o.TopicPartition})
 	}
+
 	if txn != nil {
 		g.txn(txn.Producer).writes++
 	}
@@ -145,6 +147,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 	if e == nil {
 		e = &entry{}
 	}
+
 	unstable := map[TopicPartition]bool{}
 	if stable {
 		for c := range g.committing() {
@@ -156,6 +159,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 			unstable[tp] = true
 		}
 	}
+
 	if partitions == nil {
 		partitions = e.offsets.Partitions()
 		partitions = slices.AppendSeq(partitions, maps.Keys(unstable))
@@ -222,6 +226,7 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 			}
 		}
 	}
+
 	if len(old) == 0 {
 		g.reply(token, code)
 	} else {

@@ -9,7 +9,7 @@
 //     otherwise.
 //   - after each of these calls takes everything Ready offers: replies to send, and at most one Persist, the group's
 //     metadata to be written to __consumer_offsets. When that is replicated, or failed, it calls Persisted. Replies
-//     that promise what the record holds are held back until then.
+//     that depend on the record are held back until then.
 //
 // The group does no I/O, reads no clock, draws no random number (callers pass the member id that a newcomer would get)
 // and starts no goroutine. It is not safe for concurrent use.
@@ -25,8 +25,8 @@
 //
 // Dead is the end: the group was deleted or its partition moved to another coordinator.
 //
-// Groups are all groups of one partition of __consumer_offsets with their offsets: what package coordinator carries.
-// Offsets are committed at once (commits.go) or within transactions (txns.go).
+// Groups is the state machine that package coordinator runs. It holds all groups of one partition of
+// __consumer_offsets, and their offsets. Offsets are committed at once (commits.go) or within transactions (txns.go).
 //
 // Offsets holds the committed offsets of a group; ParseKey and the Append functions are Kafka's formats of the records
 // of __consumer_offsets (GroupMetadataManager in Kafka 2.8: key versions 0-2, offset value 3, group value 3).

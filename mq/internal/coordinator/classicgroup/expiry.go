@@ -12,16 +12,16 @@ import (
 // consumerProtocol is the protocol type of groups whose members say which topics they subscribe to.
 const consumerProtocol = "consumer"
 
-// ExpiredOffsets returns the partitions whose offsets are to be forgotten at now, by topic and number; times are in
-// milliseconds. Offsets live for the retention, as in Kafka since 2.1 (KIP-211):
+// ExpiredOffsets returns the partitions whose offsets have expired at now, sorted. Times are in milliseconds. As in
+// Kafka since 2.1 (KIP-211), the retention counts:
 //
-//   - from their commit, if the group never had members: its consumers only keep their offsets here;
-//   - from when the last member went, if the group is empty, or from their commit if that came later;
-//   - from their commit, if the group has members and none of them subscribes to the topic;
-//   - and for as long as a member subscribes to the topic, however quiet that is.
+//   - from the commit, if the group never had members and only stores offsets;
+//   - from the last member's departure or the commit, whichever is later, if the group is empty;
+//   - from the commit, if the group has members and none of them subscribes to the topic;
+//   - not at all while a member subscribes to the topic.
 //
-// An offset with an ExpireTime goes by that instead of the retention. A group that is in a rebalance, or whose members
-// do not say what they subscribe to, forgets nothing.
+// An offset's ExpireTime, if set, replaces the retention. Nothing expires during a rebalance, or if the members'
+// subscriptions cannot be decoded.
 func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartition {
 	since := int64(0)
 	switch {
@@ -54,7 +54,7 @@ func (o *Offsets) expired(now, since, retention int64) []TopicPartition {
 	})
 }
 
-// subscribed returns the topics that members subscribe to; false if one of them does not say.
+// subscribed returns the topics that members subscribe to, or false if a subscription cannot be decoded.
 func (g *Group) subscribed() (map[string]bool, bool) {
 	if g.protocolType != consumerProtocol {
 		return nil, false
@@ -72,16 +72,17 @@ func (g *Group) subscribed() (map[string]bool, bool) {
 	return topics, true
 }
 
-// ForgetTopic has all offsets of a topic forgotten that was deleted at a date: in another one of this name they would
-// make consumers skip records.
+// ForgetTopic deletes the offsets that were committed for a topic up to the date of its deletion. In a new topic of the
+// same name they would make consumers skip records.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
 	g.deleted[topic] = max(g.deleted[topic], deleted)
 	g.forgetTopics()
 }
 
-// forgetTopics forgets offsets of deleted topics. A tombstone would take newer offsets with it that are on their way or
-// pending, and without one the old offset is there again if these come to nothing: it is left until that is known.
+// forgetTopics writes tombstones for the offsets of deleted topics. It postpones a partition that has a newer commit in
+// flight or in an open transaction. A tombstone now would delete that commit too, but one is still needed if the commit
+// fails.
 func (g *Groups) forgetTopics() {
 	g.forgetAt = g.now + forgetPeriod
 	newer, left := g.committing(), map[string]bool{}
@@ -100,8 +101,7 @@ func (g *Groups) forgetTopics() {
 	maps.DeleteFunc(g.deleted, func(topic string, _ int64) bool { return !left[topic] })
 }
 
-// outdated returns the partitions with an offset from before their topic was deleted, pending or not, by topic and
-// number.
+// outdated returns the sorted partitions that have a committed or pending offset from before their topic's deletion.
 func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	var out []TopicPartition
 	for tp, c := range e.offsets.m {
@@ -112,7 +112,7 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	for tp, pending := range e.pending {
 		at, ok := deleted[tp.Topic]
 		if c, known := e.offsets.m[tp]; !ok || (known && c.CommitTime > at) {
-			continue // what is pending from before is older than that
+			continue // a commit after the deletion supersedes any pending offset from before it
 		}
 		if slices.ContainsFunc(pending, func(p pendingOffset) bool { return p.CommitTime <= at }) {
 			out = append(out, tp)
@@ -122,8 +122,9 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	return slices.Compact(out)
 }
 
-// Expire has the offsets forgotten that have expired at now, and at once every empty group that has none: anybody can
-// make one up. Offsets that newer ones are about to replace stay, and so do groups with an open transaction.
+// Expire deletes the offsets that have expired at now. It also deletes empty groups without offsets, however young,
+// because any client can create them. It keeps offsets that a commit in flight is about to replace, and groups with an
+// open transaction.
 func (g *Groups) Expire(now int64) {
 	g.now = now
 	newer := g.committing()

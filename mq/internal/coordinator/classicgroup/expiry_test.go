@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// TestExpiredOffsets tells KIP-211 rule by rule. Retention is 100; t was committed at 10, u at 60.
+// TestExpiredOffsets checks KIP-211 rule by rule. Retention is 100; t was committed at 10, u at 60.
 func TestExpiredOffsets(t *testing.T) {
 	sub := kmsg.NewConsumerMemberMetadata()
 	sub.Topics = []string{"t"}

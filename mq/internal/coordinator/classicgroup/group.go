@@ -28,7 +28,7 @@ type Group struct {
 	joinDeadline int64
 	// syncDeadline is when members that joined the generation but did not sync are removed.
 	syncDeadline int64
-	// initial: this rebalance is the first of an empty group, which waits for more members.
+	// initial means that this rebalance is the first of an empty group, which waits for more members.
 	initial bool
 	// initialEnd is the latest end of an initial rebalance, extensions included.
 	initialEnd int64
@@ -68,11 +68,11 @@ type member struct {
 	heartbeatDeadline int64
 	join, sync        fsm.Token
 	joining, syncing  bool
-	// joined: it has joined the generation being prepared.
+	// joined means that the member has joined the generation being prepared.
 	joined bool
-	// owesSync: it has not yet synced in this generation.
+	// owesSync means that the member has not sent its SyncGroup in this generation.
 	owesSync bool
-	// behind is how much older its generation is than the group's, from Groups.Adopt to the next generation.
+	// behind is how far the member's generation lags the group's. It is 0 except in the rebalance after Groups.Adopt.
 	behind int32
 }
 
@@ -231,7 +231,7 @@ func (g *Group) Persisted(id uint64, code kerr.Code) {
 	}
 	why := g.onPersist
 	g.outstanding, g.onPersist = 0, persistNothing
-	g.releaseHeldJoins(code) // whatever this write was for, their write preceded it
+	g.releaseHeldJoins(code) // the write that they wait for is this one or an earlier one
 	if why == persistAssignment && g.state == CompletingRebalance {
 		g.completeSync(code)
 	}
@@ -293,8 +293,8 @@ func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
 	return m, kerr.None
 }
 
-// hear restarts the session of a member of this generation.
-func (g *Group) hear(memberID, instanceID string, generation int32) kerr.Code {
+// renewSession restarts the session of a member of this generation.
+func (g *Group) renewSession(memberID, instanceID string, generation int32) kerr.Code {
 	m, code := g.identify(memberID, instanceID)
 	if code != kerr.None {
 		return code
@@ -311,7 +311,7 @@ func (g *Group) Heartbeat(memberID, instanceID string, generation int32) kerr.Co
 	if g.state == Dead {
 		return kerr.CoordinatorNotAvailable
 	}
-	if code := g.hear(memberID, instanceID, generation); code != kerr.None {
+	if code := g.renewSession(memberID, instanceID, generation); code != kerr.None {
 		return code
 	}
 	if g.state == PreparingRebalance {
@@ -365,7 +365,7 @@ func (g *Group) ValidateCommit(memberID, instanceID string, generation int32) ke
 	if generation < 0 && memberID == "" && instanceID == "" {
 		return kerr.UnknownMemberID
 	}
-	if code := g.hear(memberID, instanceID, generation); code != kerr.None {
+	if code := g.renewSession(memberID, instanceID, generation); code != kerr.None {
 		return code
 	}
 	if g.state == CompletingRebalance {
@@ -380,7 +380,9 @@ func (g *Group) ValidateTxnCommit(memberID, instanceID string, generation int32)
 	switch {
 	case g.state == Dead:
 		return kerr.CoordinatorNotAvailable
-	case generation < 0 && (g.state == Empty || (memberID == "" && instanceID == "")):
+	case generation < 0 && g.state == Empty:
+		return kerr.None
+	case generation < 0 && memberID == "" && instanceID == "":
 		return kerr.None
 	}
 	m, code := g.identify(memberID, instanceID)

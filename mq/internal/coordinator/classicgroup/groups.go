@@ -43,7 +43,7 @@ type Groups struct {
 	caughtUp bool
 	// keepers finds groups of other protocols; it may be nil.
 	keepers func(group string) Keeper
-	// deleted holds the deletion time of topics that still have offsets here, because those were being replaced.
+	// deleted maps deleted topics to their deletion dates, while forgetTopics has offsets of theirs left to remove.
 	deleted  map[string]int64
 	forgetAt int64
 	metadata int64
@@ -102,6 +102,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	if err != nil {
 		return err
 	}
+
 	switch {
 	case k.IsOffset && value == nil:
 		if e := g.byName[k.Group]; e != nil {
@@ -152,6 +153,7 @@ func (g *Groups) Tick(now int64) {
 	if g.restored != nil {
 		g.loaded()
 	}
+
 	g.metadata = 0
 	for _, e := range g.ordered {
 		if !e.group.Idle() {
@@ -160,6 +162,7 @@ func (g *Groups) Tick(now int64) {
 			g.metadata += e.group.MetadataBytes()
 		}
 	}
+
 	if now >= g.expireAt {
 		if g.caughtUp {
 			g.Expire(now)
@@ -171,6 +174,7 @@ func (g *Groups) Tick(now int64) {
 	if len(g.deleted) > 0 && now >= g.forgetAt {
 		g.forgetTopics()
 	}
+
 	for _, w := range g.writes {
 		if now <= w.deadline {
 			break
@@ -242,7 +246,7 @@ func (g *Groups) entry(name string) *entry {
 	e := &entry{name: name}
 	g.byName[name] = e
 	if g.restored != nil {
-		g.ordered = append(g.ordered, e) // loaded does the rest
+		g.ordered = append(g.ordered, e) // Groups.loaded creates the group and sorts the list
 		return e
 	}
 	e.group = New(g.cfg, name, g.now)
@@ -325,7 +329,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 	}
 	e.group.Join(j)
 	g.drain(e)
-	if made && e.unused() { // it was refused
+	if made && e.unused() { // the join was refused
 		g.forget(e)
 	}
 }
@@ -409,16 +413,17 @@ func (g *Group) due() int64 {
 	return due
 }
 
-// Keeper is a group of another protocol. Its offsets are with those of classic groups, and there is no classic group of
-// its name that has members.
+// Keeper is a group of another protocol, whose offsets Groups stores. While it exists, the classic group of the same
+// name has no members.
 type Keeper interface {
-	// ValidateCommit says why offsets may not be committed, None if they may.
+	// ValidateCommit returns None if the offsets may be committed, or else the reason.
 	ValidateCommit(c *Commit, inTxn bool) kerr.Code
-	// Subscribed returns the topics that members subscribe to, or nil if there are no members, and since when.
+	// Subscribed returns the topics that members subscribe to. For an empty group it returns nil and the date when the
+	// last member left.
 	Subscribed() (topics map[string]bool, since int64)
 }
 
-// SetKeepers has find asked for the Keeper of a name, which is nil if there is none. It is called before anything else.
+// SetKeepers sets the function that returns the Keeper of a group name, or nil. Call it before any other method.
 func (g *Groups) SetKeepers(find func(group string) Keeper) { g.keepers = find }
 
 func (g *Groups) keeper(name string) Keeper {
@@ -428,10 +433,10 @@ func (g *Groups) keeper(name string) Keeper {
 	return g.keepers(name)
 }
 
-// Has says whether a group of this name has offsets, or is a classic one.
+// Has reports whether a group of this name has offsets, or is a classic one.
 func (g *Groups) Has(name string) bool { return g.byName[name] != nil }
 
-// subscribed returns the topics that members of a group subscribe to; false if one of them does not say.
+// subscribed returns the topics that members of a group subscribe to, or false if they are unknown.
 func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 	if k := g.keeper(e.name); k != nil {
 		topics, _ := k.Subscribed()
@@ -440,8 +445,7 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 	return e.group.subscribed()
 }
 
-// expired returns the partitions whose offsets are to be forgotten. A Keeper's expire by the same rules as others; see
-// Group.ExpiredOffsets.
+// expired returns the partitions whose offsets have expired. The rules of Group.ExpiredOffsets apply to a Keeper too.
 func (g *Groups) expired(e *entry) []TopicPartition {
 	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
 		return nil

@@ -14,7 +14,7 @@ import (
 
 var _ fsm.Transactional = (*classicgroup.Groups)(nil)
 
-// carrier is a coordinator in the small: it writes what the groups want to a log in memory when it is told to.
+// carrier is a minimal coordinator. On demand it appends the groups' writes to a log in memory.
 type carrier struct {
 	groups  *classicgroup.Groups
 	log     []fsm.Record
@@ -93,7 +93,7 @@ func TestTheLogHoldsWhatIsAnswered(t *testing.T) {
 	}
 }
 
-// A client that waits for a commit is told in time, and once.
+// A client that waits for a commit gets exactly one reply, in time.
 func TestCommitThatIsNotReplicated(t *testing.T) {
 	c := carry(nil, 1)
 	for i := range 3 {

@@ -2,7 +2,7 @@ package classicgroup
 
 import "github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 
-// Handover is a group on its way to a Keeper, or back.
+// Handover is the membership that moves between a classic group and a Keeper when a group changes protocol.
 type Handover struct {
 	ProtocolType string
 	// Generation is at least that of every member.
@@ -32,8 +32,8 @@ func (g *Groups) Handover(name string) Handover {
 	return h
 }
 
-// Yield makes a name free for a Keeper, which has the members from now on, and deletes the group's record. Members that
-// wait for a response are told to join again. The offsets stay.
+// Yield drops a classic group's members, because a Keeper takes them over. The Keeper must delete the group's record.
+// Members that wait for a response are told to join again. The offsets stay.
 func (g *Groups) Yield(now int64, name string) {
 	e := g.find(now, name, false)
 	if e == nil {
@@ -47,9 +47,9 @@ func (g *Groups) Yield(now int64, name string) {
 	}
 }
 
-// Adopt takes members back from a Keeper and begins a rebalance, in which they elect a leader. Until it is complete
-// each may commit in the generation that it knows. Nothing is written before that either: recorded is called when the
-// group first has a replicated record.
+// Adopt takes members back from a Keeper and begins a rebalance. Until the rebalance completes, each member may commit
+// in the generation that it knows, and nothing is written. recorded is called when the group's first record is
+// replicated.
 func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 	s := Snapshot{Group: name, ProtocolType: h.ProtocolType, Generation: h.Generation, Leader: h.Members[0].MemberID}
 	for i := range h.Members {
@@ -64,5 +64,5 @@ func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 	e.group.prepareRebalance()
 }
 
-// generationOf is the generation that a member has to name.
+// generationOf returns the generation that a member's requests must carry.
 func (g *Group) generationOf(m *member) int32 { return g.generation - m.behind }

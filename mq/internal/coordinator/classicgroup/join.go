@@ -8,6 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A rebalance makes all members agree on one assignment, which one of them, the leader, computes. A member never
+// receives an assignment that is not replicated.
+//  1. A change of membership or subscription starts PreparingRebalance. Heartbeats tell the members to rejoin.
+//  2. JoinGroup responses wait until all members have joined or the rebalance timeout passes.
+//  3. completeJoin starts the next generation, and sends the leader all subscriptions.
+//  4. The leader's SyncGroup brings the assignment. Once it is replicated, all syncs are answered (sync.go).
+
 // Join handles a JoinGroup request; the response comes from Ready.
 func (g *Group) Join(j Join) {
 	if code := g.checkJoin(&j); code != kerr.None {
@@ -70,7 +77,7 @@ func (g *Group) supports(j *Join) bool {
 		return false
 	}
 	return slices.ContainsFunc(j.Protocols, func(p Protocol) bool {
-		return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.speaks(p.Name) })
+		return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.supportsProtocol(p.Name) })
 	})
 }
 
@@ -157,6 +164,7 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 	m.id = j.NewMemberID
 	m.update(j)
 	g.touch(m)
+
 	if g.state == Stable && g.chooseProtocol() == g.protocol {
 		// The leader must not compute an assignment, since nobody waits for one. A client that cannot be told so gets
 		// the old leader's id instead.
@@ -170,6 +178,7 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 		g.persist(persistNothing)
 		return
 	}
+
 	m.joining, m.joined, m.join = true, true, j.Token
 	g.prepareRebalance()
 	g.maybeCompleteJoin()
@@ -180,6 +189,7 @@ func (g *Group) prepareRebalance() {
 	if g.state == PreparingRebalance || g.state == Dead {
 		return
 	}
+
 	for _, m := range g.members {
 		if g.state == CompletingRebalance {
 			m.assignment, m.assigning = nil, nil // the outcome of its write is unknown
@@ -194,6 +204,7 @@ func (g *Group) prepareRebalance() {
 		// That assignment is obsolete: nobody waits for the outcome of its write.
 		g.onPersist = persistNothing
 	}
+
 	g.initial = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
 	g.joinDeadline = g.now + g.rebalanceTimeout()
 	if g.initial {
@@ -245,6 +256,7 @@ func (g *Group) completeJoin() {
 		}
 		g.leader = g.members[i].id
 	}
+
 	g.generation = nextGeneration(g.generation)
 	g.protocol = g.chooseProtocol()
 	g.syncDeadline = g.now + g.rebalanceTimeout()
@@ -283,7 +295,7 @@ func (g *Group) chooseProtocol() string {
 	votes := make(map[string]int)
 	for _, m := range g.members {
 		for _, p := range m.protocols {
-			if slices.ContainsFunc(g.members, func(o *member) bool { return !o.speaks(p.Name) }) {
+			if slices.ContainsFunc(g.members, func(o *member) bool { return !o.supportsProtocol(p.Name) }) {
 				continue
 			}
 			if votes[p.Name] == 0 {
@@ -344,8 +356,8 @@ func (g *Group) remove(m *member) {
 	}
 }
 
-// speaks reports whether m supports the protocol.
-func (m *member) speaks(name string) bool {
+// supportsProtocol reports whether m supports the protocol.
+func (m *member) supportsProtocol(name string) bool {
 	return slices.ContainsFunc(m.protocols, func(p Protocol) bool { return p.Name == name })
 }
 

@@ -26,8 +26,8 @@ type Offset struct {
 	Metadata string
 	// CommitTime in milliseconds.
 	CommitTime int64
-	// ExpireTime in milliseconds is when the client wants the offset forgotten, as clients before Kafka 2.1 can say. 0:
-	// the retention decides.
+	// ExpireTime is an expiry date in milliseconds, which clients before Kafka 2.1 can request. If it is 0, the
+	// retention decides.
 	ExpireTime int64
 }
 
@@ -44,7 +44,7 @@ type committed struct {
 	at int64
 }
 
-// Set makes a commit visible whose record is at offset at of the partition of __consumer_offsets.
+// Set makes a commit visible. at is the position of its record in __consumer_offsets.
 func (o *Offsets) Set(tp TopicPartition, v Offset, at int64) {
 	if o.m == nil {
 		o.m = make(map[TopicPartition]committed)

@@ -1,7 +1,7 @@
 package classicgroup
 
-// EachPosition calls keep with the position of each group in each partition of some topics, whose numbers of partitions
-// are given. Members that subscribe to a topic are at offset 0 where they have committed nothing.
+// EachPosition calls keep with every group's committed offsets in the given topics. topics maps names to partition
+// counts. A subscribed partition without a commit is reported at offset 0.
 func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
 	for _, e := range g.ordered {
 		for tp, c := range e.offsets.m {

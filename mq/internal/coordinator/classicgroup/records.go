@@ -15,8 +15,8 @@ const (
 	offsetKeyVersion   = 1
 	groupKeyVersion    = 2
 	offsetValueVersion = 3
-	// offsetValueExpiring is the only version that says when the offset expires; it has no leader epoch, and neither
-	// have the requests that say so.
+	// offsetValueExpiring is the only version with an expiry time. It lacks the leader epoch, but so do the requests
+	// that can set an expiry time.
 	offsetValueExpiring = 1
 	groupValueVersion   = 3
 )
@@ -121,6 +121,7 @@ func ParseGroupValue(group string, b []byte) (Snapshot, error) {
 	if err := wire.Decode(&v, b); err != nil {
 		return Snapshot{}, fmt.Errorf("group: metadata of group %q: %w", group, err)
 	}
+
 	s := Snapshot{Group: group, ProtocolType: v.ProtocolType, Generation: v.Generation, StateTimestamp: v.CurrentStateTimestamp}
 	if v.Protocol != nil {
 		s.Protocol = *v.Protocol
@@ -128,6 +129,7 @@ func ParseGroupValue(group string, b []byte) (Snapshot, error) {
 	if v.Leader != nil {
 		s.Leader = *v.Leader
 	}
+
 	for i := range v.Members {
 		m := &v.Members[i]
 		r := MemberSnapshot{

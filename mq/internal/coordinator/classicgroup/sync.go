@@ -45,7 +45,9 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 	if s.Generation != g.generationOf(m) {
 		return nil, kerr.IllegalGeneration
 	}
-	if (s.ProtocolType != "" && s.ProtocolType != g.protocolType) || (s.Protocol != "" && s.Protocol != g.protocol) {
+	wrongType := s.ProtocolType != "" && s.ProtocolType != g.protocolType
+	wrongProtocol := s.Protocol != "" && s.Protocol != g.protocol
+	if wrongType || wrongProtocol {
 		return nil, kerr.InconsistentGroupProtocol
 	}
 	return m, kerr.None

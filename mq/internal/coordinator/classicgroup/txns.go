@@ -8,6 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
+// An offset that is committed in a transaction is pending from its record to the transaction's marker. The record and
+// the marker are reported independently, in either order, yet the result must equal a replay of the log. So only log
+// positions count: a marker settles the pending offsets before it, and is remembered while writes that may precede it
+// are in flight.
+
 // pendingOffset is an offset in an open transaction. Its record is in the log, and counts from the commit marker on.
 type pendingOffset struct {
 	producer int64
@@ -119,6 +124,7 @@ func (g *Groups) endTxn(producer int64, m marker) {
 			t.markers = slices.Insert(t.markers, i, m)
 		}
 	}
+
 	t.pending = slices.DeleteFunc(t.pending, func(k groupPartition) bool {
 		e, open := g.byName[k.group], false
 		if e == nil {

@@ -21,8 +21,8 @@ type logged struct {
 	marker, commit bool
 }
 
-// ledger is the partition that groups are on, with transactions, as its leader has it. It reports writes and markers
-// when the test says so.
+// ledger models the leader's log of the groups' partition, with transactions. The test decides when it reports writes
+// and markers.
 type ledger struct {
 	t       *testing.T
 	groups  *classicgroup.Groups
@@ -31,12 +31,12 @@ type ledger struct {
 	reports []func() // of writes that are replicated, oldest first
 	markers []func() // of markers that are
 	replies map[fsm.Token]any
-	// open are the transactions under way in the log, ended how often each producer's was ended there: what its guards
-	// are good for.
+	// open holds the transactions under way in the log. ended counts each producer's markers, and so decides whether a
+	// guard is still valid.
 	open  map[int64]bool
 	ended map[int64]uint64
-	// closing are the transactions whose marker has not been reported, by producer: until then the coordinator lets it
-	// begin nothing new, and only sends the same marker again.
+	// closing holds, by producer, the transactions whose marker has not been reported. Until then the transaction
+	// coordinator lets the producer begin nothing new, and only repeats the marker.
 	closing map[int64]*closing
 }
 
@@ -66,8 +66,8 @@ func (l *ledger) load(now int64) *classicgroup.Groups {
 	return g
 }
 
-// move has another coordinator take over: what was not appended is lost. Markers may be reported to it that it has
-// read.
+// move lets another coordinator take over. Writes that were not appended are lost, and markers that the new coordinator
+// has loaded may be reported to it again.
 func (l *ledger) move(now int64) { l.groups, l.queue, l.reports = l.load(now), nil, nil }
 
 func (l *ledger) take() {
@@ -79,7 +79,7 @@ func (l *ledger) take() {
 	}
 }
 
-// append has the oldest write replicated, or fail; of the former the groups are told later.
+// append replicates or fails the oldest write. A success is reported to the groups later.
 func (l *ledger) append(fails bool) {
 	if len(l.queue) == 0 {
 		return
@@ -161,8 +161,8 @@ func (l *ledger) settle() {
 	}
 }
 
-// replayed is what a group's offsets are by definition: of each partition the newest record that counts, and "?" if a
-// transaction may still change that.
+// replayed derives a group's offsets from the log: for each partition the newest committed record, and "?" if a
+// transaction may still replace it.
 func (l *ledger) replayed(name string) string {
 	newest, unstable := map[classicgroup.TopicPartition]string{}, map[classicgroup.TopicPartition]bool{}
 	for i, r := range l.log {
@@ -224,8 +224,8 @@ func offset(topic string, partition int32, at int64) classicgroup.OffsetCommit {
 	return classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: classicgroup.Offset{Offset: at}}
 }
 
-// Whatever clients ask, whichever writes fail, and in whatever order the log tells of writes and markers: the offsets
-// are those of the log.
+// The offsets match the log for any requests, any failed writes, and any order in which writes and markers are
+// reported.
 func TestTransactionsAreAsTheLogSays(t *testing.T) {
 	names, topics := []string{"a", "b"}, []string{"t", "u"}
 	compared, pending := 0, 0
@@ -343,7 +343,7 @@ func TestPendingOffsets(t *testing.T) {
 	require.Equal(t, "t-0:10", offsets(l.groups, "g"))
 }
 
-// What expires stays while a transaction may replace it, and so does a group that has nothing else.
+// An expired offset stays while a transaction may replace it, and so does a group that has only that offset.
 func TestPendingOffsetsDoNotExpire(t *testing.T) {
 	l := newLedger(t)
 	expire := func(now int64) (state classicgroup.State) {
@@ -382,8 +382,8 @@ func TestDeletedWithPendingOffsets(t *testing.T) {
 	require.Equal(t, classicgroup.Dead, l.groups.Describe("g").State)
 }
 
-// Offsets of a deleted topic go, pending ones too. Those of a new topic with its name stay, and when they are aborted
-// the old ones are not there again.
+// A deleted topic loses its offsets, including pending ones. Offsets of a new topic with the same name stay, and
+// aborting them does not bring the old ones back.
 func TestPendingOffsetsOfDeletedTopics(t *testing.T) {
 	l := newLedger(t)
 	tick := func(now int64) {

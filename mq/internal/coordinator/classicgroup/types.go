@@ -51,7 +51,7 @@ type Config struct {
 	KeptSuffix string
 	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
-	// HasEnded reports by its stored host that a member's process is known to have ended. It may be nil.
+	// HasEnded reports whether the process with this stored client host is known to have ended. It may be nil.
 	HasEnded func(clientHost string) bool
 
 	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
@@ -65,8 +65,8 @@ func (c *Config) date(now int64) int64 {
 	return c.calendar.Date(now)
 }
 
-// Outlived reports whether a loaded member's session is over at once. A static member keeps its place for its
-// successor.
+// Outlived reports whether a member loaded from the log should expire at once, because its process has ended. A static
+// member does not: it keeps its partitions for the restarted process.
 func (c *Config) Outlived(instance, clientHost string) bool {
 	return instance == "" && c.HasEnded != nil && c.HasEnded(clientHost)
 }
@@ -83,7 +83,8 @@ func (c *Config) Full(groups int) bool { return c.GroupsMax > 0 && groups >= c.G
 
 // AllowsSession reports whether a session timeout is within the bounds.
 func (c *Config) AllowsSession(timeout int64) bool {
-	return timeout > 0 && timeout >= c.SessionTimeoutMin && (c.SessionTimeoutMax == 0 || timeout <= c.SessionTimeoutMax)
+	withinMax := c.SessionTimeoutMax == 0 || timeout <= c.SessionTimeoutMax
+	return timeout > 0 && timeout >= c.SessionTimeoutMin && withinMax
 }
 
 // Protocol is an assignment strategy that a member supports, with its metadata for the leader.
