@@ -13,10 +13,11 @@ import (
 // uniform is the assignor that is used where members do not ask for one.
 const uniform = "uniform"
 
-// rangeAssignor is the other one, and the name of its like among classic members.
+// rangeAssignor names both the server-side range assignor and its counterpart in classic clients.
 const rangeAssignor = "range"
 
-// assignorNamed returns an assignor, or nil. That returns what each member is to have, in the order of the members.
+// assignorNamed returns the assignor with this name, or nil. An assignor returns each member's target assignment, in
+// the order of problem.members.
 func assignorNamed(name string) func(p *problem) [][]Partition {
 	switch name {
 	case uniform:
@@ -27,7 +28,7 @@ func assignorNamed(name string) func(p *problem) [][]Partition {
 	return nil
 }
 
-// assignor is the name of the one that most members ask for.
+// assignor returns the name of the assignor that most members ask for.
 func (g *Group) assignor() string {
 	votes := map[string]int{}
 	for _, m := range g.ordered {
@@ -46,8 +47,8 @@ func (g *Group) assignor() string {
 	return best
 }
 
-// assign computes the targets of the group's epoch. For N members that takes about N microseconds, and is done every N
-// milliseconds at most: of a thousand members that join at once, most find the target computed for all of them.
+// assign computes the target assignment for the group's epoch. For N members that takes about N microseconds, so it
+// runs at most once in N milliseconds. When a thousand members join at once, most of them share one computation.
 func (g *Group) assign() {
 	if g.target >= g.epoch || g.topics == nil {
 		return
@@ -69,9 +70,9 @@ func (g *Group) assign() {
 	g.changed(keyTargetEpoch, "")
 }
 
-// tornTarget says that the targets in the log are not those of the group's epoch, though it says so: a write failed, a
-// later one did not, and the coordinator ended before it could repeat the first. Assignors change nothing of a target
-// that they have computed.
+// tornTarget reports whether the loaded targets are incomplete although the target epoch is current. That happens when
+// one write fails, a later write succeeds, and the coordinator ends before it retries the first. The check runs the
+// assignor again, which leaves a complete target unchanged.
 func (g *Group) tornTarget() bool {
 	if g.target < g.epoch {
 		return false
@@ -79,24 +80,25 @@ func (g *Group) tornTarget() bool {
 	for i, next := range assignorNamed(g.assignor())(g.problem()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
-		if !slices.Equal(next, m.target) || (m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned))) {
+		reconciled := m.state == settled && m.epoch == g.target
+		if !slices.Equal(next, m.target) || (reconciled && !slices.Equal(next, partitions(m.assigned))) {
 			return true
 		}
 	}
 	return false
 }
 
-// problem is what is to be assigned, and to whom.
+// problem is an assignor's input: the members and the topics that they subscribe to.
 type problem struct {
 	members []*member
 	pools   []*pool
-	// topics are those that somebody subscribes to.
+	// topics holds every topic with at least one subscriber.
 	topics map[zklayout.ID]*subscribedTopic
 }
 
-// pool has topics that the same members subscribe to. As a rule there is one.
+// pool is a set of topics that have the same subscribers. Most groups have one pool.
 type pool struct {
-	// members are places in problem.members, ascending.
+	// members are indexes into problem.members, ascending.
 	members []int
 	topics  []*subscribedTopic
 }
@@ -106,14 +108,14 @@ type subscribedTopic struct {
 	id         zklayout.ID
 	partitions int
 	pool       *pool
-	// subscribers are places of classes; see Group.problem.
+	// subscribers holds the indexes of the subscription classes that include the topic; see Group.problem.
 	subscribers []int
-	// taken are the partitions that somebody has been given.
+	// taken marks the partitions that stay with their current member.
 	taken []bool
 }
 
-// problem collects the topics in pools. Members with the same subscription are a class: what they subscribe to is
-// looked at once.
+// problem builds the assignor's input. Members with equal subscriptions form a class, so that each distinct
+// subscription is resolved only once.
 func (g *Group) problem() *problem {
 	p := &problem{members: g.ordered, topics: map[zklayout.ID]*subscribedTopic{}}
 	classes, classOf := map[string]int{}, [][]int(nil)
@@ -127,6 +129,7 @@ func (g *Group) problem() *problem {
 		}
 		classOf[class] = append(classOf[class], i)
 	}
+
 	topics := slices.SortedFunc(maps.Values(p.topics), func(a, b *subscribedTopic) int {
 		return Partition{Topic: a.id}.compare(Partition{Topic: b.id})
 	})
@@ -149,11 +152,12 @@ func (g *Group) problem() *problem {
 		}
 		t.pool.topics = append(t.pool.topics, t)
 	}
+
 	slices.SortStableFunc(p.pools, func(a, b *pool) int { return cmp.Compare(len(a.members), len(b.members)) })
 	return p
 }
 
-// subscribe takes note that a class subscribes to a topic.
+// subscribe records that a class subscribes to a topic.
 func (p *problem) subscribe(topics Topics, name string, class int) {
 	id, n, ok := topics.Topic(name)
 	if !ok {
@@ -169,8 +173,8 @@ func (p *problem) subscribe(topics Topics, name string, class int) {
 	}
 }
 
-// assignRange gives each member a range of every topic that it subscribes to: topics with as many partitions, and the
-// same subscribers, are divided alike.
+// assignRange gives each member a range of every topic that it subscribes to. Topics with equal partition counts and
+// the same subscribers are divided alike.
 func assignRange(p *problem) [][]Partition {
 	out := make([][]Partition, len(p.members))
 	for _, pool := range p.pools {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// groupOf returns a group with members that subscribe to topics, as they stand in pairs of id and topics.
+// groupOf builds a group from pairs of a member id and the topics to which that member subscribes.
 func groupOf(topics testTopics, members map[string][]string) *Group {
 	g := newGroup(&testConfig, "g", topics, 0)
 	for _, id := range slices.Sorted(func(yield func(string) bool) {
@@ -48,8 +48,8 @@ func TestUniformIsEvenAndMovesLittle(t *testing.T) {
 	}
 }
 
-// Whoever subscribes to what: no partition is given twice, or to somebody who does not want it, or to nobody if
-// somebody does, and no single move would make the members more even.
+// For any subscriptions, each subscribed partition goes to exactly one of its subscribers, and no single move would
+// improve the balance.
 func TestUniformOnRandomSubscriptions(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -5,38 +5,41 @@ import (
 	"slices"
 )
 
-// roundsMax bounds how often all pools are looked at for partitions to move. One is enough where members subscribe to
-// the same; where subscriptions overlap in a chain, partitions move along it by a pool a round.
+// roundsMax bounds the balancing skips all pools. One pass is enough if all members have the same subscription.
+// If subscriptions overlap in a chain, each pass moves partitions one pool further along the chain.
 const roundsMax = 16
 
-// uniformly gives members as many partitions as others, as far as their subscriptions allow, and moves few.
-type uniformly struct {
+// uniformAssignor is the state of the uniform assignor, which evens out the members' partition counts as far as their
+// subscriptions allow, and moves few partitions.
+type uniformAssignor struct {
 	*problem
-	// given are the partitions of each pool by member, load how many a member has in all.
+	// given holds the assigned partitions by pool and member. load is each member's total over all pools.
 	given map[*pool]map[int][]Partition
 	load  []int
 }
 
-// assignUniform leaves members what they have, gives what is free to those that have least, and then moves partitions
-// from those that have most to those that have least, until a move would change nothing.
+// assignUniform keeps the current targets and gives unassigned partitions to the least loaded members. It then moves
+// partitions from the most loaded members to the least loaded, until no move improves the balance.
 func assignUniform(p *problem) [][]Partition {
-	u := uniformly{problem: p, given: map[*pool]map[int][]Partition{}, load: make([]int, len(p.members))}
+	u := uniformAssignor{problem: p, given: map[*pool]map[int][]Partition{}, load: make([]int, len(p.members))}
 	for _, pool := range p.pools {
 		u.given[pool] = map[int][]Partition{}
 	}
+
 	u.keep()
 	for _, pool := range p.pools {
-		u.deal(pool)
+		u.assignFree(pool)
 	}
 	for range roundsMax {
 		moved := false
 		for _, pool := range p.pools {
-			moved = u.level(pool) || moved
+			moved = u.rebalancePool(pool) || moved
 		}
 		if !moved {
 			break
 		}
 	}
+
 	out := make([][]Partition, len(p.members))
 	for _, pool := range p.pools {
 		for _, i := range pool.members {
@@ -46,13 +49,13 @@ func assignUniform(p *problem) [][]Partition {
 	return out
 }
 
-func (u *uniformly) give(pool *pool, i int, p Partition) {
+func (u *uniformAssignor) give(pool *pool, i int, p Partition) {
 	u.given[pool][i] = append(u.given[pool][i], p)
 	u.load[i]++
 }
 
-// keep leaves members what they have of topics that they subscribe to.
-func (u *uniformly) keep() {
+// keep leaves each member the partitions of its current target whose topics it still subscribes to.
+func (u *uniformAssignor) keep() {
 	for i, m := range u.members {
 		for _, p := range m.target {
 			t := u.topics[p.Topic]
@@ -67,8 +70,8 @@ func (u *uniformly) keep() {
 	}
 }
 
-// deal gives the free partitions of a pool to the members that have least.
-func (u *uniformly) deal(pool *pool) {
+// assignFree gives the unassigned partitions of a pool to the least loaded members.
+func (u *uniformAssignor) assignFree(pool *pool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
 	heap.Init(&least)
 	for _, t := range pool.topics {
@@ -81,9 +84,10 @@ func (u *uniformly) deal(pool *pool) {
 	}
 }
 
-// level moves partitions of a pool from members that have most to those that have least. Places in the heaps may be old
-// ones, so that another round is needed at times, but what is at the top is looked at anew.
-func (u *uniformly) level(pool *pool) (moved bool) {
+// rebalancePool moves partitions of a pool from the most loaded members to the least loaded. A move repairs only the
+// top of each heap, so the order below may be stale and another pass may be needed. Each move is decided on current
+// loads.
+func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
 	most := byLoad{load: u.load, sign: -1, soonest: u.members}
 	for _, i := range pool.members {
@@ -93,6 +97,7 @@ func (u *uniformly) level(pool *pool) (moved bool) {
 	}
 	heap.Init(&least)
 	heap.Init(&most)
+
 	for len(most.members) > 0 {
 		from, to := most.members[0], least.members[0]
 		if u.load[from]-u.load[to] < 2 {
@@ -113,13 +118,13 @@ func (u *uniformly) level(pool *pool) (moved bool) {
 	return moved
 }
 
-// byLoad is a heap of members: those that have least first, or with sign -1 those that have most.
+// byLoad is a heap of members with the least loaded on top, or the most loaded if sign is -1.
 type byLoad struct {
 	load    []int
 	members []int
 	sign    int
-	// soonest, if set, has all members: among equals the one whose heartbeat comes next is first, since it can give a
-	// partition back first.
+	// soonest, if set, lists all members and breaks ties: the member whose heartbeat is due next comes first, since it
+	// can revoke a partition soonest.
 	soonest []*member
 }
 

@@ -10,12 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// Classic members of a group of this protocol. None of them leads. A JoinGroup is a heartbeat that says what the member
-// has, its generation is the member's epoch, SyncGroup fetches the assignment, and Heartbeat asks the member to join
-// again whenever it has a step to take.
+// A consumer protocol group may contain classic members. The coordinator computes their assignments, so none of them is
+// the group's leader. Their generation is their member epoch, and their requests map to reconciliation as follows:
+//  1. Heartbeat tells the member to rejoin whenever it has partitions to revoke or take, or an epoch to enter.
+//  2. JoinGroup acts as a heartbeat that reports the partitions which the member owns.
+//  3. SyncGroup returns the member's assignment.
 
-// Join passes a JoinGroup to the group of that name. A group of this protocol without members makes way for a classic
-// one.
+// Join passes a JoinGroup to the group of that name. A classic group replaces an empty consumer protocol group.
 func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 	if g.shares.byName[name] != nil {
 		g.reply(j.Token, classicgroup.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
@@ -51,7 +52,7 @@ func (g *Groups) Heartbeat(now int64, name, member, instance string, generation 
 	return g.Groups.Heartbeat(now, name, member, instance, generation)
 }
 
-// Leave removes members, and answers for each in order. Administrators remove members of either protocol by it.
+// Leave removes members, and returns one code for each. Administrators use it to remove members of either protocol.
 func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []kerr.Code {
 	e := g.consumerAt(now, name)
 	if e == nil {
@@ -89,7 +90,7 @@ func (g *Group) named(id, instance string) (*member, kerr.Code) {
 	return m, kerr.None
 }
 
-// classicJoin takes a JoinGroup.
+// classicJoin handles a JoinGroup.
 func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 	r := classicgroup.JoinReply{Generation: -1, MemberID: j.MemberID}
 	if r.Code = g.checkJoin(j); r.Code != kerr.None {
@@ -103,6 +104,7 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 		r.Code = kerr.InconsistentGroupProtocol
 		return r
 	}
+
 	var m *member
 	if m, r.Code = g.identifyClassic(j); r.Code != kerr.None {
 		if r.Code == kerr.MemberIDRequired {
@@ -110,6 +112,7 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 		}
 		return r
 	}
+
 	next.instance = cmp.Or(next.instance, m.instance)
 	g.update(m, next)
 	g.assign()
@@ -119,8 +122,8 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 	return classicgroup.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
 }
 
-// checkJoin says why a JoinGroup cannot be considered. Classic members need an assignor in common for the day that they
-// are by themselves again.
+// checkJoin validates a JoinGroup. The classic members must have an assignor in common, because the group may be
+// downgraded later.
 func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 	common := func(p classicgroup.Protocol) bool {
 		return !slices.ContainsFunc(g.ordered, func(m *member) bool { return !m.accepts(p.Name) })
@@ -136,7 +139,8 @@ func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 	return kerr.None
 }
 
-// accepts says whether the member could be in a classic group with this assignor, or will never be in one.
+// accepts reports whether the member supports an assignor in a classic group. It returns true for a member that never
+// uses the classic protocol.
 func (p *profile) accepts(assignor string) bool {
 	if p.assignor == wire.ClassicRange {
 		return assignor == rangeAssignor || assignor == roundRobin
@@ -144,31 +148,31 @@ func (p *profile) accepts(assignor string) bool {
 	return !p.classic() || slices.ContainsFunc(p.protocols, func(q classicgroup.Protocol) bool { return q.Name == assignor })
 }
 
-// identifyClassic returns the member that sends a JoinGroup, a new one if need be. A member whose session has ended
-// must learn that, or it would go on where it was in partitions that others have had since.
+// identifyClassic returns the sender of a JoinGroup, and adds it if it is new. It refuses the id of an expired member,
+// which would otherwise resume at its old positions in partitions that other members have consumed since.
 func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 	if static := g.static[j.InstanceID]; static != nil && j.MemberID == "" {
 		return g.replace(static, j.NewMemberID), kerr.None
 	}
 	m, code := g.named(j.MemberID, j.InstanceID)
-	_, invited := g.invited[j.MemberID]
-	maps.DeleteFunc(g.invited, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
+	_, pendingIDs := g.pendingIDs[j.MemberID]
+	maps.DeleteFunc(g.pendingIDs, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
 	switch {
 	case m != nil && !m.classic():
 		return nil, kerr.UnknownMemberID
-	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !invited):
+	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !pendingIDs):
 		return m, code
-	case g.cfg.full(len(g.ordered) + len(g.invited)):
+	case g.cfg.full(len(g.ordered) + len(g.pendingIDs)):
 		return nil, kerr.GroupMaxSizeReached
 	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:
-		g.invited[j.NewMemberID] = g.now + j.SessionTimeout
+		g.pendingIDs[j.NewMemberID] = g.now + j.SessionTimeout
 		return nil, kerr.MemberIDRequired
 	}
 	return g.admit(cmp.Or(j.MemberID, j.NewMemberID)), kerr.None
 }
 
-// hear renews the session of a classic member that names its epoch.
-func (g *Group) hear(id, instance string, generation int32) (*member, kerr.Code) {
+// renewClassic checks a classic member's id and generation, and renews its session.
+func (g *Group) renewClassic(id, instance string, generation int32) (*member, kerr.Code) {
 	m, code := g.named(id, instance)
 	switch {
 	case code != kerr.None:
@@ -182,9 +186,9 @@ func (g *Group) hear(id, instance string, generation int32) (*member, kerr.Code)
 	return m, kerr.None
 }
 
-// classicSync takes a SyncGroup.
+// classicSync handles a SyncGroup.
 func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
-	m, code := g.hear(s.MemberID, s.InstanceID, s.Generation)
+	m, code := g.renewClassic(s.MemberID, s.InstanceID, s.Generation)
 	switch {
 	case code != kerr.None:
 		return classicgroup.SyncReply{Code: code}
@@ -197,14 +201,16 @@ func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
 	return classicgroup.SyncReply{ProtocolType: protocolType, Protocol: cmp.Or(s.Protocol, m.protocols[0].Name), Assignment: g.encodeAssignment(m, m.assigned)}
 }
 
-// classicHeartbeat takes a Heartbeat. A member that waits for partitions joins again when all are free, since a join
-// may stop those that it has.
+// classicHeartbeat handles a Heartbeat. A member that awaits partitions is told to rejoin only when all of them are
+// free, since each rejoin may pause the partitions that it already has.
 func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Code {
-	m, code := g.hear(id, instance, generation)
+	m, code := g.renewClassic(id, instance, generation)
 	if code != kerr.None {
 		return code
 	}
-	if m.epoch == g.target && (m.state == settled || (m.state == awaiting && g.awaited(m) != nil)) {
+	blocked := m.epoch == g.target && m.state == awaiting && g.awaited(m) != nil
+	reconciled := m.epoch == g.target && m.state == settled
+	if reconciled || blocked {
 		return kerr.None
 	}
 	m.stepDeadline = cmp.Or(m.stepDeadline, g.now+m.rebalanceTimeout)

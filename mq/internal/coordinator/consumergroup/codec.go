@@ -34,14 +34,14 @@ func appendTexts(b []byte, list []string) []byte {
 func appendInt32(b []byte, n int32) []byte { return binary.BigEndian.AppendUint32(b, uint32(n)) }
 func appendInt64(b []byte, n int64) []byte { return binary.BigEndian.AppendUint64(b, uint64(n)) }
 
-// appendTag writes one tagged field, behind how many there are.
+// appendTag writes one tagged field. The caller has already written the number of fields.
 func appendTag(b []byte, tag uint64, value []byte) []byte {
 	b = binary.AppendUvarint(b, tag)
 	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
 }
 
-// appendHeld writes partitions by topic. With epochs each topic has a tagged field that says since when a partition is
-// assigned.
+// appendHeld writes partitions grouped by topic. If epochs is set, each topic gets a tagged field with the epochs in
+// which its partitions were assigned.
 func appendHeld(b []byte, list []held, epochs bool) []byte {
 	topics := 0
 	for i := range list {
@@ -49,6 +49,7 @@ func appendHeld(b []byte, list []held, epochs bool) []byte {
 			topics++
 		}
 	}
+
 	b = appendLen(b, topics)
 	for len(list) > 0 {
 		n := slices.IndexFunc(list, func(h held) bool { return h.Topic != list[0].Topic })
@@ -73,10 +74,10 @@ func appendHeld(b []byte, list []held, epochs bool) []byte {
 	return b
 }
 
-// errCut says that a record ends too early, or has a length that cannot be.
-var errCut = errors.New("consumergroup: a record is cut, or damaged")
+// errTruncated is returned for a record that is truncated or contains an impossible length.
+var errTruncated = errors.New("consumergroup: a record is cut, or damaged")
 
-// reader reads a record. Once something is missing it returns zeros, and err is set.
+// reader decodes a record. After the first error, err is set and all methods return zero values.
 type reader struct {
 	b   []byte
 	err error
@@ -84,7 +85,7 @@ type reader struct {
 
 func (r *reader) take(n int) []byte {
 	if n < 0 || n > len(r.b) {
-		r.b, r.err = nil, errCut
+		r.b, r.err = nil, errTruncated
 		return nil
 	}
 	out := r.b[:n]
@@ -95,7 +96,7 @@ func (r *reader) take(n int) []byte {
 func (r *reader) uvarint() uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
-		r.b, r.err = nil, errCut
+		r.b, r.err = nil, errTruncated
 		return 0
 	}
 	r.b = r.b[n:]
@@ -130,14 +131,14 @@ func (r *reader) int64() int64 {
 	return 0
 }
 
-// length reads how many elements of a size follow; 0 for null.
+// length reads an array's length, and checks that so many elements of size bytes can follow. It returns 0 for null.
 func (r *reader) length(size int) int {
 	v := r.uvarint()
 	if v == 0 {
 		return 0
 	}
 	if v-1 > uint64(len(r.b)/size) {
-		r.b, r.err = nil, errCut
+		r.b, r.err = nil, errTruncated
 		return 0
 	}
 	return int(v - 1)
@@ -166,7 +167,7 @@ func (r *reader) tags(fn func(tag uint64, value *reader)) {
 	for n := r.uvarint(); n > 0 && r.err == nil; n-- {
 		tag, size := r.uvarint(), r.uvarint()
 		if size > uint64(len(r.b)) {
-			r.b, r.err = nil, errCut
+			r.b, r.err = nil, errTruncated
 			return
 		}
 		value := &reader{b: r.take(int(size))}
@@ -179,7 +180,7 @@ func (r *reader) tags(fn func(tag uint64, value *reader)) {
 
 func ignore(uint64, *reader) {}
 
-// held reads what appendHeld has written, in any order.
+// held decodes the output of appendHeld, and returns the partitions sorted and without duplicates.
 func (r *reader) held() []held {
 	var out []held
 	for range r.length(18) {

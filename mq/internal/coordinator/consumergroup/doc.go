@@ -30,8 +30,9 @@
 // record in Kafka's format (records.go). A change is made in memory and then written, and the response waits until the
 // records are replicated. If the write fails, the member is told to retry and the records are written again.
 //
-// A large group moves between the protocols in several writes, so the later of two records decides: the classic
-// group's, or the group epoch. An upgrade writes the members first and the epoch once they are replicated. A downgrade
-// deletes them after the classic record, and each member commits in its own epoch until the rebalance ends, or one that
-// lags would lose its last commit. The next coordinator deletes what an unfinished move has left.
+// A large group needs several writes to change protocol. On loading, the later of two records decides the protocol: the
+// classic group's record or the group epoch's. An upgrade writes the members first, and the epoch once they are
+// replicated. A downgrade writes the classic record first, and then deletes the members' records. Until the ensuing
+// rebalance ends, each member may commit in its own epoch; otherwise a lagging member would lose its last commit. The
+// next coordinator deletes the records that an unfinished migration has left.
 package consumergroup

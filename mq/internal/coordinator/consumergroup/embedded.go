@@ -9,22 +9,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// The subscriptions and assignments that classic consumers embed in their requests. A classic group passes them on
-// unread.
+// This file decodes and encodes the subscriptions and assignments that classic consumers embed in their requests. A
+// classic group passes them on unread.
 
-// protocolType is that of classic members that are consumers.
+// protocolType is the protocol type with which classic consumers join.
 const protocolType = "consumer"
 
 // roundRobin is the assignor that a member with wire.ClassicRange has besides range.
 const roundRobin = "roundrobin"
 
-// commonAssignors are those of Kafka's clients. Whatever user data they put into an assignment, they work without it.
+// commonAssignors are the assignors built into Kafka's clients. They work even if an assignment's user data is lost.
 var commonAssignors = []string{rangeAssignor, roundRobin, "sticky", "cooperative-sticky"}
 
-// classicProfile returns the profile of a classic member, and what it had when it last joined, which is not nil; false
-// if it is no consumer's, or too large.
+// classicProfile returns a classic member's profile and the partitions that it owned at its last join, as a non-nil
+// slice. It returns false if the member's metadata is too large or is not a consumer's subscription.
 func classicProfile(topics Topics, m *classicgroup.HandedMember) (p profile, owned []Partition, ok bool) {
-	if 2*classicgroup.ProtocolBytes(m.Protocols) > profileBytesMax { // the record has the topics once more
+	if 2*classicgroup.ProtocolBytes(m.Protocols) > profileBytesMax { // the member's record stores the topics twice
 		return p, nil, false
 	}
 	sub, err := wire.DecodeSubscription(m.Protocols[0].Metadata)
@@ -56,8 +56,8 @@ func appendPartitions(list []Partition, topics Topics, name string, indexes []in
 	return list
 }
 
-// decodeAssignment returns what a leader has assigned to a member; false if that cannot be read, or has user data that
-// a custom assignor would miss.
+// decodeAssignment returns the partitions that a classic group's leader assigned to a member. It returns false if the
+// assignment is undecodable, or has user data that a custom assignor may depend on.
 func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Partition, ok bool) {
 	if len(m.Assignment) == 0 {
 		return nil, true
@@ -72,8 +72,7 @@ func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Parti
 	return list, true
 }
 
-// encodeAssignment returns partitions as a leader would have assigned them, as far as the member subscribes to their
-// topics.
+// encodeAssignment encodes partitions as a classic assignment. It omits topics that the member does not subscribe to.
 func (g *Group) encodeAssignment(m *member, list []held) []byte {
 	var names []string
 	g.subscribed(&m.profile, func(name string) { names = append(names, name) })
@@ -98,13 +97,13 @@ func (g *Group) snapshot(m *member) classicgroup.MemberSnapshot {
 	return classicgroup.MemberSnapshot{
 		MemberID: m.id, InstanceID: m.instance, ClientID: m.clientID, ClientHost: m.clientHost,
 		SessionTimeout: m.session, RebalanceTimeout: m.rebalanceTimeout,
-		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, join(m.assigned, m.giving)),
+		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, join(m.assigned, m.toRevoke)),
 	}
 }
 
-// dissents says that this is a classic member which would not vote for range in a classic group with members of
-// wire.ClassicRange.
-func (p *profile) dissents() bool {
+// rejectsRange reports whether the member is classic and either lacks the range assignor or prefers round robin to it.
+// These are the two assignors that a member with wire.ClassicRange offers in a classic group.
+func (p *profile) rejectsRange() bool {
 	for _, q := range p.protocols {
 		if q.Name == rangeAssignor || q.Name == roundRobin {
 			return q.Name == roundRobin

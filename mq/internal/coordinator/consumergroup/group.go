@@ -8,10 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// never is a time that does not come.
+// never is a deadline that is never reached.
 const never = math.MaxInt64
 
-// Group is one group. See the package's comment.
+// Group is one consumer protocol group. The package comment describes its epochs.
 type Group struct {
 	cfg    *Config
 	name   string
@@ -20,31 +20,32 @@ type Group struct {
 	// epoch grows whenever members, subscriptions or topics change; target is the epoch that the members' targets are
 	// for.
 	epoch, target int32
-	// hash stands for the topics that members subscribe to, as of epoch.
+	// hash is the result of hashTopics when the epoch began.
 	hash int64
-	// members by id; ordered are the same, by id, static those with an instance id, by that.
+	// members indexes the members by id, and ordered sorts them by id. static indexes static members by instance id.
 	members map[string]*member
 	ordered []*member
 	static  map[string]*member
-	// invited are the ids that classic newcomers were told to come back with, and until when.
-	invited map[string]int64
-	// owners are the members that have a partition, or are giving it back.
+	// pendingIDs maps the member ids handed out with MEMBER_ID_REQUIRED to their expiry times.
+	pendingIDs map[string]int64
+	// owners maps each partition to the member that is assigned it or is still revoking it.
 	owners map[Partition]*member
 	// names counts the members that subscribe to a topic by its name; patterns are the regular expressions in use.
 	names    map[string]int
 	patterns map[string]*pattern
-	// classic counts the members of the classic protocol, dissenting those of them that prefer another assignor than
-	// range.
-	classic, dissenting int
-	// unchosen says that a member with wire.ClassicRange has joined since the group was last joined empty.
-	unchosen bool
-	// told is how many bytes members have told of what they subscribe to.
-	told int64
-	// assignAt is the earliest time of the next target, next when Tick has something to do.
+	// classic counts the members of the classic protocol. rejectingRange counts those that do not prefer the range
+	// assignor.
+	classic, rejectingRange int
+	// autoUpgraded is set when a member with wire.ClassicRange joins: its client, not its user, chose this protocol.
+	// The flag is cleared when another kind of member joins the empty group.
+	autoUpgraded bool
+	// metadataBytes is the total size of the members' subscriptions, in bytes.
+	metadataBytes int64
+	// assignAt is the earliest time at which assign may run again. next is the time at which Tick next has work.
 	assignAt, next int64
 	// emptySince is the date at which the last member went. During loading it is 0 unless the group's record has it.
 	emptySince int64
-	// unsaved are the records that say something else than the group, or are on their way to say it.
+	// unsaved holds the keys of the records that are out of date and must be written.
 	unsaved map[recordKey]bool
 }
 
@@ -52,24 +53,24 @@ func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 	return &Group{
 		cfg: cfg, name: name, now: now, topics: topics, next: never, emptySince: cfg.date(now),
 		members: map[string]*member{}, static: map[string]*member{}, owners: map[Partition]*member{},
-		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, invited: map[string]int64{},
+		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, pendingIDs: map[string]int64{},
 	}
 }
 
-// changed says that a record is to be written.
+// changed marks a record for writing.
 func (g *Group) changed(kind int16, name string) { g.unsaved[recordKey{kind, name}] = true }
 
-// memberChanged says that all records of a member are to be written.
+// memberChanged marks all records of a member for writing.
 func (g *Group) memberChanged(id string) {
 	g.changed(keyMember, id)
 	g.changed(keyTarget, id)
 	g.changed(keyCurrent, id)
 }
 
-// due has Tick look at the group at a time.
+// due makes Tick examine the group no later than at.
 func (g *Group) due(at int64) { g.next = min(g.next, at) }
 
-// search finds the place of a member in the order.
+// search returns the position of a member id in ordered.
 func (g *Group) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(g.ordered, id, func(m *member, id string) int { return cmp.Compare(m.id, id) })
 }
@@ -83,22 +84,22 @@ func (g *Group) add(m *member) {
 		g.static[m.instance] = m
 	}
 	g.subscribe(&m.profile, 1)
-	for _, list := range [][]held{m.assigned, m.giving} {
+	for _, list := range [][]held{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			g.owners[h.Partition] = m
 		}
 	}
 }
 
-// admit adds a newcomer, which update gives its profile.
+// admit adds a new member without a profile. The caller must then call update.
 func (g *Group) admit(id string) *member {
 	m := &member{id: id}
-	m.rebalanceTimeout = -1 // so that its profile is another one in any case
+	m.rebalanceTimeout = -1 // update recognizes a new member by this value
 	g.add(m)
 	return m
 }
 
-// remove removes members: what they had is free.
+// remove removes members and frees their partitions.
 func (g *Group) remove(gone ...*member) {
 	for _, m := range gone {
 		delete(g.members, m.id)
@@ -116,9 +117,9 @@ func (g *Group) remove(gone ...*member) {
 	}
 }
 
-// release makes free what a member has.
+// release frees the partitions that a member owns.
 func (g *Group) release(m *member) {
-	for _, list := range [][]held{m.assigned, m.giving} {
+	for _, list := range [][]held{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			if g.owners[h.Partition] == m {
 				delete(g.owners, h.Partition)
@@ -127,7 +128,7 @@ func (g *Group) release(m *member) {
 	}
 }
 
-// bump begins an epoch: the targets are to be computed anew.
+// bump begins a new group epoch, and schedules a new target assignment.
 func (g *Group) bump() {
 	g.epoch++
 	g.hash = g.hashTopics()
@@ -135,8 +136,8 @@ func (g *Group) bump() {
 	g.due(g.assignAt)
 }
 
-// Tick moves time to now, in milliseconds: it removes members whose time is over, and computes targets that were put
-// off.
+// Tick advances time to now, in milliseconds. It removes members that missed a deadline, and computes a postponed
+// target assignment.
 func (g *Group) Tick(now int64) {
 	g.now = max(g.now, now)
 	if g.now < g.next {
@@ -158,7 +159,7 @@ func (g *Group) Tick(now int64) {
 	g.assign()
 }
 
-// settings returns what is set for the group.
+// settings returns the group's dynamic configuration.
 func (g *Group) settings() Settings {
 	if g.cfg.Settings == nil {
 		return Settings{}
@@ -168,7 +169,7 @@ func (g *Group) settings() Settings {
 
 // sessionTimeout is how long a member may be silent, in milliseconds.
 func (g *Group) sessionTimeout(m *member) int64 {
-	if m.classic() { // it cannot be told of another
+	if m.classic() { // the classic protocol cannot tell a member to use another timeout
 		return m.session
 	}
 	return cmp.Or(g.settings().SessionTimeout, g.cfg.bounded(m.session), g.cfg.SessionTimeout)
@@ -180,7 +181,7 @@ func (g *Group) touch(m *member) {
 	g.due(m.due())
 }
 
-// awaited returns a member that has part of m's target, or nil.
+// awaited returns another member that still owns a partition of m's target, or nil.
 func (g *Group) awaited(m *member) *member {
 	for _, p := range m.target {
 		if owner := g.owners[p]; owner != nil && owner != m {
@@ -190,13 +191,14 @@ func (g *Group) awaited(m *member) *member {
 	return nil
 }
 
-// handoverTime is how long a member takes to give a partition back if it is quick, in milliseconds.
+// handoverTime is how long a fast member takes to revoke a partition, in milliseconds.
 const handoverTime = 10
 
-// interval is when a member is to send its next heartbeat, in milliseconds. The members of a group send 200 a second
-// together, but each of them one a second at most and one every Config.HeartbeatInterval at least: small groups hear of
-// changes sooner. A group that sets an interval gets exactly that. A member that waits for something comes ten times as
-// often, and right after the member that it waits for.
+// interval returns the time until a member's next heartbeat, in milliseconds.
+//
+// Unless the group configures an interval, it aims at 200 heartbeats a second for the whole group, so that small groups
+// learn of changes sooner. The result lies between a fifth of Config.HeartbeatInterval and all of it. A member that
+// awaits partitions or a new target sends ten times as often, and just after the owner that it waits for.
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
 	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)), g.cfg.HeartbeatIntervalMin)))
@@ -206,7 +208,7 @@ func (g *Group) interval(m *member) int64 {
 	if m.state == awaiting || (m.epoch < g.epoch && m.state != revoking) {
 		n /= 10
 		if owner := g.awaited(m); owner != nil {
-			n = min(n, max(owner.expected-g.now, g.now-owner.expected)+handoverTime) // ever more rarely while it is late
+			n = min(n, max(owner.expected-g.now, g.now-owner.expected)+handoverTime) // back off while the owner is late
 		}
 	}
 	return max(n, 1)
@@ -229,7 +231,7 @@ func (g *Group) state() string {
 func (g *Group) describe() Description {
 	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.target, Assignor: g.assignor()}
 	for _, m := range g.ordered {
-		has := partitions(slices.Concat(m.assigned, m.giving))
+		has := partitions(slices.Concat(m.assigned, m.toRevoke))
 		slices.SortFunc(has, Partition.compare)
 		d.Members = append(d.Members, MemberDescription{
 			MemberID: m.id, InstanceID: m.instance, Rack: m.rack, ClientID: m.clientID, ClientHost: m.clientHost, Epoch: m.epoch,
@@ -239,7 +241,7 @@ func (g *Group) describe() Description {
 	return d
 }
 
-// checkEpoch says why a member's request is not one of this epoch of it.
+// checkEpoch returns the member, and an error code if it is unknown or its epoch is not the given one.
 func (g *Group) checkEpoch(id string, epoch int32) (*member, kerr.Code) {
 	m := g.members[id]
 	switch {

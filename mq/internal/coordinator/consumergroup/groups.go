@@ -67,11 +67,14 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		return g.shares.load(key, value)
 	}
 	if !Owns(key) {
-		if k, err := classicgroup.ParseKey(key); err == nil && !k.IsOffset && value != nil && g.byName[k.Group] != nil {
+		k, err := classicgroup.ParseKey(key)
+		isClassicGroup := err == nil && !k.IsOffset && value != nil
+		if isClassicGroup && g.byName[k.Group] != nil {
 			g.byName[k.Group].gone = true // a classic group has taken the name
 		}
 		return g.Groups.Load(offset, key, value)
 	}
+
 	name, k, err := parseKey(key)
 	if err != nil || k.kind == keyTopics {
 		return err
@@ -84,9 +87,11 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), gone: true}
 		g.byName[name] = e
 	}
+
 	if k.kind == keyGroup {
 		if e.gone, e.recorded = value == nil, value != nil; !e.gone {
-			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil { // the group is no longer a classic one either
+			// This record supersedes any classic group of the same name.
+			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil {
 				return err
 			}
 		}
@@ -94,7 +99,8 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return e.load(k, value)
 }
 
-// loaded builds the groups after loading. One without its own record is deleted or classic; its leftovers are deleted.
+// loaded builds the groups once all records are loaded. A group without a group record was deleted or downgraded, so
+// its remaining records are deleted.
 func (g *Groups) loaded() {
 	g.loading = false
 	for name, e := range g.byName {
@@ -127,7 +133,7 @@ func (g *Groups) refresh(e *entry) {
 	}
 }
 
-func (g *Groups) tellTopics() {
+func (g *Groups) updateTopics() {
 	var names []string
 	for _, e := range g.ordered {
 		e.now = g.now
@@ -150,8 +156,9 @@ func (g *Groups) Tick(now int64) {
 		g.loaded()
 	}
 	if !g.fresh && g.topics != nil && g.now >= g.topicsAt {
-		g.tellTopics()
+		g.updateTopics()
 	}
+
 	for _, e := range g.ordered {
 		e.Tick(g.now)
 		if len(e.waiting) > 0 && e.waiting[0].deadline < g.now {
@@ -162,6 +169,7 @@ func (g *Groups) Tick(now int64) {
 		}
 		g.downgrade(e)
 	}
+
 	if g.now >= g.expireAt {
 		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
 		for _, e := range slices.Clone(g.ordered) {
@@ -180,7 +188,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case refusal.Code != kerr.None:
 	case g.topics == nil:
 		refusal.Code = kerr.CoordinatorLoadInProgress
-	case hb.Epoch == JoinEpoch && g.cfg.classic.Full(len(g.byName)) && g.byName[name] == nil && !g.Has(name):
+	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
 		refusal = g.tooMany()
 	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		e, refusal = g.open(name, &hb)
@@ -193,11 +201,17 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case hb.whole() || e.topics == nil:
 		g.refresh(e)
 	}
+
 	if refusal.Code != kerr.None {
 		g.reply(hb.Token, refusal)
 		return
 	}
 	g.respond(e, hb.Token, e.heartbeat(&hb))
+}
+
+// exceedsLimit reports whether no group has this name and the limit on groups has been reached.
+func (g *Groups) exceedsLimit(name string) bool {
+	return g.cfg.classic.Full(len(g.byName)) && g.byName[name] == nil && !g.Has(name)
 }
 
 // tooMany refuses a member whose group would exceed the limit on groups.
@@ -314,9 +328,9 @@ func (g *Groups) List() []Listed {
 
 // MetadataBytes returns the size of the metadata of all members.
 func (g *Groups) MetadataBytes() int64 {
-	n := g.Groups.MetadataBytes() + g.shares.told
+	n := g.Groups.MetadataBytes() + g.shares.metadataBytes
 	for _, e := range g.ordered {
-		n += e.told
+		n += e.metadataBytes
 	}
 	return n
 }
@@ -325,7 +339,7 @@ func (g *Groups) MetadataBytes() int64 {
 func (g *Groups) Due() int64 {
 	due := g.Groups.Due()
 	if g.shares.firstDeadline > 0 {
-		due = min(due, max(g.shares.firstDeadline, g.shares.lookAt))
+		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck))
 	}
 	for _, e := range g.ordered {
 		due = min(due, e.next)

@@ -12,9 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// Members come, go, die and change what they subscribe to, topics too, coordinators are replaced, writes fail and
-// responses are lost. No partition ever has two owners, epochs never go back, every partition has an owner in the end,
-// and whoever reads the log finds the groups as they are.
+// Members join, leave, die and resubscribe, topics change, coordinators are replaced, writes fail and responses are
+// lost. No partition ever has two owners, epochs never decrease, every partition has an owner in the end, and loading
+// the log reproduces the groups.
 func TestHistories(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "1-100", "1-100") {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { history(t, seed) }) {
@@ -131,8 +131,8 @@ func compacted(log []fsm.Record) []fsm.Record {
 	return out
 }
 
-// A thousand members are settled again after another one has joined once each of them has sent the next heartbeat that
-// it was to send anyway, and one more if it had to give something back.
+// After a join, a group of a thousand members settles within one regular heartbeat of each member, plus one more of
+// each member that must revoke a partition.
 func TestThousandMembersSettleWithinAnInterval(t *testing.T) {
 	s := newWorld(t, rand.New(rand.NewPCG(1, 1)), testTopics{"a": 3000})
 	for i := range 1000 {

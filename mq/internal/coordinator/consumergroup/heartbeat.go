@@ -9,10 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// profileBytesMax bounds what a member tells of itself: its record must fit into a batch.
+// profileBytesMax bounds a member's metadata, because the member's record must fit into one batch.
 const profileBytesMax = 512 << 10
 
-// check says what is wrong with a heartbeat, whatever the group is like.
+// check validates a heartbeat without regard to the group's state.
 func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
 	switch {
 	case hb.Epoch < PauseEpoch:
@@ -31,7 +31,7 @@ func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
 		return kerr.InvalidRequest, fmt.Sprintf("The subscription has %d bytes, want %d at most.", hb.Bytes(), profileBytesMax)
 	case hb.SessionTimeout != 0 && !cfg.allowsSession(hb.SessionTimeout):
 		return kerr.InvalidSessionTimeout, fmt.Sprintf("The session timeout is %d ms, want %d to %d.", hb.SessionTimeout, cfg.classic.SessionTimeoutMin, cfg.classic.SessionTimeoutMax)
-	case hb.Assignor != nil && *hb.Assignor != "" && !hb.classicRange() && assignorNamed(*hb.Assignor) == nil:
+	case hb.Assignor != nil && !supportedAssignor(*hb.Assignor):
 		return kerr.UnsupportedAssignor, fmt.Sprintf("ServerAssignor %.100q is not supported. Supported assignors: uniform, range.", *hb.Assignor)
 	}
 	if hb.Regex != nil && *hb.Regex != "" {
@@ -42,27 +42,34 @@ func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
 	return kerr.None, ""
 }
 
-// heartbeat takes a heartbeat that check has passed.
+// supportedAssignor reports whether a member may ask for this assignor. An empty name means no preference.
+func supportedAssignor(name string) bool {
+	return name == "" || name == wire.ClassicRange || assignorNamed(name) != nil
+}
+
+// heartbeat handles a heartbeat that has passed check.
 func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	if hb.Epoch < JoinEpoch {
 		return g.leave(hb)
 	}
 	if hb.Epoch == JoinEpoch && hb.classicRange() {
-		if g.dissenting > 0 {
-			return dissent
+		if g.rejectingRange > 0 {
+			return assignorMismatch
 		}
 		g.delayFirstTarget()
 	}
+
 	m, code, message := g.identify(hb)
 	if code != kerr.None {
 		return refused(code, message)
 	}
-	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.dissenting > 0 {
-		g.touch(m) // it commits before it leaves
-		return dissent
+	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.rejectingRange > 0 {
+		g.touch(m) // the member needs its session to commit before it leaves
+		return assignorMismatch
 	}
+
 	if hb.Epoch == JoinEpoch {
-		g.unchosen = hb.classicRange() || (g.unchosen && len(g.ordered) > 1)
+		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && len(g.ordered) > 1)
 	}
 	m.stepDeadline = 0
 	g.update(m, m.profile.updated(hb))
@@ -70,9 +77,10 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	before := m.assigned
 	g.reconcile(m, hb.Owned)
 	g.touch(m)
+
 	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
 	m.expected = g.now
-	if m.state != revoking { // else it comes as soon as it has given back
+	if m.state != revoking { // a revoking member sends a heartbeat as soon as it has revoked
 		m.expected += r.Interval
 	}
 	if hb.whole() || !samePartitions(before, m.assigned) {
@@ -81,21 +89,21 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	return r
 }
 
-// classicRange says that the member asks for wire.ClassicRange.
+// classicRange reports whether the member asks for wire.ClassicRange.
 func (hb *Heartbeat) classicRange() bool {
 	return hb.Assignor != nil && *hb.Assignor == wire.ClassicRange
 }
 
-// delayFirstTarget has the first member of a group wait for others for as long as it would in a classic one.
+// delayFirstTarget applies the classic protocol's initial rebalance delay when the first member joins.
 func (g *Group) delayFirstTarget() {
 	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.ordered) == 0 {
-		g.bump() // an epoch to wait in
+		g.bump() // the member waits in this epoch, whose target is empty
 		g.target, g.assignAt = g.epoch, g.now+delay
 		g.changed(keyTargetEpoch, "")
 	}
 }
 
-// identify returns the member that sends a heartbeat, a new one if it joins.
+// identify returns the sender of a heartbeat, and adds it to the group if it is joining.
 func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	id := hb.MemberID
 	id = cmp.Or(id, hb.NewMemberID)
@@ -123,19 +131,21 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	return g.admit(id), kerr.None, ""
 }
 
-// replaceable reports whether another member may take a static member's instance id. One that has ended with its
-// coordinator's former process had no chance to release it.
+// replaceable reports whether another member may take a static member's instance id. That includes a member that died
+// with the coordinator's previous process, and so could not release the id.
 func (g *Group) replaceable(m *member) bool {
 	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.Outlived("", m.clientHost)
 }
 
-// fences says whether the member is taken for another one because of the epoch that it names. One whose last response
-// was lost names the epoch before.
+// fences returns FencedMemberEpoch if a heartbeat has the wrong epoch. A member whose last response was lost may use
+// its previous epoch, provided that it owns only partitions which are still assigned to it.
 func (m *member) fences(hb *Heartbeat) kerr.Code {
 	switch {
 	case hb.Epoch == JoinEpoch || hb.Epoch == m.epoch:
 		return kerr.None
-	case hb.Epoch < m.epoch && hb.Epoch == m.previous && hb.Owned != nil && !slices.ContainsFunc(hb.Owned, func(p Partition) bool {
+	case hb.Epoch > m.epoch || hb.Epoch != m.previous:
+		return kerr.FencedMemberEpoch
+	case hb.Owned != nil && !slices.ContainsFunc(hb.Owned, func(p Partition) bool {
 		_, ok := find(m.assigned, p)
 		return !ok
 	}):
@@ -144,7 +154,7 @@ func (m *member) fences(hb *Heartbeat) kerr.Code {
 	return kerr.FencedMemberEpoch
 }
 
-// replace has a static member go on under another id, with what it had.
+// replace gives a static member a new member id. The member keeps its partitions.
 func (g *Group) replace(old *member, id string) *member {
 	if old.id == id {
 		return old
@@ -157,7 +167,8 @@ func (g *Group) replace(old *member, id string) *member {
 	return &m
 }
 
-// update takes what a member tells of itself, and begins an epoch if that matters to others.
+// update stores a member's profile. It bumps the group epoch if the member is new or has changed its subscription or
+// assignor.
 func (g *Group) update(m *member, next profile) {
 	if next.equal(&m.profile) {
 		return
@@ -192,7 +203,7 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))
 	case hb.Epoch == PauseEpoch:
 		g.release(m)
-		m.epoch, m.giving = PauseEpoch, nil
+		m.epoch, m.toRevoke = PauseEpoch, nil
 		for i := range m.assigned {
 			m.assigned[i].since = 0
 			g.owners[m.assigned[i].Partition] = m

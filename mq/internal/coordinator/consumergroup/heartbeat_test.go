@@ -47,7 +47,7 @@ func quietWorld(t *testing.T, topics testTopics) *world {
 	return newWorld(t, rand.New(rand.NewPCG(1, 1)), topics)
 }
 
-func TestPartitionMovesOnceItIsGivenBack(t *testing.T) {
+func TestPartitionMovesOnceRevoked(t *testing.T) {
 	s := quietWorld(t, testTopics{"a": 2})
 	a0, a1 := Partition{topicID("a"), 0}, Partition{topicID("a"), 1}
 	r := s.beat(joining("m1", "a"))

@@ -9,44 +9,43 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 )
 
-// memberState is how far a member is on its way to its target, by the numbers in Kafka's records.
+// memberState is a member's progress towards its target assignment. The values are those in Kafka's records.
 type memberState int8
 
 const (
-	// settled members have what the target of their epoch gives them.
+	// settled members own their whole target assignment for their epoch.
 	settled memberState = 0
 	// revoking members have to give partitions back before they enter the next epoch.
 	revoking memberState = 1
-	// awaiting members are to have partitions that others have not given back.
+	// awaiting members wait for partitions that other members have not revoked yet.
 	awaiting memberState = 2
 )
 
-// member is one member.
+// member is a member of a consumer protocol group. It may use either protocol.
 type member struct {
 	id string
 	profile
-	// epoch is the member's; previous is the one before, in which it goes on if the response that told it of this one
-	// was lost.
+	// epoch is the member epoch. previous is the epoch before it, which the member still uses if a response was lost.
 	epoch, previous int32
 	state           memberState
-	// assigned is what the member may have, giving what it is to give back. Invariant: a partition is in one of these
-	// lists of one member.
-	assigned, giving []held
-	// target is what the member is to have as of the group's target epoch.
+	// assigned holds the partitions that the member may consume, and toRevoke those that it must revoke. Invariant: a
+	// partition is in at most one of these lists, of at most one member.
+	assigned, toRevoke []held
+	// target is the member's target assignment for the group's target epoch.
 	target []Partition
-	// trimmed says that the target has lost topics since then that the member does not subscribe to any more.
+	// trimmed means that unsubscribed topics were removed from target after it was computed.
 	trimmed bool
-	// deadline is when its session ends, givingDeadline when it must have given back what it is to.
-	deadline, givingDeadline int64
+	// deadline is the end of the session. revokeDeadline is the time by which the member must have revoked.
+	deadline, revokeDeadline int64
 	// stepDeadline is when a classic member must have sent the JoinGroup or SyncGroup that it owes; 0: it owes none.
 	stepDeadline int64
-	// expected is when its next heartbeat should come; 0: not known.
+	// expected is when the next heartbeat should arrive, or 0 if that is unknown.
 	expected int64
-	// known says that a record has the profile; it is used while the log is loaded.
+	// known is set during loading, once the record with the member's profile has been read.
 	known bool
 }
 
-// profile is what a member has told of itself.
+// profile is the metadata that a member has sent about itself.
 type profile struct {
 	instance, rack, clientID, clientHost string
 	rebalanceTimeout                     int64
@@ -55,16 +54,16 @@ type profile struct {
 	regex, assignor string
 	// session is the session timeout that the member has asked for, or 0.
 	session int64
-	// protocols are those of a classic member, which has one at least.
+	// protocols lists a classic member's assignors. It is empty for all other members.
 	protocols []classicgroup.Protocol
 }
 
-// classic says that the member uses the classic protocol.
+// classic reports whether the member uses the classic protocol.
 func (p *profile) classic() bool { return len(p.protocols) > 0 }
 
-// updated returns the profile with what a heartbeat tells.
+// updated returns the profile with the fields that a heartbeat sets.
 func (p profile) updated(hb *Heartbeat) profile {
-	if hb.Epoch == JoinEpoch { // nothing stays of a member that this one replaces
+	if hb.Epoch == JoinEpoch { // a joining member inherits only the instance id
 		p = profile{instance: p.instance, session: hb.SessionTimeout}
 	}
 	p.clientID, p.clientHost = hb.ClientID, hb.ClientHost
@@ -89,25 +88,31 @@ func (p profile) updated(hb *Heartbeat) profile {
 	return p
 }
 
-// subscribes says whether two profiles subscribe to the same.
+// subscribes reports whether two profiles have the same subscription.
 func (p *profile) subscribes(q *profile) bool {
 	return p.regex == q.regex && slices.Equal(p.topics, q.topics)
 }
 
 func (p *profile) equal(q *profile) bool {
-	return p.instance == q.instance && p.rack == q.rack && p.clientID == q.clientID && p.clientHost == q.clientHost &&
-		p.rebalanceTimeout == q.rebalanceTimeout && p.assignor == q.assignor && p.subscribes(q) && p.session == q.session &&
-		slices.EqualFunc(p.protocols, q.protocols, func(a, b classicgroup.Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) })
+	sameClient := p.instance == q.instance && p.clientID == q.clientID
+	sameLocation := p.rack == q.rack && p.clientHost == q.clientHost
+	sameTimeouts := p.rebalanceTimeout == q.rebalanceTimeout && p.session == q.session
+	if !sameClient || !sameLocation || !sameTimeouts {
+		return false
+	}
+
+	sameProtocol := func(a, b classicgroup.Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) }
+	return p.assignor == q.assignor && p.subscribes(q) && slices.EqualFunc(p.protocols, q.protocols, sameProtocol)
 }
 
 // key is the same for members with the same subscription.
 func (p *profile) key() string { return p.regex + "\x00" + strings.Join(p.topics, "\x00") }
 
-// due is when something happens to a member that says nothing.
+// due returns the member's earliest deadline. The member is removed if it misses it.
 func (m *member) due() int64 {
 	at := min(m.deadline, cmp.Or(m.stepDeadline, never))
 	if m.state == revoking && m.epoch != PauseEpoch {
-		return min(at, m.givingDeadline)
+		return min(at, m.revokeDeadline)
 	}
 	return at
 }

@@ -8,25 +8,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A group changes protocol while its members keep consuming, so no partition may get a second owner on the way.
+//   - Upgrade: when the first consumer protocol member joins, open converts each classic member. Its assignment becomes
+//     its target, and it must revoke any other partition that it still owns.
+//   - Downgrade: when only classic members remain, downgrade hands them to a classic group, which rebalances.
+//
+// The package comment gives the order of the writes.
+
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {
 	*member
-	// given is what the leader has assigned to it, owned what it had when it joined: a cooperative member may still
-	// have that.
+	// given is the assignment from the classic leader. owned holds the partitions that the member had when it joined,
+	// which a cooperative member may not have revoked yet.
 	given, owned []Partition
 }
 
-// dissent refuses a member with wire.ClassicRange, which goes on by the classic protocol.
-var dissent = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
+// assignorMismatch is the reply that makes a member with wire.ClassicRange fall back to the classic protocol.
+var assignorMismatch = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
 
-// open makes a group for the first member that joins by this protocol. If a classic group has the name, its members
-// stay, with what they have. It returns nil and the reply to the heartbeat if they cannot.
+// open creates a group for the first member that joins by this protocol. A classic group of the same name is upgraded,
+// and its members keep their partitions. If that is impossible, open returns nil and the refusal.
 func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 	h := g.Handover(name)
 	migrants, refusal := g.migrants(name, &h, hb)
 	if refusal.Code != kerr.None {
 		return nil, refusal
 	}
+
 	g.Yield(g.now, name)
 	e := g.byName[name]
 	if e == nil {
@@ -35,20 +43,21 @@ func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 		i, _ := g.search(name)
 		g.ordered = slices.Insert(g.ordered, i, e)
 	}
-	e.gone, e.departing, e.arriving, e.former = false, false, len(migrants) > 0, true
+
+	e.gone, e.downgrading, e.upgrading, e.former = false, false, len(migrants) > 0, true
 	e.now, e.topics, e.assignAt = g.now, g.topics, 0
 	e.changed(keyTargetEpoch, "")
 	e.changed(keyGroup, "")
-	if e.arriving {
+	if e.upgrading {
 		e.takeOver(h.Generation, migrants)
 		if e.static[hb.InstanceID] != nil || e.members[hb.MemberID] != nil {
-			e.bump() // as a newcomer does: the leader's assignment may have left partitions out
+			e.bump() // no new member will bump the epoch, and the classic assignment may have left partitions out
 		}
 	}
 	return e, HeartbeatReply{}
 }
 
-// migrants reads the members of a classic group, or says why the sender of a heartbeat cannot join them.
+// migrants converts the members of a classic group, or returns the reason why the sender of hb cannot join them.
 func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) (out []migrant, refusal HeartbeatReply) {
 	others := 0
 	for i := range h.Members {
@@ -60,8 +69,8 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: member %.100s has no usable subscription.", name, m.MemberID))
 		case !plain:
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: its assignor hands out more than partitions.", name))
-		case p.dissents() && hb.classicRange():
-			return nil, dissent
+		case p.rejectsRange() && hb.classicRange():
+			return nil, assignorMismatch
 		case m.InstanceID == "" || m.InstanceID != hb.InstanceID:
 			others++
 		}
@@ -73,7 +82,7 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 	return out, HeartbeatReply{}
 }
 
-// takeOver makes the members of a classic group those of this one, which has none.
+// takeOver adds the members of a classic group to g, which must be empty.
 func (g *Group) takeOver(generation int32, migrants []migrant) {
 	claim := func(m *member, list []Partition) (out []held) {
 		slices.SortFunc(list, Partition.compare)
@@ -85,26 +94,29 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 		}
 		return out
 	}
+
 	for _, m := range migrants {
 		m.assigned = claim(m.member, m.given)
 		m.target = partitions(m.assigned)
 	}
 	for _, m := range migrants {
-		if m.giving = claim(m.member, m.owned); len(m.giving) > 0 {
-			m.state, m.givingDeadline = revoking, g.now+m.rebalanceTimeout
+		if m.toRevoke = claim(m.member, m.owned); len(m.toRevoke) > 0 {
+			m.state, m.revokeDeadline = revoking, g.now+m.rebalanceTimeout
 		}
 		g.add(m.member)
 		g.touch(m.member)
 		g.memberChanged(m.id)
 	}
+
 	g.epoch = max(g.epoch, generation)
 	g.target, g.hash = g.epoch, g.hashTopics()
 }
 
-// downgrade makes a classic group of one that has only classic members left, once its records say so: they stand for
-// the classic group until that has a record of its own.
+// downgrade converts a group that has only classic members left into a classic group. It waits until the group's
+// records are saved, because a new coordinator relies on them until the classic group has written its own record.
 func (g *Groups) downgrade(e *entry) {
-	if e.classic == 0 || e.classic < len(e.ordered) || !e.saved() || e.topics == nil {
+	onlyClassic := e.classic != 0 && e.classic >= len(e.ordered)
+	if !onlyClassic || !e.saved() || e.topics == nil {
 		return
 	}
 	h := classicgroup.Handover{ProtocolType: protocolType, Generation: e.epoch}
@@ -112,16 +124,16 @@ func (g *Groups) downgrade(e *entry) {
 		h.Members = append(h.Members, classicgroup.HandedMember{MemberSnapshot: e.snapshot(m), Generation: m.epoch, Protocols: m.protocols})
 	}
 	e.end()
-	e.departing = true
-	g.Adopt(g.now, e.name, h, func() { e.departing = false })
+	e.downgrading = true
+	g.Adopt(g.now, e.name, h, func() { e.downgrading = false })
 }
 
-// DescribeAsClassic describes a group for a client that may know of no other kind. A group of this protocol is shown to
-// it only if it was joined with wire.ClassicRange: no person chose the protocol then, and the tools that watch the
-// group must go on working.
+// DescribeAsClassic describes a group for a client that may know only classic groups. A consumer protocol group is
+// shown only if it was joined with wire.ClassicRange. In that case the user did not choose the protocol, so existing
+// monitoring tools must keep working.
 func (g *Groups) DescribeAsClassic(name string) classicgroup.Snapshot {
 	e := g.consumer(name)
-	if e == nil || e.topics == nil || !e.unchosen {
+	if e == nil || e.topics == nil || !e.autoUpgraded {
 		return g.Describe(name)
 	}
 	s := classicgroup.Snapshot{Group: name, State: classicgroup.PreparingRebalance, ProtocolType: protocolType, Generation: e.epoch, Protocol: e.assignor()}

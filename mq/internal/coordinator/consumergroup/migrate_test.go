@@ -50,7 +50,7 @@ func TestGroupsThatStayClassic(t *testing.T) {
 	}
 }
 
-// Whatever a classic group's members have embedded, the log says what has become of the group.
+// The log records the outcome of a migration, whatever metadata the classic members have embedded.
 func FuzzUpgrade(f *testing.F) {
 	f.Add(subscription, assignment("", 0, 1))
 	f.Add(subscription, assignment("x", 1, 1, -1, 7))

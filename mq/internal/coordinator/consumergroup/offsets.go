@@ -5,22 +5,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// ValidateCommit implements classicgroup.Keeper. A member may commit in its epoch. In an older one, which it may not
-// know to be over, it may commit for partitions that it has had since then (KIP-1251).
+// ValidateCommit implements classicgroup.Keeper. A member may commit in its current epoch. It may also commit in an
+// older epoch, but only for partitions that it has owned since that epoch (KIP-1251).
 func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 	stale := kerr.StaleMemberEpoch
 	switch m := g.members[c.Member]; {
 	case c.Generation < 0 && len(g.ordered) == 0, inTxn && c.Generation == -1 && c.Member == "" && c.Instance == "":
 		return kerr.None
 	case inTxn && !c.Epochs, m != nil && m.classic():
-		stale = kerr.IllegalGeneration // what producers before Kafka 4.4 and classic members know
+		stale = kerr.IllegalGeneration // the code that producers before Kafka 4.4 and classic members know
 	case !c.Epochs && m != nil:
 		return kerr.UnsupportedVersion
 	}
+
 	m, code := g.checkEpoch(c.Member, c.Generation)
 	if code != kerr.StaleMemberEpoch {
 		return code
 	}
+
 	if c.Generation > m.epoch || g.topics == nil {
 		return stale
 	}
@@ -29,7 +31,7 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 		list, p := m.assigned, Partition{id, c.Offsets[i].Partition}
 		at, ok := find(list, p)
 		if !ok {
-			list = m.giving
+			list = m.toRevoke
 			at, ok = find(list, p)
 		}
 		if !ok || c.Generation < list[at].since {

@@ -2,21 +2,21 @@ package consumergroup
 
 import "slices"
 
-// held is a partition that a member has.
+// held is a partition that a member owns.
 type held struct {
 	Partition
-	// since is the member epoch in which it was assigned: commits of the member's that are older are not about it.
+	// since is the member epoch in which the partition was assigned. Commits from an earlier epoch are refused.
 	since int32
 }
 
-// Lists of partitions are sorted, and none is in one twice.
+// Lists of partitions are sorted and have no duplicates.
 
-// find returns the place of a partition in a list.
+// find returns the index of a partition in a list.
 func find(list []held, p Partition) (int, bool) {
 	return slices.BinarySearchFunc(list, p, func(h held, p Partition) int { return h.compare(p) })
 }
 
-// split divides what a member has into what it keeps, because it is in target too, and the rest.
+// split divides a member's partitions into those that are in target and the rest.
 func split(list []held, target []Partition) (keep, rest []held) {
 	for _, h := range list {
 		for len(target) > 0 && target[0].compare(h.Partition) < 0 {
@@ -31,14 +31,15 @@ func split(list []held, target []Partition) (keep, rest []held) {
 	return keep, rest
 }
 
-// join returns what is in one of two lists that have nothing in common.
+// join merges two disjoint lists.
 func join(a, b []held) []held {
 	out := slices.Concat(a, b)
 	slices.SortFunc(out, func(a, b held) int { return a.compare(b.Partition) })
 	return out
 }
 
-// owns says whether a member may still have one of some partitions: it has not said what it has, or it has said so.
+// owns reports whether a member may still own any partition in some. owned is the list that the member has reported. If
+// it is nil, the member is assumed to own them all.
 func owns(owned []Partition, some []held) bool {
 	if owned == nil {
 		return len(some) > 0
@@ -49,7 +50,7 @@ func owns(owned []Partition, some []held) bool {
 	})
 }
 
-// partitions returns them without their epochs. It is never nil.
+// partitions returns the list without the epochs. The result is never nil.
 func partitions(list []held) []Partition {
 	out := make([]Partition, len(list))
 	for i, h := range list {

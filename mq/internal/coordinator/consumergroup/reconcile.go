@@ -2,28 +2,36 @@ package consumergroup
 
 import "slices"
 
-// reconcile brings a member a step closer to its target. owned is what the member says that it has, nil if it does not
-// say. A member that has something to give back stays in its epoch until it has. Then it enters the target's, and gets
-// what is free; the rest follows as others give it back.
+// Members learn of a new target assignment at different times, yet a partition must never have two owners. Each member
+// therefore moves to its target in steps, on its own heartbeats:
+//  1. If it owns partitions outside its target, it is told to revoke them, and stays in its epoch.
+//  2. Once it reports that it has revoked them, it enters the target's epoch and gets the partitions that are free.
+//  3. It gets the remaining partitions as their owners revoke them.
+
+// reconcile moves a member one step towards its target. owned lists the partitions that the member reports, and is nil
+// if its heartbeat omits them.
 func (g *Group) reconcile(m *member, owned []Partition) {
-	if (m.state == settled && m.epoch == g.target && !m.trimmed) || g.topics == nil {
+	reconciled := m.state == settled && m.epoch == g.target && !m.trimmed
+	if reconciled || g.topics == nil {
 		return
 	}
+
 	keep, drop := split(m.assigned, m.target)
-	if m.state == revoking && owns(owned, m.giving) {
+	if m.state == revoking && owns(owned, m.toRevoke) {
 		if m.trimmed && len(drop) > 0 {
-			g.hold(m, revoking, m.epoch, keep, join(m.giving, drop))
+			g.hold(m, revoking, m.epoch, keep, join(m.toRevoke, drop))
 		}
 		m.trimmed = false
 		return
 	}
 	m.trimmed = false
 	if owns(owned, drop) {
-		m.givingDeadline = g.now + m.rebalanceTimeout
-		g.due(m.givingDeadline)
+		m.revokeDeadline = g.now + m.rebalanceTimeout
+		g.due(m.revokeDeadline)
 		g.hold(m, revoking, m.epoch, keep, drop)
 		return
 	}
+
 	next, state := make([]held, 0, len(m.target)), settled
 	for _, p := range m.target {
 		if len(keep) > 0 && keep[0].Partition == p {
@@ -38,15 +46,16 @@ func (g *Group) reconcile(m *member, owned []Partition) {
 	g.hold(m, state, g.target, next, nil)
 }
 
-// hold sets what a member has.
-func (g *Group) hold(m *member, state memberState, epoch int32, assigned, giving []held) {
-	if m.state == state && m.epoch == epoch && slices.Equal(m.assigned, assigned) && slices.Equal(m.giving, giving) {
+// hold sets a member's current assignment, updates Group.owners, and marks the member's record for writing.
+func (g *Group) hold(m *member, state memberState, epoch int32, assigned, toRevoke []held) {
+	sameStep := m.state == state && m.epoch == epoch
+	if sameStep && slices.Equal(m.assigned, assigned) && slices.Equal(m.toRevoke, toRevoke) {
 		return
 	}
 	g.release(m)
 	m.previous = m.epoch
-	m.state, m.epoch, m.assigned, m.giving = state, epoch, assigned, giving
-	for _, list := range [][]held{assigned, giving} {
+	m.state, m.epoch, m.assigned, m.toRevoke = state, epoch, assigned, toRevoke
+	for _, list := range [][]held{assigned, toRevoke} {
 		for _, h := range list {
 			g.owners[h.Partition] = m
 		}

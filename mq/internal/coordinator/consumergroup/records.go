@@ -29,7 +29,8 @@ const (
 	keyRegex int16 = 16
 )
 
-// order sorts the records of a split write, so that a prefix yields an epoch without a target, which is recomputed.
+// order ranks the records of a change that may be split over several writes. If only the first writes succeed, the log
+// has a group epoch without its target, which the next coordinator computes again.
 var order = map[int16]int{keyGroup: 0, keyMember: 1, keyRegex: 2, keyTarget: 3, keyTargetEpoch: 4, keyCurrent: 5}
 
 // recordKey names a record of a group.
@@ -65,7 +66,7 @@ func appendKey(b []byte, group string, k recordKey) []byte {
 	return b
 }
 
-// parseKey reads the key of a record that Owns.
+// parseKey decodes a key for which Owns returns true.
 func parseKey(b []byte) (group string, k recordKey, err error) {
 	r := reader{b: b}
 	k.kind = r.int16()
@@ -118,7 +119,7 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 		rec.Value = append(appendHeld(v, target, false), 0)
 	case k.kind == keyCurrent:
 		v = append(appendInt32(appendInt32(v, m.epoch), m.previous), byte(m.state))
-		rec.Value = append(appendHeld(appendHeld(v, m.assigned, true), m.giving, true), 0)
+		rec.Value = append(appendHeld(appendHeld(v, m.assigned, true), m.toRevoke, true), 0)
 	}
 	return rec
 }
@@ -126,8 +127,8 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 // The tagged fields of a keyGroup. Kafka knows only the first.
 const (
 	hashTag = 0
-	// unchosenTag is empty, and stands for Group.unchosen.
-	unchosenTag = 10_000
+	// autoUpgradedTag is empty, and stands for Group.autoUpgraded.
+	autoUpgradedTag = 10_000
 	// emptySinceTag holds Group.emptySince while the group has no members. Its offsets expire counting from then.
 	emptySinceTag = 10_001
 )
@@ -136,9 +137,9 @@ const (
 func (g *Group) appendTags(b []byte) []byte {
 	count := len(b)
 	b = appendTag(append(b, 1), hashTag, appendInt64(nil, g.hash))
-	if g.unchosen {
+	if g.autoUpgraded {
 		b[count]++
-		b = appendTag(b, unchosenTag, nil)
+		b = appendTag(b, autoUpgradedTag, nil)
 	}
 	if len(g.ordered) == 0 {
 		b[count]++
@@ -189,26 +190,27 @@ func (p *profile) loadTag(tag uint64, r *reader) {
 func (g *Group) load(k recordKey, value []byte) error {
 	r := reader{b: value}
 	if value == nil {
-		r.b = make([]byte, 32) // the zero value of every kind
+		r.b = make([]byte, 32) // a tombstone decodes as zeros
 	}
 	if version := r.int16(); version != 0 {
 		return fmt.Errorf("consumergroup: record of kind %d has value version %d, want 0", k.kind, version)
 	}
+
 	switch k.kind {
 	case keyGroup:
-		epoch, hash, unchosen, emptySince := r.int32(), int64(0), false, int64(0)
+		epoch, hash, autoUpgraded, emptySince := r.int32(), int64(0), false, int64(0)
 		r.tags(func(tag uint64, value *reader) {
 			switch tag {
 			case hashTag:
 				hash = value.int64()
-			case unchosenTag:
-				unchosen = true
+			case autoUpgradedTag:
+				autoUpgraded = true
 			case emptySinceTag:
 				emptySince = value.int64()
 			}
 		})
 		if r.err == nil {
-			g.epoch, g.hash, g.unchosen, g.emptySince = epoch, hash, unchosen, emptySince
+			g.epoch, g.hash, g.autoUpgraded, g.emptySince = epoch, hash, autoUpgraded, emptySince
 		}
 		return r.err
 	case keyTargetEpoch:
@@ -236,6 +238,7 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	if m == nil {
 		m = &member{id: k.name}
 	}
+
 	next, tag := *m, ignore
 	switch {
 	case k.kind == keyMember && value == nil:
@@ -249,17 +252,19 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	case k.kind == keyTarget:
 		next.target = partitions(r.held())
 	case k.kind == keyCurrent && value == nil:
-		next.epoch, next.previous, next.state, next.assigned, next.giving = 0, 0, settled, nil, nil
+		next.epoch, next.previous, next.state, next.assigned, next.toRevoke = 0, 0, settled, nil, nil
 	case k.kind == keyCurrent:
 		next.epoch, next.previous, next.state = r.int32(), r.int32(), memberState(r.int8())
-		next.assigned, next.giving = r.held(), r.held()
+		next.assigned, next.toRevoke = r.held(), r.held()
 	}
 	r.tags(tag)
 	if r.err != nil {
 		return r.err
 	}
+
 	*m = next
-	if m.known || m.epoch != 0 || m.target != nil || value != nil {
+	hasRecords := m.known || m.epoch != 0 || m.target != nil
+	if hasRecords || value != nil {
 		g.members[k.name] = m
 	} else {
 		delete(g.members, k.name)
@@ -268,8 +273,8 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 }
 
 // finishLoading builds the group from its records. Members get a full session timeout to reach the new coordinator. It
-// discards what only a torn series of writes can leave, of which no member was told: a member without a profile, a
-// second member with the same instance id, and a second owner of a partition.
+// discards the inconsistencies that an interrupted series of writes can leave, and that no member has seen: a member
+// without a profile, a second member with the same instance id, and a second owner of a partition.
 func (g *Group) finishLoading(now int64) {
 	loaded, patterns := g.members, g.patterns
 	g.members, g.patterns, g.now = map[string]*member{}, map[string]*pattern{}, now
@@ -282,14 +287,14 @@ func (g *Group) finishLoading(now int64) {
 			g.memberChanged(id)
 			continue
 		}
-		if slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.giving, taken) {
+		if slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.toRevoke, taken) {
 			torn = true
-			m.assigned, m.giving = slices.DeleteFunc(m.assigned, taken), slices.DeleteFunc(m.giving, taken)
+			m.assigned, m.toRevoke = slices.DeleteFunc(m.assigned, taken), slices.DeleteFunc(m.toRevoke, taken)
 			g.changed(keyCurrent, id)
 		}
 		torn = torn || m.epoch > g.target
 		g.epoch = max(g.epoch, g.target, m.epoch)
-		m.givingDeadline = now + m.rebalanceTimeout
+		m.revokeDeadline = now + m.rebalanceTimeout
 		g.touch(m)
 		if g.cfg.classic.Outlived(m.instance, m.clientHost) {
 			m.deadline = now
@@ -297,6 +302,7 @@ func (g *Group) finishLoading(now int64) {
 		}
 		g.add(m)
 	}
+
 	for expr, p := range patterns {
 		if e := g.patterns[expr]; e != nil {
 			e.topics, e.at = p.topics, p.at
@@ -304,6 +310,7 @@ func (g *Group) finishLoading(now int64) {
 			g.changed(keyRegex, expr)
 		}
 	}
+
 	if len(g.ordered) == 0 && g.emptySince == 0 { // earlier releases did not record the time
 		g.emptySince = g.cfg.date(now)
 		g.changed(keyGroup, "")

@@ -16,7 +16,7 @@ func sampleGroup() *Group {
 		instance: "i1", rack: "r", clientID: "c", clientHost: "/127.0.0.1", rebalanceTimeout: 300000, topics: []string{"a", "b"}, regex: "a.*", assignor: "range",
 	}}
 	a, b := Partition{zklayout.ID{1}, 0}, Partition{zklayout.ID{1}, 300}
-	m.assigned, m.giving = []held{{a, 5}, {b, 7}}, []held{{Partition{zklayout.ID{2}, 1}, 4}}
+	m.assigned, m.toRevoke = []held{{a, 5}, {b, 7}}, []held{{Partition{zklayout.ID{2}, 1}, 4}}
 	m.target = []Partition{a, b}
 	g.add(m)
 	g.epoch, g.target, g.hash = 8, 7, -2
@@ -56,7 +56,7 @@ func TestRecordsAreKafkas(t *testing.T) {
 	require.False(t, Owns(nil))
 }
 
-// What is left of a record, and what else may be there, is an error or a record, and nothing else.
+// Truncated or arbitrary bytes decode to a record or an error, and never cause a panic.
 func FuzzLoad(f *testing.F) {
 	g := sampleGroup()
 	for _, k := range []recordKey{{keyGroup, ""}, {keyMember, "m1"}, {keyTargetEpoch, ""}, {keyTarget, "m1"}, {keyCurrent, "m1"}, {keyRegex, "a.*"}} {

@@ -8,6 +8,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A member must never act on an assignment that the next coordinator will not load. Each change takes these steps:
+//  1. The request changes the group in memory, which marks record keys in Group.unsaved.
+//  2. save encodes those records from the current state and queues them. respond holds the reply back.
+//  3. Written releases the reply once the records are replicated. After a failure it tells the waiting members to
+//     retry, and marks the keys again.
+
 // entry is a group and the state of its writes.
 type entry struct {
 	*Group
@@ -17,10 +23,10 @@ type entry struct {
 	recorded bool
 	// former means that the record of the classic group with this name is still to be deleted.
 	former bool
-	// The later of a keyGroup and a classic group's record wins, so one record switches the protocol however many
-	// writes the members need. arriving: the keyGroup waits for the migrated members' records. departing: the
-	// tombstones wait for the classic group's record.
-	arriving, departing bool
+	// upgrading and downgrading order the writes of a migration so that a single record switches the protocol. During
+	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
+	// classic group's record.
+	upgrading, downgrading bool
 	// waiting holds the replies that depend on unreplicated records, oldest first.
 	waiting []heldReply
 	// newest is the group's latest write, and saving the number in flight.
@@ -36,7 +42,7 @@ func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
 // end removes the members and marks the group's records for deletion.
 func (e *entry) end() {
 	e.remove(slices.Clone(e.ordered)...)
-	e.gone, e.arriving, e.departing, e.unchosen = true, false, false, false
+	e.gone, e.upgrading, e.downgrading, e.autoUpgraded = true, false, false, false
 	e.changed(keyTargetEpoch, "")
 	e.changed(keyGroup, "")
 }
@@ -65,23 +71,25 @@ const (
 
 // save writes everything that has changed in a group.
 func (g *Groups) save(e *entry) {
-	if e.departing || len(e.unsaved) == 0 {
+	if e.downgrading || len(e.unsaved) == 0 {
 		return
 	}
 	keys := e.takeUnsaved()
-	if e.arriving = e.arriving && (len(keys) > 1 || e.saving > 0); e.arriving {
+	if e.upgrading = e.upgrading && (len(keys) > 1 || e.saving > 0); e.upgrading {
 		keys = keys[1:]
 		e.changed(keyGroup, "")
 	}
+
 	var records []fsm.Record
 	w, size := &write{entry: e}, 0
-	if e.former && !e.arriving {
+	if e.former && !e.upgrading {
 		w.former, e.former = true, false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
 		for i := range e.waiting {
 			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
 		}
 	}
+
 	queue := func() {
 		if len(records) == 0 {
 			return
@@ -94,6 +102,7 @@ func (g *Groups) save(e *entry) {
 		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
 		w, records, size = &write{entry: e}, nil, 0
 	}
+
 	for _, k := range keys {
 		r := e.record(k, e.gone)
 		n := len(r.Key) + len(r.Value)
@@ -159,6 +168,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		g.Groups.Written(id, offset, code)
 		return
 	}
+
 	i := slices.IndexFunc(g.writes, func(w *write) bool { return w.id == id })
 	if i < 0 {
 		return
@@ -167,6 +177,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	g.writes = slices.Delete(g.writes, i, i+1)
 	e := w.entry
 	e.saving--
+
 	if code != kerr.None {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
@@ -176,10 +187,11 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		g.fail(e, code)
 		return
 	}
-	if e.arriving {
+	if e.upgrading {
 		g.save(e)
 		return
 	}
+
 	for len(e.waiting) > 0 && e.waiting[0].until <= id {
 		g.reply(e.waiting[0].Token, e.waiting[0].Value)
 		e.waiting = e.waiting[1:]

@@ -20,7 +20,7 @@ type shareGroup struct {
 	recorded bool
 	// writes counts the group's writes, so that a deletion can tell whether one followed it.
 	writes int
-	// plain says that a member without a wish has joined under this coordinator.
+	// plain means that a member without a receiver configuration has joined under this coordinator.
 	plain bool
 }
 
@@ -31,8 +31,8 @@ type shareMember struct {
 	assigned                   []Partition
 	deadline, timeout          int64 // timeout is that of the last heartbeat
 	saved                      bool
-	renewed                    renewal // the last one
-	wish                       uint64  // Heartbeat.Wish
+	renewed                    renewal // the last renewal granted
+	receiverConfig             uint64  // Heartbeat.Wish
 	since                      int64   // when this coordinator first heard of the member
 }
 
@@ -74,12 +74,13 @@ func (g *Groups) refusesNewShare(name string) bool {
 // ShareHeartbeat handles a ShareGroupHeartbeat, after SetTopics. The reply is a HeartbeatReply.
 func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	limits := g.cfg.Share(name)
-	g.makeRoom(now, name, &hb, limits.MembersMax)
+	g.evictLoadedMembers(now, name, &hb, limits.MembersMax)
 	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
 	if s == nil {
 		g.shares.Respond(hb.Token, refusal)
 		return
 	}
+
 	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: hb.Epoch}
 	m := s.members[hb.MemberID]
 	if hb.Epoch == LeaveEpoch {
@@ -90,7 +91,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 			m.since = now
 		}
 		m.update(&hb)
-		m.wish, s.plain = hb.Wish, s.plain || hb.Wish == 0
+		m.receiverConfig, s.plain = hb.Wish, s.plain || hb.Wish == 0
 		m.deadline, m.timeout, r.Interval = now+limits.SessionTimeout, limits.SessionTimeout, limits.HeartbeatInterval
 		g.shares.noteDeadline(m.deadline)
 		if !s.assign(m, g.topics) {
@@ -105,6 +106,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 			return
 		}
 	}
+
 	g.shares.write(now, name, &fsm.Flight{Token: hb.Token, Reply: func(code kerr.Code) any {
 		if m.saved = code == kerr.None; !m.saved {
 			return refused(code, "")
@@ -113,12 +115,13 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	}}, s.record(name), s.memberRecord(name, hb.MemberID))
 }
 
-// makeRoom lets a new member of a full group replace one that this coordinator has only loaded. Sessions begin anew
-// with each coordinator, so the members of a process that keeps crashing with its broker would never run out. A
-// replaced member that is alive joins again.
-func (g *Groups) makeRoom(now int64, name string, hb *Heartbeat, membersMax int) {
+// evictLoadedMembers lets a new member of a full group replace a member that was loaded from the log and has sent no
+// heartbeat since. Each new coordinator restarts all sessions, so the members of a process that keeps crashing with its
+// broker would otherwise never expire. A replaced member that is alive joins again.
+func (g *Groups) evictLoadedMembers(now int64, name string, hb *Heartbeat, membersMax int) {
 	s := g.shares.byName[name]
-	if s == nil || len(s.members) < membersMax || hb.Epoch != JoinEpoch || s.members[hb.MemberID] != nil {
+	full := s != nil && len(s.members) >= membersMax
+	if !full || hb.Epoch != JoinEpoch || s.members[hb.MemberID] != nil {
 		return
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.members)) {
@@ -141,6 +144,7 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 	case hb.Epoch == JoinEpoch && g.refusesNewShare(name):
 		return nil, g.tooMany()
 	}
+
 	s := g.shareGroup(name, hb.Epoch == JoinEpoch)
 	if s == nil {
 		return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("%.100q is not the name of a share group", name))
@@ -203,8 +207,9 @@ func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, s
 	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
 }
 
-// RenewShare extends the session of a steady member that shows the right stamp, and reports whether it has. stampOf
-// returns that stamp for the group's epoch. Its result must change only with the epoch and the topics.
+// RenewShare extends a member's session without a full heartbeat, and reports whether it did. The member must be steady
+// (see SteadyShare), and stamp must equal stampOf(group epoch). The result of stampOf must change only with the epoch
+// and the topics.
 func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp uint64, stampOf func(epoch int32) uint64) bool {
 	s := g.shares.byName[name]
 	if s == nil || s.members[member] == nil {
@@ -221,7 +226,7 @@ func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp
 	return true
 }
 
-// renewal is all that a granted renewal has depended on.
+// renewal holds the inputs of a successful RenewShare. While they are unchanged, its checks are skipped.
 type renewal struct {
 	topics Topics
 	epoch  int32
@@ -262,10 +267,10 @@ func (g *Groups) ShareAttendance(now int64, name, member string) Attendance {
 		case m.epoch == 0:
 			a.Unknown = true
 			continue
-		case m.wish == 0:
+		case m.receiverConfig == 0:
 			a.Plain = true
 		default:
-			a.Wishes = append(a.Wishes, m.wish)
+			a.Wishes = append(a.Wishes, m.receiverConfig)
 		}
 		if id == member {
 			a.Since = m.since

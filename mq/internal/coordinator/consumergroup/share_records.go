@@ -22,9 +22,9 @@ const (
 // shareGroups are the share groups of a partition of __consumer_offsets, and their writes.
 type shareGroups struct {
 	fsm.Outbox
-	byName map[string]*shareGroup
-	lookAt int64 // 0 while the log is being loaded
-	told   int64 // bytes of member metadata, as of the last check
+	byName        map[string]*shareGroup
+	nextCheck     int64 // 0 while the log is being loaded
+	metadataBytes int64 // bytes of member metadata, as of the last check
 	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
 	firstDeadline int64
 	written       bool // a group has changed since the last check
@@ -79,16 +79,17 @@ func (g *shareGroups) drain(rd *fsm.Ready) {
 // tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
 func (g *shareGroups) tick(now int64, cfg *Config) {
 	g.Expire(now)
-	if now < g.lookAt {
+	if now < g.nextCheck {
 		return
 	}
-	if g.lookAt == 0 {
+	if g.nextCheck == 0 {
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
 	} else if !g.written && (g.firstDeadline == 0 || g.firstDeadline >= now) {
-		g.lookAt = now + sharePeriod
+		g.nextCheck = now + sharePeriod
 		return
 	}
-	g.lookAt, g.told, g.firstDeadline, g.written = now+sharePeriod, 0, 0, false
+
+	g.nextCheck, g.metadataBytes, g.firstDeadline, g.written = now+sharePeriod, 0, 0, false
 	var silent [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
@@ -98,9 +99,10 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 				silent = append(silent, [2]string{name, id})
 			}
 			g.noteDeadline(m.deadline)
-			g.told += (&Heartbeat{Topics: m.topics}).Bytes()
+			g.metadataBytes += (&Heartbeat{Topics: m.topics}).Bytes()
 		}
 	}
+
 	slices.SortFunc(silent, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
 	for _, m := range silent {
 		name, id, s := m[0], m[1], g.byName[m[0]]
@@ -132,7 +134,10 @@ func (s *shareGroup) memberRecord(name, id string) fsm.Record {
 }
 
 func isShareKey(key []byte) bool {
-	return len(key) >= 2 && key[0] == 0 && (key[1] == keyShareGroup || key[1] == keyShareMember)
+	if len(key) < 2 || key[0] != 0 {
+		return false
+	}
+	return key[1] == keyShareGroup || key[1] == keyShareMember
 }
 
 // load takes a record for which isShareKey holds.

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// testTopics are topics with how many partitions they have.
+// testTopics holds the partition count of each topic.
 type testTopics map[string]int
 
 func topicID(name string) (id zklayout.ID) {
@@ -46,7 +46,7 @@ type world struct {
 	token   fsm.Token
 	replies map[fsm.Token]func(any)
 	clients []*simClient
-	// faults is how many in a hundred writes fail, and responses are lost.
+	// faults is the percentage of writes that fail and of responses that are lost.
 	faults int
 	epochs map[string]int32
 	// beats counts the heartbeats.
@@ -80,7 +80,7 @@ func (s *world) reload(log []fsm.Record) *Groups {
 	return m
 }
 
-// act does what the machine wants.
+// act carries out the machine's effects.
 func (s *world) act() {
 	for rd, ok := s.m.Ready(); ok; rd, ok = s.m.Ready() {
 		s.queue = append(s.queue, rd.Writes...)
@@ -124,7 +124,7 @@ func (s *world) step(ms int64) {
 	s.check()
 }
 
-// check checks what always holds.
+// check verifies the invariants.
 func (s *world) check() {
 	type owned struct {
 		group string
@@ -148,7 +148,7 @@ func (s *world) check() {
 	}
 }
 
-// settled says whether all groups are stable, and each partition is with a member that subscribes to it.
+// settled reports whether all groups are stable, and each partition is with a member that subscribes to it.
 func (s *world) settled() bool {
 	owned := map[string]map[Partition]bool{}
 	for _, c := range s.clients {
@@ -178,7 +178,7 @@ func (s *world) settled() bool {
 	return len(s.queue) == 0 && !slices.ContainsFunc(s.clients, func(c *simClient) bool { return c.epoch == 0 && !c.dead })
 }
 
-// simClient is a member as clients are: it takes its time to give partitions back, and says so at once.
+// simClient behaves like a real member: it takes time to revoke partitions, and then reports that at once.
 type simClient struct {
 	s                   *world
 	id, instance, group string
@@ -188,8 +188,7 @@ type simClient struct {
 	owned, assignment   []Partition
 	next, givenAt       int64
 	asking, dead        bool
-	// whole says that the next heartbeat tells everything, because of an error; changed that it tells what the client
-	// has.
+	// whole makes the next heartbeat carry all fields, after an error. changed makes it carry the owned partitions.
 	whole, changed bool
 	beats          int
 	last           HeartbeatReply
@@ -231,14 +230,14 @@ func (c *simClient) heartbeat() {
 			r = refused(kerr.RequestTimedOut, "")
 		}
 		c.whole, c.changed = whole && r.Code != kerr.None, changed && r.Code != kerr.None
-		c.told(r)
+		c.receive(r)
 	}
 	c.s.m.ConsumerHeartbeat(c.s.now, c.group, hb)
 	c.s.act()
 }
 
-// told takes the response to a heartbeat.
-func (c *simClient) told(r HeartbeatReply) {
+// receive takes the response to a heartbeat.
+func (c *simClient) receive(r HeartbeatReply) {
 	c.last = r
 	switch r.Code {
 	case kerr.None:
@@ -273,14 +272,14 @@ func (c *simClient) leave(epoch int32) {
 	c.s.act()
 }
 
-// dump says everything that a machine's records say.
+// dump prints all of a machine's state that its records hold.
 func dump(m *Groups) string {
 	var b strings.Builder
 	for _, e := range m.ordered {
 		fmt.Fprintf(&b, "%s epoch %d target %d hash %x\n", e.name, e.epoch, e.target, uint64(e.hash))
 		for _, m := range e.ordered {
 			fmt.Fprintf(&b, " %s %+v epoch %d previous %d state %d\n  has %v gives %v\n  target %v\n",
-				m.id, m.profile, m.epoch, m.previous, m.state, m.assigned, m.giving, m.target)
+				m.id, m.profile, m.epoch, m.previous, m.state, m.assigned, m.toRevoke, m.target)
 		}
 		for _, expr := range slices.Sorted(maps.Keys(e.patterns)) {
 			fmt.Fprintf(&b, " %q %d %v\n", expr, e.patterns[expr].members, e.patterns[expr].topics)

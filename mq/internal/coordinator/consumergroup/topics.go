@@ -17,14 +17,14 @@ import (
 type pattern struct {
 	re      *regexp.Regexp
 	members int
-	// topics are those that it matches, ascending, as of a time.
+	// topics holds the matching topic names, sorted. at is the time when that list last changed.
 	topics []string
 	at     int64
 }
 
 // compile compiles a regular expression that has to match whole names, in RE2's syntax as in Kafka.
 func compile(expr string) (*regexp.Regexp, error) {
-	parsed, err := syntax.Parse(expr, syntax.Perl) // its error quotes what the client has sent
+	parsed, err := syntax.Parse(expr, syntax.Perl) // parse it unanchored, so that an error quotes the client's own text
 	if err != nil {
 		return nil, err
 	}
@@ -53,29 +53,30 @@ func expandedSize(re *syntax.Regexp) int {
 	return n
 }
 
-// subscribe counts a member's subscriptions, with n 1 or -1.
+// subscribe adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1.
 func (g *Group) subscribe(p *profile, n int) {
 	if p.classic() {
 		g.classic += n
 	}
-	if p.dissents() {
-		g.dissenting += n
+	if p.rejectsRange() {
+		g.rejectingRange += n
 	}
-	g.told += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
+	g.metadataBytes += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
 	for _, t := range p.topics {
-		g.told += int64(n * len(t))
+		g.metadataBytes += int64(n * len(t))
 		g.names[t] += n
 		if g.names[t] == 0 {
 			delete(g.names, t)
 		}
 	}
+
 	if p.regex == "" {
 		return
 	}
 	e := g.patterns[p.regex]
 	if e == nil {
 		re, err := compile(p.regex)
-		if err != nil { // from a log that another version wrote: it matches nothing
+		if err != nil { // another release accepted and stored this expression; let it match nothing
 			re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
 		}
 		e = &pattern{re: re}
@@ -84,6 +85,7 @@ func (g *Group) subscribe(p *profile, n int) {
 			g.resolve(p.regex, e, g.topics.TopicNames())
 		}
 	}
+
 	e.members += n
 	if e.members == 0 {
 		delete(g.patterns, p.regex)
@@ -105,8 +107,7 @@ func (g *Group) resolve(expr string, e *pattern, names []string) {
 	}
 }
 
-// hashTopics returns a number that is another one, in all likelihood, if one of the topics has changed that members
-// subscribe to.
+// hashTopics returns a hash of the subscribed topics' names, ids and partition counts.
 func (g *Group) hashTopics() int64 {
 	if g.topics == nil {
 		return g.hash
@@ -132,20 +133,26 @@ func (g *Group) hashTopics() int64 {
 	return int64(sum)
 }
 
-// setTopics takes note of the cluster's topics; names returns all their names.
+// setTopics updates the cluster's topics, and bumps the epoch if a subscribed topic has changed. names returns the
+// names of all topics.
 func (g *Group) setTopics(topics Topics, names func() []string) {
 	loaded := g.topics == nil
 	g.topics = topics
 	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
-	if len(g.ordered) > 0 && (g.hashTopics() != g.hash || (loaded && g.tornTarget())) {
+	if len(g.ordered) > 0 && g.targetOutdated(loaded) {
 		g.bump()
 	}
 	g.due(g.assignAt)
 }
 
-// subscribed calls fn with the names of the topics that a profile subscribes to; one may come twice.
+// targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.
+func (g *Group) targetOutdated(justLoaded bool) bool {
+	return g.hashTopics() != g.hash || (justLoaded && g.tornTarget())
+}
+
+// subscribed calls fn with the name of each topic that a profile subscribes to. A name may be repeated.
 func (g *Group) subscribed(p *profile, fn func(name string)) {
 	for _, name := range p.topics {
 		fn(name)
@@ -157,7 +164,7 @@ func (g *Group) subscribed(p *profile, fn func(name string)) {
 	}
 }
 
-// trim takes from a member's target what it does not subscribe to any more: the next target may have to wait.
+// trim removes unsubscribed topics from a member's target at once, because the next assignment may be postponed.
 func (g *Group) trim(m *member) {
 	if len(m.target) == 0 || g.topics == nil {
 		return

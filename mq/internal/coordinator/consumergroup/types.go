@@ -52,13 +52,13 @@ func (c *Config) date(now int64) int64 {
 	return c.calendar.Date(now)
 }
 
-// allowsSession reports whether a member may ask for a session timeout. One that only classic groups allow is not
-// refused but bounded, so that narrower bounds do not lock out consumers that run.
+// allowsSession reports whether a member may ask for a session timeout. A timeout that only classic groups allow is
+// accepted and later clamped, so that narrower bounds do not lock out running consumers.
 func (c *Config) allowsSession(timeout int64) bool {
 	return c.classic.AllowsSession(timeout) || (timeout >= c.SessionTimeoutMin && timeout <= c.SessionTimeoutMax)
 }
 
-// bounded returns the session timeout of a member that has asked for this one, or 0 if it has asked for none.
+// bounded clamps a requested session timeout to the bounds. It returns 0 if none was requested.
 func (c *Config) bounded(timeout int64) int64 {
 	if timeout == 0 {
 		return 0
@@ -124,7 +124,9 @@ type Heartbeat struct {
 
 // whole reports whether this is a full heartbeat, which gets a full response.
 func (hb *Heartbeat) whole() bool {
-	return hb.Epoch == JoinEpoch || (hb.RebalanceTimeout >= 0 && (hb.Topics != nil || hb.Regex != nil) && hb.Owned != nil)
+	hasSubscription := hb.Topics != nil || hb.Regex != nil
+	hasAllFields := hb.RebalanceTimeout >= 0 && hasSubscription && hb.Owned != nil
+	return hb.Epoch == JoinEpoch || hasAllFields
 }
 
 // Bytes returns the size of the member's metadata.
