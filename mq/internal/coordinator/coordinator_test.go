@@ -87,7 +87,7 @@ func (c *counters) Add(token fsm.Token, name string, n uint64) {
 	c.ready.Writes = append(c.ready.Writes, fsm.Write{ID: a.id, Records: []fsm.Record{record}})
 }
 
-// memoryLog is a partition in memory. What is appended is replicated when the test says so.
+// memoryLog is a partition in memory. The test decides when appended records count as replicated.
 type memoryLog struct {
 	mu       sync.Mutex
 	epoch    int32
@@ -144,7 +144,7 @@ func (l *memoryLog) Replicated(_ int32, _ int64, done func(bool)) { done(true) }
 
 func (l *memoryLog) Unreadable(error) {}
 
-// lead has the log begin an epoch.
+// lead begins a leader epoch.
 func (l *memoryLog) lead(epoch int32) *memoryLog {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -152,7 +152,7 @@ func (l *memoryLog) lead(epoch int32) *memoryLog {
 	return l
 }
 
-// hold has replication stand still, and release go on.
+// hold pauses replication, and release resumes it.
 func (l *memoryLog) hold() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

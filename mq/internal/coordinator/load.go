@@ -31,7 +31,7 @@ func (s *Shard[M]) awaitReplicated() bool {
 // load replays the partition into a new machine, without the mutex since nobody else calls it yet, and opens the shard.
 func (s *Shard[M]) load() error {
 	m := s.cfg.New()
-	show := s.showTo(m)
+	show := s.batchLoader(m)
 	start, end := s.log.Bounds()
 	var buf []byte
 	for next := start; next < end; {
@@ -46,16 +46,18 @@ func (s *Shard[M]) load() error {
 			}
 			break // a gap up to the end
 		}
-		if err != nil { // the batch was stored like this, and no coordinator wrote it
+		if err != nil { // only a batch that no coordinator wrote can be undecodable
 			s.cfg.Logger.Error("a batch of a coordinator's state is passed over", "partition", s.partition, "before", after, "err", err)
 		}
 		next = after
 	}
+
 	s.mu.Lock()
 	if s.mu.closed {
 		s.mu.Unlock()
 		return nil
 	}
+
 	now := s.readClock(m)
 	m.Tick(now)
 	if s.cfg.Loaded != nil {
@@ -64,15 +66,16 @@ func (s *Shard[M]) load() error {
 	for _, report := range s.mu.reports {
 		report(m, now)
 	}
+
 	s.mu.machine, s.mu.loaded, s.mu.reports = m, true, nil
 	close(s.loaded)
 	s.unlock()
 	return nil
 }
 
-// showTo returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
+// batchLoader returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
 // transactional records and markers.
-func (s *Shard[M]) showTo(m M) func(h *batch.Header, b []byte, from int64) error {
+func (s *Shard[M]) batchLoader(m M) func(h *batch.Header, b []byte, from int64) error {
 	passed := func(offset int64, err error) {
 		if err != nil {
 			s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
@@ -80,6 +83,7 @@ func (s *Shard[M]) showTo(m M) func(h *batch.Header, b []byte, from int64) error
 	}
 	txns, _ := any(m).(fsm.Transactional)
 	dated, _ := any(m).(fsm.Dated)
+
 	return func(h *batch.Header, b []byte, from int64) error {
 		if dated != nil {
 			dated.LoadDate(h.MaxTimestamp)

@@ -63,7 +63,11 @@ func (s *Shard[M]) appendQueued() {
 	defer s.mu.Unlock()
 	if len(s.mu.queue) > 0 {
 		n, bytes := 1, size(s.mu.queue[0])
-		for n < len(s.mu.queue) && s.mu.queue[0].Txn == nil && s.mu.queue[n].Txn == nil && bytes+size(s.mu.queue[n]) <= batchBytes {
+		for n < len(s.mu.queue) {
+			transactional := s.mu.queue[0].Txn != nil || s.mu.queue[n].Txn != nil
+			if transactional || bytes+size(s.mu.queue[n]) > batchBytes {
+				break
+			}
 			bytes += size(s.mu.queue[n])
 			n++
 		}
@@ -101,6 +105,7 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 		}
 		b.Reset()
 	}()
+
 	now, a := s.cfg.Clock.Now(), &appended{writes, -1}
 	for _, w := range writes {
 		for _, r := range w.Records {
@@ -110,11 +115,13 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 			}
 		}
 	}
+
 	spec, guard := batch.NewSpec(), uint64(0)
 	if t := writes[0].Txn; t != nil {
 		// No sequence number: a producer numbers only the batches that it sends itself.
 		spec.Attributes, spec.ProducerID, spec.ProducerEpoch, guard = batch.Transactional, t.Producer, t.Epoch, t.Guard
 	}
+
 	s.mu.Lock()
 	s.mu.appended = append(s.mu.appended, a)
 	s.mu.Unlock()
@@ -131,17 +138,17 @@ func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 	a.offset = offset
 	if code != kerr.None {
 		s.mu.appended = slices.DeleteFunc(s.mu.appended, func(other *appended) bool { return other == a })
-		s.tellLocked(a, clientCode(code))
+		s.reportWrittenLocked(a, clientCode(code))
 	}
 	for len(s.mu.appended) > 0 && s.mu.appended[0].offset >= 0 {
-		s.tellLocked(s.mu.appended[0], kerr.None)
+		s.reportWrittenLocked(s.mu.appended[0], kerr.None)
 		s.mu.appended = s.mu.appended[1:]
 	}
 	s.unlock()
 }
 
-// tellLocked reports the outcome of a batch's writes to the machine.
-func (s *Shard[M]) tellLocked(a *appended, code kerr.Code) {
+// reportWrittenLocked reports the outcome of a batch's writes to the machine.
+func (s *Shard[M]) reportWrittenLocked(a *appended, code kerr.Code) {
 	offset := a.offset
 	for _, w := range a.writes {
 		s.mu.machine.Written(w.ID, offset, code)

@@ -35,7 +35,7 @@ type Shard[M fsm.Machine] struct {
 		queue []fsm.Write
 		// appending is set while a goroutine drains queue; it checks queue again before it stops.
 		appending bool
-		// appended holds the batches from the oldest one without an outcome on.
+		// appended holds, in log order, the batches whose outcome the machine has not been told yet.
 		appended []*appended
 		// reports wait for the machine to be loaded.
 		reports []func(m M, now int64)
@@ -154,6 +154,7 @@ func (s *Shard[M]) unlock() {
 		deliver func(any)
 		value   any
 	}
+
 	replies := make([]reply, 0, 4)
 	for rd, ok := s.mu.machine.Ready(); ok; rd, ok = s.mu.machine.Ready() {
 		for _, r := range rd.Replies {
@@ -175,6 +176,7 @@ func (s *Shard[M]) unlock() {
 		s.alarm.ring()
 	}
 	s.mu.Unlock()
+
 	for _, r := range replies {
 		r.deliver(r.value)
 	}

@@ -28,7 +28,7 @@ func (a *alarm) ring() {
 
 // tick advances the machines' time.
 func (c *Coordinator[M]) tick() {
-	// No timer is due when it is received from: package timer has the reason.
+	// The timer is never already due when the receive begins. Package timer explains why that matters.
 	t := time.NewTimer(beat.Rest)
 	defer t.Stop()
 	for more := true; more; more = c.awaitTick(t) {

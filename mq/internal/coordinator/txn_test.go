@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// journal is a state machine that notes what it is told.
+// journal is a state machine that records its inputs.
 type journal struct {
 	fsm.Calendar
 	told  []string
@@ -81,8 +81,8 @@ func told(s *coordinator.Shard[*journal]) (out []string) {
 	return out
 }
 
-// A transaction's write is a batch of its own that names the producer, and the next machine is shown it as such, with
-// the marker behind it.
+// A transactional write is a batch of its own that names the producer. The next machine loads it as such, followed by
+// the marker.
 func TestWritesOfTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
@@ -112,7 +112,7 @@ func TestWritesOfTransactions(t *testing.T) {
 	})
 }
 
-// A machine that knows no transactions takes neither their records nor markers for its own.
+// A machine without support for transactions ignores their records and markers.
 func TestTransactionsAreNotForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
@@ -127,8 +127,8 @@ func TestTransactionsAreNotForAll(t *testing.T) {
 	})
 }
 
-// The log tells of several batches at once, on any goroutine. The machine hears of them in the log's order, and at once
-// of what was refused.
+// The log reports several batches at once, on any goroutine. The machine receives them in log order, and learns of a
+// refused write immediately.
 func TestWritesCompleteInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
@@ -151,7 +151,7 @@ func TestWritesCompleteInOrder(t *testing.T) {
 	})
 }
 
-// What happens to a partition while its machine is being loaded reaches the machine.
+// Events that occur while a partition is loading still reach its machine.
 func TestReportsWaitForTheMachine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
