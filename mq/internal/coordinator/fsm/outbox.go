@@ -18,8 +18,9 @@ type Flight struct {
 	id uint64
 	// Then is called when the records are replicated at offset, or have failed. It may be nil.
 	Then func(offset int64, code kerr.Code)
-	// Token is the waiting request, or 0. After Then it gets Reply's value for the outcome. At Deadline, in
-	// milliseconds, it gets the value for COORDINATOR_NOT_AVAILABLE, although the write continues.
+	// Token identifies the request that waits for the write, or is 0. After Then has run, the request is answered with
+	// Reply(outcome). If Deadline, in milliseconds, passes first, it is answered with Reply(COORDINATOR_NOT_AVAILABLE),
+	// although the write continues.
 	Token    Token
 	Reply    func(code kerr.Code) any
 	Deadline int64
@@ -64,7 +65,7 @@ func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
 	if f.Then != nil {
 		f.Then(offset, code)
 	}
-	o.land(f, code)
+	o.replyOnce(f, code)
 }
 
 // Expire fails the requests whose deadline has passed.
@@ -73,20 +74,20 @@ func (o *Outbox) Expire(now int64) {
 		if now <= f.Deadline {
 			break
 		}
-		o.land(f, kerr.CoordinatorNotAvailable)
+		o.replyOnce(f, kerr.CoordinatorNotAvailable)
 	}
 }
 
 // Fail implements Machine for the requests that wait for writes.
 func (o *Outbox) Fail(code kerr.Code) {
 	for _, f := range o.flights {
-		o.land(f, code)
+		o.replyOnce(f, code)
 	}
 	o.flights = nil
 }
 
-// land replies to the request that waits for a write, unless it already has a reply.
-func (o *Outbox) land(f *Flight, code kerr.Code) {
+// replyOnce replies to the request that waits for a write, unless it already has a reply.
+func (o *Outbox) replyOnce(f *Flight, code kerr.Code) {
 	if f.Token != 0 {
 		o.Respond(f.Token, f.Reply(code))
 		f.Token = 0
