@@ -35,6 +35,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		m.Respond(token, refused(kerr.InvalidTransactionTimeout))
 		return
 	}
+
 	e := m.byID[r.ID]
 	switch {
 	case e != nil:
@@ -47,12 +48,13 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	default:
 		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: m.Date(now)})
 	}
+
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
 	switch {
 	case e.next != nil:
 		m.park(e, token, again, refuse)
-	case !e.goesOn(r.Producer, r.Epoch):
+	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
 		m.Respond(token, refused(kerr.ProducerFenced))
@@ -75,9 +77,11 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	}
 }
 
-// goesOn reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
-func (t *Transaction) goesOn(producer int64, epoch int16) bool {
-	return epoch == None || t.Epoch == None || producer == t.Producer || (producer == t.Previous && epoch >= LastEpoch)
+// mayBeOwner reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
+func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
+	overflowed := producer == t.Previous && epoch >= LastEpoch
+	unassigned := epoch == None || t.Epoch == None
+	return unassigned || producer == t.Producer || overflowed
 }
 
 // successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
@@ -99,7 +103,8 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 // awaitsID reports whether the coordinator aborted a transaction in the highest epoch on behalf of its producer, which
 // has not yet been given its next id. A fenced producer has no Before.
 func (t *Transaction) awaitsID(epoch int16) bool {
-	return t.Epoch > LastEpoch && t.Next == None && t.Before == LastEpoch && epoch == LastEpoch
+	exhausted := t.Epoch > LastEpoch && t.Next == None
+	return exhausted && t.Before == LastEpoch && epoch == LastEpoch
 }
 
 // Join is an AddPartitionsToTxn request. The first one starts the transaction.
@@ -205,6 +210,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		m.Respond(token, refused(code))
 		return
 	}
+
 	next := e.Transaction
 	switch {
 	case done && e.awaitsID(r.Epoch):
@@ -215,7 +221,9 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
-	// Use this request's Bumps, however the partitions joined: they refuse a marker that claims a bump it lacks.
+
+	// Take Bumps from this request, not from the earlier Join: partitions refuse a marker that claims an epoch bump
+	// which did not happen.
 	next.State, next.Updated, next.Bumps = PrepareAbort, m.Date(now), r.Bumps
 	if r.Commit {
 		next.State = PrepareCommit
@@ -223,6 +231,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	if len(next.Partitions) == 0 {
 		next.Start = m.Date(now)
 	}
+
 	after := Granted{kerr.None, next.Producer, next.Epoch}
 	if r.Bumps {
 		next.Before = e.Epoch
@@ -248,10 +257,15 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 
 // mayEnd checks whether a transaction can end as requested, or already has, in which case the request is a retry.
 func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
-	bumped := r.Bumps && e.Producer == r.Producer && e.Epoch == r.Epoch+1 && (r.Epoch < LastEpoch || e.Next != None || e.awaitsID(r.Epoch))
-	overflowed := r.Bumps && e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
+	// A retry carries the id and epoch from before its first attempt, which bumped the epoch or replaced the id.
+	oneEpochBehind := e.Producer == r.Producer && e.Epoch == r.Epoch+1
+	mayContinue := r.Epoch < LastEpoch || e.Next != None || e.awaitsID(r.Epoch)
+	bumped := r.Bumps && oneEpochBehind && mayContinue
+	oneIDBehind := e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
+	overflowed := r.Bumps && oneIDBehind
 	repeated := e.Bumps && (bumped || overflowed)
 	decided := e.State != Empty && e.State != Ongoing
+
 	switch {
 	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
 		return kerr.ConcurrentTransactions, false
@@ -262,6 +276,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	case e.next != nil:
 		return kerr.ConcurrentTransactions, false
 	}
+
 	same := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
 	switch {
 	case e.State == Ongoing:

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// State is how far a transaction is.
+// State is a transaction's lifecycle state.
 type State int8
 
 // The states of a transaction, with the numbers that records have.
@@ -36,7 +36,7 @@ func ParseState(name string) (State, bool) {
 	return State(i), i >= 0
 }
 
-// ending says that the outcome is decided, and that markers are to be written.
+// ending reports whether the outcome is decided, and that markers are to be written.
 func (s State) ending() bool { return s == PrepareCommit || s == PrepareAbort }
 
 // Partition names a partition that takes part in a transaction.
@@ -52,8 +52,8 @@ func (a Partition) compare(b Partition) int {
 const (
 	// None is the producer id, or epoch, of no producer.
 	None = -1
-	// LastEpoch is the last epoch that a producer gets; then it goes on with another id. The one above is there to
-	// fence it.
+	// LastEpoch is the highest epoch that a producer gets before it needs a new id. The epoch above is reserved for
+	// fencing.
 	LastEpoch = math.MaxInt16 - 1
 )
 
@@ -62,27 +62,27 @@ type Transaction struct {
 	ID       string
 	Producer int64
 	Epoch    int16
-	// Previous is the producer id before this one, None if there was none; Next is what follows when the transaction
-	// ends, None if the producer keeps its id.
+	// Previous is the producer id before the current one, or None. Next is the id that the producer gets when the
+	// transaction ends, or None if it keeps its id.
 	Previous, Next int64
-	// Before is the epoch that the producer had before Epoch, while it may not have learnt of that one; else None.
+	// Before is the producer's previous epoch for as long as the producer may not know Epoch, and None otherwise.
 	Before int16
 	// Timeout, Start and Updated are in milliseconds; Start is None outside a transaction.
 	Timeout, Start, Updated int64
 	State                   State
-	// Partitions take part, in order.
+	// Partitions lists the transaction's partitions, sorted.
 	Partitions []Partition
 	// Bumps says that the producer gets a new epoch with the end of each transaction.
 	Bumps bool
 }
 
-// has says that a partition takes part.
+// has reports whether a partition takes part.
 func (t *Transaction) has(p Partition) bool {
 	_, ok := slices.BinarySearchFunc(t.Partitions, p, Partition.compare)
 	return ok
 }
 
-// with returns the transaction with more partitions. The receiver keeps its own.
+// with returns a copy of the transaction with more partitions.
 func (t Transaction) with(more []Partition) Transaction {
 	t.Partitions = slices.Concat(t.Partitions, more)
 	slices.SortFunc(t.Partitions, Partition.compare)
@@ -152,6 +152,7 @@ func parseValue(id string, b []byte) (Transaction, error) {
 	if err := wire.Decode(&v, b); err != nil {
 		return Transaction{}, fmt.Errorf("txn: transaction %q: %w", id, err)
 	}
+
 	t := Transaction{
 		ID: id, Producer: v.ProducerID, Epoch: v.ProducerEpoch, Previous: v.PreviousProducerID, Next: v.NextProducerID, Before: None,
 		Timeout: int64(v.TimeoutMillis), Start: v.StartTimestamp, Updated: v.LastUpdateTimestamp, State: State(v.State),
@@ -165,6 +166,7 @@ func parseValue(id string, b []byte) (Transaction, error) {
 			t.Before = int16(binary.BigEndian.Uint16(b))
 		}
 	})
+
 	var parts []Partition
 	for _, topic := range v.Topics {
 		for _, index := range topic.Partitions {

@@ -24,8 +24,8 @@ const (
 	idBytesMax = 1024
 	// writeTimeout is how long a request waits for its record to be replicated before the client may retry.
 	writeTimeout = 5000
-	// lookPeriod is how often transactions are checked for timeouts.
-	lookPeriod = 1000
+	// checkPeriod is how often transactions are checked for timeouts.
+	checkPeriod = 1000
 )
 
 // Markers is the effect that writes a marker to every partition of a transaction. Marked reports its completion.
@@ -43,14 +43,14 @@ type Markers struct {
 type Transactions struct {
 	fsm.Outbox
 	fsm.Calendar
-	cfg    Config
-	now    int64
-	byID   map[string]*entry
-	all    []*entry  // the same entries, in a deterministic order
-	parked []*parked // of all transactions, oldest first
-	loaded bool
-	lookAt int64
-	quiet  bool // the last look found no open transaction
+	cfg       Config
+	now       int64
+	byID      map[string]*entry
+	all       []*entry  // the same entries, in a deterministic order
+	parked    []*parked // of all transactions, oldest first
+	loaded    bool
+	nextCheck int64
+	quiet     bool // the last look found no open transaction
 }
 
 // entry is a transaction as of its latest replicated record.
@@ -107,10 +107,11 @@ func (m *Transactions) Tick(now int64) {
 			m.settle(e)
 		}
 	}
-	if now < m.lookAt {
+
+	if now < m.nextCheck {
 		return
 	}
-	m.lookAt, m.quiet = now+lookPeriod, true
+	m.nextCheck, m.quiet = now+checkPeriod, true
 	for _, e := range m.all {
 		m.quiet = m.quiet && e.next == nil && e.State != Ongoing
 		switch {
@@ -133,7 +134,9 @@ func (m *Transactions) Tick(now int64) {
 // Marked records that each partition of a transaction has its marker or no longer exists.
 func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16) {
 	m.now = now
-	if e := m.byID[id]; e != nil && e.State.ending() && e.Producer == producer && e.Epoch == epoch {
+	e := m.byID[id]
+	ending := e != nil && e.State.ending()
+	if ending && e.Producer == producer && e.Epoch == epoch {
 		m.complete(e)
 		m.unpark(e, kerr.None)
 	}
@@ -199,13 +202,13 @@ func (t *Transaction) fenced(now int64) Transaction {
 	next.State, next.Updated, next.Before = PrepareAbort, now, None
 	next.Epoch++ // one epoch above LastEpoch is reserved for this
 	if t.Bumps && t.Epoch < LastEpoch {
-		next.Epoch++ // a single bump is what the producer itself would end the transaction with
+		next.Epoch++ // after a single bump, the producer's EndTxn would pass for a retry
 	}
 	return next
 }
 
-// Abort returns the value of a record after which the next coordinator aborts the transaction of the given record, and
-// fences its producer. ok is false unless that transaction is open.
+// Abort takes the record of an open transaction, and returns a new value for it. A coordinator that loads the new value
+// aborts the transaction and fences its producer. ok is false if the transaction is not open.
 func Abort(now int64, key, value []byte) (next []byte, ok bool) {
 	id, errKey := parseKey(key)
 	t, errValue := parseValue(id, value)
@@ -276,5 +279,5 @@ func (m *Transactions) Due() int64 {
 	if len(m.all) == 0 || m.quiet {
 		return math.MaxInt64
 	}
-	return m.lookAt
+	return m.nextCheck
 }

@@ -159,7 +159,7 @@ func TestOneAfterAnother(t *testing.T) {
 	}
 }
 
-// A producer's successor aborts what it left, and shuts it out.
+// A producer's successor aborts the open transaction and fences the producer.
 func TestFencing(t *testing.T) {
 	for _, bumps := range []bool{false, true} {
 		d := newDesk(t, nil)
@@ -251,7 +251,7 @@ func TestAbortedAtLastEpoch(t *testing.T) {
 	for _, goOn := range []func(*desk, Granted) Granted{abort, initAgain} {
 		for _, succeeded := range []bool{false, true} {
 			d, p := begin(true)
-			d.tick(60_000 + lookPeriod)
+			d.tick(60_000 + checkPeriod)
 			require.Equal(t, kerr.ConcurrentTransactions, goOn(d, p).Code)
 			require.Len(t, d.mark(), 1)
 			require.Equal(t, kerr.InvalidTxnState, d.end(p, true, true).Code, "it cannot commit")
@@ -290,19 +290,19 @@ func TestTimes(t *testing.T) {
 	require.Equal(t, kerr.None, d.join(p, false, one))
 	d.tick(60_000)
 	require.Equal(t, Ongoing, d.state())
-	d.tick(lookPeriod)
+	d.tick(checkPeriod)
 	require.Equal(t, PrepareAbort, d.state())
 	require.Equal(t, kerr.ProducerFenced, d.end(p, true, false).Code)
 	require.Len(t, d.mark(), 1)
 	d.tick(10_000_000)
 	require.Equal(t, CompleteAbort, d.state())
-	d.tick(lookPeriod)
+	d.tick(checkPeriod)
 	_, ok := d.Describe("a")
 	require.False(t, ok)
 	require.Empty(t, d.next().List())
 }
 
-// What is not replicated has not happened, and what has to happen is tried again.
+// A change takes effect only once it is replicated, and a required write is retried.
 func TestFailures(t *testing.T) {
 	d := newDesk(t, nil)
 	d.fail = kerr.CoordinatorNotAvailable
@@ -345,7 +345,7 @@ func TestWaiting(t *testing.T) {
 	require.ElementsMatch(t, []fsm.Reply{{Token: 3, Value: refused(kerr.NotCoordinator)}, {Token: 4, Value: refused(kerr.NotCoordinator)}}, rd.Replies)
 }
 
-// What a producer asks for while its last transaction ends is done once that has ended.
+// A request that arrives while the producer's last transaction is ending is served afterwards.
 func TestParked(t *testing.T) {
 	d := newDesk(t, nil)
 	p := d.init(None, None)
