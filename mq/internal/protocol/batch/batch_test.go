@@ -76,8 +76,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// TestAgainstKmsg holds our reading and writing against franz-go's generated
-// decoder and encoder.
+// TestAgainstKmsg compares our reader and writer with franz-go's generated decoder and encoder.
 func TestAgainstKmsg(t *testing.T) {
 	for name, b := range golden(t) {
 		h, err := batch.ParseHeader(b)

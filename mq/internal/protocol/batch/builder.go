@@ -19,8 +19,8 @@ type RecordHeader struct {
 	Value []byte
 }
 
-// Spec is what a batch carries beside its records. NewSpec returns the one of a
-// producer that is not idempotent; the zero value is of producer id 0.
+// Spec holds the header fields that the caller chooses. Use NewSpec for a producer that is not idempotent: the zero
+// value has producer id 0.
 type Spec struct {
 	BaseOffset    int64
 	LeaderEpoch   int32
@@ -40,7 +40,7 @@ func NewSpec() Spec {
 // Builder makes one batch at a time. The zero value is ready for Append and
 // keeps its buffers from batch to batch. It is not safe for concurrent use.
 type Builder struct {
-	buf    []byte // header's room, then records
+	buf    []byte // space for the header, then the records
 	out    []byte // the batch, when compressed
 	count  int32
 	last   int32 // offset delta of the last record
@@ -227,10 +227,9 @@ func Retain(dst []byte, h *Header, section []byte, keep func(*Record) bool) (out
 	return dst, count, latest, r.Err()
 }
 
-// AppendReduced appends to dst the batch of header h with fewer records: count of
-// them, up to the time latest, are in section as codec c has compressed it.
-// Offsets, producer and leader epoch stay, so that whoever applies the batch, be
-// it without any record, learns the same of them.
+// AppendReduced appends to dst a compacted version of the batch with header h. section holds the count remaining
+// records, compressed with c, and latest is their highest timestamp. The offsets, producer and leader epoch are kept,
+// so that even an empty batch updates a replica's state as the original did.
 func AppendReduced(dst []byte, h Header, section []byte, c Codec, count int32, latest int64) []byte {
 	h.Count, h.Attributes = count, h.Attributes&^codecMask|Attributes(c)
 	if count > 0 && !h.IsLogAppendTime() {

@@ -48,7 +48,8 @@ func AppendMarker(dst []byte, s Spec, m Marker) []byte {
 // ParseMarker reads the marker in the control batch b with header h.
 func ParseMarker(h Header, b []byte) (Marker, error) {
 	r := NewReader(h, Section(b))
-	if !h.IsControl() || h.Codec() != None || h.Count != 1 || !r.Next() {
+	plainMarker := h.IsControl() && h.Codec() == None && h.Count == 1
+	if !plainMarker || !r.Next() {
 		return Marker{}, fmt.Errorf("%w: not a control batch of one record at offset %d", ErrCorrupt, h.BaseOffset)
 	}
 	rec := r.Record()

@@ -18,11 +18,10 @@
 //	57 recordCount          int32
 //	61 records
 //
-// A broker lives on headers: [Cut] splits what arrived into batches, [Check]
-// verifies one, [SetBaseOffset], [SetLeaderEpoch] and [SetLogAppendTime] change
-// it in place. Clients make batches with a [Builder] and read them with
-// [NewReader]. Compression itself is in mq/internal/protocol/codec, since it needs pools;
-// this package is pure and hands out and takes the bytes of the records section.
+// A broker works mostly with headers: [Cut] splits what arrived into batches, [Check] verifies one, [SetBaseOffset],
+// [SetLeaderEpoch] and [SetLogAppendTime] change it in place. Clients make batches with a [Builder] and read them with
+// [NewReader]. Compression itself is in mq/internal/protocol/codec, since it needs pools; this package is pure and
+// hands out and takes the bytes of the records section.
 //
 // Nothing here panics on bytes from outside, and nothing allocates but a
 // Builder's buffer. Functions that take a batch take it whole, as [Cut] returns

@@ -158,6 +158,7 @@ func ParseHeader(b []byte) (Header, error) {
 		}
 		return Header{}, ErrPartial
 	}
+
 	h := Header{
 		BaseOffset:      int64(binary.BigEndian.Uint64(b[0:])),
 		Length:          int32(binary.BigEndian.Uint32(b[8:])),
@@ -172,6 +173,7 @@ func ParseHeader(b []byte) (Header, error) {
 		BaseSequence:    int32(binary.BigEndian.Uint32(b[53:])),
 		Count:           int32(binary.BigEndian.Uint32(b[57:])),
 	}
+
 	if b[16] != Magic {
 		return Header{}, magicError(b)
 	}
@@ -185,7 +187,7 @@ func magicError(b []byte) error {
 	return fmt.Errorf("%w: %w %d, want %d", ErrCorrupt, ErrMagic, int8(b[16]), Magic)
 }
 
-// check is ParseHeader's part about values.
+// check validates the values of a parsed header.
 func (h *Header) check() error {
 	bad := func(field string, v int64) error {
 		return fmt.Errorf("%w: %s %d at offset %d", ErrCorrupt, field, v, h.BaseOffset)

@@ -7,23 +7,30 @@ import (
 	"math"
 )
 
-// Inspect reads every record in section, which is [Section] of a batch with
-// header h, decompressed if the batch is compressed, and returns their earliest
-// and latest timestamps (milliseconds). It takes what a [Reader] reads to the end
-// and a producer may send: at least one record, with offset deltas from 0 on
-// without a gap, as many as the header says. Every other error wraps ErrCorrupt.
+// Inspect reads every record in section, which is [Section] of a batch with header h, decompressed if the batch is
+// compressed, and returns their earliest and latest timestamps (milliseconds). It accepts only what a producer may
+// send: at least one record, with offset deltas from 0 on without a gap, as many as the header says. Every error wraps
+// ErrCorrupt.
 func Inspect(h *Header, section []byte) (earliest, latest int64, err error) {
 	if h.Count <= 0 || int64(h.Count) != int64(h.LastOffsetDelta)+1 {
 		return 0, 0, fmt.Errorf("%w: %d records, last offset delta %d", ErrCorrupt, h.Count, h.LastOffsetDelta)
 	}
 	low, high, ok := walk(section, int64(h.Count))
-	if !ok || (low < 0 && h.BaseTimestamp < math.MinInt64-low) || (high > 0 && h.BaseTimestamp > math.MaxInt64-high) {
+	if !ok || sumOverflows(h.BaseTimestamp, low) || sumOverflows(h.BaseTimestamp, high) {
 		return 0, 0, h.explain(section)
 	}
 	if h.IsLogAppendTime() {
 		return h.MaxTimestamp, h.MaxTimestamp, nil
 	}
 	return h.BaseTimestamp + low, h.BaseTimestamp + high, nil
+}
+
+// sumOverflows reports whether base+delta does not fit an int64.
+func sumOverflows(base, delta int64) bool {
+	if delta < 0 {
+		return base < math.MinInt64-delta
+	}
+	return base > math.MaxInt64-delta
 }
 
 // LargestRecord returns the size of the largest record, without its length prefix, in a section that Inspect accepts.
@@ -36,8 +43,7 @@ func LargestRecord(section []byte) (size int) {
 	return size
 }
 
-// explain says what is wrong with records that Inspect does not take, in the
-// words of who would read them.
+// explain returns a detailed error for records that Inspect has rejected, by reading them again with a Reader.
 func (h *Header) explain(section []byte) error {
 	r := NewReader(*h, section)
 	for want := h.BaseOffset; r.Next(); want++ {
@@ -51,8 +57,8 @@ func (h *Header) explain(section []byte) error {
 	return r.err
 }
 
-// Intact reports whether buf begins with a whole batch with a right CRC. What else
-// is wrong with its header is then as it was sent.
+// Intact reports whether buf begins with a complete batch whose CRC matches. If so, an invalid header is the sender's
+// fault and not corruption.
 func Intact(buf []byte) bool {
 	if len(buf) < HeaderLen {
 		return false
@@ -62,12 +68,11 @@ func Intact(buf []byte) bool {
 		crc32.Checksum(buf[crcFrom:end], castagnoli) == binary.BigEndian.Uint32(buf[17:])
 }
 
-// walk passes over count records, which must fill b, and returns the least and
-// the greatest timestamp delta. It is what a Reader does without the records, at
-// a quarter of the time: the leader does this to every record that it appends.
+// walk validates count records, which must fill b, and returns the lowest and highest timestamp delta. It takes a
+// quarter of a Reader's time, which matters because a leader validates every record that it appends.
 //
-// Varints stay zigzag encoded where that does. Whatever reaches beyond a record
-// is found at its end: places only grow, and one beyond the end of b stays there.
+// Varints stay zigzag encoded where possible. An overrun is detected only at the end of a record, which is safe because
+// positions only grow, and the helpers tolerate a position beyond b.
 func walk(b []byte, count int64) (low, high int64, ok bool) {
 	low, high = math.MaxInt64, math.MinInt64
 	at := 0 // where the record ends

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// readAll is what Inspect is to agree with: the records as a consumer reads them.
+// readAll reads the records as a consumer does. It is the reference for Inspect.
 func readAll(h batch.Header, section []byte) (earliest, latest int64, ok bool) {
 	earliest, latest = math.MaxInt64, math.MinInt64
 	want := h.BaseOffset
@@ -40,7 +40,7 @@ func agree(t *testing.T, h batch.Header, section []byte) bool {
 	return true
 }
 
-// TestInspect: what the header says of the times does not matter.
+// TestInspect checks that the timestamps in the header do not affect the result.
 func TestInspect(t *testing.T) {
 	var b batch.Builder
 	three(t, &b)
@@ -62,7 +62,7 @@ func TestInspect(t *testing.T) {
 	require.EqualValues(t, 5, latest)
 }
 
-// TestInspectRefuses holds what is wrong against what the error says.
+// TestInspectRefuses checks that each error names the defect.
 func TestInspectRefuses(t *testing.T) {
 	var b batch.Builder
 	three(t, &b)

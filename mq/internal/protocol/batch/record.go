@@ -3,7 +3,6 @@ package batch
 import (
 	"encoding/binary"
 	"fmt"
-	"math"
 )
 
 // Record is one record of a batch. Key, Value and what Headers yields alias the
@@ -16,7 +15,7 @@ type Record struct {
 	Headers   Headers
 }
 
-// Headers are the headers of a record, not yet taken apart.
+// Headers holds the encoded headers of a record.
 type Headers struct {
 	count int
 	raw   []byte
@@ -88,8 +87,8 @@ func (r *Reader) Record() Record { return r.rec }
 // Err returns what ended the iteration early, wrapping ErrCorrupt, or nil.
 func (r *Reader) Err() error { return r.err }
 
-// readShort is read for the usual record, which has no headers and only short varints. It
-// reports false, and has changed nothing, for any other, and for one that is wrong.
+// readShort is the fast path of read, for a record with no headers and only short varints. For any other record, or an
+// invalid one, it returns false and changes nothing.
 func (r *Reader) readShort() bool {
 	b := r.d.b
 	n, body := shortVarint(b, 0)
@@ -98,13 +97,20 @@ func (r *Reader) readShort() bool {
 	if q == 0 {
 		delta, q = longVarint(b, p)
 	}
+
 	key, keyAt := shortVarint(b, q)
 	keyEnd := skipBytes(b, keyAt, key)
 	value, valueAt := shortVarint(b, keyEnd)
 	end := skipBytes(b, valueAt, value)
-	if body == 0 || p == 0 || keyAt == 0 || valueAt == 0 || (n|ts|delta)&1 != 0 || end >= len(b) || b[end] != 0 || end+1 != body+int(n/2) {
+	shortLengths := body != 0 && keyAt != 0 && valueAt != 0
+	if !shortLengths || p == 0 || (n|ts|delta)&1 != 0 { // an odd zigzag value is negative
 		return false
 	}
+	noHeaders := end < len(b) && b[end] == 0
+	if !noHeaders || end+1 != body+int(n/2) {
+		return false
+	}
+
 	offset, stamp := int64(delta/2), r.h.BaseTimestamp+int64(ts/2)
 	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
 		return false
@@ -112,6 +118,7 @@ func (r *Reader) readShort() bool {
 	if r.h.IsLogAppendTime() {
 		stamp = r.h.MaxTimestamp
 	}
+
 	rec := &r.rec
 	rec.Offset, rec.Timestamp, rec.Key, rec.Value, rec.Headers = r.h.BaseOffset+offset, stamp, nil, nil, Headers{raw: b[:0]}
 	if key != nullLength {
@@ -131,6 +138,7 @@ func (r *Reader) read() bool {
 	}
 	d := decoder{b: r.d.b[:n:n]}
 	r.d.b = r.d.b[n:]
+
 	d.skip(1) // attributes, unused
 	ts := d.varint()
 	delta := d.varint()
@@ -140,6 +148,7 @@ func (r *Reader) read() bool {
 	if d.bad || count < 0 || count > int64(len(d.b))/2 {
 		return r.fail("record of length", n)
 	}
+
 	r.rec.Headers = Headers{count: int(count), raw: d.b}
 	for range count {
 		if k := d.bytes(); k == nil {
@@ -150,6 +159,7 @@ func (r *Reader) read() bool {
 	if d.bad || len(d.b) != 0 {
 		return r.fail("record of length", n)
 	}
+
 	if delta <= r.last || delta > int64(r.h.LastOffsetDelta) {
 		return r.fail("offset delta", delta)
 	}
@@ -159,7 +169,7 @@ func (r *Reader) read() bool {
 		r.rec.Timestamp = r.h.MaxTimestamp
 		return true
 	}
-	if (ts > 0 && r.h.BaseTimestamp > math.MaxInt64-ts) || (ts < 0 && r.h.BaseTimestamp < math.MinInt64-ts) {
+	if sumOverflows(r.h.BaseTimestamp, ts) {
 		return r.fail("timestamp delta", ts)
 	}
 	r.rec.Timestamp = r.h.BaseTimestamp + ts
