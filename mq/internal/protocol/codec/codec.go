@@ -42,13 +42,11 @@ func Compress(dst, src []byte, c batch.Codec, level int) ([]byte, error) {
 	return dst, fmt.Errorf("%w %d", ErrUnknown, int8(c))
 }
 
-// Decompress appends to dst what src, compressed with c, holds, and returns the
-// extended slice. limit bounds the appended bytes; 0 means DefaultLimit. It
-// returns ErrTooLarge beyond the limit, and an error wrapping ErrCorrupt for bytes
-// that are not of the codec; dst is then returned as it was. None copies. dst and
-// src must not overlap.
+// Decompress appends to dst the result of decompressing src with c, and returns the extended slice. limit bounds the
+// appended bytes; 0 means DefaultLimit. It returns ErrTooLarge beyond the limit, and an error wrapping ErrCorrupt for
+// bytes that are not of the codec; dst is then returned as it was. None copies. dst and src must not overlap.
 //
-// How much src shrank does not matter: a producer may write a batch of zeros.
+// The compression ratio is not limited, since a producer may write a batch of zeros.
 func Decompress(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {
 	return decompressLimited(dst, src, c, limit, anyForm)
 }
@@ -124,8 +122,8 @@ func (b *Budget) Decompress(dst, src []byte, c batch.Codec) ([]byte, error) {
 	return out, err
 }
 
-// EachRecord calls fn for every record from an offset on in whole batches, control batches left out, and returns the
-// offset after them. A batch cut short at the end is no error. fn copies what it keeps of key and value.
+// EachRecord calls fn for every record at or after from in the complete batches of buf, and returns the offset after
+// those batches. It skips control batches and a truncated last batch. fn must copy key and value to keep them.
 func EachRecord(buf []byte, from int64, fn func(offset int64, key, value []byte)) (next int64, err error) {
 	return EachBatch(buf, from, func(h *batch.Header, b []byte) error { return Records(h, b, from, fn) })
 }

@@ -178,7 +178,7 @@ func TestLimit(t *testing.T) {
 	require.ErrorIs(t, err, codec.ErrUnknown)
 }
 
-// TestBombs: small inputs that unfold to a lot are refused, with bounded memory.
+// TestBombs checks that decompression bombs are refused with bounded memory.
 func TestBombs(t *testing.T) {
 	bomb := make([]byte, 20<<20)
 	for _, c := range codecs[1:] {

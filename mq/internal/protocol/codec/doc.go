@@ -7,8 +7,8 @@
 //	lz4     LZ4 frames
 //	zstd    Zstandard frames
 //
-// Decompress reads all that its libraries do, since brokers have stored such batches. DecompressPortable, for what
-// producers send, refuses what Apache Kafka's Java client cannot read:
+// Decompress accepts every form that its libraries accept, since brokers have stored such batches. DecompressPortable,
+// for what producers send, refuses what Apache Kafka's Java client cannot read:
 //
 //	gzip    an empty member before another
 //	snappy  S2's extensions

@@ -57,6 +57,7 @@ func checkLZ4Frame(src []byte) error {
 	if len(src) < lz4HeaderMin || !bytes.HasPrefix(src, lz4Magic) {
 		return errors.New("no standard frame: Kafka has neither legacy nor skippable ones")
 	}
+
 	flags, descriptor := src[4], src[5]
 	optional := func(flag byte, size int) int {
 		if flags&flag == 0 {
@@ -70,6 +71,7 @@ func checkLZ4Frame(src []byte) error {
 	case flags&^(lz4BlockChecksum|lz4ContentSize|lz4ContentChecksum) != lz4Version|lz4Independent, descriptor&0xcf != 0x40:
 		return fmt.Errorf("frame descriptor %#x has a dictionary, reserved bits or an unknown version", src[4:6])
 	}
+
 	blockMax := 1 << (8 + 2*(descriptor>>4))
 	at := lz4HeaderMin + optional(lz4ContentSize, 8)
 	for {
@@ -109,7 +111,8 @@ func checkLZ4Block(b []byte, blockMax int) error {
 		}
 		at += literals
 		if at >= len(b) {
-			if at > len(b) || literals == 0 || (out > 0 && literals < lz4LastLiterals) {
+			tooFewLiterals := literals == 0 || (out > 0 && literals < lz4LastLiterals)
+			if at > len(b) || tooFewLiterals {
 				break
 			}
 			return nil

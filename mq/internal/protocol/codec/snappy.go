@@ -62,6 +62,7 @@ func decompressSnappy(dst, src []byte, limit int, strict strictness) ([]byte, er
 	if len(src) < len(xerialHeader) {
 		return dst, corrupt(batch.Snappy, errShort)
 	}
+
 	src = src[len(xerialHeader):]
 	start := len(dst)
 	for len(src) > 0 {

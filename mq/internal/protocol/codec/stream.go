@@ -91,6 +91,7 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 		r.src.Reset(nil)
 		gzipReaders.Put(r)
 	}()
+
 	r.src.Reset(src)
 	for start := len(dst); ; {
 		if err := r.zr.Reset(&r.src); err != nil {
@@ -115,7 +116,8 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 	}
 }
 
-// errEmptyMember: Java's reader calls itself for each such member, so that a run of them overflows its stack.
+// errEmptyMember rejects an empty gzip member. Java's reader recurses for each one, so a run of them overflows its
+// stack.
 var errEmptyMember = errors.New("an empty member before another")
 
 type lz4Reader struct {

@@ -13,10 +13,9 @@ import (
 // takes no memory, since whole frames are decoded in place.
 const maxWindow = 128 << 20
 
-// zstdDecoder is made when the program starts, and not when first needed, since
-// it hides channels: those made inside a testing/synctest bubble must not be used
-// outside it. Its buffers come with use. Encoders are used as streams, which need
-// no channels, so they can be pooled.
+// zstdDecoder is made when the program starts, and not when first needed, since it contains channels: those made inside
+// a testing/synctest bubble must not be used outside it. It allocates its buffers on first use. Encoders are used as
+// streams, which need no channels, so they can be pooled.
 var zstdDecoder = func() *zstd.Decoder {
 	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecodeAllCapLimit(true),
 		zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderLowmem(true))
@@ -38,6 +37,7 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 	if level != 0 {
 		l = zstd.EncoderLevelFromZstd(min(max(level, 1), 22))
 	}
+
 	w, _ := zstdWriters[l].Get().(*zstdWriter)
 	if w == nil {
 		zw, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(l), zstd.WithEncoderConcurrency(1),
@@ -47,6 +47,7 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 		}
 		w = &zstdWriter{zw: zw}
 	}
+
 	w.out.b = dst
 	w.zw.ResetContentSize(&w.out, int64(len(src)))
 	_, err := w.zw.Write(src)
@@ -54,6 +55,7 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 	if err == nil {
 		err = e
 	}
+
 	dst, w.out.b = w.out.b, nil
 	if err == nil {
 		w.zw.Reset(nil)
@@ -65,29 +67,29 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 func decompressZstd(dst, src []byte, limit int) ([]byte, error) {
 	start := len(dst)
 	var h zstd.Header
-	room := min(max(4*len(src), 4096, cap(dst)-start), limit) // all there is: trying again costs more
+	capacity := min(max(4*len(src), 4096, cap(dst)-start), limit) // use all spare capacity, since a retry costs more
 	if err := h.Decode(src); err == nil && h.HasFCS && !h.Skippable {
 		if h.FrameContentSize > uint64(limit) {
 			return dst, ErrTooLarge
 		}
-		room = int(h.FrameContentSize)
+		capacity = int(h.FrameContentSize)
 	}
-	// The decoder fills the capacity it is given and no more. Where the frame
-	// does not say its size, as librdkafka's and the Java client's do not, try
-	// again with more room, whatever the error: too little room in the middle of
-	// a block shows as other ones than ErrDecoderSizeExceeded.
+
+	// The decoder never grows its buffer. Frames from librdkafka and the Java client do not declare their size, so for
+	// such frames retry with a larger buffer after any error: running out of space within a block is not reported as
+	// ErrDecoderSizeExceeded.
 	sized := h.HasFCS
 	for {
-		grown := grow(dst, room)[:start]
-		out, err := zstdDecoder.DecodeAll(src, grown[:start:start+room])
+		grown := grow(dst, capacity)[:start]
+		out, err := zstdDecoder.DecodeAll(src, grown[:start:start+capacity])
 		switch {
 		case err == nil:
 			return out, nil
-		case !errors.Is(err, zstd.ErrDecoderSizeExceeded) && (sized || room >= limit):
+		case !errors.Is(err, zstd.ErrDecoderSizeExceeded) && (sized || capacity >= limit):
 			return dst, corrupt(batch.Zstd, err)
-		case room >= limit:
+		case capacity >= limit:
 			return dst, ErrTooLarge
 		}
-		room = min(4*room+4096, limit)
+		capacity = min(4*capacity+4096, limit)
 	}
 }
