@@ -8,16 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// SubscriptionsMax bounds those of one member, and SubscriptionBytesMax their groups and filters together.
+// SubscriptionsMax bounds one member's subscriptions, and SubscriptionBytesMax the total size of their group names and
+// filters.
 const (
 	SubscriptionsMax     = 4096
 	SubscriptionBytesMax = 256 << 10
 )
 
-// Limits bound what waits for a member.
+// Limits bounds the messages queued for a member.
 type Limits struct {
-	// BytesMax may wait for each member. What is beyond BytesFree also needs Reserve to agree, which stands for a
-	// budget of all members: those that keep up so get their messages while others have used the budget up.
+	// BytesMax bounds each member's queue. Beyond BytesFree, a message also needs Reserve to grant it from a budget
+	// that all members share. So a member that keeps up still gets its messages when others have exhausted that budget.
 	BytesFree, BytesMax int
 	Reserve             func(bytes int64) bool
 }
@@ -30,7 +31,7 @@ type Hub struct {
 	subs    []*subscription
 	turn    uint64 // counts messages
 
-	// These last for one message or one request, and are kept for their memory.
+	// These are scratch slices for one message or request.
 	chosen     []*group
 	hit, woken []*Member
 }
@@ -44,7 +45,7 @@ type Member struct {
 	mail     Ops
 	reserved int64
 	lost     bool   // messages are dropped until the next Take
-	hits     []byte // the subscriptions that get the message at hand
+	hits     []byte // ids of the subscriptions that get the current message
 }
 
 type subscription struct {
@@ -60,15 +61,15 @@ type subscription struct {
 type group struct {
 	name string
 	size int
-	next *subscription // gets the message at hand
+	next *subscription // gets the current message
 }
 
-// Rights are those of a request's client.
+// Rights holds the permissions of the client that sent a request.
 type Rights struct {
 	Refusals
-	// Ask says why it may not get responses, and so may not send requests.
+	// Ask is the error code for a client that may not receive responses, and so may not send requests.
 	Ask kerr.Code
-	// Subscribe says why it may not subscribe in a group, which is empty for none.
+	// Subscribe returns None if the client may subscribe in a group, or else the error code. The group may be empty.
 	Subscribe func(group string) kerr.Code
 }
 
@@ -113,7 +114,7 @@ func (h *Hub) Review(m *Member, rights *Rights) {
 	h.sweep()
 }
 
-// Apply carries out the operations of a request. It returns the members that had no mail before and have got messages,
+// Apply carries out the operations of a request. It returns the members whose queues were empty and now have messages,
 // in a slice that the next call reuses.
 func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 	clear(h.woken)
@@ -198,6 +199,7 @@ func (h *Hub) publish(from *Member, op Op) {
 			g.next = s
 		}
 	}
+
 	for _, g := range h.chosen {
 		h.serve(g.next)
 		g.next = nil
@@ -209,6 +211,7 @@ func (h *Hub) publish(from *Member, op Op) {
 	if len(h.hit) == 0 && op.ID != 0 {
 		from.mail.Add(Op{Kind: Unheard, ID: op.ID})
 	}
+
 	clear(h.hit)
 	h.chosen, h.hit = h.chosen[:0], h.hit[:0]
 }
@@ -229,7 +232,7 @@ func (h *Hub) serve(s *subscription) {
 	s.served, m.hits = h.turn, binary.AppendUvarint(m.hits, s.id)
 }
 
-// post adds a message to a member's mail, if there is space.
+// post queues a message for a member. If the queue is full, it drops the message and queues one Lost instead.
 func (h *Hub) post(m *Member, op Op) {
 	if !m.HasMail() {
 		h.woken = append(h.woken, m)
@@ -248,12 +251,13 @@ func (h *Hub) post(m *Member, op Op) {
 	}
 }
 
-// done needs no space: it answers an operation of the member's own request, whose response takes it along.
+// done queues the result of one of the member's own operations. It ignores the limits, because the response to the
+// current request delivers it.
 func (m *Member) done(id uint64, code kerr.Code) {
 	m.mail.Add(Op{Kind: Done, ID: id, Peer: uint64(code)})
 }
 
-// HasMail says that Take has something to return.
+// HasMail reports whether Take has something to return.
 func (m *Member) HasMail() bool { return len(m.mail) > 0 }
 
 // Take returns the operations that wait for a member, valid until the next call of the hub, and the bytes that were

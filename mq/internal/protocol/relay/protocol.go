@@ -24,7 +24,7 @@ const (
 	RepliesSuffix = ".replies"
 )
 
-// Kind says what an Op is. The numbers travel.
+// Kind is the type of an Op. The numbers are part of the wire format.
 type Kind uint64
 
 const (
@@ -32,16 +32,17 @@ const (
 	Subscribe Kind = iota
 	// Unsubscribe ends the subscription ID.
 	Unsubscribe
-	// Publish has the message Body, which is the request ID unless that is 0.
+	// Publish sends the message Body. If ID is not 0, the message is a request with that id.
 	Publish
 	// Flush asks for Done.
 	Flush
-	// Reply has the message Body for the request ID of the member Peer. It travels both ways; the kinds below come
-	// from the broker.
+	// Reply answers request ID of member Peer with the message Body. Both sides send it; only the broker sends the
+	// kinds below.
 	Reply
 	// Deliver is a Publish of the member Peer, for the subscriptions whose ids are in Meta as unsigned varints.
 	Deliver
-	// Done has the code Peer for the subscription, request or flush ID. An error ends a subscription, at any time.
+	// Done reports the result of the subscription, request or flush ID, with the error code in Peer. An error may end a
+	// subscription at any time.
 	Done
 	// Unheard says that no subscription wants the request ID.
 	Unheard
@@ -121,7 +122,7 @@ func Encode(b *batch.Builder, key, value []byte, headers []batch.RecordHeader) [
 	return r.Rest()
 }
 
-// Decode reads the body of a message that ReadFrom has passed.
+// Decode reads the body of a message that ReadFrom has validated.
 func Decode(body []byte) batch.Record {
 	r := batch.NewReader(batch.Header{Count: 1}, body)
 	r.Next()

@@ -36,7 +36,7 @@ func TestGoldenBytes(t *testing.T) {
 	require.Equal(t, "\x00\x00\x00\x01\x00\x02\x00\x03\x00\x04\x08\x00\x00\x00\x00", string(resp.AppendTo(nil)))
 }
 
-// serve shows that a request which can be read makes a response which can be read, and leaves nothing behind.
+// serve checks that a decodable request yields a decodable response and leaves no state behind.
 func serve(t *testing.T, b []byte) {
 	var req Request
 	_ = new(Response).ReadFrom(b)
