@@ -13,8 +13,8 @@ import (
 // Message is a message of kmsg: a request or a response, with its version set, or one of its other encoded types.
 type Message interface{ ReadFrom([]byte) error }
 
-// What a message may decode to: ExpansionMax times its own size, and ExpansionFree on top, which is for small messages
-// that are made of small things. Dense ones of real clients (thousands of topics with short names) come to 10 times.
+// Decoding a message may allocate ExpansionMax times its size, plus ExpansionFree for the sake of small messages. The
+// densest messages of real clients, with thousands of short topic names, expand 10 times.
 const (
 	ExpansionMax  = 16
 	ExpansionFree = 64 << 10
@@ -23,8 +23,8 @@ const (
 // unknownTagCost is what the first unknown tagged field of a structure makes kmsg allocate: a map.
 const unknownTagCost = 384
 
-// Decode checks b, then has m read it. Byte slices in m alias b. Bytes behind the message are ignored. It may be called
-// concurrently.
+// Decode checks b and then decodes it into m. Byte slices in m alias b, and trailing bytes are ignored. It is safe for
+// concurrent use.
 func Decode(m Message, b []byte) error {
 	if _, err := check(m, b); err != nil {
 		return err
@@ -32,7 +32,7 @@ func Decode(m Message, b []byte) error {
 	return m.ReadFrom(b)
 }
 
-// DecodeAlias is Decode, but strings alias b too, where m can have it so.
+// DecodeAlias is like Decode, but strings alias b too if m supports that.
 func DecodeAlias(m Message, b []byte) error {
 	u, ok := m.(kmsg.UnsafeReadFrom)
 	if !ok {
@@ -44,13 +44,13 @@ func DecodeAlias(m Message, b []byte) error {
 	return u.UnsafeReadFrom(b)
 }
 
-// Held checks b and returns how many bytes m allocates when it reads b, generously: what b itself has does not count.
+// Held checks b, and returns an upper estimate of the bytes that decoding it into m allocates, not counting b itself.
 func Held(m Message, b []byte) (int64, error) {
 	w, err := walk(m, b)
 	return budget(len(b)) - w.budget, err
 }
 
-// SkipTags returns what follows the tagged fields that b, the rest of a header, begins with.
+// SkipTags skips a header's tagged fields at the start of b, and returns the rest.
 func SkipTags(b []byte) ([]byte, error) {
 	w := walker{b: b, flexible: true, budget: budget(len(b))}
 	if !w.tags(nil) {
@@ -86,15 +86,15 @@ func walk(m Message, b []byte) (walker, error) {
 	return w, nil
 }
 
-// walker walks through a message. Its methods return false when it ends there.
+// walker validates a message against its layout. Its methods return false at the first error.
 type walker struct {
 	b        []byte // what is left
 	version  int16
 	flexible bool
-	// budget is how many bytes what is left may have allocated.
+	// budget is how many more bytes decoding may allocate.
 	budget int64
 
-	// Where and why it ended.
+	// path and why describe the error.
 	path []string // innermost first
 	why  string
 }
@@ -107,7 +107,7 @@ func (w *walker) err() error {
 	return errors.New("wire: " + path.String() + w.why)
 }
 
-// fail notes why, with the number in question.
+// fail records an error and returns false. why is a format with one verb, for n.
 func (w *walker) fail(why string, n int64) bool {
 	w.why = fmt.Sprintf(why+", %d bytes left", n, len(w.b))
 	return false
@@ -147,6 +147,7 @@ func (w *walker) value(f *field) bool {
 		}
 		return w.fields(f.elem) && w.tags(f.elem)
 	}
+
 	n, ok := w.length(f)
 	switch {
 	case n == 0 || !ok:
@@ -165,6 +166,7 @@ func (w *walker) value(f *field) bool {
 	case f.elem == nil:
 		return w.skip(n * int64(f.size))
 	}
+
 	for range n {
 		if !w.fields(f.elem) || (f.kind == array && !w.tags(f.elem)) {
 			return false
@@ -182,6 +184,7 @@ func (w *walker) tags(fields []field) bool {
 		w.b = w.b[1:]
 		return true
 	}
+
 	n, ok := w.uvarint()
 	if !ok {
 		return false
@@ -189,6 +192,7 @@ func (w *walker) tags(fields []field) bool {
 	if n > int64(len(w.b)/2) { // a tagged field has two bytes at least
 		return w.fail("%d tagged fields", n)
 	}
+
 	for range n {
 		tag, _ := w.uvarint()
 		size, ok := w.uvarint()
@@ -226,7 +230,7 @@ func (w *walker) tagged(fields []field, tag, size int64) bool {
 	return w.charge(unknownTagCost) && w.skip(size)
 }
 
-// length takes the length of a string or bytes, or the count of an array: 0 if it is null and may be.
+// length reads the length of a string, a byte array or an array. It returns 0 for a permitted null.
 func (w *walker) length(f *field) (n int64, ok bool) {
 	switch {
 	case w.flexible:

@@ -7,14 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// What our consumer and our brokers add to ConsumerGroupHeartbeat, so that a consumer which was written for classic
-// groups behaves as it does there.
+// These are our extensions of ConsumerGroupHeartbeat. They let a consumer that was written for classic groups behave
+// the same under the consumer protocol.
 const (
-	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and
-	// roundrobin. It divides as range does.
+	// ClassicRange is the assignor name of a member that can also join a classic group, with the assignors range and
+	// roundrobin. It assigns partitions as range does.
 	ClassicRange = "classic-range"
-	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the
-	// response to it. Brokers that know it also echo it in ConsumerGroupDescribe.
+	// sessionTag is the tagged field with a session timeout: the requested value in a request, and the granted value in
+	// the response. Brokers that know it also echo it in ConsumerGroupDescribe.
 	sessionTag = 10_000
 )
 
@@ -44,8 +44,8 @@ const RenewalTag = 10_143
 // subscriptionVersionMax is the newest version of a member's metadata.
 const subscriptionVersionMax = 3
 
-// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, name a version and end before what
-// that version adds: the newest version that can be read counts.
+// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, declare a version but omit its new
+// fields, so it falls back to the newest version that decodes.
 func DecodeSubscription(b []byte) (kmsg.ConsumerMemberMetadata, error) {
 	meta := kmsg.NewConsumerMemberMetadata()
 	err := Decode(&meta, b)

@@ -3,13 +3,13 @@
 //
 // The decoding itself is done by kmsg, which trusts counts: it loops as often as a count of tagged fields says, up to
 // four billion times, and allocates arrays of as many elements as there are bytes left, each up to 200 bytes large. So
-// [Decode] walks the bytes first, by a table of layouts and without allocating, and lets kmsg see only what is all
-// there and decodes to a bounded number of bytes. The rest of mq calls Decode, never a ReadFrom of kmsg. [Steady] is a
-// shortcut for the few messages that make up most traffic.
+// [Decode] walks the bytes first, by a table of layouts and without allocating, and lets kmsg see only messages that
+// are complete and decode to a bounded number of bytes. The rest of mq calls Decode, never a ReadFrom of kmsg. [Steady]
+// is a shortcut for the few messages that make up most traffic.
 //
-// What Apache Kafka refuses is refused: a null where none may be, a string of more than 32767 bytes, an array or a
-// tagged field that is longer than what is left. What it lets pass is let pass: bytes behind the last field of a
-// message, unknown tagged fields.
+// Decode refuses what Apache Kafka refuses: a null in a field that is not nullable, a string of more than 32767 bytes,
+// and an array or tagged field that is longer than the remaining bytes. Like Kafka, it accepts trailing bytes and
+// unknown tagged fields.
 //
 // kmsg encodes a message as nil if a string is too long. Strings that were decoded fit. Code that encodes any other
 // calls [AppendResponse], or checks for nil and returns [EncodeError].

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// layout says what follows what in a message.
+// layout lists the fields of a message in wire order.
 type layout struct {
 	// flexible is the first version with compact lengths and tagged fields (KIP-482).
 	flexible int16
@@ -19,17 +19,17 @@ type layout struct {
 type field struct {
 	name string
 	kind kind
-	// from and to are the versions that have it, both included.
+	// from and to are the first and last versions that have the field.
 	from, to int16
 	// nullFrom is the first version in which it may be null.
 	nullFrom int16
 	// tag is its number if it is a tagged field, else -1.
 	tag int64
-	// size is how many bytes it has, or an array's elements have, if they have no fields.
+	// size is the size in bytes of a number, or of each element in an array of numbers.
 	size int
 	// elem are the fields of a structure, or of an array's elements.
 	elem []field
-	// cost is how many bytes kmsg allocates for it, at most; for an array: for each element.
+	// cost is the most bytes that kmsg allocates for the field, or for each element of an array.
 	cost int64
 }
 
@@ -44,7 +44,7 @@ const (
 	structure             // fields
 )
 
-// never is a version that none is.
+// never is higher than any real version.
 const never = math.MaxInt16
 
 var sizes = map[string]int{"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "float64": 8, "uuid": 16}
@@ -59,7 +59,7 @@ func parse(flexible int16, s string) *layout {
 	return l
 }
 
-// parser takes a description apart from its front.
+// parser consumes the text of a layout.
 type parser struct{ s string }
 
 func (p *parser) eat(prefix string) bool {
@@ -68,10 +68,14 @@ func (p *parser) eat(prefix string) bool {
 	return ok
 }
 
-// word takes the characters up to the first that is none of a name.
+// word consumes a run of letters and digits.
 func (p *parser) word() string {
 	n := strings.IndexFunc(p.s+" ", func(r rune) bool {
-		return !((r >= '0' && r <= '9') || (r >= 'A' && r <= 'Z') || (r >= 'a' && r <= 'z'))
+		switch {
+		case r >= '0' && r <= '9', r >= 'A' && r <= 'Z', r >= 'a' && r <= 'z':
+			return false
+		}
+		return true
 	})
 	w := p.s[:n]
 	p.s = p.s[n:]
@@ -138,7 +142,8 @@ func (p *parser) kind(f *field) {
 	}
 }
 
-// priced returns f with its cost, generously: numbers count as if they were all of the largest size.
+// priced returns f with its cost set. The estimate is high, since every number in a structure counts as at least 8
+// bytes.
 func (f field) priced() field {
 	inner := int64(f.size)
 	if f.kind == array || f.kind == structure {
@@ -151,7 +156,7 @@ func (f field) priced() field {
 	return f
 }
 
-// held is how many bytes a field takes in the structure that it is a field of, and what it points to.
+// held returns the bytes that a field adds to its enclosing Go struct, including a value that it points to.
 func (f field) held() int64 {
 	switch f.kind {
 	case fixed:
@@ -168,7 +173,7 @@ func (f field) held() int64 {
 	}
 }
 
-// of returns the layout of m, and which version of it b is in. kmsg's values begin with their version.
+// of returns the layout of m and the version of b. Messages other than requests and responses begin with their version.
 func of(m Message, b []byte) (l *layout, version int16) {
 	switch m := m.(type) {
 	case kmsg.Request:

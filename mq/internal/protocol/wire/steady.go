@@ -13,8 +13,8 @@ const (
 	steadyElementsMax = 32
 )
 
-// Steady decodes the messages that a connection repeats all day: Produce, Fetch, ShareFetch and ShareAcknowledge. It
-// needs one pass and reuses its memory, where Decode needs two and allocates every array.
+// Steady decodes the messages that make up most traffic: Produce, Fetch, ShareFetch and ShareAcknowledge. It needs one
+// pass and reuses its memory, where Decode needs two and allocates every array.
 //
 // It takes small messages of flexible versions that have nothing rare in them, such as an error's text. For any other
 // bytes, also malformed ones, it returns nil, and the caller turns to Decode. A message may be changed, and is valid
@@ -82,7 +82,7 @@ func made[T any](p **T) *T {
 	return *p
 }
 
-// steadyVersion says that Steady knows the fields of a version.
+// steadyVersion reports whether Steady knows the fields of a version.
 func steadyVersion(key, version int16) bool {
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
@@ -108,7 +108,7 @@ func scan(key, version int16, b []byte) (r scanner, ok bool) {
 	return r, len(b) <= SteadyBytesMax && steadyVersion(key, version)
 }
 
-// The bytes for what is not there.
+// The encodings of absent values.
 const (
 	noTags     = 0
 	null       = 0
@@ -154,7 +154,8 @@ func (r *scanner) expect(c byte) {
 // length returns a compact length that is not null.
 func (r *scanner) length() int {
 	u, n := binary.Uvarint(r.b)
-	if n <= 0 || n > binary.MaxVarintLen32 || u == null || u-1 > uint64(len(r.b)-n) {
+	valid := n > 0 && n <= binary.MaxVarintLen32 && u != null
+	if !valid || u-1 > uint64(len(r.b)-n) {
 		r.decline()
 		return 0
 	}
@@ -169,7 +170,7 @@ func (r *scanner) bytes() []byte {
 	return b
 }
 
-// text reads a string into last, which as a rule has it already, and returns last.
+// text reads a string into last, and returns last. It allocates only if the string differs from the previous one.
 func (r *scanner) text(last *string) *string {
 	if b := r.bytes(); *last != string(b) {
 		*last = string(b)
@@ -202,8 +203,8 @@ func elements[T any](r *scanner, store *[]T) []T {
 	return (*store)[at : at+n : at+n]
 }
 
-// Extend makes a list of a message that is built again and again one longer, and returns the last element as an earlier
-// message left it, with the memory of its own lists.
+// Extend grows a list of a reused message by one element, and returns that element. The element is not cleared, so the
+// caller can reuse the memory of its nested lists.
 func Extend[T any](list *[]T) *T {
 	n := len(*list)
 	*list = slices.Grow(*list, 1)[:n+1]

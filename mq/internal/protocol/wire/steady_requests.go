@@ -48,6 +48,7 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	m := &s.m
 	*m, s.topics, s.partitions = kmsg.FetchRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
 	m.Default()
+
 	if r.version <= 14 {
 		m.ReplicaID = r.int32()
 	}
@@ -66,6 +67,7 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 		}
 		r.expect(noTags)
 	}
+
 	r.expect(noElements) // forgotten topics
 	m.Rack = *r.text(&s.rack)
 	if r.skip(1) { // a follower sends one tagged field: its number, its size, its value
@@ -96,6 +98,7 @@ func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
 	if r.version >= 2 {
 		m.ShareAcquireMode, m.IsRenewAck = r.int8(), r.int8() != 0
 	}
+
 	m.Topics = elements(r, &s.topics)
 	for i := range m.Topics {
 		t := &m.Topics[i]
@@ -110,6 +113,7 @@ func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
 		}
 		r.expect(noTags)
 	}
+
 	r.expect(noElements) // forgotten topics
 	r.expect(noTags)
 	return m

@@ -79,6 +79,7 @@ func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
 	*m = kmsg.ShareFetchResponse{
 		Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code(), AcquisitionLockTimeoutMillis: r.int32(), Topics: elements(r, &s.topics),
 	}
+
 	for i := range m.Topics {
 		t := &m.Topics[i]
 		*t = kmsg.ShareFetchResponseTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
@@ -96,6 +97,7 @@ func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
 		}
 		r.expect(noTags)
 	}
+
 	r.expect(noElements) // addresses of leaders
 	r.expect(noTags)
 	return m

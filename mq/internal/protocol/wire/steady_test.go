@@ -24,7 +24,7 @@ func steadySamples() []sample {
 	})
 }
 
-// everyday takes out of a filled message what Steady declines.
+// everyday removes from a filled message the fields that Steady declines.
 func everyday(v reflect.Value) {
 	usual := reflect.New(v.Type())
 	usual.Interface().(interface{ Default() }).Default()

@@ -14,7 +14,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 //	Name [A type, ...]   array of structures
 //	Name {A type, ...}   structure
 //
-// They reach to the newest versions that kmsg knows, so that its types are accounted for in whole.
+// The layouts include the newest versions that kmsg knows, so that the cost covers every field of its types.
 
 // requests are the layouts of the requests that brokers serve, by key.
 var requests = [...]*layout{
@@ -150,7 +150,7 @@ var requests = [...]*layout{
 }
 
 // responses are the layouts of their responses. Bytes may be null everywhere: there are brokers (Azure Event Hubs) that
-// send null for nothing.
+// send null for empty bytes.
 var responses = [...]*layout{
 	kmsg.Produce: parse(9, `
 		Topics [Topic string 0-12, TopicID uuid 13+, Partitions [Partition int32, ErrorCode int16, BaseOffset int64,

@@ -62,7 +62,7 @@ func samples() []sample {
 	return all
 }
 
-// fill sets everything in v but versions to something.
+// fill gives every field of v a value, except versions.
 func fill(rng *rand.Rand, v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
@@ -113,8 +113,7 @@ func (s *sample) random(rng *rand.Rand) []byte {
 	return m.AppendTo(nil)
 }
 
-// Whatever kmsg encodes is walked to its last byte, whatever follows; without the last byte, or any more, it is
-// refused.
+// Every message that kmsg encodes is walked exactly to its last byte, whatever follows. A truncated one is refused.
 func TestEverythingEncodedPasses(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for _, s := range samples() {
@@ -186,7 +185,7 @@ func decodeCost(fresh func() encoder, b []byte, limit func(error) int64) (bytes 
 type bomb struct {
 	version  int16
 	flexible bool
-	// n is how many elements the arrays have of whose fields names has one, the others have one.
+	// n is the length of the arrays that names selects. All other arrays have one element.
 	n     int
 	array string
 	// tags is how many unknown tagged fields every structure has, chars how many bytes a string has.
@@ -257,7 +256,7 @@ func arrays(fields []field) (names []string) {
 	return names
 }
 
-// No bytes decode to more than the bound, whether they are refused for it or not, and small ones that are dense pass.
+// No input decodes to more memory than the bound, whether or not it is refused, and small dense messages pass.
 func TestBombs(t *testing.T) {
 	if underRace {
 		t.Skip("the race detector has appends allocate twice")
@@ -300,7 +299,7 @@ func TestBombs(t *testing.T) {
 	require.Positive(t, refused)
 }
 
-// What kmsg would loop or allocate for is refused at once.
+// Counts that would make kmsg loop or allocate are refused at once.
 func TestCountsAreChecked(t *testing.T) {
 	for name, tc := range map[string]struct {
 		key     kmsg.Key
@@ -335,7 +334,7 @@ func TestCountsAreChecked(t *testing.T) {
 	require.ErrorContains(t, err, "4294967295 tagged fields")
 }
 
-// What is checked is what kmsg reads: to the same end, without an error.
+// kmsg decodes every input that passes the check, to the same end and without an error.
 func FuzzDecode(f *testing.F) {
 	all := samples()
 	rng := rand.New(rand.NewPCG(3, 4))
