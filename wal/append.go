@@ -10,6 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// An append must not hold Log.mu during I/O, and readers must never see a part of an append that then fails.
+//  1. appendLocked takes the writing token, which excludes other appends, and releases the mutex.
+//  2. write puts the records into the files, rolling to new segments as needed. Readers cannot see them yet.
+//  3. publishLocked advances the segments' ends under the mutex. After an error, the append is instead rolled back, or
+//     the log is poisoned.
+
 const (
 	// writeBufBytes is how many bytes an append buffers for one write.
 	writeBufBytes = 128 << 10
@@ -97,7 +103,10 @@ func (l *Log) Append(recs ...Record) error {
 
 // appendLocked implements Append, releasing the lock during I/O. If number is set it assigns keys, starting at Next.
 func (l *Log) appendLocked(recs []Record, number bool) error {
-	for (l.writing || l.exclusive) && l.err == nil && !l.closed {
+	for l.writing || l.exclusive {
+		if l.err != nil || l.closed {
+			break
+		}
 		l.writeCond.Wait()
 	}
 	if err := l.usableLocked(); err != nil {
@@ -170,7 +179,8 @@ func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 		if payload < aheadLong {
 			aheadTo = l.segmentBytes
 		}
-	case int64(payload) <= min(max(l.w.pos, preallocMin/2), preallocUpTo): // else the next step would not hold two more
+	// For a larger append, the next step would not hold two more of its size.
+	case int64(payload) <= min(max(l.w.pos, preallocMin/2), preallocUpTo):
 		prealloc = l.prealloc
 	}
 	return prealloc, aheadTo
@@ -287,16 +297,19 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 func (l *Log) writeRecord(w *writer, r *Record) error {
 	size := recordBytes(len(r.Payload))
 	ends := w.rewound || w.pos+size > l.segmentBytes
-	if w.seg == nil || (ends && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax {
+	full := (ends && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax
+	if w.seg == nil || full {
 		if err := l.roll(w, r.Key); err != nil {
 			return err
 		}
 	}
 	w.rewound = false
+
 	if w.pos-w.indexed >= indexStride {
 		w.marks = append(w.marks, indexEntry{r.Key, w.pos})
 		w.indexed = w.pos
 	}
+
 	if len(r.Payload) >= directBytes {
 		return w.writeDirect(r, size)
 	}
@@ -361,7 +374,8 @@ func (w *writer) flush() error {
 // zeroAhead extends the file with zeros before a write of n bytes, where that pays; see aheadStep.
 func (w *writer) zeroAhead(n int) error {
 	end := w.bufOff + int64(n)
-	if end <= w.seg.alloc || end >= w.aheadTo || w.bufOff < aheadMin || w.seg.noAhead {
+	pays := end > w.seg.alloc && end < w.aheadTo && w.bufOff >= aheadMin
+	if !pays || w.seg.noAhead {
 		return nil
 	}
 	step := int64(aheadStep)
@@ -448,7 +462,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 		if s.alloc, err = f.Size(); err != nil {
 			return err
 		}
-		s.remains = remains{end: s.alloc, since: freeSince}
+		s.staleBytes = staleBytes{end: s.alloc, since: freeSince}
 	}
 	w.seg, w.f = s, f
 	w.buf = hdr.append(w.buf)
@@ -520,12 +534,14 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 		l.wantFlush = true
 		l.rolled = l.changes + 1
 	}
+
 	l.next = last + 1
 	l.changes++
 	l.unclean = true
 	l.stats.Appends++
 	l.stats.Records += uint64(len(recs))
 	l.stats.BytesAppended += uint64(payload)
+
 	if l.wantFlush {
 		l.scheduleLocked()
 	}
@@ -537,7 +553,7 @@ func (p *leftover) publish(now int64) {
 		return
 	}
 	p.seg.recent.note(p.seg.end, now)
-	p.seg.index.goOn(p.seg.end)
+	p.seg.index.resumeAt(p.seg.end)
 	p.seg.index.add(p.marks, p.end)
 	p.seg.end, p.seg.last, p.seg.lastAppend = p.end, p.last, now
 }

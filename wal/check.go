@@ -18,14 +18,11 @@ type Severity int
 
 // The severities.
 const (
-	// Note is harmless: files that wait to be used again, that a crash left, or
-	// that the log would build anew.
+	// Note marks a harmless file: one that awaits reuse, that a crash left behind, or that the log would rebuild.
 	Note Severity = iota
-	// Torn is what a crash may leave of records that were never synced; Open
-	// cuts it.
+	// Torn marks unsynced records that a crash left incomplete. Open truncates them.
 	Torn
-	// Corrupt is damage to what was known durable: Open, or who reads there,
-	// gets ErrCorrupt.
+	// Corrupt marks damage to data that was known to be durable. Open, or a read of that data, returns ErrCorrupt.
 	Corrupt
 )
 
@@ -47,9 +44,9 @@ type Finding struct {
 	Severity Severity
 	// File is the file's name in the directory.
 	File string
-	// Offset is where in the file, in bytes.
+	// Offset is the position in the file, in bytes.
 	Offset int64
-	// Text says what.
+	// Text describes the finding.
 	Text string
 }
 
@@ -61,9 +58,9 @@ func (f Finding) String() string {
 // SegmentReport is what Check saw of a segment.
 type SegmentReport struct {
 	SegmentInfo
-	// Records are those that are whole.
+	// Records is the number of intact records.
 	Records int
-	// Indexed says that the index file is there, and right.
+	// Indexed means that the index file exists and is correct.
 	Indexed bool
 }
 
@@ -75,11 +72,11 @@ type Report struct {
 	Clean bool
 	// Segments are those that the manifest names, in key order.
 	Segments []SegmentReport
-	// Findings come by file and offset.
+	// Findings are sorted by file and offset.
 	Findings []Finding
 }
 
-// Records is how many whole records there are.
+// Records returns the number of intact records.
 func (r *Report) Records() int {
 	n := 0
 	for _, s := range r.Segments {
@@ -127,7 +124,7 @@ func (r *Report) add(s Severity, file string, off int64, format string, args ...
 	r.Findings = append(r.Findings, Finding{s, filepath.Base(file), off, fmt.Sprintf(format, args...)})
 }
 
-// addErr adds a CorruptError; other errors it returns.
+// addErr adds a CorruptError as a finding, and returns any other error.
 func (r *Report) addErr(err error) error {
 	if ce, ok := errors.AsType[*CorruptError](err); ok {
 		r.add(Corrupt, ce.File, ce.Offset, "%s", ce.Reason)
@@ -136,11 +133,10 @@ func (r *Report) addErr(err error) error {
 	return err
 }
 
-// Check reads all that there is in a log's directory, every record with its
-// checksums, and says what it found; it writes nothing. Damage is in the Report,
-// and Check goes on behind it; an error means that it could not look: ErrLocked
-// where the log is open for writing, one of the file system, or that the directory
-// holds something else than a log. It does not descend. fsys nil: vfs.OS.
+// Check verifies the files in a log's directory, including every record's checksums, and writes nothing. It lists
+// damage in the Report and continues past it. An error means that the check could not run: the log is open for writing
+// (ErrLocked), the file system failed, or the directory does not hold a log. Check does not enter subdirectories. A nil
+// fsys means vfs.OS.
 func Check(fsys vfs.FS, dir string) (*Report, error) {
 	l, err := newLog(dir, Config{FS: fsys, ReadOnly: true})
 	if err != nil {
@@ -180,6 +176,7 @@ func (c *checker) run() error {
 	if err != nil {
 		return err
 	}
+
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {
 		if len(names) > 0 && !slices.ContainsFunc(names, isLogFile) {
@@ -196,6 +193,7 @@ func (c *checker) run() error {
 	if m == nil {
 		m = &manifest{} // damaged
 	}
+
 	live := map[uint32]bool{}
 	for i, e := range m.entries {
 		live[e.file] = true
@@ -203,19 +201,21 @@ func (c *checker) run() error {
 			return err
 		}
 	}
+
 	r.Clean = m.clean && !l.unclean && r.Err() == nil
 	c.others(names, live)
 	return nil
 }
 
-// isLogFile says whether a log may have a file of this name.
+// isLogFile reports whether a log may have a file of this name.
 func isLogFile(name string) bool {
 	_, segment := parseSegName(name)
 	_, index := parseIndexName(name)
-	return segment || index || name == lockName || name == manifestName || name == manifestName+".tmp"
+	fixed := name == lockName || name == manifestName || name == manifestName+".tmp"
+	return segment || index || fixed
 }
 
-// others tells of the files that are not the log's.
+// others adds a note for each file that the log does not use.
 func (c *checker) others(names []string, live map[uint32]bool) {
 	for _, name := range names {
 		if num, ok := parseSegName(name); ok {
@@ -237,7 +237,7 @@ func (c *checker) others(names []string, live map[uint32]bool) {
 	}
 }
 
-// segment checks one that the manifest names.
+// segment checks a segment that the manifest names.
 func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	l, r := c.l, c.r
 	s := l.newSegment(e.file, e.id, e.first)
@@ -245,11 +245,13 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
 	s.index.covered = segHeaderBytes
 	l.segs = append(l.segs, s)
+
 	if !there {
 		r.add(Corrupt, s.file.name, 0, "segment named in the manifest is missing")
 		r.Segments = append(r.Segments, SegmentReport{SegmentInfo: s.info()})
 		return nil
 	}
+
 	torn := l.stats.TornBytes
 	if err := r.addErr(l.loadSegment(s, clean, Progress{})); err != nil {
 		return err
@@ -257,6 +259,7 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	if n := l.stats.TornBytes - torn; n > 0 {
 		r.add(Torn, s.file.name, s.end, "the records end here; %d bytes behind were never known synced", n)
 	}
+
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err != nil {
 		return err
@@ -266,6 +269,7 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	if err != nil {
 		return err
 	}
+
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	k := segmentCheck{checker: c, s: s, w: window{f: f, end: min(s.end, size), buf: *buf}}
@@ -308,7 +312,7 @@ func (k *segmentCheck) loadIndex() error {
 	return nil
 }
 
-// records reads them all.
+// records verifies all records of the segment, and resumes after damage at the next valid header.
 func (k *segmentCheck) records() error {
 	off, expected := int64(segHeaderBytes), true
 	for off < k.w.end {
@@ -323,7 +327,7 @@ func (k *segmentCheck) records() error {
 			off += h.size()
 			continue
 		}
-		if expected { // once for each stretch
+		if expected { // report each damaged stretch only once
 			k.r.add(Corrupt, k.s.file.name, off, "%s", reason)
 		}
 		expected = false
@@ -331,11 +335,14 @@ func (k *segmentCheck) records() error {
 			return err
 		}
 	}
-	if expected && k.w.end == k.s.end && k.n > 0 && k.last != k.s.last {
+
+	reachedEnd := expected && k.w.end == k.s.end && k.n > 0
+	if reachedEnd && k.last != k.s.last {
 		k.r.add(Corrupt, k.s.file.name, off, "the last record has key %d, not %d", k.last, k.s.last)
 	}
+
 	if k.indexOK {
-		for i := range k.index.entries { // what is left lies where no record begins
+		for i := range k.index.entries { // the remaining entries matched no record
 			if e := k.index.entries[i]; e.off < k.s.end {
 				k.r.add(Note, indexName(k.s.num), 0, "no record at %d; it will not be used", e.off)
 				k.indexOK = false
@@ -346,7 +353,7 @@ func (k *segmentCheck) records() error {
 	return nil
 }
 
-// record checks the one that should be at off; reason says what is wrong.
+// record verifies the record at off. reason describes any damage.
 func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error) {
 	if off+recHeaderBytes > k.w.end {
 		return h, "no room for a record before the end", nil
@@ -355,6 +362,7 @@ func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error)
 	if err != nil {
 		return h, "", err
 	}
+
 	h, ok := parseRecordHeader(b, k.s.seed, off)
 	switch {
 	case !ok:
@@ -368,6 +376,7 @@ func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error)
 	case h.mark > off:
 		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.mark), nil
 	}
+
 	if b, err = k.w.at(off+recHeaderBytes, int(h.size())-recHeaderBytes); err != nil {
 		return h, "", err
 	}

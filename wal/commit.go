@@ -8,40 +8,45 @@ import (
 	"time"
 )
 
+// Commit batches concurrent callers, so that one write and one fsync serve them all. At most one group is being
+// written, while the next one collects records.
+//  1. A caller adds its record to Log.gathering. The group's first caller becomes its leader, and the others wait.
+//  2. The leader waits for the previous group, and yields briefly so that more callers can join.
+//  3. The leader closes the group, appends and syncs its records, and wakes the others.
+
 const (
-	// A leader yields its processor for so long, at most, to let those come whom
-	// the last sync woke; once too often without anybody coming is the end too.
+	// A leader yields the processor so that the callers woken by the last sync can join. It stops after yieldTimeMax,
+	// or after yieldIdleMax yields without a new arrival.
 	yieldTimeMax = 100 * time.Microsecond
 	yieldIdleMax = 4
-	// commitsKeptMax is for how many records an idle log keeps room.
+	// commitsKeptMax is the largest capacity of commitGroup.recs that is kept for reuse.
 	commitsKeptMax = 128
 )
 
-// commitGroup is the records of some Commits, which the first of these callers
-// appends and syncs for all.
+// commitGroup holds the records of concurrent Commit calls, which the first caller appends and syncs for all.
 type commitGroup struct {
 	recs  []Record // guarded by Log.mu until the leader appends them
-	first uint64   // with err: set before done
+	first uint64   // key of the first record; set, like err, before done
 	err   error
 	done  sync.WaitGroup // 1 until the leader is through
 	left  atomic.Int64   // callers that have yet to look at first and err
 }
 
-// Commit appends a record under the next key, Next, and returns that key when
-// the record is durable. It is for many goroutines that each need their own
-// record to be safe: those who come while a sync is under way share one write
-// and the sync after it. The payload is the caller's again when it returns.
-// After an error the record may be in the log or not, as with Append and Sync;
-// ErrTooLarge and ErrKeyOrder (no key is left) say that it is not.
+// Commit appends a record under the key Next, and returns that key once the record is durable. It suits many goroutines
+// that each wait for their own record: calls that arrive during a sync share the next write and sync. The caller may
+// reuse the payload when Commit returns. After ErrTooLarge or ErrKeyOrder (no key is left) the record is not in the
+// log. After other errors it may be, as with Append and Sync.
 func (l *Log) Commit(payload []byte) (key uint64, err error) {
 	if len(payload) > RecordBytesMax {
 		return 0, fmt.Errorf("%w: %d bytes to commit", ErrTooLarge, len(payload))
 	}
+
 	l.mu.Lock()
 	if err := l.usableLocked(); err != nil {
 		l.mu.Unlock()
 		return 0, err
 	}
+
 	g := l.gathering
 	if g == nil {
 		if g = l.spareGroup.Swap(nil); g == nil {
@@ -53,6 +58,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 	i := len(g.recs)
 	l.arrivals++
 	g.recs = append(g.recs, Record{Payload: payload})
+
 	if i == 0 {
 		l.leadLocked(g)
 		l.mu.Unlock()
@@ -61,6 +67,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		l.mu.Unlock()
 		g.done.Wait()
 	}
+
 	key, err = g.first+uint64(i), g.err
 	if g.left.Add(-1) == 0 {
 		l.spareGroup.Store(g)
@@ -71,8 +78,8 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 	return key, nil
 }
 
-// leadLocked appends and syncs a group after the one before, letting go of the
-// lock meanwhile. Others join it until then.
+// leadLocked waits for the previous group, and then appends and syncs g. It releases the lock meanwhile, and other
+// callers may join g until the append begins.
 func (l *Log) leadLocked(g *commitGroup) {
 	for l.committing {
 		l.commitCond.Wait()
@@ -99,9 +106,8 @@ func (l *Log) leadLocked(g *commitGroup) {
 	l.commitCond.Signal()
 }
 
-// yieldLocked lets other goroutines run until there is enough for one sync, or
-// nobody comes. They are those whom the last sync woke, and who are about to
-// ask for the next: without this the first of them would have a sync for itself.
+// yieldLocked lets other goroutines run until enough returns true or no more callers arrive. The callers that the last
+// sync woke are about to ask for the next one, and without the yield the first of them would sync alone.
 func (l *Log) yieldLocked(enough func() bool) {
 	if enough() {
 		return

@@ -213,8 +213,7 @@ func TestCommitPoisoned(t *testing.T) {
 	}
 }
 
-// TestCommitAndClose closes the log under goroutines that commit: who gets no
-// error finds the record afterwards.
+// TestCommitAndClose closes the log while goroutines commit. Every successful commit is found afterwards.
 func TestCommitAndClose(t *testing.T) {
 	fs := vfs.NewMem()
 	for range 20 {
@@ -274,7 +273,7 @@ func TestNoAllocation(t *testing.T) {
 		appendBatch()
 	}
 	require.NoError(t, l.Sync())
-	// Of an average, less than one is none: the index doubles now and then.
+	// The average is rounded down, which hides the occasional doubling of the index.
 	require.Zero(t, testing.AllocsPerRun(100, appendBatch), "append")
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		_, err := l.Commit(payload)

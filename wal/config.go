@@ -19,8 +19,7 @@ const (
 	segmentBytesMax = 16 << 30
 )
 
-// Config says how a log is kept. The zero value is a log on the operating
-// system's disk with the defaults below.
+// Config configures a log. The zero value is a log on the operating system's disk with the defaults below.
 type Config struct {
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
@@ -33,24 +32,21 @@ type Config struct {
 	// does an append of more than half a step.
 	// 0: 4 MiB on a disk, none on vfs.Mem; negative: none.
 	PreallocateBytes int64
-	// Flusher serves SyncAsync and bounds open files. Thousands of logs may
-	// share one; whoever made it closes it after the logs. nil: one of the
-	// log's own.
+	// Flusher serves SyncAsync and bounds open files. Thousands of logs may share one; its creator closes it after the
+	// logs. If it is nil, the log creates its own.
 	Flusher *Flusher
-	// Logger gets what recovery cut and what poisoned the log; nil: nobody.
+	// Logger receives warnings, such as a tail that recovery truncated or the error that poisoned the log. If it is
+	// nil, nothing is logged.
 	Logger *slog.Logger
 	// NoLock leaves out the lock file: the caller holds a lock on an enclosing
 	// directory.
 	NoLock bool
-	// ReadOnly opens a log that is there to be read, and writes nothing at all.
-	// It shares the lock with other readers, and nobody writes meanwhile; a
-	// directory without a lock file, as NoLock leaves it or a copy may be, is
-	// read without. Since nothing is synced either, what Open finds behind the
-	// last clean close may be in the system's memory only. Whatever would change
-	// the log fails with ErrReadOnly.
+	// ReadOnly opens an existing log without writing anything; calls that would change it fail with ErrReadOnly. The
+	// log takes a shared lock, which excludes writers. A directory without a lock file, such as a copy or one used with
+	// NoLock, is read without a lock. Nothing is synced, so records after the last clean close may exist only in the
+	// page cache.
 	ReadOnly bool
-	// Progress is called by Open as it goes along: at first, at least every
-	// 64 MiB that it reads, and when it is done. nil: nobody is told.
+	// Progress is called by Open at the start, at least once for every 64 MiB read, and at the end. It may be nil.
 	Progress func(Progress)
 	// Clock dates the appends, for SegmentInfo; nil: the wall clock.
 	Clock Clock
@@ -64,10 +60,10 @@ type Clock interface {
 
 // Progress is how far Open has come.
 type Progress struct {
-	// Segments of SegmentsTotal were looked at.
+	// Segments counts the segments checked so far, out of SegmentsTotal.
 	Segments, SegmentsTotal int
-	// Bytes of BytesTotal were read of the tail that a crash may have torn, which
-	// only the last segment can have; both are 0 elsewhere.
+	// Bytes counts the bytes read so far of the last segment's possibly torn tail, out of BytesTotal. Both are 0 while
+	// Open is not reading that tail.
 	Bytes, BytesTotal int64
 }
 

@@ -53,8 +53,8 @@ func (img image) segments() []string {
 	return names
 }
 
-// damaged is a log of three segments, with its records, and the place in the
-// last up to which it can be known to be synced.
+// damaged is a log of three segments, with its records and the position up to which the last segment is known to be
+// synced.
 func damagedLog(t testing.TB, segmentBytes int64, clean bool) (img image, want []Record, synced int) {
 	fs := vfs.NewMem()
 	cfg := Config{SegmentBytes: segmentBytes, PreallocateBytes: -1}

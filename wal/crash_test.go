@@ -56,7 +56,7 @@ func crashEverywhere(t *testing.T, names vfs.NameSync) {
 	require.Greater(t, c.states, 1000)
 }
 
-// crasher takes the power away before each operation that changes the disk.
+// crasher simulates a power failure before each operation that changes the disk.
 type crasher struct {
 	mem                     *vfs.Mem
 	m                       *model
@@ -91,9 +91,8 @@ func (c *crasher) crash(op vfs.Op) error {
 	return nil
 }
 
-// TestKilledThenCrash kills the process at an operation of the workload, so that
-// nothing is lost yet, and takes the power away at each operation of the next one:
-// what that one found and relied on may not have been durable.
+// TestKilledThenCrash kills the process at an operation of the workload, which loses nothing yet. It then cuts the
+// power at each operation of the next process, which may have relied on data that was not durable.
 func TestKilledThenCrash(t *testing.T) { eachNameSync(t, killedThenCrash) }
 
 func killedThenCrash(t *testing.T, names vfs.NameSync) {
@@ -125,7 +124,7 @@ func killedThenCrash(t *testing.T, names vfs.NameSync) {
 		c.mem = mem
 		c.m = newModel(vfs.Inject(mem, c.hook))
 		c.m.legal, c.m.life = first.legal, first.life
-		err := c.m.goOn()
+		err := c.m.resume()
 		if c.bad != nil {
 			dump(t, c.bad)
 		}
@@ -225,7 +224,7 @@ func errorWalk(t *testing.T, mem *vfs.Mem, n int, full bool, mode func(vfs.Op) e
 		poisoned = true
 		if full && !errors.Is(err, ErrPoisoned) {
 			require.True(t, vfs.Exhausted(err))
-			return // TestRoomComesBack goes on from here
+			return // TestSpaceComesBack goes on from here
 		}
 		before := changes
 		for _, err := range []error{

@@ -69,7 +69,7 @@
 //
 // # Damage
 //
-// [Salvage] reads the whole records of a log that is corrupt, before and behind the damage, and reports the stretches
+// [Salvage] reads the intact records of a log that is corrupt, before and after the damage, and reports the stretches
 // that are lost. [Repair] rewrites the log with them.
 //
 // # Many small appends

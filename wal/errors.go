@@ -20,8 +20,8 @@ var (
 	ErrReadOnly = errors.New("wal: opened read-only")
 	// ErrLocked says that another holder has the directory open.
 	ErrLocked = vfs.ErrLocked
-	// ErrGone says that a reader's position was truncated away, and it is to
-	// Seek; or the segments that a Replacement was for.
+	// ErrGone means that a reader's position was truncated away, and the caller must Seek. For a Replacement it means
+	// that the segments to replace are gone.
 	ErrGone = errors.New("wal: position was truncated away")
 	// ErrKeyOrder says that a key given to Append is not greater than the one
 	// before it, or below Next. Nothing was appended.
@@ -46,7 +46,7 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("wal: corrupt: %s at offset %d: %s", e.File, e.Offset, e.Reason)
 }
 
-// Is makes the error answer errors.Is(err, ErrCorrupt).
+// Is makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
 
 // poisonError wraps the first cause.

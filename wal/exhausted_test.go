@@ -24,10 +24,9 @@ func noWait(t testing.TB) {
 	t.Cleanup(func() { spaceWait = before })
 }
 
-// TestRoomComesBack fails the n-th operation that takes room on the disk, for every n,
-// and then there is space again. No log is poisoned. An append that was refused is done again;
-// in between, nothing of it may be found, not after a crash either.
-func TestRoomComesBack(t *testing.T) {
+// TestSpaceComesBack fails the n-th operation that needs disk space, for every n, and then frees space. No log is
+// poisoned. A refused append is retried; until then no part of it may be found, even after a crash.
+func TestSpaceComesBack(t *testing.T) {
 	refused, poisoned := comesBack(t, needsSpace, 1, func(op vfs.Op) error {
 		return &vfs.ShortWriteError{N: op.Len * 2 / 3, Err: syscall.ENOSPC}
 	})
@@ -48,8 +47,8 @@ func TestDescriptorsComeBack(t *testing.T) {
 	require.Zero(t, poisoned)
 }
 
-// comesBack runs the workload once for each operation that takes something, which is
-// missing the given number of times from then on.
+// comesBack runs the workload once for each operation that needs a resource. From that operation on, the resource is
+// refused the given number of times.
 func comesBack(t *testing.T, takes func(vfs.Op) bool, times int, fail func(vfs.Op) error) (refused, poisoned int) {
 	smallIndexes(t)
 	rng := rand.New(rand.NewPCG(6, 6))
@@ -92,8 +91,8 @@ func comesBack(t *testing.T, takes func(vfs.Op) bool, times int, fail func(vfs.O
 	return refused, poisoned
 }
 
-// TestFullDisk: the space that zeros were to take is the records', all of it. Then
-// appends are refused until there is more, and the log goes on.
+// TestFullDisk checks that records can use all the space that preallocation would have taken. Appends are then refused
+// until space is freed, and the log continues.
 func TestFullDisk(t *testing.T) {
 	var said bytes.Buffer
 	room := int64(200_000)

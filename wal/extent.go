@@ -24,7 +24,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if e.n == 0 {
 		return 0, nil
 	}
-	if err := e.lend(); err != nil {
+	if err := e.markSent(); err != nil {
 		return 0, err
 	}
 	files := &e.l.flusher.files
@@ -32,7 +32,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if err == nil {
 		defer files.unpin(&e.seg.file)
 	}
-	if gone := e.lend(); gone != nil { // the file may have been recycled before it was opened
+	if gone := e.markSent(); gone != nil { // the file may have been recycled before it was opened
 		return 0, gone
 	}
 	if err != nil {
@@ -46,8 +46,8 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	return sent + n, err
 }
 
-// lend protects the extent from being overwritten, or fails if the log no longer has it.
-func (e Extent) lend() error {
+// markSent protects the extent from being overwritten, or fails if the log no longer has it.
+func (e Extent) markSent() error {
 	e.l.mu.Lock()
 	defer e.l.mu.Unlock()
 	switch {
@@ -56,7 +56,7 @@ func (e Extent) lend() error {
 	case e.seg.dropped || e.off+e.n > e.seg.end:
 		return ErrGone
 	}
-	e.seg.lent = true
+	e.seg.sentByKernel = true
 	return nil
 }
 
@@ -80,7 +80,8 @@ func (l *Log) appendedRecently(s *segment, at int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range s.recent {
-		if r.from > 0 && at >= r.from && now >= r.at && now-r.at < recentMillis {
+		fresh := now >= r.at && now-r.at < recentMillis
+		if r.from > 0 && at >= r.from && fresh {
 			return l.err == nil
 		}
 	}

@@ -88,8 +88,8 @@ func TestAppendHeadTrustsRecentAppendsOnly(t *testing.T) {
 	})
 }
 
-// TestTruncateLentSegment leaves truncated records in their file. They do not come back.
-func TestTruncateLentSegment(t *testing.T) {
+// TestTruncateSegmentSentByKernel leaves truncated records in their file. They do not come back.
+func TestTruncateSegmentSentByKernel(t *testing.T) {
 	l := longLog(t)
 	_, rest, _, err := l.NewReader(2).AppendHead(nil, RecordBytesMax)
 	require.NoError(t, err)

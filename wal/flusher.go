@@ -10,12 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// flusherParallelism is what NewFlusher(0) takes.
+// flusherParallelism is the default parallelism of a Flusher.
 const flusherParallelism = 4
 
-// Flusher syncs logs in the background, at most so many at once, and bounds how
-// many of their files stay open. One serves all logs of a data directory; it
-// has no goroutine before the first SyncAsync. Safe for concurrent use.
+// Flusher syncs logs in the background with bounded parallelism, and bounds their open files. One Flusher can serve all
+// logs of a data directory. It starts goroutines only when there is work, and is safe for concurrent use.
 type Flusher struct {
 	parallelism int
 	files       fileCache
@@ -28,13 +27,13 @@ type Flusher struct {
 		workers int
 		idle    int
 		closed  bool
-		// fresh are logs that wait for their first flush, which founders give them.
-		fresh                 logQueue
-		founders, foundersMax int
-		// durable has the directories that were made durable, so that the
-		// thousandth log beside the others does not sync all above it again.
+		// fresh holds the logs that await their first flush. Separate workers serve them.
+		fresh                           logQueue
+		newLogWorkers, newLogWorkersMax int
+		// durable holds the parent directories known to be durable, so that each new log need not sync all its
+		// ancestors again.
 		durable map[durableDir]bool
-		warned  map[string]bool // what is said once for all logs
+		warned  map[string]bool // warnings that have been logged
 	}
 }
 
@@ -54,9 +53,10 @@ func (l *Log) makeDir() error {
 	f.mu.Lock()
 	known := isKey && f.mu.durable[parent]
 	f.mu.Unlock()
+
 	if !known {
-		// With the log's own directory: whose the one above is, and who may write
-		// to it, is for those who gave it to us, as Kubernetes gives an emptyDir.
+		// Pass the log's directory, not its parent, because MkdirAll refuses a world-writable directory. The parent's
+		// permissions are not ours to judge: it may be a Kubernetes emptyDir.
 		if err := vfs.MakeDir(l.fs, l.dir); err != nil {
 			return err
 		}
@@ -69,6 +69,7 @@ func (l *Log) makeDir() error {
 			f.mu.Unlock()
 		}
 	}
+
 	if err := l.fs.MkdirAll(l.dir, 0o700); err != nil {
 		return err
 	}
@@ -94,7 +95,7 @@ func (l *Log) syncDir(name string) error {
 	return nil
 }
 
-// warnOnce logs what is so for all logs of the Flusher with the first of them.
+// warnOnce logs a warning unless a log of the same Flusher has already logged it.
 func (l *Log) warnOnce(text string, args ...any) {
 	f := l.flusher
 	f.mu.Lock()
@@ -119,28 +120,26 @@ func NewFlusher(parallelism int) *Flusher {
 	return f
 }
 
-// SetNewLogsMax lets up to n new logs have their first flush at the same time, beside the
-// others; unless it is called they queue with those. That flush is several syncs in a row:
-// thousands of new logs would hold up all that are in use.
+// SetNewLogsMax gives the first flushes of new logs a queue of their own, with up to n workers. By default they share
+// the common queue. A first flush takes several syncs, so thousands of new logs would delay the logs in use.
 func (f *Flusher) SetNewLogsMax(n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.mu.foundersMax = n
+	f.mu.newLogWorkersMax = n
 }
 
-// enqueue hands a log, which is locked, to a worker. It reports whether there will be one: not
-// after Close.
+// enqueue queues a log for a worker, and returns false if the Flusher is closed. The caller holds the log's mutex.
 func (f *Flusher) enqueue(l *Log) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {
 		return false
 	}
-	if !l.hasManifest && f.mu.foundersMax > 0 {
+	if !l.hasManifest && f.mu.newLogWorkersMax > 0 {
 		f.mu.fresh.push(l)
-		if f.mu.founders < f.mu.foundersMax {
-			f.mu.founders++
-			f.wg.Go(f.found)
+		if f.mu.newLogWorkers < f.mu.newLogWorkersMax {
+			f.mu.newLogWorkers++
+			f.wg.Go(f.serveNewLogs)
 		}
 		return true
 	}
@@ -174,8 +173,8 @@ func (f *Flusher) run() {
 	}
 }
 
-// found serves new logs until none waits.
-func (f *Flusher) found() {
+// serveNewLogs serves new logs until none waits.
+func (f *Flusher) serveNewLogs() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for l := f.mu.fresh.pop(); l != nil; l = f.mu.fresh.pop() {
@@ -183,7 +182,7 @@ func (f *Flusher) found() {
 		l.serve()
 		f.mu.Lock()
 	}
-	f.mu.founders--
+	f.mu.newLogWorkers--
 }
 
 // logQueue is a queue of logs, linked by Log.flusherNext.

@@ -36,28 +36,28 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// seedOf folds a segment's id into what its checksums start from.
+// seedOf derives the seed of a segment's checksums from its id.
 func seedOf(id uint64) uint32 {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], id)
 	return crc32.Checksum(b[:], castagnoli)
 }
 
-// initOf is what a record's checksums start from: different at each position of
-// a segment, since a CRC of given bytes is a bijection of what it starts from.
+// initOf returns the initial CRC value for a record at off. For given bytes a CRC is a bijection of its initial value,
+// so a record is valid at only one position of its segment.
 func initOf(seed uint32, off int64) uint32 { return seed ^ uint32(off/recAlign) }
 
-// padded is a payload's length with the zeros behind it.
+// padded returns a payload's length including its padding.
 func padded(n int) int { return (n + recAlign - 1) &^ (recAlign - 1) }
 
-// recordBytes is what a record with a payload of n bytes takes.
+// recordBytes returns the size on disk of a record with a payload of n bytes.
 func recordBytes(n int) int64 { return int64(recHeaderBytes + padded(n)) }
 
 var zeroPad [recAlign]byte
 
 // putRecord writes a record at off into b, which is as long as the record.
 func putRecord(b []byte, seed uint32, off int64, key uint64, payload []byte, mark int64) {
-	binary.LittleEndian.PutUint64(b[len(b)-recAlign:], 0) // the padding, or what comes to be covered
+	binary.LittleEndian.PutUint64(b[len(b)-recAlign:], 0) // zero the padding; the other bytes are overwritten below
 	copy(b[recHeaderBytes:], payload)
 	init := initOf(seed, off)
 	sealRecordHeader(b, init, crc32.Update(init, castagnoli, b[recHeaderBytes:]), key, len(payload), mark)
@@ -90,11 +90,11 @@ type recHeader struct {
 	mark int64
 }
 
-// size is what the record takes.
+// size returns the record's size on disk.
 func (h *recHeader) size() int64 { return recordBytes(h.len) }
 
-// parseRecordHeader decodes the header of a record at off, and reports whether
-// it is one: whether it was written at this place of this segment.
+// parseRecordHeader decodes a record header. It returns false unless the header was written at offset off of this
+// segment.
 func parseRecordHeader(b []byte, seed uint32, off int64) (h recHeader, ok bool) {
 	_ = b[recHeaderBytes-1]
 	kindLen := binary.LittleEndian.Uint32(b[4:])
@@ -159,7 +159,7 @@ func parseSegHeader(b []byte) (h segHeader, err error) {
 	return h, nil
 }
 
-// manifest names the log's segments. What it says of their ends is durable.
+// manifest lists the log's segments. Each segment is durable up to the end that the manifest gives.
 type manifest struct {
 	// clean: the last segment's file ended where its records did when the log
 	// was closed.
@@ -173,7 +173,7 @@ type manifestEntry struct {
 	sealed      bool
 	id          uint64
 	first, last uint64
-	end         int64 // of the records; of the last segment unless sealed: at least
+	end         int64 // end of the records; a lower bound if the segment is not sealed
 	// The file has the difference of the two times. Earlier releases leave zeros there, which makes them equal.
 	firstAppend, lastAppend int64
 }
@@ -183,6 +183,7 @@ func (m *manifest) encode() []byte {
 	if m.clean {
 		flags |= manifestClean
 	}
+
 	b := make([]byte, 0, manifestHeaderBytes+len(m.entries)*manifestEntryBytes+4)
 	b = binary.LittleEndian.AppendUint32(b, manifestMagic)
 	b = binary.LittleEndian.AppendUint16(b, formatVersion)
@@ -191,6 +192,7 @@ func (m *manifest) encode() []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(m.entries)))
 	b = binary.LittleEndian.AppendUint16(b, manifestEntryBytes)
 	b = append(b, make([]byte, manifestHeaderBytes-len(b))...)
+
 	for _, e := range m.entries {
 		flags := uint32(0)
 		if e.sealed {
@@ -228,6 +230,7 @@ func parseManifest(b []byte) (*manifest, error) {
 	if int64(len(body)) != manifestHeaderBytes+int64(n)*manifestEntryBytes {
 		return nil, fmt.Errorf("manifest of %d bytes cannot hold its %d segments", len(b), n)
 	}
+
 	m := &manifest{
 		clean:   binary.LittleEndian.Uint16(b[6:])&manifestClean != 0,
 		next:    binary.LittleEndian.Uint64(b[8:]),
@@ -255,7 +258,7 @@ func (m *manifest) check() error {
 		switch {
 		case files[e.file]:
 			return fmt.Errorf("manifest names file %s twice", segName(e.file))
-		case e.first > e.last || e.last > KeyMax || (i > 0 && e.first <= m.entries[i-1].last):
+		case e.first > e.last, e.last > KeyMax, i > 0 && e.first <= m.entries[i-1].last:
 			return fmt.Errorf("manifest: keys of segment %d are out of order", i)
 		case e.end < segHeaderBytes+recHeaderBytes || e.end%recAlign != 0 || e.end > 1<<35:
 			return fmt.Errorf("manifest: segment %d cannot end at %d", i, e.end)
@@ -267,11 +270,11 @@ func (m *manifest) check() error {
 	return nil
 }
 
-// segName is the name of a segment's file. Numbers are not reused but by
-// recycling, and say nothing about order.
+// segName is the name of a segment's file. A number is reused only when its file is recycled, and says nothing about
+// order.
 func segName(file uint32) string { return fmt.Sprintf("%08x%s", file, segSuffix) }
 
-// parseSegName is its inverse.
+// parseSegName is the inverse of segName.
 func parseSegName(name string) (uint32, bool) {
 	hex, ok := strings.CutSuffix(name, segSuffix)
 	if !ok || len(hex) != 8 {

@@ -63,8 +63,8 @@ func goldenFiles(t *testing.T, dir string, img image) image {
 	return imageOf(t, vfs.OS, dir)
 }
 
-// TestGoldenIndex holds the form of index files, and what a replacement leaves.
-// Other than those of segments it may change; then its version does.
+// TestGoldenIndex pins the format of index files, and the files that a replacement leaves. Unlike the format of
+// segments, this format may change, with a new version number.
 func TestGoldenIndex(t *testing.T) {
 	smallIndexes(t)
 	var want []Record

@@ -14,24 +14,23 @@ type indexEntry struct {
 	off int64
 }
 
-// sparseIndex has the places of some records, in order: of one every indexStride
-// bytes between from and covered, of any or none before. It is built by appends and
-// by recovery, and comes from the index file; what is in neither is searched by
-// halves. It is guarded by Log.mu; its entries are never overwritten, so a copy of the
-// slice may be read without.
+// sparseIndex holds the offsets of some records, in order. Between from and covered it has an entry about every
+// indexStride bytes; before from it may have gaps, which a search bisects. Entries come from appends, recovery and the
+// index file. Log.mu guards the index, but entries are never overwritten, so a copy of the slice may be read without
+// it.
 type sparseIndex struct {
 	from, covered int64 // from is 0 if nothing is left out
 	entries       []indexEntry
 }
 
-// goOn prepares for entries from off on.
-func (x *sparseIndex) goOn(off int64) {
+// resumeAt prepares for entries from off on.
+func (x *sparseIndex) resumeAt(off int64) {
 	if x.covered != off {
 		x.from, x.covered = off, off
 	}
 }
 
-// before takes over what a file knows of the part of the segment before from.
+// before prepends the entries of an index file that lie before x.from.
 func (x *sparseIndex) before(file sparseIndex) {
 	end := file.covered
 	file.cut(x.from)
@@ -53,15 +52,15 @@ func (x *sparseIndex) add(entries []indexEntry, covered int64) {
 	x.covered = covered
 }
 
-// cut forgets what lies at end or behind.
+// cut drops the entries at or after end.
 func (x *sparseIndex) cut(end int64) {
 	n := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= end })
 	x.entries = x.entries[:n:n]
 	x.from, x.covered = min(x.from, end), min(x.covered, end)
 }
 
-// locate searches a segment. It may be called with the lock held only once and
-// lets go of it; the answer holds as long as l.gen is what it was before.
+// locateLocked finds the first record at or above key in a segment. It releases the lock during I/O, so the result is
+// valid only if l.gen has not changed.
 func (l *Log) locateLocked(s *segment, key uint64) (place, error) {
 	l.loadIndexLocked(s)
 	p, err := l.searchLocked(s, key)
@@ -92,8 +91,7 @@ func (l *Log) searchLocked(s *segment, key uint64) (place, error) {
 	return p, err
 }
 
-// segmentFor returns the index of the last segment that begins at or below key,
-// or -1.
+// segmentForLocked returns the index of the last segment that begins at or below key, or -1.
 func (l *Log) segmentForLocked(key uint64) int {
 	return sort.Search(len(l.segs), func(i int) bool { return l.segs[i].first > key }) - 1
 }

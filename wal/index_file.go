@@ -26,13 +26,12 @@ const (
 	indexBytesMax    = 32 << 20
 )
 
-// indexFileMin is for how many entries a file is worth it. A variable for tests,
-// as is indexStride.
+// indexFileMin is the fewest entries for which an index file is written. Tests change it, and indexStride.
 var indexFileMin = 8
 
 func indexName(file uint32) string { return strings.TrimSuffix(segName(file), segSuffix) + indexSuffix }
 
-// parseIndexName is its inverse.
+// parseIndexName is the inverse of indexName.
 func parseIndexName(name string) (uint32, bool) {
 	base, ok := strings.CutSuffix(name, indexSuffix)
 	if !ok {
@@ -77,6 +76,7 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 	case int64(len(body)) != indexHeaderBytes+int64(n)*indexEntryBytes:
 		return x, fmt.Errorf("index of %d bytes cannot hold its %d entries", len(b), n)
 	}
+
 	x.covered = int64(binary.LittleEndian.Uint64(b[16:]))
 	x.entries = make([]indexEntry, 0, (len(body)-indexHeaderBytes)/indexEntryBytes)
 	last := indexEntry{off: segHeaderBytes}
@@ -88,14 +88,14 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 		x.entries = append(x.entries, next)
 		last = next
 	}
+
 	if x.covered < last.off || x.covered > segmentEndMax*2 {
 		return x, fmt.Errorf("index covers %d bytes, but has an entry at %d", x.covered, last.off)
 	}
 	return x, nil
 }
 
-// loadIndexLocked takes over what a segment's index file knows, once. It lets go
-// of the lock if there is a file.
+// loadIndexLocked loads a segment's index file on the first call. It releases the lock while it reads.
 func (l *Log) loadIndexLocked(s *segment) {
 	if s.indexTried || s.dropped {
 		return
@@ -104,6 +104,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 	if !l.indexFiles[s.num] || (s.index.from == 0 && s.index.covered == s.end) {
 		return
 	}
+
 	s.users++
 	l.mu.Unlock()
 	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.num)), indexBytesMax)
@@ -113,6 +114,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 	}
 	l.mu.Lock()
 	s.users--
+
 	switch {
 	case s.dropped:
 	case err != nil:
@@ -133,8 +135,8 @@ func (l *Log) loadIndexLocked(s *segment) {
 	}
 }
 
-// distrustIndexLocked forgets an index that came from a file and led astray. It
-// reports whether there was one.
+// distrustIndexLocked discards an index that was loaded from a file, after a search with it has failed. It reports
+// whether there was one.
 func (l *Log) distrustIndexLocked(s *segment) bool {
 	if !s.indexLoaded || s.dropped {
 		return false
@@ -142,18 +144,22 @@ func (l *Log) distrustIndexLocked(s *segment) bool {
 	l.log.Warn("wal: an index file was wrong", "file", indexName(s.num), "dir", l.dir)
 	s.index = sparseIndex{covered: segHeaderBytes}
 	s.indexLoaded, s.indexSaved = false, 0
-	l.forgetIndexLocked(s.num) // the next manifest takes it away
+	l.forgetIndexLocked(s.num) // the file is removed after the next manifest
 	return true
 }
 
 // wantsIndexLocked reports whether a segment should have an index file, has none that
 // is complete, and could have one.
 func (s *segment) wantsIndexLocked() bool {
-	return s.sealed && s.indexSaved < s.end && s.index.covered == s.end && !s.dropped && !s.dropping && s.synced == s.end &&
-		s.end-segHeaderBytes >= int64(indexFileMin)*indexStride
+	final := s.sealed && s.synced == s.end
+	if !final || s.dropped || s.dropping {
+		return false
+	}
+	largeEnough := s.end-segHeaderBytes >= int64(indexFileMin)*indexStride
+	return largeEnough && s.indexSaved < s.end && s.index.covered == s.end
 }
 
-// saveIndexesLocked writes the index files that are due, letting go of the lock
+// saveIndexesLocked writes the index files that are due, releasing the lock
 // meanwhile. No token is needed: nothing depends on these files.
 func (l *Log) saveIndexesLocked() {
 	if !l.indexDue {
@@ -167,13 +173,15 @@ func (l *Log) saveIndexesLocked() {
 	}
 }
 
-// saveIndexLocked writes a segment's index file if the log still takes calls and
-// the index leaves nothing out. A failure is no harm.
+// saveIndexLocked writes a segment's index file, if the log is usable and the index has no gap. A failure is only
+// logged.
 func (l *Log) saveIndexLocked(s *segment) {
-	l.loadIndexLocked(s) // what is known of records from before Open
-	if l.usableLocked() != nil || s.dropped || s.indexSaving || s.index.from > 0 || len(s.index.entries) < indexFileMin {
+	l.loadIndexLocked(s) // add the entries for records from before Open
+	worthSaving := s.index.from <= 0 && len(s.index.entries) >= indexFileMin && !s.dropped
+	if l.usableLocked() != nil || s.indexSaving || !worthSaving {
 		return
 	}
+
 	x := s.index
 	s.indexSaving = true
 	s.users++
@@ -181,10 +189,11 @@ func (l *Log) saveIndexLocked(s *segment) {
 	l.mu.Unlock()
 	err := writeIndex(l.fs, filepath.Join(l.dir, indexName(s.num)), encodeIndex(&x, s.id))
 	l.mu.Lock()
+
 	l.outside--
 	s.users--
 	s.indexSaving = false
-	s.indexSaved = x.covered // or not to be tried again
+	s.indexSaved = x.covered // also after a failure, which is not retried
 	if l.indexFiles == nil {
 		l.indexFiles = map[uint32]bool{}
 	}
@@ -203,7 +212,7 @@ func (l *Log) saveIndexLocked(s *segment) {
 	}
 }
 
-// forgetIndexLocked has a segment's index file removed with it.
+// forgetIndexLocked schedules a segment's index file for removal.
 func (l *Log) forgetIndexLocked(num uint32) {
 	if l.indexFiles[num] {
 		delete(l.indexFiles, num)

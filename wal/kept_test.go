@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// What is kept is there when the next process opens the log, though nobody
-// synced or closed it; what a new segment holds is kept once the manifest names it.
+// The next process finds the kept records, although the log was neither synced nor closed. Records in a new segment are
+// kept once the manifest names that segment.
 func TestKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()

@@ -27,7 +27,7 @@ type Log struct {
 	lock         io.Closer // nil with NoLock
 	newID        func() uint64
 	readOnly     bool
-	inMemory     bool           // what nobody needs is given back at once
+	inMemory     bool           // unneeded files are freed at once, not recycled
 	progress     func(Progress) // nil after Open
 
 	// gen changes whenever a reader's position may have become invalid.
@@ -44,34 +44,32 @@ type Log struct {
 
 // logState is what Log.mu guards.
 //
-// Two tokens serialize I/O: writing (appends) and flushing (syncs and the
-// manifest). exclusive keeps both from being taken anew, for those who need
-// both: truncations and Close.
+// Two tokens serialize I/O: writing (appends) and flushing (syncs and the manifest). Truncations and Close need both.
+// They set exclusive, which stops others from taking either token.
 type logState struct {
 	writing   bool
 	flushing  bool
 	exclusive bool
 	writeCond sync.Cond // writing or exclusive ended
 	idleCond  sync.Cond // a token was given back while somebody wants both
-	// Who waits for the flush under way waits on round[rounds%2], who needs the
-	// next one on the other.
+	// A caller that the current flush covers waits on round[rounds%2]. One that needs the next flush waits on the other
+	// element.
 	round     [2]sync.Cond
-	waiting   [2]int // how many
+	waiting   [2]int // callers waiting on each round
 	rounds    uint64
-	leading   bool      // somebody is about to flush for those who wait on round[rounds%2]
+	leading   bool      // a caller is about to flush for the waiters on round[rounds%2]
 	syncers   int       // how many waited for the last flush or came meanwhile
-	arrivals  uint64    // of those who want something synced
+	arrivals  uint64    // counts the requests for a sync
 	closeCond sync.Cond // the async queue ran empty
 
-	gathering  *commitGroup // takes what Commit brings; nil: there is none yet
+	gathering  *commitGroup // collects the records of Commit; nil if there are none
 	committing bool         // the group before is being appended and synced
-	commitCond sync.Cond    // it no longer is
+	commitCond sync.Cond    // committing has become false
 	committers int          // records of the last group, and those that came meanwhile
 
 	err error // poisoned
-	// refused is why the last append was taken back; nil: it was not. Only one that
-	// begins at refusedKey or below may follow: whoever sends the next records before
-	// this one's answer would else leave a gap.
+	// refused is the error of the last append if it was rolled back, or else nil. The next append must start at or
+	// below refusedKey. Otherwise a caller that pipelines its appends would leave a gap.
 	refused    error
 	refusedKey uint64
 	closed     bool
@@ -83,7 +81,7 @@ type logState struct {
 	freeSince int64 // when its segment was dropped, in Unix milliseconds; 0: before Open
 	lastFile  uint32
 	surplus   []uint32   // files to remove after the manifest was written
-	doomed    []*segment // to close then
+	doomed    []*segment // segments to close after the manifest was written
 	outside   int        // I/O under way without a token, which Close waits for
 
 	indexFiles   map[uint32]bool // which segments, by number, have an index file
@@ -92,11 +90,11 @@ type logState struct {
 
 	hasDir        bool // the directory is durable
 	hasManifest   bool // there is one on the disk
-	manifestDirty bool // segs says more than it does
+	manifestDirty bool // the manifest on disk is out of date
 	dirDirty      bool // a file was created since the last SyncDir
 	unclean       bool // something happened that Close has to seal
 
-	// Changes count up; a flush makes durable all up to those it saw.
+	// changes counts the changes to the log. A flush makes durable all that were counted when it began.
 	changes     uint64
 	settled     uint64 // changes that are durable
 	rolled      uint64 // the newest change that began a segment
@@ -115,8 +113,8 @@ type logState struct {
 	stats Stats
 }
 
-// segment is a file of the log with its records. Its fields but id, seed, first
-// and file are guarded by Log.mu; alloc is the writer's.
+// segment is one file of the log. Log.mu guards its fields, except id, seed, first and file. alloc and noAhead belong
+// to the holder of the writing token.
 type segment struct {
 	file        segFile
 	num         uint32
@@ -129,24 +127,25 @@ type segment struct {
 	firstAppend int64
 	lastAppend  int64
 	sealed      bool
-	replaced    bool // dropped, but for others that hold its place
+	replaced    bool // dropped in favor of the segments of a Replacement
 	pinned      bool // a Replacement holds its file open
 	dropping    bool // by TruncateBefore, at the next manifest
 	dropped     bool // no longer in the log
-	// droppedAtHead: a reader at its end has lost nothing and goes on.
+	// droppedAtHead means that TruncateBefore dropped the segment. A reader at its end has missed nothing, and
+	// continues.
 	droppedAtHead bool
 	users         int  // reads under way; their file is not recycled
-	lent          bool // sockets may refer to its pages: the file is not recycled, and no record is cut off it
+	sentByKernel  bool // sockets may refer to its pages: the file is not recycled, and no record is cut off it
 	alloc         int64
-	noAhead       bool // no more zeros: the disk was full. The writer's, as alloc
+	noAhead       bool // the disk was full, so no more zeros are written ahead
 	recent        recent
-	remains       remains
+	staleBytes    staleBytes
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
 	indexLoaded   bool  // index comes from it
 	indexSaved    int64 // how much of the segment it covers
 	indexSaving   bool
-	sought        indexEntry // what a Reader searched last: those at the tail all want the same
+	sought        indexEntry // caches the last search, since tailing readers seek the same key
 }
 
 func (l *Log) newSegment(num uint32, id, first uint64) *segment {
@@ -160,8 +159,8 @@ func (l *Log) segFile(name string) segFile {
 	return segFile{fs: l.fs, name: filepath.Join(l.dir, name), readOnly: l.readOnly, counted: !vfs.InMemory(l.fs)}
 }
 
-// randomID returns a segment's identity. It must not be predictable from
-// anything that a file may hold, so no seed will do.
+// randomID returns a new segment id. It uses crypto/rand, because a payload that predicts the id could pass for a
+// record.
 func randomID() uint64 {
 	var b [8]byte
 	for {
@@ -274,7 +273,7 @@ func (l *Log) usableLocked() error {
 	return nil
 }
 
-// poisonLocked makes the first failed write or sync the end of all writing.
+// poisonLocked records the first failed write or sync, after which the log refuses all changes.
 func (l *Log) poisonLocked(cause error) {
 	if l.err != nil {
 		return
@@ -285,7 +284,7 @@ func (l *Log) poisonLocked(cause error) {
 	l.scheduleLocked()
 }
 
-// wakeLocked wakes everybody, to look again.
+// wakeLocked wakes all goroutines that wait for a token or a flush.
 func (l *Log) wakeLocked() {
 	l.writeCond.Broadcast()
 	l.idleCond.Broadcast()
@@ -294,7 +293,7 @@ func (l *Log) wakeLocked() {
 	l.waiting = [2]int{}
 }
 
-// wakeReadersLocked makes those in Reader.Wait look again.
+// wakeReadersLocked wakes the callers of Reader.Wait.
 func (l *Log) wakeReadersLocked() {
 	if l.tail != nil {
 		close(l.tail)
@@ -338,6 +337,7 @@ func (l *Log) Close() error {
 	if err == nil && l.unclean && !l.readOnly {
 		err = l.sealLocked()
 	}
+
 	l.closed = true
 	l.gen.Add(1)
 	l.wakeReadersLocked()
@@ -345,9 +345,10 @@ func (l *Log) Close() error {
 	for l.scheduled || l.outside > 0 {
 		l.closeCond.Wait()
 	}
-	l.answerLocked()
+	l.runCallbacksLocked()
 	segs := l.segs
 	l.mu.Unlock()
+
 	for _, s := range segs {
 		l.flusher.files.drop(&s.file)
 	}

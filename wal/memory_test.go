@@ -8,11 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// The tests take a vfs.Mem for a disk, but for those of this file.
+// The tests outside this file treat a vfs.Mem as a disk.
 func init() { memoryIsDisk = true }
 
-// TestMemoryIsGivenBack: of a log in memory, nothing is held but what is in it.
-func TestMemoryIsGivenBack(t *testing.T) {
+// TestMemoryIsReleased checks that a log in memory retains only its current records.
+func TestMemoryIsReleased(t *testing.T) {
 	memoryIsDisk = false
 	defer func() { memoryIsDisk = true }()
 	fs := vfs.NewMem()

@@ -52,7 +52,7 @@ type model struct {
 	cuts   int  // likewise, of truncations at the end that took something
 	// afterFailure is called when an operation of the log failed.
 	afterFailure func(err error)
-	// again says whether a step of the workload that failed is to be taken once more.
+	// again reports whether a step of the workload that failed is to be taken once more.
 	// legal is what was legal before it.
 	again func(err error, legal []outcome) (bool, error)
 }
@@ -311,9 +311,8 @@ func (m *model) workload() error {
 	return nil
 }
 
-// goOn is the life of a process that follows one that was killed: whatever it finds
-// is legal, and durable from then on.
-func (m *model) goOn() error {
+// resume acts as the process that follows a killed one. Any state that it finds is legal, and durable from then on.
+func (m *model) resume() error {
 	if err := m.open(); err != nil {
 		return err
 	}

@@ -15,12 +15,16 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Open opens the log in a directory, or an empty one where there is none yet:
-// with NoLock it then touches nothing before the first record; with ReadOnly the
-// directory must be there. It recovers what was durable; after a crash it cuts a
-// torn tail, and syncs what is left. Errors are ErrLocked, ErrCorrupt, and those
-// of the file system. Beside making the directory and its lock file it changes
-// nothing: what it found stays to be looked at if it fails.
+// Recovery must tell a torn tail, which it may drop, from corruption of synced records, which it must report. The
+// manifest and each record's synced mark say how far the log was durable.
+//  1. Open checks each segment's header and size against the manifest.
+//  2. Unless the log was closed cleanly, it scans the last segment from the manifest's end to the first invalid record.
+//  3. It searches the rest of the file for valid headers. If one has a mark beyond that record, the log is corrupt.
+
+// Open opens the log in dir, or a new empty log if there is none. With NoLock a new log creates nothing before its
+// first record, and with ReadOnly the directory must exist. After a crash Open drops a torn tail and syncs the
+// remaining records. It returns ErrLocked, ErrCorrupt or an error of the file system. Apart from creating the directory
+// and the lock file it modifies nothing, so a failed Open leaves the files for inspection.
 func Open(dir string, cfg Config) (*Log, error) {
 	l, err := newLog(dir, cfg)
 	if err != nil {
@@ -42,8 +46,7 @@ func Open(dir string, cfg Config) (*Log, error) {
 	return l, nil
 }
 
-// memoryIsDisk has a log treat a vfs.Mem as the disk that it stands for in tests:
-// a file is kept there for recycling, too, and what is removed is not made durable.
+// memoryIsDisk makes logs treat a vfs.Mem like a real disk, for tests: they recycle files, and do not sync removals.
 var memoryIsDisk = false
 
 func newLog(dir string, cfg Config) (*Log, error) {
@@ -52,6 +55,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		prealloc: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, progress: cfg.Progress,
 	}
+
 	if l.fs == nil {
 		l.fs = vfs.OS
 	}
@@ -70,6 +74,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
 	}
+
 	l.writeCond.L = &l.mu
 	l.idleCond.L = &l.mu
 	l.round[0].L = &l.mu
@@ -85,6 +90,7 @@ func (l *Log) open(noLock bool) error {
 			return err
 		}
 	}
+
 	names, err := l.fs.ReadDir(l.dir)
 	if errors.Is(err, fs.ErrNotExist) && !l.readOnly {
 		return nil
@@ -92,6 +98,7 @@ func (l *Log) open(noLock bool) error {
 	if err != nil {
 		return err
 	}
+
 	files := map[uint32]bool{} // segment files, true where the manifest names them
 	for _, name := range names {
 		if num, ok := parseSegName(name); ok && num != 0 {
@@ -107,16 +114,17 @@ func (l *Log) open(noLock bool) error {
 	if l.lastFile == math.MaxUint32 {
 		return &CorruptError{File: filepath.Join(l.dir, segName(l.lastFile)), Reason: "no file number is left above this one"}
 	}
+
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {
 		err = l.checkOrphans(names)
 		m = &manifest{}
 	} else if err == nil {
-		// It is in a directory that was durable before.
+		// A manifest is written only into a durable directory.
 		l.hasDir, l.hasManifest = true, true
 		if !m.clean && !l.readOnly {
-			// The last process may have died before it made the manifest's name
-			// durable. (A clean one says what the one before it said.)
+			// The last process may have died before it made the manifest's name durable. A clean manifest needs no
+			// sync, since the previous one recovers the same records.
 			err = vfs.SyncName(l.fs, filepath.Join(l.dir, manifestName))
 		}
 	}
@@ -126,6 +134,7 @@ func (l *Log) open(noLock bool) error {
 	if err := l.load(m, files); err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		num, ok := parseSegName(name)
 		switch {
@@ -225,12 +234,14 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	if err != nil {
 		return err
 	}
+
 	corrupt := func(off int64, reason string) error {
 		return &CorruptError{File: s.file.name, Offset: off, Reason: reason}
 	}
 	if size < s.end {
 		return corrupt(size, fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end))
 	}
+
 	var b [segHeaderBytes]byte
 	if _, err := f.ReadAt(b[:], 0); err != nil && err != io.EOF {
 		return err
@@ -242,7 +253,8 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	if hdr.id != s.id || hdr.base != s.first {
 		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.base, s.id, s.first))
 	}
-	s.alloc, s.remains.end = size, size
+
+	s.alloc, s.staleBytes.end = size, size
 	if s.sealed || (clean && size == s.end) {
 		return nil
 	}
@@ -264,6 +276,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 			cached = dropCache(f)
 		}
 	}
+
 	size, err := f.Size()
 	if err != nil {
 		return err
@@ -271,6 +284,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 	if size < s.end {
 		return &CorruptError{File: s.file.name, Offset: size, Reason: fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end)}
 	}
+
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := window{f: f, end: size, buf: *buf}
@@ -279,7 +293,8 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 	if err := t.scan(&w); err != nil {
 		return err
 	}
-	// What follows may be torn, never written, or from the file's former life.
+
+	// The remaining bytes may be torn, never written, or left from before the file was recycled.
 	mark, validEnd, err := t.search(&w)
 	if err != nil {
 		return err
@@ -290,6 +305,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 			Reason: fmt.Sprintf("no valid record here, but a later one says that all up to %d was durable", mark),
 		}
 	}
+
 	if t.off > s.end {
 		if cached != nil {
 			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
@@ -300,8 +316,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 	s.last, s.end, s.synced, s.alloc, s.index = t.last, t.off, t.off, size, t.index
 	l.unclean = true
 	if validEnd > t.off {
-		// Records behind the tear would be valid again once what precedes them
-		// is written anew. So nothing more is written into this file.
+		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.
 		s.sealed = true
 		l.manifestDirty = true
 		l.stats.TornBytes = validEnd - t.off
@@ -310,8 +325,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 	return nil
 }
 
-// dropCache sees to it that what is read from now on is what the disk has. An error
-// says that nobody can tell.
+// dropCache makes later reads come from the disk. After an error they may still come from the page cache.
 func dropCache(f vfs.File) error {
 	d, ok := f.(vfs.CacheDropper)
 	if !ok {
@@ -323,7 +337,7 @@ func dropCache(f vfs.File) error {
 // progressBytes is how much Open reads between two calls of Config.Progress.
 const progressBytes = 64 << 20
 
-// tailProgress returns what counts the bytes of a tail that were read.
+// tailProgress returns a function that counts the bytes read from the tail, and reports progress.
 func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 	if l.progress == nil || total == 0 {
 		return func(int64) {}
@@ -341,7 +355,7 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 	}
 }
 
-// tail is a scan over records of which it is not known where they end.
+// tail scans the records at the end of a segment, whose extent is unknown.
 type tail struct {
 	off   int64
 	last  uint64
@@ -352,14 +366,15 @@ type tail struct {
 
 // scan goes on from off as long as there are valid records.
 func (t *tail) scan(w *window) error {
-	t.index.goOn(t.off)
+	t.index.resumeAt(t.off)
 	for t.off+recHeaderBytes <= w.end {
 		b, err := w.at(t.off, recHeaderBytes)
 		if err != nil {
 			return err
 		}
 		h, ok := parseRecordHeader(b, t.seed, t.off)
-		if !ok || h.key <= t.last || h.key > KeyMax || h.mark > t.off || t.off+h.size() > w.end {
+		inOrder := h.key > t.last && h.key <= KeyMax && h.mark <= t.off
+		if !ok || !inOrder || t.off+h.size() > w.end {
 			return nil
 		}
 		if sum, err := w.checksum(initOf(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size()); err != nil || sum != h.pcrc {
@@ -404,8 +419,8 @@ func (t *tail) search(w *window) (mark, end int64, err error) {
 	return mark, end, nil
 }
 
-// checkOrphans tells a log that never had a manifest, whose first segment a
-// crash left behind, from one that lost it.
+// checkOrphans examines a directory without a manifest. It returns nil if a crash came before the first manifest, and a
+// CorruptError if the segments show that a manifest was lost.
 func (l *Log) checkOrphans(names []string) error {
 	lost := &CorruptError{File: filepath.Join(l.dir, manifestName), Reason: "missing, though there are segments that it must have named"}
 	for _, name := range names {
@@ -438,6 +453,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 	if size < segHeaderBytes {
 		return false, nil
 	}
+
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := window{f: f, end: size, buf: *buf}
@@ -452,6 +468,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 	if hdr.flags&segAfterManifest != 0 {
 		return true, nil
 	}
+
 	t := tail{off: segHeaderBytes, seed: seedOf(hdr.id), read: func(int64) {}}
 	mark, _, err := t.search(&w)
 	return mark > 0, err

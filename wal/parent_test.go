@@ -16,9 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// TestParentDirectory: the directory above the logs is somebody else's. Everybody may
-// write to it, as to an emptyDir of Kubernetes; or it may be passed through and not read,
-// so that it cannot be synced, which is said once.
+// TestParentDirectory covers a parent directory that belongs to another user. It may be world-writable, like a
+// Kubernetes emptyDir. Or it may be searchable but unreadable; then it cannot be synced, which is logged once.
 func TestParentDirectory(t *testing.T) {
 	parent := filepath.Join(t.TempDir(), "volume")
 	require.NoError(t, os.Mkdir(parent, 0o700))

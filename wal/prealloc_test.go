@@ -16,10 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Zeros that are written ahead never reach back over a record, whatever its
-// length: below and above the one from which payloads are written from where
-// they lie, with and without padding.
-func TestPreallocationSparesRecords(t *testing.T) {
+// Preallocated zeros never overwrite a record. The lengths lie on both sides of the threshold for writing a payload
+// without a copy, with and without padding.
+func TestPreallocationKeepsRecords(t *testing.T) {
 	for _, base := range []int{100, directBytes - 8, directBytes, directBytes + 8, 144504, preallocUpTo - 16} {
 		for extra := range 9 {
 			fs := vfs.NewMem()
@@ -50,9 +49,8 @@ func TestPreallocationSparesRecords(t *testing.T) {
 	}
 }
 
-// The zeros that precede writes of a log that nobody syncs are in nobody's way
-// either, and a crash may come before each write of them or of a record: what is
-// recovered is what had been synced at a roll, and perhaps more.
+// Preallocation is also safe in a log that is never synced. After a crash before any write, recovery finds at least the
+// records that a roll had synced.
 func TestZerosAhead(t *testing.T) {
 	rng := rand.New(rand.NewPCG(4, 4))
 	zeroed, images := 0, 0

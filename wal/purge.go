@@ -12,17 +12,17 @@ import (
 // purgeStepBytes is how much Purge cuts off a file while appends wait.
 const purgeStepBytes = 32 << 20
 
-// remains are bytes behind a segment's records that may hold removed records: those of the file's former life, a
-// truncated tail or a torn one.
-type remains struct {
+// staleBytes describes the bytes after a segment's records that may hold removed records: from before the file was
+// recycled, or from a truncated or torn tail.
+type staleBytes struct {
 	end   int64 // in the file; there are none if the segment's records reach this far
 	since int64 // when the oldest were removed, in Unix milliseconds; 0: before Open
 }
 
-// noteRemainsLocked records that the segment is about to lose records at its end.
-func (s *segment) noteRemainsLocked(now int64) {
-	if s.remains.end <= s.end {
-		s.remains = remains{end: s.end, since: now}
+// noteStaleBytesLocked records that the segment is about to lose records at its end.
+func (s *segment) noteStaleBytesLocked(now int64) {
+	if s.staleBytes.end <= s.end {
+		s.staleBytes = staleBytes{end: s.end, since: now}
 	}
 }
 
@@ -38,7 +38,8 @@ func (s *segment) noteRemainsLocked(now int64) {
 func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	now := l.now()
 	due := func(since int64) bool { // a time ahead of the clock must not keep anything
-		return since == 0 || age <= 0 || now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
+		oldEnough := now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
+		return since == 0 || age <= 0 || oldEnough
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,13 +49,14 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	err = l.purgeFilesLocked(l.free != 0 && due(l.freeSince))
 	for _, s := range slices.Clone(l.segs) {
 		var failed error
-		for failed == nil && !s.dropped && s.remains.end > s.end && due(s.remains.since) {
-			failed = l.cutRemainsLocked(s)
+		hasDueBytes := func() bool { return !s.dropped && s.staleBytes.end > s.end && due(s.staleBytes.since) }
+		for failed == nil && hasDueBytes() {
+			failed = l.cutStaleBytesLocked(s)
 		}
 		err = errors.Join(err, failed)
 	}
-	hasRemains := func(s *segment) bool { return s.remains.end > s.end }
-	return l.free != 0 || len(l.surplus) > 0 || slices.ContainsFunc(l.segs, hasRemains), err
+	hasStaleBytes := func(s *segment) bool { return s.staleBytes.end > s.end }
+	return l.free != 0 || len(l.surplus) > 0 || slices.ContainsFunc(l.segs, hasStaleBytes), err
 }
 
 // purgeFilesLocked removes the surplus files, and with spare the one that is kept for reuse. It releases the lock
@@ -84,8 +86,9 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 	return err
 }
 
-// cutRemainsLocked cuts one step off a segment's remains. It releases the lock before and meanwhile.
-func (l *Log) cutRemainsLocked(s *segment) error {
+// cutStaleBytesLocked truncates up to purgeStepBytes of a segment's stale bytes. It first yields the lock to waiting
+// appends, and releases it again during I/O.
+func (l *Log) cutStaleBytesLocked(s *segment) error {
 	l.mu.Unlock()
 	runtime.Gosched() // appends that waited for the last step go first
 	l.mu.Lock()
@@ -100,7 +103,7 @@ func (l *Log) cutRemainsLocked(s *segment) error {
 	size, err := l.shorten(s)
 	l.mu.Lock()
 	if err == nil {
-		s.alloc, s.remains.end = size, min(size, s.remains.end)
+		s.alloc, s.staleBytes.end = size, min(size, s.staleBytes.end)
 	}
 	return err
 }

@@ -46,7 +46,7 @@ var leavers = map[string]func(t *testing.T, l *Log){
 		require.NoError(t, l.Append(recs(0, 1000, 4)...))
 	},
 	"tail of a file that a socket may read": func(t *testing.T, l *Log) {
-		require.NoError(t, Extent{l: l, seg: l.segs[0]}.lend())
+		require.NoError(t, Extent{l: l, seg: l.segs[0]}.markSent())
 		require.NoError(t, l.TruncateAfter(1))
 	},
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
-// readBufBytes is how much a Reader reads at a time; a longer record makes it
-// read that.
+// readBufBytes is how much a Reader reads at a time, unless a record is longer.
 const (
 	readBufBytes = 256 << 10
 	readBufMin   = 4 << 10
@@ -24,9 +23,9 @@ const (
 	beyondEnd  = "record reaches beyond the end of its segment"
 )
 
-// Reader iterates over a log's records from a key on, those not yet synced
-// included, and tails it. It holds no file and, before the first Next, no
-// buffer. Not safe for concurrent use, but many Readers and the Log are.
+// Reader iterates over a log's records from a key on, those not yet synced included, and tails it. It holds no file
+// and, before the first Next, no buffer. A Reader is for one goroutine at a time, but many Readers may run concurrently
+// with the Log.
 type Reader struct {
 	l      *Log
 	seg    *segment // nil: not positioned yet, must seek to from
@@ -46,8 +45,7 @@ type Reader struct {
 	sendable bool    // the kernel can send the file that was read last
 }
 
-// NewReader returns a Reader positioned at the first record whose key is at
-// least from, be it there already or not.
+// NewReader returns a Reader positioned at the first record whose key is at least from. That record need not exist yet.
 func (l *Log) NewReader(from uint64) *Reader {
 	return &Reader{l: l, from: from}
 }
@@ -91,12 +89,14 @@ func (r *Reader) parse() (Record, bool, error) {
 			return Record{}, false, err
 		}
 	}
+
 	at := r.off + int64(r.r)
 	seed := r.seg.seed
 	h, ok := parseRecordHeader(r.buf[r.r:r.w], seed, at)
 	if !ok {
 		return Record{}, false, r.corrupt(at, badHeader)
 	}
+
 	size := int(h.size())
 	if r.w-r.r < size {
 		if at+h.size() > r.limit {
@@ -106,6 +106,7 @@ func (r *Reader) parse() (Record, bool, error) {
 			return Record{}, false, err
 		}
 	}
+
 	body := r.buf[r.r+recHeaderBytes : r.r+size]
 	if !h.payloadOK(body, seed, at) {
 		return Record{}, false, r.corrupt(at, badPayload)
@@ -227,8 +228,8 @@ func (r *Reader) seekLocked() error {
 	}
 }
 
-// fill makes n bytes available at the position, and up to ahead as far as there
-// are records. It returns false without an error if the log changed.
+// fill buffers at least n bytes from the position on, and reads up to ahead more if the segment has them. It returns
+// false without an error if the log changed.
 func (r *Reader) fill(n, ahead int) (bool, error) {
 	if at := r.off + int64(r.r); at+int64(n) > r.limit {
 		return false, r.corrupt(at, beyondEnd)
@@ -268,7 +269,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	switch {
 	case changed:
 		return 0, false, nil
-	case err == nil || got == len(p) || (err == io.EOF && got >= need):
+	case err == nil, got == len(p), err == io.EOF && got >= need:
 		return got, true, nil
 	case errors.Is(err, fs.ErrNotExist):
 		err = r.corrupt(at, "segment is missing")
@@ -278,8 +279,8 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	return 0, false, err
 }
 
-// compact moves what is not yet returned to the front of the buffer, and grows
-// it to hold n bytes, or what is there to be read.
+// compact moves the unread bytes to the front of the buffer. It grows the buffer to hold n bytes or the read-ahead,
+// whichever is more.
 func (r *Reader) compact(n, ahead int) {
 	rest := r.buf[r.r:r.w]
 	avail := r.limit - (r.off + int64(r.r))

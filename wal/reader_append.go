@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	// longBytes is from what length on a record makes AppendNext expect another long one, and read little ahead.
+	// After a record of longBytes or more, AppendNext expects another long one and reads little ahead.
 	longBytes = 16 << 10
 	// pieceBytes are read at a time, so that the processor's cache still has them for the checksum.
 	pieceBytes = 256 << 10
-	// AppendHead appends headBytes of a payload that has extentMin at least. Shorter ones are copied faster than they
-	// are sent one by one.
+	// For a payload of extentMin or more, AppendHead appends only headBytes. Copying a shorter payload is faster than a
+	// separate sendfile.
 	headBytes = 512
 	extentMin = 128 << 10
 )
@@ -21,23 +21,19 @@ const (
 // pieces holds buffers for bytes that are only checked.
 var pieces = sync.Pool{New: func() any { return new([pieceBytes]byte) }}
 
-// AppendNext is Next for a caller that would copy the payload: it appends it to dst,
-// a long one straight from the file, and returns the extended slice and the key.
-// If the payload is longer than bytesMax it returns io.ErrShortBuffer, and the reader
-// stays before that record. With any error it returns dst as it was; what lies behind
-// its length may have been overwritten. A reader that is used only so holds no buffer
-// at the end of the log.
+// AppendNext is Next for a caller that would copy the payload: it appends it to dst, a long one straight from the file,
+// and returns the extended slice and the key. If the payload is longer than bytesMax it returns io.ErrShortBuffer, and
+// the reader stays before that record. With any error it returns dst as it was; its spare capacity may have been
+// overwritten. A reader that uses only AppendNext holds no buffer at the end of the log.
 func (r *Reader) AppendNext(dst []byte, bytesMax int) (out []byte, key uint64, err error) {
 	return r.appendNext(dst, bytesMax, nil)
 }
 
-// AppendHead is AppendNext for a caller that sends the payload to a TCP connection.
-// Of a long one, in a file that the kernel can send, it appends only the first 512
-// bytes and returns the rest as an Extent.
+// AppendHead is AppendNext for a caller that sends the payload to a TCP connection. For a long payload in a file that
+// the kernel can send, it appends only the first 512 bytes and returns the rest as an Extent.
 //
-// It checks the whole payload, with one exception: the sum of such a long one that
-// this Log appended less than 30 s ago may not be computed again. So it is for payloads
-// that carry a checksum for their receiver.
+// It verifies the whole payload, except that it may skip the checksum of a long payload that this Log appended in the
+// last 30 s. Use it only for payloads that carry their own checksum for the receiver.
 func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, key uint64, err error) {
 	out, key, err = r.appendNext(dst, bytesMax, &rest)
 	return out, rest, key, err
@@ -55,7 +51,8 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 		if ok && h.len > bytesMax {
 			return dst, 0, io.ErrShortBuffer
 		}
-		if ok && rest != nil && r.sendable && h.len >= extentMin {
+		asExtent := rest != nil && r.sendable && h.len >= extentMin
+		if ok && asExtent {
 			out, ok, err = r.checkPayload(dst, &h, rest)
 		} else if ok {
 			out, ok, err = r.appendPayload(dst, &h)
@@ -104,8 +101,8 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 	return h, true, nil
 }
 
-// appendPayload appends the payload of the record at the position, what the buffer has of it and
-// the rest from the file; false without an error if the log changed.
+// appendPayload appends the payload of the record at the position, from the buffer and then from the file. It returns
+// false without an error if the log changed.
 func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 	at, n := r.off+int64(r.r), padded(h.len)
 	if cap(dst)-len(dst) < n {
@@ -153,7 +150,7 @@ func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, b
 	return dst, true, nil
 }
 
-// pass moves behind the record at the position.
+// pass advances past the record at the position.
 func (r *Reader) pass(h *recHeader) {
 	r.r += int(h.size())
 	if r.r > r.w {

@@ -41,8 +41,8 @@ func (r *Reader) Prev() (Record, error) {
 	}
 }
 
-// positionBack makes sure that there is a record before the position, moving on
-// to the end of the segment before at the beginning of one.
+// positionBack ensures that a record precedes the position. At the start of a segment it moves to the end of the
+// previous one.
 func (r *Reader) positionBack() error {
 	l := r.l
 	l.mu.Lock()

@@ -9,11 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Replacement is what a run of sealed segments is to hold instead of what it
-// does, as compaction finds it. Append fills it, Commit puts it into the log's
-// place in one step, Abort gives it up. Until Commit the log is as it was, and
-// appends, reads and syncs go on. Not safe for concurrent use, but it and the
-// Log are.
+// Replacement holds new contents for a run of sealed segments, such as the result of compaction. Append fills it,
+// Commit swaps it in atomically, and Abort discards it. Until Commit the log is unchanged, and appends, reads and syncs
+// continue. A Replacement is for one goroutine at a time, but may run concurrently with the Log.
 type Replacement struct {
 	l     *Log
 	size  int64 // at which a segment is followed by another
@@ -34,10 +32,9 @@ type replaced struct {
 	info SegmentInfo
 }
 
-// NewReplacement begins the replacement of the segments whose records all have
-// keys from first to last, as far as they are sealed and durable; the segment
-// of the log's last record is never among them. There must be one at least, else
-// the error is ErrGone. Commit or Abort it before the log is closed.
+// NewReplacement begins to replace the sealed, durable segments whose keys all lie between first and last, except the
+// segment of the log's last record. It returns ErrGone if there is no such segment. Commit or Abort the Replacement
+// before closing the log.
 func (l *Log) NewReplacement(first, last uint64) (*Replacement, error) {
 	return l.newReplacement(first, last, false)
 }
@@ -57,7 +54,8 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 	}
 	p := &Replacement{l: l, size: l.segmentBytes}
 	for i, s := range l.segs {
-		if s.first < first || s.last > last || (i == len(l.segs)-1 && !(tail && s.sealed)) {
+		protected := i == len(l.segs)-1 && !(tail && s.sealed)
+		if s.first < first || s.last > last || protected {
 			continue
 		}
 		if s.synced != s.end || s.dropping {
@@ -73,8 +71,7 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 	return p, nil
 }
 
-// Segments describes the segments that will be replaced, in key order: from the
-// first's First to the last's Last go the keys that Append may get.
+// Segments describes the segments that will be replaced, in key order. Append accepts keys within their range.
 func (p *Replacement) Segments() []SegmentInfo {
 	infos := make([]SegmentInfo, len(p.old))
 	for i, o := range p.old {
@@ -86,11 +83,9 @@ func (p *Replacement) Segments() []SegmentInfo {
 // SetSegmentBytes lowers the size at which the new segments end from now on. The default is that of the log.
 func (p *Replacement) SetSegmentBytes(n int64) { p.size = min(p.size, n) }
 
-// Append adds records behind those already added. Keys must increase and lie
-// within the run; not all need be there that were, and none need. The payloads
-// are the caller's again on return. ErrKeyOrder and ErrTooLarge add nothing; a
-// failed write poisons the log, as everywhere, but one for which the disk has no
-// room: then Abort gives back what was written.
+// Append adds records to the replacement. Keys must increase and lie within the range of the replaced segments; any or
+// all of the old keys may be left out. The caller may reuse the payloads on return. After ErrKeyOrder or ErrTooLarge
+// nothing was added. A failed write poisons the log, unless the disk was full; in that case Abort frees the space.
 func (p *Replacement) Append(recs ...Record) error {
 	if p.ended {
 		return ErrClosed
@@ -118,7 +113,8 @@ func (p *Replacement) pos() int64 { return p.off + int64(len(p.buf)) }
 
 func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
-	if p.f == nil || p.split || (p.pos()+size > p.size && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax {
+	full := (p.pos()+size > p.size && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax
+	if p.f == nil || p.split || full {
 		if err := p.roll(r.Key); err != nil {
 			return err
 		}
@@ -146,6 +142,7 @@ func (p *Replacement) roll(first uint64) error {
 	if err := p.flush(); err != nil {
 		return err
 	}
+
 	l := p.l
 	l.mu.Lock()
 	l.lastFile++
@@ -154,6 +151,7 @@ func (p *Replacement) roll(first uint64) error {
 	if n := len(p.segs); n > 0 {
 		hdr.prevID, hdr.prevEnd = p.segs[n-1].id, p.segs[n-1].end
 	}
+
 	s := l.newSegment(num, hdr.id, first)
 	err := p.outside(func() error {
 		return l.persist(func() (err error) {
@@ -164,6 +162,7 @@ func (p *Replacement) roll(first uint64) error {
 	if err != nil {
 		return err
 	}
+
 	s.pinned, s.sealed, p.split = true, true, false
 	p.segs = append(p.segs, s)
 	p.buf, p.off = hdr.append(p.buf), 0
@@ -188,9 +187,9 @@ func (p *Replacement) flush() error {
 	return err
 }
 
-// outside does I/O on files that are not part of the log, which need no token
-// but the log open until it is done. An error poisons the log, unless it is for
-// want of room: a replacement needs more than any append, and makes room.
+// outside runs I/O on files that are not yet part of the log. It needs no token, but makes Close wait. An error poisons
+// the log, unless a resource was exhausted: a replacement needs more space than an append, so appends may still
+// succeed.
 func (p *Replacement) outside(do func() error) error {
 	l := p.l
 	l.mu.Lock()
@@ -213,16 +212,15 @@ func (p *Replacement) outside(do func() error) error {
 	return err
 }
 
-// Commit makes what was appended durable and then, with one manifest, part of
-// the log in place of the old segments; at any crash the log has the one or the
-// other. Readers within the run go on behind the record that they had last.
-// Whoever appends waits while the manifest is written. ErrGone: the old segments
-// are no longer all there as they were, since a truncation came between; the log
-// is then unchanged. In any case the Replacement is at its end.
+// Commit syncs the new segments, and then swaps them for the old ones with one write of the manifest. After a crash the
+// log has either all old or all new segments. A reader in the replaced range continues after the last record that it
+// returned. Appends wait while the manifest is written. If a truncation has changed the old segments, Commit returns
+// ErrGone and leaves the log unchanged. In every case the Replacement is finished.
 func (p *Replacement) Commit() error {
 	if p.ended {
 		return ErrClosed
 	}
+
 	err := p.flush()
 	for i := 0; err == nil && i < len(p.segs); i++ {
 		err = p.outside(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
@@ -231,6 +229,7 @@ func (p *Replacement) Commit() error {
 		p.Abort()
 		return err
 	}
+
 	l := p.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -239,7 +238,8 @@ func (p *Replacement) Commit() error {
 		return err
 	}
 	defer l.leaveExclusiveLocked()
-	// The manifest says of every segment that it is durable.
+
+	// A manifest declares all its segments durable, so flush first.
 	err = l.flushAllLocked()
 	if err == nil {
 		err = p.commitLocked()
@@ -255,12 +255,14 @@ func (p *Replacement) commitLocked() error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
+
 	i := slices.Index(l.segs, p.old[0].seg)
 	n := len(p.old)
 	if last := p.old[n-1].info.Last; p.tail && p.next != last+1 {
 		return fmt.Errorf("%w: the replacement lacks the log's last key, %d", ErrKeyOrder, last)
 	}
-	same := i >= 0 && (i+n < len(l.segs) || (p.tail && i+n == len(l.segs)))
+	inRange := i+n < len(l.segs) || (p.tail && i+n == len(l.segs))
+	same := i >= 0 && inRange
 	for k := 0; same && k < n; k++ {
 		s := l.segs[i+k]
 		same = s == p.old[k].seg && s.end == p.old[k].info.Bytes && !s.dropping
@@ -268,6 +270,7 @@ func (p *Replacement) commitLocked() error {
 	if !same {
 		return fmt.Errorf("%w: the segments to be replaced were truncated meanwhile", ErrGone)
 	}
+
 	for _, s := range p.segs {
 		s.synced, s.alloc = s.end, s.end
 		s.firstAppend, s.lastAppend = p.origin(s.first).FirstAppend, p.origin(s.last).LastAppend
@@ -278,6 +281,7 @@ func (p *Replacement) commitLocked() error {
 	if err := l.replaceManifestLocked(l.manifestLocked(segs), 0); err != nil {
 		return err
 	}
+
 	old := l.segs[i : i+n]
 	for _, s := range old {
 		s.replaced = true
@@ -288,6 +292,7 @@ func (p *Replacement) commitLocked() error {
 		s.pinned = false
 		l.flusher.files.unpin(&s.file)
 	}
+
 	l.stats.Replaced += uint64(n)
 	l.indexDue = true
 	p.end()
@@ -312,8 +317,8 @@ func (p *Replacement) Abort() {
 	p.abortLocked()
 }
 
-// abortLocked lets go of the lock meanwhile. On a log that takes no more calls
-// the files are left to the next Open.
+// abortLocked implements Abort, and releases the lock during I/O. If the log is closed or poisoned, it leaves the files
+// for the next Open.
 func (p *Replacement) abortLocked() {
 	if p.ended {
 		return

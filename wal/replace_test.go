@@ -171,8 +171,8 @@ func TestReplaceFails(t *testing.T) {
 	}
 }
 
-// TestReplaceWithoutRoom: a replacement for which the disk has no room is given up, and the log goes on.
-func TestReplaceWithoutRoom(t *testing.T) {
+// TestReplaceOnFullDisk checks that a replacement is aborted if the disk is full, and that the log continues.
+func TestReplaceOnFullDisk(t *testing.T) {
 	noWait(t)
 	for _, kind := range []vfs.OpKind{vfs.OpCreate, vfs.OpWrite, vfs.OpSync} {
 		mem := vfs.NewMem()

@@ -71,9 +71,9 @@ func rlimitChild(t *testing.T, dir string) {
 	fmt.Println("synced", synced)
 }
 
-// TestFewDescriptors: hundreds of logs in a process that may open 256 files, of which the
-// host takes more and more. The logs keep to their half, though none is ever synced by
-// those who append; they give way when the host takes the rest; and no append fails.
+// TestFewDescriptors runs hundreds of logs in a process that may open 256 files, while the host program opens more and
+// more. The logs stay within their half although no caller syncs them, they close files when the host takes the rest,
+// and no append fails.
 func TestFewDescriptors(t *testing.T) {
 	if dir := os.Getenv("WAL_NOFILE_DIR"); dir != "" {
 		fewDescriptorsChild(t, dir)

@@ -2,9 +2,8 @@ package wal
 
 import "fmt"
 
-// Roll ends the segment that is appended to: the next record begins another, so
-// that retention and compaction may have this one. What was appended before is
-// durable on return. Without such a segment it does nothing.
+// Roll syncs the log and seals the active segment, so that retention or compaction can process it. The next record
+// begins a new segment. Without an active segment Roll does nothing.
 func (l *Log) Roll() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -24,15 +23,14 @@ func (l *Log) Roll() error {
 	}
 	s.sealed = true // the manifest says so when the next segment has begun
 	if s.alloc != s.end {
-		l.giveBackLocked(s)
+		l.trimFileLocked(s)
 	}
 	return nil
 }
 
-// giveBackLocked gives the system back what a segment's file has behind the
-// records, for an exclusive owner, letting go of the lock meanwhile. If that fails
-// only space is lost.
-func (l *Log) giveBackLocked(s *segment) {
+// trimFileLocked truncates a segment's file to its records, releasing the lock meanwhile. The caller has exclusive
+// access. A failure only wastes space.
+func (l *Log) trimFileLocked(s *segment) {
 	l.mu.Unlock()
 	err := l.cutFile(s, false)
 	l.mu.Lock()
@@ -60,7 +58,7 @@ func (l *Log) SetSegmentBytes(n int64) error {
 	return nil
 }
 
-// segmentSize returns what a Config.SegmentBytes means.
+// segmentSize validates Config.SegmentBytes and applies its default.
 func segmentSize(n int64) (int64, error) {
 	if n == 0 {
 		return SegmentBytesDefault, nil

@@ -45,8 +45,8 @@ type Salvaged struct {
 
 // Salvage reads a log however damaged it is, and writes nothing. It calls whole for every record whose checksums are
 // right, in key order, and lost, unless that is nil, for every stretch in between that held records or may have. It
-// goes on behind damage, behind unreadable sectors and behind a torn tail. One wrong byte in the manifest or in a
-// record's header is corrected. A payload is valid until the callback returns, and a callback's error ends the call.
+// continues past damage, unreadable sectors and a torn tail. One wrong byte in the manifest or in a record's header is
+// corrected. A payload is valid until the callback returns, and a callback's error ends the call.
 //
 // A record's checksums cover its position and its segment's random id, so no part of a payload is taken for a record.
 // The errors are those of [Check]. fsys nil: vfs.OS.
@@ -122,6 +122,7 @@ func (s *salvage) findParts() error {
 		return err
 	}
 	missing := err != nil
+
 	m, err := parseManifest(b)
 	if err != nil && len(b) >= manifestHeaderBytes+4 {
 		body, stored := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
@@ -138,6 +139,7 @@ func (s *salvage) findParts() error {
 	if err != nil {
 		return s.guessParts(missing)
 	}
+
 	s.next = m.next
 	for _, e := range m.entries {
 		s.parts = append(s.parts, part{manifestEntry: e})
@@ -145,14 +147,15 @@ func (s *salvage) findParts() error {
 	return nil
 }
 
-// guessParts orders all segment files by their first keys. Files that were free may overlap the others: scan passes
-// over keys that it has had, so nothing is lost to them.
+// guessParts orders all segment files by their first keys. A file that awaited recycling may overlap the others. That
+// is harmless, because scan skips keys that it has already passed.
 func (s *salvage) guessParts(missing bool) error {
 	headers, ends := map[uint32]segHeader{}, map[uint64]int64{}
 	severity, now := Corrupt, time.Now().UnixMilli()
 	if missing && s.neverHadManifest() {
 		severity = Torn
 	}
+
 	for _, name := range s.names {
 		num, ok := parseSegName(name)
 		if !ok || num == 0 {
@@ -176,6 +179,7 @@ func (s *salvage) guessParts(missing bool) error {
 		headers[num] = h
 		s.parts = append(s.parts, part{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
 	}
+
 	s.parts = slices.DeleteFunc(s.parts, func(p part) bool { // it followed records that were truncated
 		h := headers[p.file]
 		end, known := ends[h.prevID]
@@ -187,6 +191,7 @@ func (s *salvage) guessParts(missing bool) error {
 		p.end, p.sealed = ends[p.id]
 		p.detached = i > 0 && headers[p.file].prevID != s.parts[i-1].id
 	}
+
 	if s.guessed = !missing || len(s.parts) > 0; s.guessed {
 		s.report.add(severity, manifestName, 0, "it is lost")
 	}

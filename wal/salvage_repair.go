@@ -28,9 +28,9 @@ type RepairConfig struct {
 	Aside func(name string) string
 }
 
-// Repair rewrites a log that nobody has open so that it holds the records that [Salvage] finds whole, under their keys,
-// and opens again. It writes only the segments that change, and removes their indexes and any that are damaged. Repair
-// is atomic, and durable on return: after a crash the log is as before or as after.
+// Repair rewrites a closed log so that it can be opened again. The result holds the records that [Salvage] finds
+// intact, under their original keys. Repair rewrites only the segments that change, and removes their index files and
+// any damaged ones. It is atomic, and durable on return: after a crash the log is either unchanged or repaired.
 func Repair(dir string, cfg RepairConfig) error {
 	if err := repair(dir, cfg); err != nil {
 		return fmt.Errorf("wal: repair %s: %w", dir, err)
@@ -47,11 +47,13 @@ func repair(dir string, cfg RepairConfig) error {
 			return ErrTooLarge
 		}
 	}
+
 	s, err := openSalvage(cfg.FS, dir, vfs.Lock)
 	if err != nil {
 		return err
 	}
 	defer s.close()
+
 	r := &repairer{salvage: s, cfg: cfg}
 	for _, name := range s.names {
 		if num, ok := parseSegName(name); ok {
@@ -61,6 +63,7 @@ func repair(dir string, cfg RepairConfig) error {
 	for _, p := range s.parts { // a missing file's number stays unused
 		r.lastFile = max(r.lastFile, p.file)
 	}
+
 	put := cfg.Put
 	for i := range s.parts {
 		n := len(put)
@@ -71,6 +74,7 @@ func repair(dir string, cfg RepairConfig) error {
 			return err
 		}
 	}
+
 	now := time.Now().UnixMilli()
 	if len(put) > 0 {
 		if _, err := r.rewrite(part{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
@@ -97,18 +101,23 @@ func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
 	least, findings, changed, records := r.least, len(r.report.Findings), n > 0, 0
 	seen := p
 	r.whole = func(rec Record) error {
-		changed = changed || !r.keeps(rec.Key) || (records == 0 && rec.Key != p.first) || (len(put) > 0 && put[0].Key <= rec.Key)
+		firstLost := records == 0 && rec.Key != p.first
+		overlapsPut := len(put) > 0 && put[0].Key <= rec.Key
+		changed = changed || !r.keeps(rec.Key)
+		changed = changed || firstLost || overlapsPut
 		seen.last, records = rec.Key, records+1
 		return nil
 	}
 	if err := r.scan(&seen); err != nil {
 		return nil, err
 	}
+
 	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.file) })
 	if changed || damaged || records == 0 {
 		r.least, r.replaced = least, append(r.replaced, p.file)
 		return r.rewrite(p, put, n)
 	}
+
 	seen.sealed = true
 	r.entries = append(r.entries, seen.manifestEntry)
 	if p.sealed && !r.guessed {
@@ -123,6 +132,7 @@ func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
 	if r.lastFile >= math.MaxUint32-1 {
 		return nil, errors.New("no file number is left")
 	}
+
 	r.lastFile++
 	w := segmentWriter{entry: manifestEntry{file: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
 	name, done := r.path(segName(r.lastFile)), 0
@@ -147,6 +157,7 @@ func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
 		}
 		return w.out.Flush()
 	})
+
 	switch {
 	case err != nil:
 		_ = r.fs.Remove(name + ".tmp") // it may have filled the disk
@@ -185,17 +196,20 @@ func (r *repairer) commit() error {
 	if err := m.check(); err != nil {
 		return err
 	}
+
 	var obsolete []string
 	for _, name := range r.names {
 		if r.obsolete(name) {
 			obsolete = append(obsolete, name)
 		}
 	}
+
 	for _, name := range append([]string{manifestName}, obsolete...) {
 		if err := r.setAside(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
+
 	if err := vfs.WriteFile(r.fs, r.path(manifestName), m.encode()); err != nil {
 		return err
 	}
@@ -218,7 +232,8 @@ func (r *repairer) obsolete(name string) bool {
 	}
 	at := slices.IndexFunc(r.entries, func(e manifestEntry) bool { return e.file == num })
 	if segment || at < 0 {
-		return at < 0 && (!segment || r.guessed || slices.Contains(r.replaced, num))
+		superseded := !segment || r.guessed || slices.Contains(r.replaced, num)
+		return at < 0 && superseded
 	}
 	return r.indexDamaged(&r.entries[at])
 }

@@ -29,6 +29,7 @@ func (s *salvage) scan(p *part) error {
 		}
 	}
 	s.least = max(s.least, p.first)
+
 	f, size, err := s.open(segName(p.file))
 	if errors.Is(err, fs.ErrNotExist) {
 		s.report.add(Corrupt, segName(p.file), 0, "segment named in the manifest is missing")
@@ -38,6 +39,7 @@ func (s *salvage) scan(p *part) error {
 		return err
 	}
 	defer f.Close()
+
 	k.w = (window{f: f, end: size, buf: s.buf})
 	if p.sealed {
 		k.w.end = min(size, p.end)
@@ -49,6 +51,7 @@ func (s *salvage) scan(p *part) error {
 	if h, err := parseSegHeader(b); err != nil || h.id != p.id || h.base != p.first {
 		s.report.add(Corrupt, segName(p.file), 0, "the segment's header is damaged, or is that of another segment")
 	}
+
 	if s.indexDamaged(&p.manifestEntry) {
 		s.report.add(Note, indexName(p.file), 0, "the index is damaged")
 	}
@@ -87,6 +90,7 @@ func (k *partScan) records() error {
 		}
 		off = at + h.size()
 	}
+
 	if off < k.p.end {
 		k.report.add(Corrupt, segName(k.p.file), off, "the records end here, but those up to %d were durable", k.p.end)
 		return k.loseRest()
@@ -150,7 +154,7 @@ func (k *partScan) record(off int64, h recHeader) error {
 	loss, likely, flipped := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}, slices.Clone(b), false
 	if crcfix.Mend(likely, sum, h.pcrc) {
 		loss.Likely = likely[:h.len]
-		for i := range b { // a zero may be a byte that a crash has kept from the disk
+		for i := range b { // a zero byte may be a torn write and not corruption
 			flipped = flipped || (b[i] != likely[i] && b[i] != 0)
 		}
 	}

@@ -12,10 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// TestScenarios drives the bugs of others that the catalogue names, each by its
-// id, as a trace of its own; the enumerations reach them too, among much else.
-// The promises P1, P2 and P3 are TestCrashEverywhere, TestBitFlips and
-// TestErrorWalk.
+// TestScenarios reproduces known bugs of other systems, each under its id in .github/IDS.md. The exhaustive tests reach
+// these states too. TestCrashEverywhere, TestBitFlips and TestErrorWalk check the promises P1, P2 and P3.
 func TestScenarios(t *testing.T) {
 	for id, scenario := range map[string]func(t *testing.T){
 		"W1 crash between the first segment and the manifest": scenarioW1,
@@ -90,8 +88,7 @@ func scenarioW3(t *testing.T) {
 	}
 }
 
-// W4: the files that were cut off are not gone yet, or come back, or are used
-// again for the same keys: none of the old records does.
+// W4: truncated files may linger, reappear, or be reused for the same keys. Their old records never return.
 func scenarioW4(t *testing.T) {
 	mem := vfs.NewMem()
 	l := openT(t, mem, Config{SegmentBytes: 1 << 10, Flusher: closedFlusher()})
@@ -211,10 +208,9 @@ func scenarioK15(t *testing.T) {
 	require.Equal(t, recs(0, 5, 1), contents(t, l))
 }
 
-// The policy that fsyncgate taught: (1) a failed fsync is never tried again,
-// though the next would "succeed"; (2) Open reads what the disk has, from the
-// last place known durable on; (4) Close does not sync to be nice. (3) is for
-// who owns the log: it learns of the failure at once.
+// The lessons of fsyncgate: (1) a failed fsync is never retried, although the retry would "succeed"; (2) Open rereads
+// the disk from the last position known to be durable; (3) the log's owner learns of the failure at once; (4) Close
+// does not sync after a failure.
 func scenarioFsyncPolicy(t *testing.T) {
 	mem := vfs.NewMem()
 	fail, syncs := false, 0
@@ -259,6 +255,6 @@ func scenarioFreeName(t *testing.T) {
 	c := crasher{mem: mem, exhaustive: 4, every: 1, rng: rand.New(rand.NewPCG(1, 4))}
 	c.m = newModel(vfs.Inject(mem, c.hook))
 	c.m.legal, c.m.life = m.legal, m.life
-	require.NoError(t, c.m.goOn())
+	require.NoError(t, c.m.resume())
 	require.Positive(t, c.m.l.Stats().Recycled)
 }

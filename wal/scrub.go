@@ -17,8 +17,8 @@ import (
 // in use meanwhile. Scrub opens each file anew, and on Linux reads past the page cache, so it finds damage that readers
 // do not see yet.
 //
-// Damage is an ErrCorrupt. With no record left Scrub returns io.EOF, after it has checked the manifest; a damaged
-// manifest it writes anew, since the open log knows its content.
+// Damage is an ErrCorrupt. With no record left Scrub returns io.EOF, after it has checked the manifest. It rewrites a
+// damaged manifest, since the open log knows its content.
 func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err error) {
 	r := l.NewReader(from)
 	defer r.Close()
@@ -58,6 +58,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 	corrupt := func(off int64, reason string) error {
 		return &CorruptError{File: s.file.name, Offset: off, Reason: reason}
 	}
+
 	f, err := r.l.fs.OpenFile(s.file.name, os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, 0, corrupt(0, "segment is missing")
@@ -65,12 +66,14 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 		return 0, 0, err
 	}
 	defer f.Close()
+
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := window{f: f, end: segHeaderBytes, buf: *buf}
 	if file := sendfile.Of(f); file != nil {
 		w.f = uncachedFile{f, uncached.Reader(file)}
 	}
+
 	reason, err := segmentHeaderFault(&w, s)
 	if reason == "" && err == nil {
 		w.end, end = r.limit, r.off
@@ -81,6 +84,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 			last, end = h.key, end+h.size()
 		}
 	}
+
 	if errors.Is(err, errShort) {
 		reason = err.Error()
 	}

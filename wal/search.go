@@ -77,9 +77,9 @@ func (w *window) checksum(sum uint32, off, end int64) (uint32, error) {
 	return sum, nil
 }
 
-// search finds the first record with a key of at least key in a segment whose
-// records end at end, from what its index knows. It reads headers only, and few
-// of them however long the segment is: where the index has a gap, it halves that.
+// search finds the first record with a key of at least key in a segment whose records end at end, starting from its
+// index. It reads headers only, and few of them however long the segment is: where the index has a gap, it bisects the
+// gap.
 func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p place, err error) {
 	lo, hi := indexEntry{s.first, segHeaderBytes}, end
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].key >= key })
@@ -92,12 +92,14 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p pla
 	if x.from <= lo.off && hi <= x.covered {
 		hi = lo.off // the index has no gap here: what makes it wide is one long record
 	}
+
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := window{f: f, end: end, buf: *buf}
-	if lo, err = w.halve(s.seed, lo, hi, key); err != nil {
+	if lo, err = w.bisect(s.seed, lo, hi, key); err != nil {
 		return p, corruptIfShort(err, s, lo.off)
 	}
+
 	for off := lo.off; off < end; {
 		b, err := w.at(off, recHeaderBytes)
 		if err != nil {
@@ -121,11 +123,10 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p pla
 	return p, nil
 }
 
-// halve returns a record with a key below key that is at most two strides before
-// the first one with a greater key, or lo if it finds none. lo has a lesser key, and
-// what begins at hi or behind has not. That is only where it looks: what it returns
-// is a record, and whoever goes on from it finds what there is.
-func (w *window) halve(seed uint32, lo indexEntry, hi int64, key uint64) (indexEntry, error) {
+// bisect bisects the range between lo and hi, and returns a record below key that is close to it, or lo if it finds
+// none. lo's key must be below key, and records at or after hi must not be. The result only shortens the linear scan
+// that follows, so it need not be the closest record.
+func (w *window) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (indexEntry, error) {
 	for hi-lo.off > 2*indexStride {
 		mid := (lo.off + (hi-lo.off)/2) &^ (recAlign - 1)
 		e, ok, err := w.next(seed, mid, hi)
@@ -141,9 +142,8 @@ func (w *window) halve(seed uint32, lo indexEntry, hi int64, key uint64) (indexE
 	return lo, nil
 }
 
-// next finds the first record that begins at from or behind, and before to. A
-// record's header tells its place and segment, and the record behind it must have
-// one too, so that no payload is taken for a record.
+// next finds the first record that begins between from and to. A header's checksum covers its offset and segment. As a
+// further guard against mistaking payload bytes for a record, the following header must be valid too.
 func (w *window) next(seed uint32, from, to int64) (e indexEntry, ok bool, err error) {
 	for off := from; off+recHeaderBytes <= to; {
 		b, err := w.at(off, int(min(to-off, scanBufBytes)))
@@ -163,8 +163,8 @@ func (w *window) next(seed uint32, from, to int64) (e indexEntry, ok bool, err e
 	return e, false, nil
 }
 
-// findHeader returns the first header in b, which lies at off, and where in b it is;
-// with a length of -1 there is none, and a search goes on there.
+// findHeader returns the first valid header in b, which was read at off, and its index in b. If there is none, the
+// header has length -1, and the index is where the search should resume.
 func findHeader(b []byte, seed uint32, off int64) (recHeader, int) {
 	i := 0
 	for ; i+recHeaderBytes <= len(b); i += recAlign {

@@ -8,9 +8,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Sync makes durable what was appended before it. Whoever comes first syncs for
-// all who wait, those who come meanwhile share the next sync. An error poisons
-// the log.
+// An fsync is slow, so concurrent callers share one. At most one flush runs at a time, and the manifest never lists
+// bytes that are not yet durable.
+//  1. A caller notes Log.changes as its target, and waits until Log.settled reaches it.
+//  2. If no flush is running, the caller runs one for all waiters. For SyncAsync, a worker of the Flusher does.
+//  3. The flush syncs the dirty segments, and then writes the manifest if that is out of date.
+//  4. It advances settled, wakes the callers that it covered, and wakes one of the others to run the next flush.
+
+// Sync makes all earlier appends durable. Concurrent callers share one fsync, and those that arrive during it share the
+// next. An error poisons the log.
 func (l *Log) Sync() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -64,8 +70,7 @@ func (l *Log) SyncAsync(done func(synced uint64, err error)) {
 	l.asyncLocked(l.changes, done)
 }
 
-// asyncLocked has done called when changes up to target are durable. It lets go of
-// the lock.
+// asyncLocked arranges for done to be called once the changes up to target are durable. It unlocks l.mu.
 func (l *Log) asyncLocked(target uint64, done func(synced uint64, err error)) {
 	if l.closed {
 		synced := l.syncedKey
@@ -82,11 +87,11 @@ func (l *Log) asyncLocked(target uint64, done func(synced uint64, err error)) {
 	}
 }
 
-// scheduleLocked hands the log to the flusher if there is anything for it. What
-// a flush or an exclusive owner under way will settle, they hand over at their
-// end.
+// scheduleLocked queues the log with the Flusher if it has callbacks or a flush pending. Work that must wait for a
+// running flush or an exclusive operation is queued when that ends.
 func (l *Log) scheduleLocked() {
-	if l.scheduled || (l.async.empty() && (!l.wantFlush || l.usableLocked() != nil)) {
+	idle := l.async.empty() && (!l.wantFlush || l.usableLocked() != nil)
+	if l.scheduled || idle {
 		return
 	}
 	if (l.flushing || l.exclusive) && !l.headSettledLocked() {
@@ -101,14 +106,16 @@ func (l *Log) headSettledLocked() bool {
 	return !l.async.empty() && (l.async.first().target <= l.settled || l.usableLocked() != nil)
 }
 
-// serve is the flusher's turn with this log: answer what is settled, flush
-// once, answer again, and queue up anew if more came.
+// serve runs on a worker of the Flusher. It calls the callbacks that are ready, flushes at most once, calls those that
+// the flush completed, and queues the log again if more work has arrived.
 func (l *Log) serve() {
 	l.mu.Lock()
-	l.answerLocked()
-	if (!l.async.empty() || l.wantFlush) && !l.flushing && !l.exclusive && l.usableLocked() == nil {
-		_ = l.flushLocked() // it has poisoned the log
-		l.answerLocked()
+	l.runCallbacksLocked()
+	wanted := !l.async.empty() || l.wantFlush
+	tokenFree := !l.flushing && !l.exclusive
+	if wanted && tokenFree && l.usableLocked() == nil {
+		_ = l.flushLocked() // a failure poisons the log, which the callbacks report
+		l.runCallbacksLocked()
 	}
 	l.saveIndexesLocked()
 	l.scheduled = false
@@ -119,8 +126,8 @@ func (l *Log) serve() {
 	l.mu.Unlock()
 }
 
-// answerLocked calls what is settled, without the lock.
-func (l *Log) answerLocked() {
+// runCallbacksLocked calls the SyncAsync callbacks whose outcome is known, releasing the lock around each.
+func (l *Log) runCallbacksLocked() {
 	for l.headSettledLocked() {
 		s := l.async.pop()
 		synced, err := l.syncedKey, error(nil)
@@ -139,10 +146,9 @@ type flushed struct {
 	end int64
 }
 
-// flushLocked makes everything visible durable: the files with unsynced bytes,
-// then the manifest if it has to name new segments or forget old ones. It must
-// be called with neither token flushing nor exclusive held, takes flushing, and
-// lets go of the lock meanwhile.
+// flushLocked makes everything visible durable: the files with unsynced bytes, then the manifest if it has to name new
+// segments or forget old ones. Neither l.flushing nor l.exclusive may be set. It takes the flushing token, and releases
+// the lock during I/O.
 func (l *Log) flushLocked() error {
 	l.flushing = true
 	l.flushTarget = l.changes
@@ -182,7 +188,7 @@ func (l *Log) flushAllLocked() error {
 	return nil
 }
 
-// flushTokenLocked does the work; the caller owns the flushing token or both.
+// flushTokenLocked performs a flush; the caller owns the flushing token or both.
 func (l *Log) flushTokenLocked() error {
 	target := l.changes
 	var one [1]flushed
@@ -196,6 +202,7 @@ func (l *Log) flushTokenLocked() error {
 	if hasLast {
 		last = l.segs[len(l.segs)-1].last
 	}
+
 	var m *manifest
 	dirDirty, drops := l.dirDirty, 0
 	if l.manifestDirty {
@@ -206,12 +213,14 @@ func (l *Log) flushTokenLocked() error {
 		l.manifestDirty, l.dirDirty = false, false
 	}
 	l.wantFlush = false
+
 	l.mu.Unlock()
 	err := l.syncFiles(dirty, m, dirDirty)
 	l.mu.Lock()
 	if err != nil {
 		return err
 	}
+
 	active, crowded := l.activeLocked(), false
 	for _, d := range dirty {
 		l.syncBytes += (min(d.end-d.seg.synced, syncsAveraged*bulkSyncBytes) - l.syncBytes) / syncsAveraged
@@ -275,7 +284,7 @@ func (l *Log) manifestLocked(segs []*segment) *manifest {
 }
 
 // replaceManifestLocked writes a manifest that leaves out the first drops
-// segments, for an exclusive owner, letting go of the lock meanwhile.
+// segments, for an exclusive owner, releasing the lock meanwhile.
 func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 	dirDirty := l.dirDirty
 	l.manifestDirty, l.dirDirty = false, false
@@ -290,8 +299,8 @@ func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 	return nil
 }
 
-// manifestWrittenLocked notes that the manifest is durable, and gives away the
-// first drops segments, which it does not name.
+// manifestWrittenLocked notes that the manifest is durable, and disposes of the first drops segments, which it does not
+// name.
 func (l *Log) manifestWrittenLocked(drops int) {
 	l.hasDir, l.hasManifest, l.indexDue = true, true, true
 	if drops > 0 {
@@ -302,14 +311,14 @@ func (l *Log) manifestWrittenLocked(drops int) {
 	l.reapLocked()
 }
 
-// disposeLocked gives away segments that the manifest no longer names: the file
-// of one is kept for recycling if no reader is in it. In memory none is: a new file
-// costs nothing there, and an old one as much as it holds.
+// disposeLocked drops segments that the manifest no longer lists. It keeps one file for recycling, if no read is using
+// it. In memory it keeps none, because a new file is free there and an old one takes up memory.
 func (l *Log) disposeLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped, s.droppedAtHead = true, s.dropping
 		l.doomed = append(l.doomed, s)
-		if l.free == 0 && s.users == 0 && !s.lent && !l.inMemory {
+		inUse := s.users != 0 || s.sentByKernel
+		if l.free == 0 && !inUse && !l.inMemory {
 			l.free, l.freeSince = s.num, l.now()
 		} else {
 			l.surplus = append(l.surplus, s.num)
@@ -319,14 +328,14 @@ func (l *Log) disposeLocked(segs []*segment) {
 	l.wakeReadersLocked()
 }
 
-// reapLocked closes and removes the files that were given away, without the
-// lock; a token is held. That a file stays is no harm: nothing names it, and the
-// next Open finds it again.
+// reapLocked closes and removes the files of dropped segments, releasing the lock meanwhile. The caller holds a token.
+// A failed removal is harmless: the manifest does not list the file, and the next Open finds it again.
 func (l *Log) reapLocked() {
 	doomed, surplus := l.doomed, l.surplus
 	if len(doomed)+len(surplus)+len(l.staleIndexes) == 0 {
 		return
 	}
+
 	l.doomed, l.surplus = nil, nil
 	for _, s := range doomed {
 		l.forgetIndexLocked(s.num)
@@ -336,6 +345,7 @@ func (l *Log) reapLocked() {
 	}
 	stale := l.staleIndexes
 	l.staleIndexes = nil
+
 	l.mu.Unlock()
 	for _, s := range doomed {
 		l.flusher.files.drop(&s.file)

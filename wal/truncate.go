@@ -16,14 +16,21 @@ func (l *Log) TruncateAfter(key uint64) error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
+
 	n := len(l.segs)
-	if key >= KeyMax || (n > 0 && l.segs[n-1].last <= key) || (n == 0 && l.next <= key+1) {
+	nothingAbove := l.next <= key+1
+	if n > 0 {
+		nothingAbove = l.segs[n-1].last <= key
+	}
+	if key >= KeyMax || nothingAbove {
 		return nil
 	}
+
 	// What stays must be durable before the manifest says where it ends.
 	if err := l.flushAllLocked(); err != nil {
 		return err
 	}
+
 	keep := sort.Search(len(l.segs), func(i int) bool { return l.segs[i].first > key })
 	m := l.manifestLocked(l.segs[:keep])
 	m.next = min(l.next, key+1)
@@ -41,32 +48,33 @@ func (l *Log) TruncateAfter(key uint64) error {
 		m.entries[keep-1].sealed = true
 		m.next = m.entries[keep-1].last + 1
 	}
+
 	l.unclean = true
 	if err := l.replaceManifestLocked(m, 0); err != nil {
 		return err
 	}
+
 	l.disposeLocked(l.segs[keep:])
 	l.segs = append([]*segment(nil), l.segs[:keep]...)
 	l.next = m.next
 	l.hasSynced, l.syncedKey = keep > 0, 0
 	if keep > 0 {
 		e, s := m.entries[keep-1], l.segs[keep-1]
-		s.noteRemainsLocked(l.now())
+		s.noteStaleBytesLocked(l.now())
 		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, true
 		s.index.cut(s.end)
 		l.syncedKey = s.last
 	}
+
 	l.reapLocked()
-	if cut != nil && !cut.lent {
-		l.giveBackLocked(cut)
+	if cut != nil && !cut.sentByKernel {
+		l.trimFileLocked(cut)
 	}
 	return nil
 }
 
-// TruncateBefore removes, from the first on, the segments whose records all
-// have keys below key, but never the one that holds the last record, so that
-// Last stays known; Reset empties a log. Durable on return. Appends go on
-// meanwhile.
+// TruncateBefore removes the leading segments whose keys are all below key. It keeps the segment of the last record, so
+// that Last stays known; use Reset to empty a log. The change is durable on return, and does not block appends.
 func (l *Log) TruncateBefore(key uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -105,12 +113,14 @@ func (l *Log) Reset(next uint64) error {
 	if len(l.segs) == 0 && l.next == next {
 		return nil
 	}
+
 	l.unclean = true
 	if err := l.replaceManifestLocked(&manifest{next: next}, 0); err != nil {
 		return err
 	}
+
 	for _, s := range l.segs {
-		s.dropping = false // nobody's position is kept
+		s.dropping = false // so that even a reader at the segment's end gets ErrGone
 	}
 	l.disposeLocked(l.segs)
 	l.segs, l.next, l.refused = nil, next, nil
