@@ -97,6 +97,7 @@ func (m *Mem) units() []unitKind {
 		}
 	}
 	visit(m.root)
+
 	slices.SortFunc(ops, func(a, b pendingOp) int { return cmp.Compare(a.seq, b.seq) })
 	var kinds []unitKind
 	for _, op := range ops {
@@ -136,6 +137,7 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 	if m.names != NamesByDir {
 		lost = m.root.firstLost(outcomes)
 	}
+
 	cloned := map[any]any{}
 	var clone func(node any) any
 	clone = func(node any) any {
@@ -158,6 +160,7 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 		}
 		return nil
 	}
+
 	c.root = clone(m.root).(*dirNode)
 	return c
 }
@@ -210,6 +213,7 @@ func (n *inode) crash(outcomes []uint8) *inode {
 		}
 		return c
 	}
+
 	img, redo := n.rewind()
 	for i, op := range n.ops {
 		unit := op.unit
@@ -252,6 +256,7 @@ func (n *inode) crash(outcomes []uint8) *inode {
 			}
 		})
 	}
+
 	c.size = int64(len(img))
 	c.copyIn(img, 0)
 	return c
@@ -377,6 +382,7 @@ func subsets(outcomes []uint8, exhaustiveMax int, try func() bool) bool {
 		}
 		return true
 	}
+
 	for prefix := range n + 1 {
 		fill(outcomes, outcomeOld)
 		fill(outcomes[:prefix], outcomeNew)
@@ -384,6 +390,7 @@ func subsets(outcomes []uint8, exhaustiveMax int, try func() bool) bool {
 			return false
 		}
 	}
+
 	for i := range n {
 		for _, rest := range []uint8{outcomeOld, outcomeNew} {
 			fill(outcomes, rest)

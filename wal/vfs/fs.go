@@ -151,6 +151,7 @@ func ReplaceFile(fsys FS, name string, write func(f File) error) error {
 	if err != nil {
 		return err
 	}
+
 	err = write(f)
 	if err == nil {
 		err = f.Sync()
@@ -162,6 +163,7 @@ func ReplaceFile(fsys FS, name string, write func(f File) error) error {
 	if err != nil {
 		return err
 	}
+
 	return Rename(fsys, tmp, name)
 }
 
@@ -247,7 +249,8 @@ func MakeDir(fsys FS, name string) error {
 			return nil
 		}
 		err := fsys.SyncDir(up)
-		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EROFS) && !NoDirSync(err) {
+		cannotSync := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) || NoDirSync(err)
+		if err != nil && !cannotSync {
 			return err
 		}
 		dir = up

@@ -146,12 +146,14 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 	if flag&createFlags != 0 {
 		m.await()
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, base, err := m.parentLocked(name)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
 	}
+
 	var ino *inode
 	switch n := d.entries[base].(type) {
 	case *inode:
@@ -191,6 +193,7 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 	fail := func(err error) error {
 		return &os.LinkError{Op: "rename", Old: oldName, New: newName, Err: err}
 	}
+
 	from, oldBase, err := m.parentLocked(oldName)
 	if err != nil {
 		return fail(err)
@@ -199,6 +202,7 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 	if err != nil {
 		return fail(err)
 	}
+
 	node := from.entries[oldBase]
 	if node == nil {
 		return fail(fs.ErrNotExist)
@@ -212,6 +216,7 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 	if node == to.entries[newBase] {
 		return nil
 	}
+
 	m.setLocked(to, newBase, node)
 	m.setLocked(from, oldBase, nil)
 	if writeThrough {
@@ -348,6 +353,7 @@ type MemUse struct {
 func (m *Mem) Use() MemUse {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
+
 	visible := map[any]bool{}
 	var show func(d *dirNode)
 	show = func(d *dirNode) {
@@ -359,6 +365,7 @@ func (m *Mem) Use() MemUse {
 		}
 	}
 	show(m.root)
+
 	var use MemUse
 	seen := map[any]bool{}
 	var count func(node any)

@@ -106,7 +106,8 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 		// If the last write extended the file, it ends at the file's end and this write replaces nothing. Either way
 		// the replaced bytes stay contiguous.
 		last := &n.ops[k-1]
-		if !last.truncate && !last.lost && !last.done && last.off+last.n == off {
+		pendingWrite := !last.truncate && !last.lost && !last.done
+		if pendingWrite && last.off+last.n == off {
 			last.n, last.old, last.newSize = last.n+op.n, append(last.old, op.old...), op.newSize
 			return
 		}

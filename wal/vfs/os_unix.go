@@ -57,6 +57,7 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := flock(f, how); err != nil {
 		pid := make([]byte, 32)
 		n, _ := f.ReadAt(pid, 0)
@@ -69,6 +70,7 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	if shared {
 		return f, nil
 	}
+
 	if err := f.Truncate(0); err == nil {
 		_, _ = f.WriteAt(fmt.Appendf(nil, "%d", os.Getpid()), 0) // for diagnosis only
 	}
