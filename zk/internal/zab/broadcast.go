@@ -1,9 +1,15 @@
 package zab
 
-// Propose appends data, which nobody writes to any more, to the history of an established leader and returns its
-// zxid. It leaves with the next Ready, together with all that was proposed until then. That it is committed
-// shows when Ready.Committed hands it out; if this peer stops leading first, the outcome is open. Errors:
-// ErrNotLeader, ErrFull, ErrReconfig, ErrRollover.
+// Broadcast is the steady state of an established leader. Entries commit in zxid order, and only when a quorum has them
+// on disk.
+//  1. Propose appends an entry to the window.
+//  2. flush, called by Ready, sends each learner the entries that it lacks.
+//  3. onAck records how far a learner's log is durable, and advance commits what a quorum holds.
+//  4. The next PROPOSAL, COMMIT or PING tells the learners.
+
+// Propose appends data to the history of an established leader and returns its zxid. The caller must not modify data
+// afterwards. The next Ready sends all new proposals, and Ready.Committed later delivers them. If this peer stops
+// leading before that, the outcome is unknown. Errors: ErrNotLeader, ErrFull, ErrReconfig, ErrRollover.
 func (p *Peer) Propose(data []byte) (Zxid, error) {
 	if p.state != Leading || !p.established {
 		return 0, ErrNotLeader
@@ -25,15 +31,14 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 	return e.Zxid, nil
 }
 
-// Barrier asks an established leader to have its leadership confirmed by a quorum. Ready.Barriers answers with
-// the token and a zxid above which nothing lies that was committed when this was called, unless the leadership ends
-// before. All barriers asked between two calls of Ready share one round of pings. It returns ErrNotLeader if there is
-// nothing to confirm.
+// Barrier asks a quorum to confirm that this peer still leads. Unless the leadership ends first, Ready.Barriers then
+// returns the token with a zxid that covers every entry committed before the call. All barriers between two calls of
+// Ready share one round of pings. Barrier returns ErrNotLeader if the peer is not an established leader.
 func (p *Peer) Barrier(token uint64) error {
 	if p.state != Leading || !p.established {
 		return ErrNotLeader
 	}
-	// A follower may know that what this leader's disk has is committed, and this leader not yet.
+	// A follower may already have delivered entries that are durable here but not yet known here to be committed.
 	a := asked{token: token, round: p.askRound(), zxid: p.win.zxid(max(p.committed, p.durable))}
 	p.ld.asked = append(p.ld.asked, a)
 	if p.alone {
@@ -42,7 +47,7 @@ func (p *Peer) Barrier(token uint64) error {
 	return nil
 }
 
-// askRound returns the round of a ping that has not left yet, and sees to it that it leaves with the next Ready.
+// askRound schedules a ping for the next Ready, and returns its round.
 func (p *Peer) askRound() uint64 {
 	p.ld.ask = true
 	return p.ld.round + 1
@@ -97,12 +102,13 @@ func (p *Peer) countPongs() {
 	}
 }
 
-// onAck handles the word of a learner that all up to m.Zxid is durable there; its first one acknowledges NEWLEADER.
+// onAck records that a learner's log is durable up to m.Zxid. The first ACK of a session acknowledges NEWLEADER.
 func (p *Peer) onAck(i int, m *Message) {
 	l, z := &p.ld.learners[i], m.Zxid
 	if l.phase < learnerSyncing || z > p.win.zxid(max(l.sent, p.win.start)) {
 		return
 	}
+
 	if pos := p.win.pos(z); pos > l.acked {
 		l.noteAck(pos)
 	}
@@ -117,11 +123,12 @@ func (p *Peer) onAck(i int, m *Message) {
 		p.sendUpToDate(i)
 		return
 	}
+
 	if l.acked > p.committed {
 		p.advance()
 	}
 	if m.Type == MsgAck && m.Commit <= z {
-		l.commit, l.untold = max(l.commit, p.win.pos(m.Commit)), p.cfg.PersistFirst && m.Commit == z
+		l.commit, l.infersCommits = max(l.commit, p.win.pos(m.Commit)), p.cfg.PersistFirst && m.Commit == z
 	}
 }
 
@@ -130,6 +137,7 @@ func (p *Peer) advance() {
 	if !p.established {
 		return
 	}
+
 	acked := func(at int) uint64 {
 		if at == self {
 			return p.durable
@@ -146,6 +154,7 @@ func (p *Peer) advance() {
 	if to <= p.committed {
 		return
 	}
+
 	for _, e := range p.win.slice(max(p.committed, p.ld.initial), max(to, p.ld.initial)) {
 		p.ld.bytes -= len(e.Data)
 	}
@@ -163,8 +172,9 @@ func (p *Peer) flush() {
 			p.countPongs()
 		}
 	}
+
 	end := p.win.end()
-	if p.cfg.PersistFirst && !p.lingers() {
+	if p.cfg.PersistFirst && !p.writeIsSlow() {
 		end = p.durable
 	}
 	for i := range p.ld.learners {
@@ -173,14 +183,15 @@ func (p *Peer) flush() {
 			continue
 		}
 		if l.sent < p.win.start {
-			l.phase = learnerGone // what it lacks is no longer in memory
+			l.phase = learnerGone // the entries that the learner lacks are no longer in memory
 			p.send(Message{Type: MsgReset, To: p.others[i].id, Session: l.session})
 			continue
 		}
 		if lags := l.phase == learnerSynced && l.bytes-l.bytesAcked >= lagFactor*p.cfg.InFlightBytesMax; l.sent < end && !lags {
 			p.sendProposals(i, min(end, max(l.acked, l.synced)+uint64(p.cfg.InFlightEntriesMax)))
 		}
-		if l.phase == learnerSynced && p.established && l.commit < p.committed && !l.untold {
+		owesCommit := l.commit < p.committed && !l.infersCommits
+		if l.phase == learnerSynced && p.established && owesCommit {
 			l.commit = p.committed
 			p.send(Message{
 				Type: MsgCommit, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Commit: p.win.zxid(p.committed),

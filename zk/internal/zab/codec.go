@@ -111,6 +111,7 @@ func DecodeMessage(b []byte) (Message, error) {
 	m := Message{Type: MessageType(r.byte()), Flags: Flags(r.byte()), State: State(r.byte())}
 	fields := r.byte()
 	m.From, m.To = ServerID(r.uvarint(maxID)), ServerID(r.uvarint(maxID))
+
 	if fields&hasSession != 0 {
 		m.Session = r.nonzero(r.uint64())
 	}
@@ -133,6 +134,7 @@ func DecodeMessage(b []byte) (Message, error) {
 	if fields&hasCommit != 0 {
 		m.Commit = Zxid(r.nonzero(uint64(r.zxid())))
 	}
+
 	r.check(m.Type > 0 && m.Type < msgTypeEnd, "unknown type")
 	r.check(m.Flags&^flagsAll == 0, "unknown flags")
 	r.check(m.State <= Failed, "unknown state")
@@ -224,7 +226,7 @@ func (r *reader) nonzero(v uint64) uint64 {
 }
 
 func (r *reader) list(m *Message) {
-	size := uint64(9) // the least of an entry
+	size := uint64(9) // the smallest encoding of an entry
 	if m.Type == MsgAckEpoch {
 		size = 8
 	}

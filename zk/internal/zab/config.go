@@ -24,13 +24,13 @@ const (
 	DefaultInFlightBytesMax   = 32 << 20
 )
 
-// Config says who a peer is and how patient. A tick is one call of Peer.Tick; its length is the shell's business.
+// Config holds a peer's identity, timeouts and limits. A tick is one call of Peer.Tick; the shell chooses its length.
 type Config struct {
 	// ID is this server.
 	ID ServerID
-	// Initial is the configuration at the beginning of the history, of Version 0. It counts until the history has
-	// another. Whoever is not a member of it, or of what takes its place, has no vote, but may follow. A server that
-	// was not there at the beginning must have no vote in it.
+	// Initial is the configuration at the beginning of the history, with Version 0. It applies until the history
+	// contains another. A non-member has no vote, but may follow. A server that joined later must have no vote in
+	// Initial.
 	Initial Membership
 	// Membership returns the configuration that an entry's data stand for, nil for all other entries. It is a pure
 	// function, called for every entry. The configuration's Version is z. Nil: there is none but Initial.
@@ -44,8 +44,8 @@ type Config struct {
 	// SyncLimitTicks is how long a leader leads without hearing from a quorum, and a follower follows without hearing
 	// from its leader. 0: DefaultSyncLimitTicks.
 	SyncLimitTicks int
-	// InitLimitTicks is how long discovery and synchronization may make no progress. 0: DefaultInitLimitTicks.
-	// A leader waits for the first word of a quorum only for FinalizeTicks and SyncLimitTicks.
+	// InitLimitTicks is how long discovery and synchronization may make no progress. 0: DefaultInitLimitTicks. A leader
+	// waits for a quorum's FOLLOWERINFO for only FinalizeTicks plus SyncLimitTicks.
 	InitLimitTicks int
 	// FinalizeTicks is how long a looking server that sees a quorum for its vote waits for a better vote from those
 	// voters that have neither voted nor are known to be unreachable. 0: DefaultFinalizeTicks.
@@ -53,32 +53,33 @@ type Config struct {
 	// ResendTicks is the time between two notifications of a looking server, and between two attempts of a learner to
 	// get a response. 0: DefaultResendTicks.
 	ResendTicks int
-	// StartWaitTicks is how long a voter that has started, and has not been synchronized since, holds up an election
-	// that needs its vote until it has heard all other voters. 0: it trusts its disk, and does not wait.
+	// StartWaitTicks is how long a freshly started voter delays an election in order to hear from all other voters. See
+	// "After a start" in doc.go. With 0 the voter trusts its disk and does not wait.
 	StartWaitTicks int
 	// StallTicks is how long a write may be outstanding before the disk counts as stalled. 0: for ever.
 	StallTicks int
-	// EpochGapSpread is the number of values from which a server whose wait has failed draws how many epochs it skips
-	// beyond EpochGapMin. 0: DefaultEpochGapSpread.
+	// EpochGapSpread bounds the random number of epochs, beyond EpochGapMin, that a server skips after StartWaitTicks
+	// have run out. 0: DefaultEpochGapSpread.
 	EpochGapSpread int
 
 	// BatchBytesMax and BatchEntriesMax bound one PROPOSAL and one append; a single entry may exceed the former.
 	// 0: DefaultBatchBytesMax, DefaultBatchEntriesMax.
 	BatchBytesMax, BatchEntriesMax int
 	// WindowEntriesMax and WindowBytesMax bound the delivered history kept in memory, from which learners are
-	// synchronized by DIFF and TRUNC; who is further behind gets SNAP. 0: DefaultWindowEntriesMax,
+	// synchronized by DIFF and TRUNC; a learner that is further behind gets SNAP. 0: DefaultWindowEntriesMax,
 	// DefaultWindowBytesMax.
 	WindowEntriesMax, WindowBytesMax int
-	// WindowEntriesIdle is how many of them are kept while no learner waits for more. 0: WindowEntriesMax.
+	// WindowEntriesIdle is how many delivered entries are kept while no learner waits for more. 0: WindowEntriesMax.
 	WindowEntriesIdle int
 	// InFlightEntriesMax and InFlightBytesMax bound what a leader has proposed and not seen committed; beyond, Propose
 	// returns ErrFull. InFlightEntriesMax also bounds what a learner that lags behind has been sent and not
 	// acknowledged. 0: DefaultInFlightEntriesMax, DefaultInFlightBytesMax.
 	InFlightEntriesMax, InFlightBytesMax int
-	// PersistFirst says that the shell's disk is memory: what is proposed leaves when it is durable here, which costs
-	// nothing then, and a follower that makes a quorum with its leader need not be told that it is committed.
+	// PersistFirst makes a leader send a proposal only once it is durable locally, which suits a disk in memory. A
+	// follower that forms a quorum with the leader then needs no COMMIT.
 	PersistFirst bool
-	// LogHistory says that the shell answers Ready.HistoryWanted. Unset: who needs more than the window gets SNAP.
+	// LogHistory says that the shell answers Ready.HistoryWanted. Without it, a learner that needs more than the window
+	// gets SNAP.
 	LogHistory bool
 	// CounterMax is the last counter of an epoch; a leader that reached it stops proposing, waits until all is
 	// committed and stands for a new epoch. 0: 0xffffffff, all that a zxid holds.
@@ -87,22 +88,21 @@ type Config struct {
 
 // Recovered is what a server finds on its disk. The zero value is a server with an empty disk that must not vote (R3).
 type Recovered struct {
-	// HasEpochs says that the epochs of a WriteCurrentEpoch or WriteAcceptedEpoch with Epochs.Voter set were read back.
-	// Epochs whose Voter is false are those of a server that was wiped and not yet synchronized: pass the numbers, and
-	// HasEpochs false.
+	// HasEpochs is the stored Epochs.Voter. For a server that was wiped and is not yet synchronized, pass the stored
+	// epochs but leave HasEpochs false.
 	HasEpochs bool
 	// Bootstrap is the explicit mark that this server is new in a new ensemble and may vote with an empty disk.
 	// It is ignored if HasEpochs is set.
 	Bootstrap bool
-	// Newcomer says that this server never had a vote, and that one server holds all there is: one becomes several. It
-	// votes before it is synchronized, and leads nobody until it is. What it has is nothing, or a part of what such a
-	// server gave it before. It is ignored if HasEpochs or Bootstrap is set.
+	// Newcomer means that this server has never had a vote, and joins a single server that holds the whole history. A
+	// newcomer votes before it is synchronized, but does not lead. Its log is empty or a prefix of that history. The
+	// field is ignored if HasEpochs or Bootstrap is set.
 	Newcomer bool
 	// Repairing says that the server has set damaged files aside, and has not been synchronized since. It did have a
 	// history, so Bootstrap and Newcomer are ignored.
 	Repairing bool
-	// Least is what the server that holds all there is would vote for itself with. A newcomer votes for nobody who has
-	// less: a copy of an earlier time, say.
+	// Least is the vote of the server that holds the whole history. A newcomer never votes for a server that is behind
+	// it, such as one restored from an older copy.
 	Least Vote
 	// AcceptedEpoch and CurrentEpoch are the last durable ones; zero if none.
 	AcceptedEpoch, CurrentEpoch uint32
@@ -131,7 +131,7 @@ var (
 	ErrRollover = errors.New("zab: zxid counter used up, a new epoch is on its way")
 	// ErrDiverged is wrapped by DivergedError.
 	ErrDiverged = errors.New("zab: leader's history lacks entries committed here")
-	// ErrRecovered is wrapped by New when Recovered is no state that a peer could have left behind.
+	// ErrRecovered is wrapped by New when Recovered is not a state that a peer could have left behind.
 	ErrRecovered = errors.New("zab: recovered state is inconsistent")
 	// ErrConfig is wrapped by New's complaints about Config.
 	ErrConfig = errors.New("zab: invalid config")
@@ -168,12 +168,14 @@ func (c Config) validate() error {
 			errs = append(errs, fmt.Errorf("%w: "+format, append([]any{ErrConfig}, args...)...))
 		}
 	}
+
 	bad(c.ID > 0, "ID %d is not positive", c.ID)
 	if err := c.Initial.Validate(); err != nil {
 		errs = append(errs, err)
 	}
 	bad(c.Initial.Version == 0, "initial membership has version %v", c.Initial.Version)
 	bad(c.Rand != nil, "Rand is nil")
+
 	for _, f := range []struct {
 		name  string
 		value int
@@ -194,6 +196,7 @@ func (c Config) validate() error {
 	} {
 		bad(f.value > 0, "%s %d is negative", f.name, f.value)
 	}
+
 	bad(c.StartWaitTicks >= 0, "StartWaitTicks %d is negative", c.StartWaitTicks)
 	bad(c.StallTicks >= 0, "StallTicks %d is negative", c.StallTicks)
 	bad(c.WindowEntriesIdle <= c.WindowEntriesMax, "WindowEntriesIdle %d is above WindowEntriesMax %d", c.WindowEntriesIdle, c.WindowEntriesMax)

@@ -1,5 +1,5 @@
-// Package zab is ZooKeeper's atomic broadcast as a value: fast leader election, discovery, synchronization and
-// broadcast, without a clock, a socket or a file.
+// Package zab is ZooKeeper's atomic broadcast as a pure state machine: fast leader election, discovery, synchronization
+// and broadcast, without a clock, a socket or a file.
 //
 // # Using a Peer
 //
@@ -12,7 +12,7 @@
 //		// 3. act on rd.Memberships and rd.Role
 //	}
 //
-// The duties of the shell:
+// The shell is the caller, which does the I/O. It has these duties:
 //
 //   - Messages to one destination leave in the order handed out. They may be lost, but what one connection
 //     delivers, it delivers in order and unduplicated. Whatever arrives goes to Step; the connection must have
@@ -32,8 +32,8 @@
 //
 // # States
 //
-// A peer is in one of these states; "drain" comes first wherever a durable write is still outstanding, so that
-// every vote and every handshake speaks of the durable log and of nothing else.
+// A peer is in one of these states; "drain" comes first wherever a durable write is still outstanding, so that every
+// vote and every handshake describes only the durable log.
 //
 //	LOOKING    drain → electing → LEADING or FOLLOWING
 //	FOLLOWING  drain → discovery (FOLLOWERINFO sent) → accepting (acceptedEpoch being written) → synchronizing
@@ -43,11 +43,15 @@
 //	           → draining (counters used up)
 //	FAILED     for good
 //
-// Any state but FAILED goes to LOOKING: a follower when its leader is unreachable, silent for SyncLimitTicks, looking
-// itself, or proposes an epoch below the accepted one; a leader without a quorum for SyncLimitTicks (InitLimitTicks
-// before it is established) or, if their connections have ended, for two pings, or meeting a learner that is ahead of
-// it (before it is established) or has accepted a later epoch (but see "After a start"), or whose own disk is so far
-// behind the quorum's that it would run out of memory. Both also go there by the rules of "Disks that stall".
+// Any state but FAILED can return to LOOKING. A follower does so when its leader is unreachable, is silent for
+// SyncLimitTicks, is looking itself, or proposes an epoch below the accepted one. A leader does so when:
+//   - it has had no quorum for SyncLimitTicks (InitLimitTicks before it is established), or for two pings if the
+//     followers' connections have ended;
+//   - it is not yet established and meets a learner that is ahead of it;
+//   - it meets a learner that has accepted a later epoch (but see "After a start");
+//   - its own disk is so far behind the quorum's that it would run out of memory.
+//
+// The rules of "Disks that stall" apply to both.
 //
 // # Events and effects
 //
@@ -75,22 +79,22 @@
 //     learner ahead of a leader not yet established makes it step down. So every quorum that acknowledges
 //     NEWLEADER consists of servers none of which holds a committed entry that the leader lacks.
 //   - An ACK is sent only by a learner whose currentEpoch is the leader's epoch, durably.
-//   - What a leader commits is what the disks of a quorum hold that acknowledged its NEWLEADER. When an ACK arrives
-//     adds nothing to that. So a follower that knows the leader's disk to hold an entry (FlagDurable), and makes a
-//     quorum with it, may hand the entry out as soon as its own disk holds it, before the leader does. It tells with
-//     its ACK, and is sent no COMMIT. Since it may be ahead of its leader, a barrier speaks of all that the leader's
-//     disk holds. It does not do so while a configuration is pending.
+//   - An entry is committed as soon as it is on the disks of a quorum that acknowledged NEWLEADER, whenever the ACKs
+//     arrive. Suppose that a follower forms a quorum with the leader, and knows that the leader's disk holds an entry
+//     (FlagDurable). That follower may deliver the entry once its own disk holds it, unless a configuration is pending.
+//     It says so in its ACK, and gets no COMMIT. Since it may be ahead of the leader, a barrier covers all entries on
+//     the leader's disk.
 //
 // # Finding the common prefix
 //
-// Within an epoch all logs are prefixes of what its leader broadcast, starting at counter 1. So ACKEPOCH
-// carries, for each epoch in the learner's log, its last zxid, and the start of that log; the greatest
-// min(learner's last, leader's last) over epochs that both hold is the end of the common prefix. That is exact,
-// where ZooKeeper compares one zxid and falls back to SNAP across epochs. If the common prefix ends below the
-// window's base, SNAP it is. What the learner holds above the base is then no part of the leader's log;
-// WriteSnapshot removes it first, what remains lies below the snapshot, and so its steps may be separated by a
-// crash. (That there ever is such a thing contradicts PrimaryIntegrity, since the base is committed; the removal
-// costs nothing, and recovery does not depend on the argument.)
+// Within an epoch all logs are prefixes of what its leader broadcast, starting at counter 1. So ACKEPOCH carries, for
+// each epoch in the learner's log, its last zxid, and the start of that log; the greatest min(learner's last, leader's
+// last) over epochs that both hold is the end of the common prefix. That is exact, where ZooKeeper compares one zxid
+// and falls back to SNAP across epochs. If the common prefix ends below the window's base, the leader sends SNAP. Any
+// entries that the learner holds above the base are then not in the leader's log, and WriteSnapshot removes them first.
+// The remaining entries lie below the snapshot, so a crash between the steps is harmless. (By PrimaryIntegrity no such
+// entries exist, since the base is committed. But the removal costs nothing, and recovery then does not depend on that
+// argument.)
 //
 // # R3: servers that forgot
 //
@@ -102,17 +106,17 @@
 // That the leader was elected without the server is not enough: it may have been deposed by a quorum that the server
 // was part of before it forgot, and not know it yet (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
 //
-// Recovered.Bootstrap excuses a new server of a new ensemble. The mark on disk must stay until the first epochs
-// are written, and must not outlive them.
+// Recovered.Bootstrap exempts the servers of a new ensemble from this rule. The mark on disk must stay until the first
+// epochs are written, and must not outlive them.
 //
-// Recovered.Newcomer excuses a server that has nothing and was never counted on, where whoever holds any of the history
-// holds all of it: one server becomes three, or a survivor gets new companions. (Where several servers had votes, one
-// that has missed something could lead with the votes of newcomers.) It votes, but for nobody that has nothing either:
-// were it to lead, or another newcomer, what the holder of the history has would be lost (testdata/newcomers.txt,
-// testdata/mutants/newcomer.mutant). It becomes a voter for good when it is synchronized. The excuse ends, for a
-// newcomer that starts again, with the first leader that is established: others may count on it since.
+// Recovered.Newcomer exempts an empty server whose vote has never counted, provided that every server with any history
+// has all of it. That is so when one server grows to three, or a sole survivor gets new peers. (With several former
+// voters, one that has missed entries could be elected by the newcomers.) A newcomer votes only for a server that has
+// history, since an empty leader would erase it (testdata/newcomers.txt, testdata/mutants/newcomer.mutant). It becomes
+// a regular voter when it is synchronized. A newcomer that restarts after a leader was established is no longer exempt,
+// because others may have counted on it.
 //
-// Recovered.Repairing cancels both excuses (R19): a server that has set damaged files aside knows that it has
+// Recovered.Repairing cancels both exemptions (R19): a server that has set damaged files aside knows that it has
 // forgotten something (testdata/mutants/repair-new.mutant).
 //
 // # Disks that stall
@@ -124,8 +128,9 @@
 //     for StallTicks and twice the time that the quorum took. Without such a quorum it stays, so a lone server, or an
 //     ensemble whose disks all stall, keeps its roles and its sessions.
 //   - A leader that is not yet established has no such evidence. It stands aside if the other voters are a quorum, but
-//     first allows its write twice the time that the previous one took. So among slow disks each gives way once.
-//   - With Config.PersistFirst a leader whose write lingers proposes without waiting for it, to get the evidence.
+//     first allows its write twice the time that the previous one took. So if all disks are slow, each server yields
+//     only once.
+//   - With Config.PersistFirst a leader whose write is slow proposes without waiting for it, to get the evidence.
 //
 // # What a server does not give up
 //
@@ -155,56 +160,60 @@
 //
 // # Elections
 //
-// As in ZooKeeper's fast leader election, with two differences that make it quick. The wait for a better vote
-// (FinalizeTicks) ends as soon as every other voter has voted in this round, has a leader, must not vote, or is
-// unreachable; so when connections break with their process, or everybody is there, no election waits for a
-// tick. And a notification that opens a round asks for a response, so that nothing depends on resending. A server
-// whose log was truncated may meet its own vote of the time before, in a round that others are still in: it opens
-// another one instead of voting for what it has no more (testdata/election-stale.txt). A server joins whoever says
-// that it is an established leader of an epoch not below the one it accepted, or a leader still in discovery that it
-// is not ahead of. An established leader that hears of a server which has accepted a later epoch steps down, as that
-// server could never join it.
+// Elections work like ZooKeeper's fast leader election, with two differences that make them quick:
+//   - The wait for a better vote (FinalizeTicks) ends as soon as every other voter has voted in this round, has a
+//     leader, must not vote, or is unreachable. So no election waits for a tick if all servers are up, or if the
+//     connections of a dead process break.
+//   - A notification that opens a round asks for a response, so that nothing depends on resending.
+//
+// A server whose log was truncated may receive its own earlier vote, in a round that others are still in. It opens a
+// new round instead of voting for a history that it no longer has (testdata/election-stale.txt).
+//
+// A server joins an established leader whose epoch is not below the server's accepted epoch. It also joins a leader in
+// discovery, unless it is ahead of that leader. An established leader steps down when it hears of a server that has
+// accepted a later epoch, as that server could never join it.
 //
 // # Configurations
 //
-// Who belongs to the ensemble, whose word counts and how much (electorate: a majority, or groups and weights) is a
-// function of the history: Config.Initial, until an entry that Config.Membership takes for a configuration. The
-// last one in the history counts alone once it is known to be committed; until then it is pending, and the one before
-// it counts beside it. Everything that asks for a quorum (votes, FOLLOWERINFO, promises, ACKs of NEWLEADER and of
-// entries, confirmations, contact) asks for one of each configuration that counts.
+// A configuration lists the members and defines a quorum (electorate: a majority, or groups and weights).
+// Config.Initial applies until the history has an entry that Config.Membership recognizes as a configuration. The
+// latest configuration counts alone once it is known to be committed. Until then it is pending, and the previous one
+// counts too. Everything that asks for a quorum (votes, FOLLOWERINFO, promises, ACKs of NEWLEADER and of entries,
+// confirmations, contact) asks for one of each configuration that counts.
 //
-// A leader proposes nothing behind a configuration that is pending. So there is at most one, and whatever follows a
-// configuration in a log proves that it was committed. That is why an entry must follow (Unproven): when it is
-// committed, a quorum of the new configuration holds the proof, and the servers that were left behind may be stopped.
-// Before that a server may learn it from another one, by the Commit of a notification: the proof may lie with servers
-// that have lost their votes, and are ahead of all that have one (found by the simulator). Truncation gives up proofs,
-// which is safe: to ask for two quorums instead of one always is.
+// A leader proposes nothing after a pending configuration. So at most one is pending, and any later entry in a log
+// proves that the configuration was committed. That is why an entry must follow (Unproven): once it is committed, a
+// quorum of the new configuration holds the proof, and the removed servers may be stopped. Until then a server may
+// learn of the commit from the Commit field of a notification. This is needed because the only proof may be on servers
+// that have lost their votes and are ahead of all voters. Truncation may remove a proof, which is safe, since it only
+// makes a server require two quorums instead of one.
 //
-// Why no entry is lost: until a configuration is committed, a quorum of the one before it holds no proof, so each
-// leader needs a quorum of that one; once it is committed, one of those holds it, and whoever is not ahead of them
-// leads with it in its history, hence asks for a quorum of the new one, too.
+// No entry is lost in a change. Until the new configuration is committed no proof exists, so every leader needs a
+// quorum of the old configuration. After the commit, every such quorum includes a server that holds the new
+// configuration. A leader is not behind its quorum, so it holds the new configuration too, and requires a quorum of it.
 //
-// Observers, and servers that are no members, are learners whose word does not count; they never propose themselves.
-// But a server does not know what it has not heard of, such as its own vote in a configuration that others hold. So
-// everybody whose disk remembers votes (for nobody whose history is behind its own), and who counts votes decides
-// whose count. A leader without a vote in the committed configuration takes one more proposal, hands it out and stands
-// down. Peers answer servers that they have never heard of; the shell decides who may speak.
+// Observers and non-members are learners whose votes and ACKs do not count, and they never vote for themselves. But a
+// server may have a vote in a configuration that it has not received yet. So every server with the voter mark votes,
+// though never for a history behind its own, and the receiver decides which votes count. A leader without a vote in the
+// committed configuration accepts one more proposal, delivers it and steps down. Peers answer servers that they have
+// never heard of; the shell decides who may connect.
 //
-// A pending configuration whose quorum is lost for good, disks and all, blocks the ensemble, as it does in ZooKeeper:
-// ProposeMembership refuses one of which no quorum is synchronized, and so the loss must fall into the moment between.
+// If the quorum of a pending configuration is lost for good, the ensemble is blocked, as in ZooKeeper.
+// ProposeMembership requires a synchronized quorum of the new configuration, so only a loss between proposal and commit
+// has that effect.
 //
 // # Catching up
 //
-// The window goes back as far as Config says. Who lacks more gets what the leader's log on disk holds (HistoryWanted),
-// if the shell finds that it reaches far enough and is not too much, else SNAP.
+// Config bounds the window. A learner that is further behind gets entries from the leader's log on disk
+// (HistoryWanted). If that log does not reach back far enough, or the entries are too large, the learner gets SNAP.
 //
 // # What is lost, and what notices it
 //
-// Any message may be lost, repeated, or arrive late on its own. PROPOSAL names its predecessor, PING the last
-// entry and the phase: what does not fit makes the learner open a new session with the same leader (resync),
-// which costs a round trip and no election. ACK and COMMIT are cumulative and PONG and PING repeat them.
-// FOLLOWERINFO and ACKEPOCH are sent again. Messages of another session are answered by RESET. All else ends by
-// SyncLimitTicks without a sign of life, or InitLimitTicks without progress, in an election.
+// Any message may be lost, repeated, or arrive late on its own. PROPOSAL names its predecessor, PING the last entry and
+// the phase. A mismatch makes the learner open a new session with the same leader (resync), which costs a round trip
+// and no election. ACK and COMMIT are cumulative and PONG and PING repeat them. FOLLOWERINFO and ACKEPOCH are sent
+// again. Messages of another session are answered by RESET. Any other loss leads to an election, after SyncLimitTicks
+// of silence or InitLimitTicks without progress.
 //
 // # Tests
 //

@@ -1,25 +1,31 @@
 package zab
 
+// An election looks for a leader whose history is at least as recent as that of a quorum. It only nominates: discovery
+// (leader.go) ensures that each epoch has a single leader.
+//  1. startElection opens a round, votes for this server, and notifies all others.
+//  2. A server that hears of a later round or a better vote adopts it, and notifies all others again.
+//  3. tally ends the election when a quorum agrees and no better vote is expected, or when a leader already exists.
+
 // election is a looking server's view of the present round.
 type election struct {
 	round    uint64 // logical clock
-	vote     Vote   // proposed; Leader 0 for a server that must not vote
-	self     Vote   // what this server votes for by itself; Leader 0 if it must not lead
-	own      Vote   // what it has, and may vote for nobody that has less; Leader 0 if it must not vote (R3)
-	finalize uint64 // tick at which a quorum for vote is enough though others may still vote; 0: no quorum
+	vote     Vote   // the current vote; Leader is 0 if this server must not vote
+	self     Vote   // its first vote in a round; Leader is 0 if it must not lead
+	own      Vote   // the least history that it may vote for; Leader is 0 if it must not vote (R3)
+	finalize uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
 	resend   uint64 // tick of the next notification
-	// epochSeen is the greatest accepted epoch that anybody spoke of: the next leader's epoch is above it.
+	// epochSeen is the highest accepted epoch that any server has reported. The next leader's epoch must exceed it.
 	epochSeen uint32
 }
 
 // ballot is what another server said in this round.
 type ballot struct {
-	known bool // it said something that makes waiting for its vote useless
+	known bool // the server has answered, so the election need not wait for it
 	voted bool
 	vote  Vote
 }
 
-// startElection opens a round: vote for oneself and ask everybody.
+// startElection opens a new round, in which this server votes for itself if it may lead, and asks all others.
 func (p *Peer) startElection() {
 	p.el.round++
 	p.el.self, p.el.own = Vote{}, Vote{}
@@ -62,7 +68,7 @@ func (p *Peer) notifyAll(flags Flags) {
 	}
 }
 
-// notify tells one server where this one stands.
+// notify sends this server's state and vote to one server.
 func (p *Peer) notify(to ServerID, flags Flags) {
 	if p.voter() {
 		flags |= FlagVoter
@@ -93,13 +99,14 @@ func (p *Peer) tickLooking() {
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	c.noteReport(&m)
 	if p.prove(m.Commit) && p.state == Looking && p.drained == drainedNothing {
-		p.startElection() // by what is now known
+		p.startElection() // the quorum has changed
 		if p.state != Looking {
 			p.notify(m.From, 0)
 			return
 		}
 		c = &p.others[i]
 	}
+
 	if m.State == Looking {
 		c.info.Type = 0
 		p.el.epochSeen = max(p.el.epochSeen, min(m.Epoch, epochMax-1))
@@ -123,8 +130,8 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	}
 }
 
-// prefers reports whether this server votes rather for v than for w. One that has no vote as far as it knows may be
-// asked all the same, by a configuration that it has not heard of.
+// prefers reports whether this server would vote for v rather than w. Even a server that believes it has no vote must
+// choose safely, because a configuration that it has not received may count its vote.
 func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.el.own.ahead(v) }
 
 func (p *Peer) lookingHearsLooking(c *contact, m Message) {
@@ -140,7 +147,7 @@ func (p *Peer) lookingHearsLooking(c *contact, m Message) {
 		p.notify(m.From, 0)
 		return
 	case m.Vote.Leader == p.cfg.ID && m.Vote.ahead(p.el.own):
-		// Of a round in which this server's log was longer: it was truncated since. A new round forgets it.
+		// The vote dates from before this server's log was truncated. A new round discards it.
 		p.el.round = m.Round
 		p.startElection()
 		return
@@ -168,7 +175,7 @@ func (p *Peer) lookingHearsOther(c *contact, m Message) {
 	}
 	if m.State != Leading {
 		if m.State == Following && p.index(m.Vote.Leader) < 0 && p.contact(m.Vote.Leader) >= 0 {
-			p.notify(m.Vote.Leader, FlagAsk) // a leader from after this server's time
+			p.notify(m.Vote.Leader, FlagAsk) // the leader is not in any configuration that this server knows
 		}
 		return
 	}
@@ -181,13 +188,14 @@ func (p *Peer) lookingHearsOther(c *contact, m Message) {
 	}
 }
 
-// tally ends the election if there is a leader to join, or if a quorum votes as this server does and nobody is left who
-// might know better.
+// tally ends the election if there is a leader to join, or if a quorum votes as this server does and no better vote is
+// expected.
 func (p *Peer) tally() {
 	p.takeOffers()
 	if p.state != Looking || p.el.vote.Leader == 0 {
 		return
 	}
+
 	waiting := false
 	for i := range p.others {
 		if c := &p.others[i]; !c.ballot.known && !c.unreachable && p.counts(i) {
@@ -204,6 +212,7 @@ func (p *Peer) tally() {
 	case p.el.finalize == 0:
 		p.el.finalize = p.now + uint64(p.cfg.FinalizeTicks)
 	}
+
 	if !p.maySupport(p.el.vote) || (waiting && p.now < p.el.finalize) {
 		return
 	}

@@ -1,5 +1,15 @@
 package zab
 
+// A follower adopts its leader's history and then logs its proposals. It sends an acknowledgement only when the state
+// that it acknowledges is durable. A session has these steps:
+//  1. The follower sends FOLLOWERINFO with its accepted epoch.
+//  2. On LEADERINFO it stores the new epoch, and then describes its log in ACKEPOCH.
+//  3. It applies DIFF, TRUNC or SNAP, and logs the proposals that follow.
+//  4. On NEWLEADER it makes that history durable, then stores the current epoch, and then sends ACK.
+//  5. On UPTODATE it begins to deliver committed entries.
+//
+// If a message is missing, resync starts again at step 1.
+
 // followerPhase is how far a follower has come with its leader.
 type followerPhase uint8
 
@@ -24,14 +34,14 @@ type following struct {
 
 	newLeader uint64 // followerNewLeader: position up to which NEWLEADER wants the history durable
 	acked     bool   // the ACK of NEWLEADER is in p.msgs or p.afterSync, or has left
-	upToDate  bool   // UPTODATE overtook the completion of the write that was acknowledged
-	commit    Zxid   // greatest the leader spoke of
+	upToDate  bool   // UPTODATE arrived before Persisted reported the write of the current epoch
+	commit    Zxid   // the highest commit that the leader has announced
 	leaderHas uint64 // position up to which the leader's disk has the history
-	commits   uint64 // position up to which it is committed once the outstanding write is durable
+	commits   uint64 // position that will be committed once the outstanding write is durable
 	held      []Message
 
-	// probe: the leader's epoch is below this server's current one. The session only finds out whether a quorum of
-	// others confirms the leader, and where the two histories part.
+	// probe means that the leader's epoch is below this server's current one. The session only finds out whether a
+	// quorum of others confirms the leader, and where the two histories diverge.
 	probe bool
 }
 
@@ -80,10 +90,11 @@ func (p *Peer) tickFollowing() {
 		p.look()
 		return
 	}
+
 	if p.fl.phase == followerActive {
-		// At the end of a rest the leader's ping is on its way.
+		// Just after the shell has slept, the leader's ping is probably in flight.
 		if min(silent, p.now-p.restedTo) > uint64(p.cfg.PingTicks) && silent%uint64(p.cfg.ResendTicks) == 0 {
-			p.pong(0) // a leader that has lost the session says so
+			p.pong(0) // a leader that has lost the session answers with RESET
 		}
 		return
 	}
@@ -91,6 +102,7 @@ func (p *Peer) tickFollowing() {
 		p.look()
 		return
 	}
+
 	if p.now < p.fl.resend {
 		return
 	}
@@ -103,12 +115,12 @@ func (p *Peer) tickFollowing() {
 	}
 }
 
-// followingHears handles a notification while following: whoever looks is told who leads, and a leader that does not
-// lead is left.
+// followingHears handles a notification while following. It tells a looking server who leads, and starts an election if
+// the leader has given up.
 func (p *Peer) followingHears(m Message) {
 	if m.From == p.leader {
-		lost := m.State == Following ||
-			(m.State == Looking && (p.fl.phase > followerDiscovery || m.Round != p.el.round || m.Vote.Leader != p.leader))
+		stillElecting := p.fl.phase <= followerDiscovery && m.Round == p.el.round && m.Vote.Leader == p.leader
+		lost := m.State == Following || (m.State == Looking && !stillElecting)
 		if lost {
 			p.look()
 			return
@@ -122,20 +134,23 @@ func (p *Peer) followingHears(m Message) {
 
 // stepLeader handles what a leader sends to its learner.
 func (p *Peer) stepLeader(m Message) {
-	if p.state != Following || m.From != p.leader || m.Session != p.fl.session || p.fl.phase == followerDrain {
+	inSession := p.state == Following && m.From == p.leader && m.Session == p.fl.session
+	if !inSession || p.fl.phase == followerDrain {
 		return
 	}
+
 	p.fl.heard = p.now
 	if m.Type != MsgLeaderInfo && m.Type != MsgReset && m.Epoch != p.fl.epoch {
 		return
 	}
 	if p.fl.phase == followerAccepting && m.Type != MsgReset && m.Type != MsgLeaderInfo {
-		// The acknowledgement left with the write; its completion has not been reported here yet.
+		// The shell has sent ACKEPOCH, but has not yet called Persisted. Keep the leader's response until it does.
 		if len(p.fl.held) < heldMax {
 			p.fl.held = append(p.fl.held, m)
 		}
 		return
 	}
+
 	switch m.Type {
 	case MsgLeaderInfo:
 		p.onLeaderInfo(m)
@@ -197,10 +212,16 @@ func (p *Peer) ackEpoch() Message {
 	}
 }
 
-// onSync handles the leader's decision how to bring this server's log to its own.
+// validSnap reports whether a SNAP from the leader of epoch is consistent with the snapshot that it carries.
+func validSnap(m *Message, epoch uint32) bool {
+	hasSnapshot := m.Snapshot != nil && m.Snapshot.Zxid() == m.Zxid
+	return hasSnapshot && m.Zxid >= m.Prev && m.Zxid.Epoch() <= epoch
+}
+
+// onSync handles DIFF, TRUNC or SNAP, which align this server's log with the leader's.
 func (p *Peer) onSync(m Message) {
 	committed := p.win.zxid(p.committed)
-	if m.Type == MsgSnap && (m.Snapshot == nil || m.Snapshot.Zxid() != m.Zxid || m.Zxid < m.Prev || m.Zxid.Epoch() > p.fl.epoch) {
+	if m.Type == MsgSnap && !validSnap(&m, p.fl.epoch) {
 		p.look()
 		return
 	}
@@ -208,6 +229,7 @@ func (p *Peer) onSync(m Message) {
 		p.diverged(&m)
 		return
 	}
+
 	switch m.Type {
 	case MsgDiff:
 		if m.Zxid != p.win.last() {
@@ -232,17 +254,19 @@ func (p *Peer) onSync(m Message) {
 		p.rebase(m.Snapshot.Membership())
 		p.issue(Write{Kind: WriteSnapshot, Truncate: m.Prev, Snapshot: m.Snapshot, Committed: committed})
 	}
+
 	p.fl.phase, p.fl.progress = followerHistory, p.now
 }
 
 func (p *Peer) onProposal(m Message) {
 	if p.fl.phase < followerHistory || m.Prev > p.win.last() {
-		p.resync() // something before it was lost
+		p.resync() // an earlier message was lost
 		return
 	}
+
 	es, last := m.Entries, p.win.last()
 	for len(es) > 0 && es[0].Zxid <= last {
-		es = es[1:] // known: a connection before this one delivered it
+		es = es[1:] // an earlier connection has delivered this entry
 	}
 	for i := range es {
 		if z := es[i].Zxid; !follows(last, z) || z.Epoch() > p.fl.epoch {
@@ -251,6 +275,7 @@ func (p *Peer) onProposal(m Message) {
 		}
 		last = es[i].Zxid
 	}
+
 	end := p.win.end()
 	p.win.append(es...)
 	p.noteConfigs(end, es)
@@ -306,8 +331,8 @@ func (p *Peer) commitTo(pos uint64) {
 	}
 }
 
-// commitsWith returns the position up to which entries are committed when they are durable here up to pos: where the
-// leader's disk has them, too, and the two are a quorum. It is 0 if that cannot be said here.
+// commitsWith returns the position that is committed once this follower's log is durable up to pos. That covers the
+// entries on both its own disk and the leader's, if the two servers form a quorum. Otherwise it returns 0.
 func (p *Peer) commitsWith(pos uint64) uint64 {
 	if p.fl.phase != followerActive || p.pending != 0 || !p.epochs.Voter {
 		return 0
@@ -341,9 +366,9 @@ func (p *Peer) pong(round uint64) {
 	p.send(m)
 }
 
-// followerPersisted goes on after a write of the present session.
+// followerPersisted continues the session after a write has become durable.
 func (p *Peer) followerPersisted(k WriteKind) {
-	p.fl.progress = p.now // a long history takes a disk its time
+	p.fl.progress = p.now // writing a long history must not count as a timeout
 	switch {
 	case k == WriteAcceptedEpoch && p.fl.phase == followerAccepting:
 		p.fl.phase = followerSync
@@ -379,6 +404,7 @@ func (p *Peer) pumpFollower() {
 		}
 		p.send(ack)
 	}
+
 	if p.issued == p.win.end() {
 		return
 	}
@@ -386,6 +412,7 @@ func (p *Peer) pumpFollower() {
 		p.issueEntries(p.win.end())
 		return
 	}
+
 	to := p.win.batch(p.issued, p.win.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 	ack.Zxid = p.win.zxid(to)
 	if p.fl.commits = p.commitsWith(to); p.fl.commits > p.committed {

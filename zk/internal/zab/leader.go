@@ -2,6 +2,15 @@ package zab
 
 import "math"
 
+// An elected server must fence all earlier leaders, and give a quorum its history, before it may propose. Each step
+// waits for a quorum that includes the leader:
+//  1. It collects FOLLOWERINFO, picks an epoch above all that were reported, and stores it (chooseEpoch).
+//  2. It sends LEADERINFO and collects ACKEPOCH, each a promise to ignore earlier leaders (countPromises). If a voter
+//     has a more recent history, the leader steps down.
+//  3. It sends each learner the history and NEWLEADER (sync.go), and collects the ACKs (countSynced).
+//
+// The leader is then established. A learner that comes later takes the same steps alone.
+
 // epochMax is the last epoch there is: zxids are signed.
 const epochMax = math.MaxInt32
 
@@ -32,30 +41,31 @@ const (
 
 // learner is a leader's view of one session.
 type learner struct {
-	session  uint64
-	phase    learnerPhase
-	voter    bool // R3
-	promised bool
-	accepted uint32
-	base     Zxid   // start of its log
-	tails    []Zxid // last zxid of each epoch of its log
-	truncate Zxid   // learnerSnap: what MsgSnap removes first
-	confirm  uint64 // not a voter: round that must be confirmed before it is invited; 0: not asked yet
-	heard    uint64 // tick
-	pong     uint64 // greatest round that it answered
-	sent     uint64 // position up to which history was sent
-	acked    uint64 // position up to which it is durable there, once synced
-	synced   uint64 // position of its NEWLEADER
-	commit   uint64 // position of the last commit that it was told of, or told us of
-	untold   bool   // it needs no COMMIT: by its last ACK it knows by itself what is committed
+	session       uint64
+	phase         learnerPhase
+	voter         bool // R3
+	promised      bool
+	accepted      uint32
+	base          Zxid   // start of its log
+	tails         []Zxid // last zxid of each epoch of its log
+	truncate      Zxid   // learnerSnap: what MsgSnap removes first
+	confirm       uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
+	heard         uint64 // tick
+	pong          uint64 // greatest round that it answered
+	sent          uint64 // position up to which history was sent
+	acked         uint64 // position up to which it is durable there, once synced
+	synced        uint64 // position of its NEWLEADER
+	commit        uint64 // position of the last commit that it was told of, or told us of
+	infersCommits bool   // its last ACK shows that it infers commits itself, so it needs no COMMIT
 
-	// Of the bytes sent so far all up to bytesAcked are durable there, and all up to markBytes once mark is.
+	// bytes counts the data sent, and bytesAcked the part known to be durable at the learner. bytesAcked advances to
+	// markBytes when the learner acknowledges position mark.
 	bytes, bytesAcked, markBytes int
 	mark                         uint64
 }
 
-// lagFactor is how many times InFlightBytesMax a learner is sent and has not acknowledged: it holds them in memory, and
-// the others may commit without it for as long as its disk stands still.
+// lagFactor bounds a learner's unacknowledged data, as a multiple of InFlightBytesMax. A learner with a stalled disk
+// holds that data in memory, while the others keep committing.
 const lagFactor = 16
 
 // noteAck counts what has become durable at the learner.
@@ -69,7 +79,7 @@ func (l *learner) noteAck(pos uint64) {
 	}
 }
 
-// leading is a leader's term.
+// leading is the state of one leadership.
 type leading struct {
 	phase    leaderPhase
 	epoch    uint32
@@ -117,7 +127,7 @@ func (p *Peer) lead() {
 	p.chooseEpoch()
 }
 
-// stepFollowerInfo handles a learner's wish for a session.
+// stepFollowerInfo handles a learner's request for a session.
 func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	switch {
 	case p.state == Looking:
@@ -138,6 +148,7 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 		p.notify(m.From, 0)
 		return
 	}
+
 	l := &p.ld.learners[i]
 	if l.phase != learnerGone && l.session == m.Session {
 		l.heard = p.now
@@ -149,13 +160,14 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	if m.Epoch >= epochMax {
 		return // no epoch could follow
 	}
+
 	*l = learner{session: m.Session, phase: learnerWaiting, voter: m.Flags.has(FlagVoter), accepted: m.Epoch, heard: p.now}
 	p.el.epochSeen = max(p.el.epochSeen, m.Epoch)
 	switch {
 	case p.ld.phase == leaderDiscovery:
 		p.chooseEpoch()
 	case m.Epoch > p.ld.epoch:
-		p.look() // it can follow a later epoch only
+		p.look() // the learner has promised a later epoch, and could never join this one
 	case p.ld.phase >= leaderPromising:
 		p.invite(i)
 	}
@@ -183,7 +195,8 @@ func (p *Peer) chooseEpoch() {
 	p.issue(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: e + 1, Current: p.epochs.Current, Voter: true}})
 }
 
-// invite goes on with a learner in learnerWaiting, once the epoch is this server's durable promise.
+// invite sends LEADERINFO to a waiting learner; the new epoch must be durable here. For a learner without the voter
+// mark it first has a quorum confirm this leadership (R3).
 func (p *Peer) invite(i int) {
 	l := &p.ld.learners[i]
 	switch {
@@ -225,6 +238,7 @@ func (p *Peer) stepLearner(i int, m Message) {
 		p.notify(m.From, 0)
 		return
 	}
+
 	l := &p.ld.learners[i]
 	if l.phase == learnerGone || l.session != m.Session {
 		p.send(Message{Type: MsgReset, To: m.From, Session: m.Session})
@@ -233,6 +247,7 @@ func (p *Peer) stepLearner(i int, m Message) {
 	if m.Epoch != p.ld.epoch {
 		return
 	}
+
 	l.heard = p.now
 	switch m.Type {
 	case MsgAckEpoch:
@@ -243,7 +258,8 @@ func (p *Peer) stepLearner(i int, m Message) {
 		if m.Flags.has(FlagSynced) {
 			p.onAck(i, &m)
 		}
-		if p.state == Leading && l.phase == learnerSynced && m.Round > l.pong && m.Round <= p.ld.round {
+		newRound := m.Round > l.pong && m.Round <= p.ld.round
+		if p.state == Leading && l.phase == learnerSynced && newRound {
 			l.pong = m.Round
 			p.countPongs()
 		}
@@ -255,8 +271,10 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 	if l.phase != learnerInvited {
 		return
 	}
-	if p.ld.phase < leaderEstablished && l.voter && p.counts(i) && m.Vote.Epoch != p.ld.epoch && m.Vote.ahead(p.ld.vote) {
-		p.look() // it should lead instead
+	ahead := m.Vote.Epoch != p.ld.epoch && m.Vote.ahead(p.ld.vote)
+	betterCandidate := l.voter && p.counts(i) && ahead
+	if p.ld.phase < leaderEstablished && betterCandidate {
+		p.look() // the learner should lead instead
 		return
 	}
 	l.phase, l.base, l.tails = learnerAcked, m.Prev, m.Tails
@@ -318,7 +336,8 @@ func (p *Peer) sendUpToDate(i int) {
 	})
 }
 
-// leadingHears handles a notification while leading: whoever looks is told who leads.
+// leadingHears handles a notification while leading. It tells a looking server who leads, or steps down if that server
+// is ahead.
 func (p *Peer) leadingHears(i int, m Message) {
 	if m.State != Looking {
 		return
@@ -343,31 +362,33 @@ func (p *Peer) tickLeading() {
 			p.ld.contact[i] = max(p.ld.contact[i], l.heard)
 		}
 		if l.acked < p.committed {
-			l.untold = false // if its disk has stalled, it must learn that the others go on
+			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
 		}
 		if l.phase != learnerGone && p.now-l.heard > uint64(limit) {
 			l.phase = learnerGone
 		}
 	}
+
 	switch {
 	case !established && p.now-p.ld.progress > uint64(p.cfg.InitLimitTicks),
-		// Its voters have had nothing to copy yet. They may have found an established leader, and will not say so.
+		// Discovery copies no data, so it gets less time. The voters may have joined another leader without notice.
 		p.ld.phase == leaderDiscovery && p.now-p.ld.progress > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
-		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.deserted()),
+		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.quorumDisconnected()),
 		p.ld.draining && p.delivered == p.win.end():
 		p.look()
 		return
 	case established && p.committed > p.durable && p.win.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
-		p.standAside() // what its disk lacks piles up in its memory
+		p.standAside() // unwritten entries are filling the leader's memory
 		return
 	}
+
 	if p.now >= p.ld.pings {
 		p.ping()
 	}
 }
 
-// quorumContact returns the latest tick by which a quorum was heard from. With connected, silence alone does not count:
-// only those are missing whose connections have ended.
+// quorumContact returns the latest tick by which a quorum was heard from. If connected is set, every server whose
+// connection is still open counts as heard now.
 func (p *Peer) quorumContact(connected bool) uint64 {
 	return p.rank(func(at int) uint64 {
 		if at == self || (connected && !p.others[at].unreachable) {

@@ -5,6 +5,14 @@ import (
 	"fmt"
 )
 
+// The configuration is part of the replicated history, so servers may disagree about it during a change. To keep
+// quorums intersecting, a decision needs a quorum of both configurations until the new one is known to be committed.
+//  1. ProposeMembership appends the new configuration, which is pending and blocks other proposals.
+//  2. Quorums of both configurations commit it, and recount drops the old one.
+//  3. The shell proposes one more entry (Unproven), which proves the commit to later leaders.
+//
+// "Configurations" in doc.go has the full argument.
+
 // Errors of ProposeMembership.
 var (
 	// ErrReconfig is returned by Propose and ProposeMembership while a configuration is proposed and not yet known to
@@ -15,14 +23,14 @@ var (
 	ErrNoQuorum = errors.New("zab: no quorum of the new configuration is synchronized")
 )
 
-// configAt is a configuration and where the history has it.
+// configAt is a configuration with its position in the history.
 type configAt struct {
 	pos uint64 // after its entry; configs[0]: at or below the window's start
 	e   *electorate
 }
 
-// Memberships are the configurations that count: Pending, not nil while a configuration is in the history that is not
-// known to be committed, beside Active.
+// Memberships holds the configurations whose quorums are required. Pending is nil unless the history has a
+// configuration that is not yet known to be committed.
 type Memberships struct{ Active, Pending *Membership }
 
 // Memberships returns the configurations that count.
@@ -34,8 +42,8 @@ func (p *Peer) Memberships() Memberships {
 	return ms
 }
 
-// contact returns the place of a server among p.others, which is made if there is none, or -1: strangers in numbers are
-// not heard.
+// contact returns a server's index in p.others, and adds the server if it is new. It returns -1 for an invalid id, for
+// this server, and for a new server once contactsMax is reached.
 func (p *Peer) contact(id ServerID) int {
 	if id == p.cfg.ID || id <= 0 {
 		return -1
@@ -61,11 +69,11 @@ func (p *Peer) electorate(m *Membership) *electorate {
 		if i := p.index(id); i >= 0 {
 			return i
 		}
-		return p.newContact(id) // however many strangers there were
+		return p.newContact(id) // members are exempt from contactsMax
 	})
 }
 
-// rebase makes m, or without one the configuration that ensembles begin with, that of the window's base.
+// rebase sets the configuration at the window's base to m, or to Config.Initial if m is nil.
 func (p *Peer) rebase(m *Membership) {
 	if m == nil {
 		m = &p.cfg.Initial
@@ -74,7 +82,7 @@ func (p *Peer) rebase(m *Membership) {
 	p.recount()
 }
 
-// noteConfigs looks for configurations in the entries behind pos, which were appended.
+// noteConfigs records the configurations among es, which were just appended after pos.
 func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 	if p.cfg.Membership == nil {
 		return
@@ -88,7 +96,7 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 		p.recount()
 	}
 	if len(p.rules) > 1 {
-		p.recount() // what follows a configuration proves it
+		p.recount() // an entry after a configuration proves that it is committed
 	}
 }
 
@@ -105,9 +113,8 @@ func (p *Peer) cut(pos uint64) {
 	}
 }
 
-// recount decides which configurations count. The last one in the history counts alone if it is known to be committed:
-// because this peer was told, or because something follows it, which no leader proposes before. Else the one before it
-// counts, too, which is committed for the same reason.
+// recount decides which configurations count. The latest counts alone if it is known to be committed: either this peer
+// was told so, or an entry follows it. Otherwise the previous configuration counts too.
 func (p *Peer) recount() {
 	for len(p.configs) > 1 && p.configs[1].pos <= p.win.start {
 		p.configs = p.configs[:copy(p.configs, p.configs[1:])]
@@ -115,7 +122,8 @@ func (p *Peer) recount() {
 	n := len(p.configs)
 	last := p.configs[n-1]
 	p.rules, p.pending = p.rules[:0], 0
-	if n > 1 && p.committed < last.pos && p.win.end() == last.pos && p.proven != last.e.m.Version {
+	unproven := p.committed < last.pos && p.win.end() == last.pos && p.proven != last.e.m.Version
+	if n > 1 && unproven {
 		p.rules, p.pending = append(p.rules, p.configs[n-2].e), last.pos
 	}
 	p.rules = append(p.rules, last.e)
@@ -124,8 +132,8 @@ func (p *Peer) recount() {
 	p.reconfigured = p.reconfigured || p.reportedTo != p.Memberships()
 }
 
-// prove says that the configuration of that version is committed, as another server knows, and whether that makes a
-// difference. One that has no vote any more may have what proves it, and nobody else.
+// prove records another server's report that the configuration of this version is committed. It returns true if that
+// configuration was pending here. The only proof may be on a server that no longer has a vote.
 func (p *Peer) prove(version Zxid) bool {
 	if p.pending == 0 || version != p.rules[1].m.Version {
 		return false
@@ -135,7 +143,7 @@ func (p *Peer) prove(version Zxid) bool {
 	return true
 }
 
-// quorate reports whether those of whom has is true are a quorum of every configuration that counts.
+// quorate reports whether the servers that satisfy has form a quorum of every configuration that counts.
 func (p *Peer) quorate(has func(at int) bool) bool {
 	for _, e := range p.rules {
 		if !e.quorum(has) {
@@ -167,7 +175,7 @@ func (p *Peer) votes() bool {
 	return false
 }
 
-// counts reports whether the word of contact i does in some configuration.
+// counts reports whether contact i is a voter in the active or the pending configuration.
 func (p *Peer) counts(i int) bool {
 	for _, e := range p.rules {
 		for _, v := range e.voters {
@@ -179,7 +187,7 @@ func (p *Peer) counts(i int) bool {
 	return false
 }
 
-// Quorum reports whether those servers of whom has is true are a quorum of every configuration that counts.
+// Quorum reports whether the servers that satisfy has form a quorum of every configuration that counts.
 func (p *Peer) Quorum(has func(id ServerID) bool) bool {
 	return p.quorate(func(at int) bool {
 		if at == self {
@@ -189,14 +197,14 @@ func (p *Peer) Quorum(has func(id ServerID) bool) bool {
 	})
 }
 
-// Votes reports whether the word of another server counts in some configuration.
+// Votes reports whether another server is a voter in the active or the pending configuration.
 func (p *Peer) Votes(id ServerID) bool {
 	i := p.index(id)
 	return i >= 0 && p.counts(i)
 }
 
-// CheckMembership says whether an established leader could propose m now: ErrNotLeader, ErrReconfig, ErrNoQuorum, or an
-// error that wraps ErrConfig.
+// CheckMembership returns nil if this peer could propose m now. Otherwise it returns ErrNotLeader, ErrReconfig,
+// ErrNoQuorum, or an error that wraps ErrConfig.
 func (p *Peer) CheckMembership(m *Membership) error {
 	switch {
 	case p.state != Leading || !p.established:
@@ -214,10 +222,10 @@ func (p *Peer) CheckMembership(m *Membership) error {
 	return nil
 }
 
-// ProposeMembership proposes an entry that Config.Membership takes for a configuration. It counts from now on, beside
-// the present one: both of their quorums commit it. Nothing else is proposed until then, and the present one counts no
-// more. A leader that has no vote in it takes one more proposal, hands it out, and stands down; see Unproven. Errors
-// are those of CheckMembership and Propose.
+// ProposeMembership proposes an entry that Config.Membership recognizes as a configuration. Committing it takes quorums
+// of both the old and the new configuration, and nothing else can be proposed until then. A leader without a vote in
+// the new one then accepts one more proposal, delivers it and steps down; see Unproven. The errors are those of
+// CheckMembership and Propose.
 func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	z := MakeZxid(p.ld.epoch, p.ld.counter+1)
 	m := p.cfg.Membership(z, data)
@@ -235,10 +243,9 @@ func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	return z, err
 }
 
-// Unproven reports whether an established leader's history ends in a configuration that is committed. It should propose
-// something then, however empty, for what follows a configuration proves to later leaders that it was committed: they
-// need no quorum of the configuration before it. Whoever asked for the configuration should hear of it when that is
-// committed.
+// Unproven reports whether an established leader's history ends in a committed configuration. The shell should then
+// propose an entry, even an empty one. That entry proves the commit to later leaders, so that they need no quorum of
+// the old configuration. The client that asked for the change should get its response once that entry is committed.
 func (p *Peer) Unproven() bool {
 	if p.state != Leading || !p.established || p.pending != 0 {
 		return false

@@ -19,26 +19,27 @@ const weightMax = 1 << 32
 // Member is one server of a configuration.
 type Member struct {
 	ID       ServerID
-	Observer bool  // follows and applies; no word of it counts
+	Observer bool  // applies the history, but its votes and ACKs do not count
 	Group    int64 // 0: none. Either all participants have one or none has
 	Weight   int64 // in its group; meaningless without one, where every participant has one vote
 }
 
-// Membership is a configuration of the ensemble. Nobody changes one that was handed over.
+// Membership is a configuration of the ensemble. It must not be modified once a peer has it.
 //
-// Without groups a quorum is more than half of the participants. With groups it is, in more than half of those groups
-// that have any weight, more than half of the group's weight. A participant of weight 0 never leads.
+// Without groups a quorum is more than half of the participants. With groups it needs a majority of the weight in a
+// majority of the groups; groups without weight are ignored. A participant of weight 0 never leads.
 type Membership struct {
 	Version Zxid // of the entry that made it; 0: the one that an ensemble begins with
 	Members []Member
 	Spec    string // the shell's own: addresses and the like
 }
 
-// Validate reports the first thing that makes m no configuration.
+// Validate returns the first reason why m is invalid, or nil.
 func (m *Membership) Validate() error {
 	if len(m.Members) > MembersMax {
 		return fmt.Errorf("%w: %d members, more than %d", ErrConfig, len(m.Members), MembersMax)
 	}
+
 	seen := make(map[ServerID]bool, len(m.Members))
 	voters, grouped := 0, 0
 	for _, s := range m.Members {
@@ -59,6 +60,7 @@ func (m *Membership) Validate() error {
 		}
 		voters++
 	}
+
 	switch {
 	case voters > VotersMax:
 		return fmt.Errorf("%w: %d voters, more than %d", ErrConfig, voters, VotersMax)
@@ -80,27 +82,27 @@ func (m *Membership) Member(id ServerID) (Member, bool) {
 	return Member{}, false
 }
 
-// self is the place of the peer itself among its contacts.
+// self stands for the peer itself where an index into Peer.others is expected.
 const self = -1
 
-// voter is a participant whose word has weight.
+// voter is a participant with a nonzero weight.
 type voter struct {
-	at     int // place in Peer.others, or self
+	at     int // index into Peer.others, or self
 	group  int // 0, 1, …
 	weight int64
 }
 
-// electorate says what is a quorum of one configuration.
+// electorate decides which sets of servers are quorums of one configuration.
 type electorate struct {
-	m      *Membership
-	voters []voter
-	need   int     // how many groups, or without groups how many voters
-	halves []int64 // of each group: its weight must be exceeded in doubles; nil without groups
-	votes  bool    // the peer itself is a voter
-	ranks  []ranked
+	m            *Membership
+	voters       []voter
+	need         int     // the groups that a quorum needs, or the voters if there are no groups
+	groupWeights []int64 // each group's total weight; nil without groups
+	votes        bool    // the peer itself is a voter
+	ranks        []ranked
 }
 
-// newElectorate makes m's. index gives the place of a member.
+// newElectorate returns the electorate of m. index maps a member's id to its value of voter.at.
 func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
 	e := &electorate{m: m}
 	groups := make(map[int64]int)
@@ -112,27 +114,28 @@ func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
 		if s.Group != 0 {
 			g, ok := groups[s.Group]
 			if !ok {
-				g = len(e.halves)
+				g = len(e.groupWeights)
 				groups[s.Group] = g
-				e.halves = append(e.halves, 0)
+				e.groupWeights = append(e.groupWeights, 0)
 			}
 			v.group, v.weight = g, s.Weight
-			e.halves[g] += s.Weight
+			e.groupWeights[g] += s.Weight
 		}
 		e.voters = append(e.voters, v)
 		e.votes = e.votes || v.at == self
 	}
+
 	e.need = len(e.voters)/2 + 1
-	if e.halves != nil {
-		e.need = len(e.halves)/2 + 1
+	if e.groupWeights != nil {
+		e.need = len(e.groupWeights)/2 + 1
 	}
 	return e
 }
 
-// quorum reports whether those of whom has is true are one.
+// quorum reports whether the voters that satisfy has form a quorum.
 func (e *electorate) quorum(has func(at int) bool) bool {
 	n := 0
-	if e.halves == nil {
+	if e.groupWeights == nil {
 		for i := range e.voters {
 			if has(e.voters[i].at) {
 				n++
@@ -146,7 +149,7 @@ func (e *electorate) quorum(has func(at int) bool) bool {
 			weights[v.group] += v.weight
 		}
 	}
-	for g, half := range e.halves {
+	for g, half := range e.groupWeights {
 		if 2*weights[g] > half {
 			n++
 		}
@@ -173,7 +176,8 @@ func (e *electorate) rank(value func(at int) uint64) uint64 {
 		r[j] = v
 	}
 	e.ranks = r
-	if e.halves == nil {
+
+	if e.groupWeights == nil {
 		return r[e.need-1].value
 	}
 	var weights [VotersMax]int64
@@ -182,12 +186,12 @@ func (e *electorate) rank(value func(at int) uint64) uint64 {
 		g := v.voter.group
 		before := weights[g]
 		weights[g] += v.voter.weight
-		if 2*before <= e.halves[g] && 2*weights[g] > e.halves[g] {
+		if 2*before <= e.groupWeights[g] && 2*weights[g] > e.groupWeights[g] {
 			n++
 		}
 		if n >= e.need {
 			return v.value
 		}
 	}
-	return 0 // every configuration has a quorum: all of it
+	return 0 // not reached, since all voters together are a quorum
 }

@@ -75,8 +75,7 @@ func TestMembershipRefuses(t *testing.T) {
 	require.NoError(t, (&Membership{Members: many[:MembersMax]}).Validate())
 }
 
-// However many strangers a peer has heard of, a member that it has not is not taken
-// for the peer itself.
+// A peer never mistakes an unknown member for itself, however many other servers it has heard of.
 func TestMemberBehindManyStrangers(t *testing.T) {
 	p, err := New(testConfig(1, 3), Recovered{Bootstrap: true})
 	require.NoError(t, err)

@@ -7,23 +7,24 @@ type MessageType uint8
 
 // The messages between peers. In brackets the fields used besides Type, From and To.
 const (
-	// MsgNotification: what the sender thinks in the election [State, Round, Vote, Epoch (of its leader), Commit (the
-	// version of the newest configuration that it knows to be committed), Prev (its own current and accepted epoch, as
-	// epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished, FlagAside]. Older
-	// releases leave Prev and Zxid zero, and ignore them.
+	// MsgNotification: the sender's state and vote in the election [State, Round, Vote, Epoch (of its leader), Commit
+	// (the version of the newest configuration that it knows to be committed), Prev (its own current and accepted
+	// epoch, as epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished, FlagAside].
+	// Older releases leave Prev and Zxid zero, and ignore them.
 	MsgNotification MessageType = iota + 1
 	// MsgFollowerInfo, learner → leader: opens a session [Session, Epoch (accepted), Round, Flags: FlagVoter].
 	MsgFollowerInfo
 	// MsgLeaderInfo, leader → learner: the epoch to accept [Session, Epoch].
 	MsgLeaderInfo
-	// MsgAckEpoch, learner → leader: accepted, durably; and what its log holds [Session, Epoch, Vote (current epoch and
-	// last zxid), Prev (start of the log), Tails (last zxid of each epoch in the log), Flags: FlagPromise].
+	// MsgAckEpoch, learner → leader: the epoch is durably accepted; also describes the learner's log [Session, Epoch,
+	// Vote (current epoch and last zxid), Prev (start of the log), Tails (last zxid of each epoch in the log), Flags:
+	// FlagPromise].
 	MsgAckEpoch
-	// MsgDiff, leader → learner: keep your log, what it lacks follows [Session, Epoch, Zxid (the end of its log)].
+	// MsgDiff, leader → learner: keep your log; the missing entries follow [Session, Epoch, Zxid (the end of its log)].
 	MsgDiff
-	// MsgTrunc, leader → learner: remove all above Zxid, what is lacking then follows [Session, Epoch, Zxid].
+	// MsgTrunc, leader → learner: remove all above Zxid; the missing entries follow [Session, Epoch, Zxid].
 	MsgTrunc
-	// MsgSnap, leader → learner: remove all above Prev, install the snapshot, what it lacks follows [Session, Epoch,
+	// MsgSnap, leader → learner: remove all above Prev, install the snapshot; later entries follow [Session, Epoch,
 	// Zxid (of the snapshot), Prev, Snapshot]. The shell streams the snapshot's bytes beside the message.
 	MsgSnap
 	// MsgNewLeader, leader → learner: the history up to Zxid is complete; make it durable, then Epoch current, then
@@ -102,8 +103,8 @@ type Message struct {
 	Commit   Zxid
 	Entries  []Entry
 	Tails    []Zxid
-	// Snapshot is set by the leader's shell's response and, at the learner, by the shell once the bytes are all there.
-	// It is not encoded.
+	// Snapshot is not encoded. At the leader it comes from SnapshotTaken. At the learner the shell sets it once all its
+	// bytes have arrived.
 	Snapshot Snapshot
 }
 

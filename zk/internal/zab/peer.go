@@ -99,6 +99,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	if rec.Repairing {
 		rec.Bootstrap, rec.Newcomer = false, false
 	}
+
 	p := &Peer{
 		cfg:      cfg,
 		epochs:   Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: rec.HasEpochs || rec.Bootstrap},
@@ -109,6 +110,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	for _, e := range rec.Entries {
 		p.win.bytes += len(e.Data)
 	}
+
 	p.start.active = rec.HasEpochs && cfg.StartWaitTicks > 0
 	if last := p.win.last(); last < rec.EpochStart {
 		// The log has lost part of the current epoch's history, so that epoch must not win the peer an election.
@@ -117,6 +119,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	for _, m := range cfg.Initial.Members {
 		p.contact(m.ID) // even a former member may know the current ones
 	}
+
 	p.issued, p.durable = p.win.end(), p.win.end()
 	p.committed, p.delivered = p.win.pos(rec.Committed), p.win.start
 	p.rebase(rec.Membership)
@@ -329,20 +332,23 @@ func (p *Peer) send(m Message) {
 
 // check asserts the invariants that hold between any two calls.
 func (p *Peer) check() {
-	ok := p.win.start <= p.delivered && p.delivered <= p.durable && p.durable <= p.issued && p.issued <= p.win.end() &&
-		p.committed <= p.win.end() && p.epochs.Current <= p.epochs.Accepted
+	appliedInOrder := p.win.start <= p.delivered && p.delivered <= p.durable
+	writtenInOrder := p.durable <= p.issued && p.issued <= p.win.end()
+	positionsOK := appliedInOrder && writtenInOrder && p.committed <= p.win.end()
+	ok := positionsOK && p.epochs.Current <= p.epochs.Accepted
 	if !ok {
 		invariant.Check(false, "%s", fmt.Sprintf("positions: start %d delivered %d durable %d issued %d end %d committed %d, epochs %+v",
 			p.win.start, p.delivered, p.durable, p.issued, p.win.end(), p.committed, p.epochs))
 	}
 }
 
-// MayRest reports whether the next n ticks would bring nothing but pings: the peer is established, has no work
-// under way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one
-// ping. No limit runs out in those ticks. The response holds until the peer's next event.
+// MayRest reports whether the next n ticks would bring nothing but pings: the peer is established, has no work under
+// way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one ping. No
+// limit runs out in those ticks. The result holds until the peer's next event.
 func (p *Peer) MayRest(n int) bool {
 	silence := uint64(n + p.cfg.PingTicks)
-	if !p.established || p.busy || p.pending != 0 || p.delivered != p.win.end() || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {
+	hasWork := p.busy || p.pending != 0 || p.delivered != p.win.end()
+	if !p.established || hasWork || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {
 		return false
 	}
 	if p.state == Following {
@@ -368,9 +374,9 @@ func (p *Peer) Rested(n int) {
 	}
 }
 
-// deserted reports whether a leader has been without connections to a quorum for two pings. After a rest it counts
-// from the last ping that it would have sent, so that followers have as long as ever to connect again.
-func (p *Peer) deserted() bool {
+// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After a rest it
+// counts from the last ping that it would have sent, so that followers have the usual time to connect again.
+func (p *Peer) quorumDisconnected() bool {
 	ping := uint64(p.cfg.PingTicks)
 	return p.now-p.quorumContact(true) > 2*ping && p.now-p.restedTo > ping
 }

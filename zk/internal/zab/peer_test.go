@@ -216,8 +216,8 @@ func TestAckBeforeNewLeaderAck(t *testing.T) {
 	require.Equal(t, []MessageType{MsgUpToDate, MsgReset}, types)
 }
 
-// TestDiverged: a follower that is told to give up what it knows to be committed fails for good, also if it knows that
-// from its disk.
+// TestDiverged checks that a follower fails for good when told to truncate entries that it knows to be committed, even
+// if it knows that only from its disk.
 func TestDiverged(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -269,7 +269,7 @@ func TestDiverged(t *testing.T) {
 	}
 }
 
-// TestWindowBounds: what was delivered leaves the memory, what was not stays.
+// TestWindowBounds checks that delivered entries leave the window and undelivered entries stay.
 func TestWindowBounds(t *testing.T) {
 	c := newTrio(t, 3, func(cfg *Config) { cfg.WindowEntriesMax, cfg.WindowBytesMax = 100, 1500 })
 	l := c.leader()
@@ -296,7 +296,7 @@ func TestWindowBounds(t *testing.T) {
 	require.Len(t, l.win.entries, 300, "what is not committed stays")
 }
 
-// TestWindowIdle: more of what was delivered stays while a learner has not been sent it.
+// TestWindowIdle checks that the window keeps more delivered entries while a learner still needs them.
 func TestWindowIdle(t *testing.T) {
 	c := newTrio(t, 3, func(cfg *Config) {
 		cfg.WindowEntriesMax, cfg.WindowEntriesIdle, cfg.InFlightEntriesMax = 100, 10, 20
@@ -346,8 +346,8 @@ func TestSlowLearner(t *testing.T) {
 	require.Equal(t, 200, c.applied[1])
 }
 
-// TestSlowDiskWhileSynchronizing: a follower whose disk takes longer than InitLimitTicks for all that it lacked, but
-// goes on, is making progress, and does not begin again.
+// TestSlowDiskWhileSynchronizing checks that a follower does not restart a synchronization that exceeds InitLimitTicks
+// as long as its disk makes progress.
 func TestSlowDiskWhileSynchronizing(t *testing.T) {
 	c := newTrio(t, 3, func(cfg *Config) { cfg.BatchEntriesMax, cfg.InitLimitTicks = 1, 10 })
 	l, p := c.leader(), c.peers[0]
@@ -394,9 +394,9 @@ func TestSlowDiskWhileSynchronizing(t *testing.T) {
 	require.Len(t, sessions, 1)
 }
 
-// TestDesertedLeader: a leader whose connections have ended gives up long before one that hears nothing, unless one of
-// them is made again.
-func TestDesertedLeader(t *testing.T) {
+// TestDisconnectedLeader checks that a leader whose connections have closed steps down much sooner than one that merely
+// hears nothing, unless a follower reconnects.
+func TestDisconnectedLeader(t *testing.T) {
 	c := newTrio(t, 3, nil)
 	l := c.leader()
 	others := slices.DeleteFunc([]ServerID{1, 2, 3}, func(id ServerID) bool { return id == l.cfg.ID })

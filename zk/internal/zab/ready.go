@@ -45,8 +45,8 @@ type Epochs struct {
 	Voter bool
 }
 
-// Write is one durable write. The shell performs it whole, makes it durable, and calls Peer.Persisted; writes
-// are performed in the order in which they are handed out, of which there is at most one at a time.
+// Write is one durable write. The shell performs it whole, makes it durable, and calls Peer.Persisted. At most one
+// write is outstanding at a time.
 type Write struct {
 	ID       WriteID
 	Kind     WriteKind
@@ -58,8 +58,8 @@ type Write struct {
 	Committed Zxid
 }
 
-// Barrier is an answered Peer.Barrier: when it was asked this peer led, and everything committed by then by
-// anybody has a zxid of at most Zxid.
+// Barrier is the result of Peer.Barrier. It confirms that this peer led at the time of the call, and that no entry
+// above Zxid was committed by then.
 type Barrier struct {
 	Token uint64
 	Zxid  Zxid
@@ -72,17 +72,18 @@ type SnapshotWanted struct {
 	Session uint64
 }
 
-// HistoryWanted asks the shell whether its log holds what a learner lacks below the window, to be told to
+// HistoryWanted asks the shell to read the entries below the window that a learner lacks, and to pass them to
 // Peer.HistoryRead. Until then nothing is sent to that learner. A response may be late or never come.
 //
-// Base and Tails describe the learner's log as ACKEPOCH does. The entry to begin behind is the greatest that this log
-// holds, of the epoch of one of the tails, at most that tail; or Base, if this log begins behind it.
+// Base and Tails describe the learner's log as in ACKEPOCH. The shell reads from the end of the common prefix: the
+// highest zxid in its log that shares an epoch with a tail and is not above that tail. If there is none, it reads from
+// Base, provided that its log continues there.
 type HistoryWanted struct {
 	To      ServerID
 	Session uint64
 	Base    Zxid
 	Tails   []Zxid
-	UpTo    Zxid // the window's base, at least
+	UpTo    Zxid // the entries must reach at least this zxid, the window's base
 }
 
 // Role is what a peer has become.
@@ -90,15 +91,15 @@ type Role struct {
 	State  State
 	Leader ServerID // Following and Leading; else 0
 	Epoch  uint32   // the leader's epoch once known; else 0
-	// Established: a quorum is synchronized, and so is this peer. All entries of earlier epochs that will ever be
-	// committed were handed out in Ready.Committed, of this Ready or an earlier one. Serve clients from now on.
+	// Established means that a quorum is synchronized, and so is this peer. All entries of earlier epochs that will
+	// ever be committed were handed out in Ready.Committed, of this Ready or an earlier one. Serve clients from now on.
 	Established bool
 	// Err is why a peer is Failed.
 	Err error
 }
 
-// Ready is what the shell has to do, in this order but for Persist, which may run beside the rest: perform
-// Persist and, when it is durable, send AfterSync; send Messages; apply Committed; then look at the rest.
+// Ready is the work for the shell. It starts Persist, and sends AfterSync once that is durable. Meanwhile it sends
+// Messages, applies Committed, and handles the other fields, in that order.
 //
 // Messages, Committed, Barriers, SnapshotsWanted and HistoryWanted are valid until the next call of Peer.Ready; Persist
 // and AfterSync until Peer.Persisted of that write. What their elements point to (entries, data) is never written to
@@ -108,13 +109,13 @@ type Ready struct {
 	Messages []Message
 	// Persist is the next durable write, nil if none is due. It is handed out once.
 	Persist *Write
-	// AfterSync may leave once Persist is durable, and not at all if it failed; after all Messages handed out so
-	// far. It is empty if Persist is nil.
+	// AfterSync holds messages to send once Persist is durable, after all Messages handed out so far. They must not be
+	// sent if Persist fails. AfterSync is empty if Persist is nil.
 	AfterSync []Message
 	// Committed are entries to apply in order. Each is handed out exactly once in a peer's life, is committed
 	// for ever and is durable here. An installed snapshot takes the place of those that it covers.
 	Committed []Entry
-	// Barriers are those now answered. A role that loses its leadership drops the others silently.
+	// Barriers lists the confirmed barriers. Unconfirmed ones are dropped silently when the leadership ends.
 	Barriers        []Barrier
 	SnapshotsWanted []SnapshotWanted
 	HistoryWanted   []HistoryWanted

@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Connections that end during a rest leave followers as long to come back as if the leader had pinged all along.
-func TestDesertedAtRest(t *testing.T) {
+// If connections close during a rest, followers have as long to reconnect as if the leader had kept pinging.
+func TestDisconnectedAtRest(t *testing.T) {
 	l := newTrio(t, 3, nil).leader()
 	l.cfg.PingTicks, l.cfg.SyncLimitTicks = 2, 50
 	require.False(t, l.MayRest(25), "a limit could run out")

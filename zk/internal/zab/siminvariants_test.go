@@ -122,7 +122,7 @@ func (c *simCluster) held(e *electorate) bool {
 	})
 }
 
-// electorate returns that of the newest configuration in a state.
+// electorate returns the electorate of the newest configuration in a state.
 func (c *simCluster) electorate(s stateSnap) *electorate {
 	if e := c.electorates[s.version]; e != nil {
 		return e
@@ -200,7 +200,7 @@ func (c *simCluster) checkSend(nd *simNode, m *Message) {
 	}
 }
 
-// checkBarrier: nothing was committed anywhere before the barrier was asked that lies above its zxid.
+// checkBarrier checks that the barrier's zxid covers every entry that was committed before the barrier was requested.
 func (c *simCluster) checkBarrier(nd *simNode, b Barrier) {
 	k := nd.barriers[b.Token]
 	delete(nd.barriers, b.Token)

@@ -38,13 +38,16 @@ func (p *Peer) tickDisk() {
 	if !p.busy || limit == 0 {
 		return
 	}
+
 	if d.sample == (arrival{}) {
 		d.sample = d.newest
 	}
-	if d.due == 0 && p.established && p.committed >= d.sample.pos && p.committed > p.durable {
+	overtaken := p.committed >= d.sample.pos && p.committed > p.durable
+	if d.due == 0 && p.established && overtaken {
 		others := p.now - d.sample.tick
 		d.due = p.now + limit + min(2*others, stallPatience*limit+2*d.took)
 	}
+
 	switch {
 	case p.established:
 		if d.due != 0 && p.now >= d.due {
@@ -64,12 +67,12 @@ func (p *Peer) replaceable() bool {
 	})
 }
 
-// standAside leaves leading and serving to the others. Until its write ends the server has no vote. It tells them so,
-// and nobody waits for it.
+// standAside leaves leading and serving to the others. Until its write ends the server has no vote. It tells the
+// others, so that their election does not wait for it.
 func (p *Peer) standAside() {
 	p.look()
 	if p.drained == drainedNothing {
-		return // it has said more
+		return // no write is outstanding, so look has already sent a regular vote
 	}
 	for i := range p.others {
 		p.send(Message{
@@ -78,5 +81,6 @@ func (p *Peer) standAside() {
 	}
 }
 
-// lingers reports whether the outstanding write has outlasted a whole tick, which a write to a healthy memory does not.
-func (p *Peer) lingers() bool { return p.busy && p.now-p.disk.since > 1 }
+// writeIsSlow reports whether the outstanding write has outlasted a whole tick, which a write to a healthy in-memory
+// disk does not.
+func (p *Peer) writeIsSlow() bool { return p.busy && p.now-p.disk.since > 1 }

@@ -24,16 +24,16 @@ type startup struct {
 	active   bool
 	deadline uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
 	skipTo   uint32 // the epoch that it claims to have accepted once the wait has failed; 0: not drawn yet
-	claim    uint32 // what FOLLOWERINFO gives as the accepted epoch, at least
+	claim    uint32 // the lowest accepted epoch that FOLLOWERINFO may report
 }
 
-// DivergedError is the error of a peer that holds another history than its leader, and cannot get there by truncating:
-// entries that it knows to be committed would go, or its epochs would go back. It wraps ErrDiverged.
+// DivergedError is the error of a peer whose history conflicts with its leader's. Following the leader would remove
+// entries known to be committed, or lower the peer's epochs. It wraps ErrDiverged.
 type DivergedError struct {
 	Leader ServerID
 	Epoch  uint32 // the leader's
 	// After is a zxid above which no entry of this server is in the leader's history. With a Snapshot, the two
-	// histories may part earlier.
+	// histories may diverge earlier.
 	After Zxid
 	// Committed is how far this server knew its own history to be committed.
 	Committed Zxid
@@ -72,14 +72,18 @@ func (p *Peer) backed(leader ServerID) bool {
 	})
 }
 
-// maySupport reports whether this server may lead or follow now, with v as the leader's history. If a server that has
-// just started may, maySupport also sets the epoch that the leader has to exceed.
+// maySupport reports whether this server may lead or follow now, with v as the leader's history. For a freshly started
+// server it also sets start.claim, the epoch that the leader has to exceed.
 func (p *Peer) maySupport(v Vote) bool {
 	s := &p.start
 	s.claim = 0
-	if !s.active || !p.votes() || (v.Leader != p.cfg.ID && p.backed(v.Leader)) {
+	if !s.active || !p.votes() {
 		return true
 	}
+	if v.Leader != p.cfg.ID && p.backed(v.Leader) {
+		return true
+	}
+
 	complete, accepted := true, p.epochs.Accepted
 	for i := range p.others {
 		r := &p.others[i].report
@@ -92,12 +96,14 @@ func (p *Peer) maySupport(v Vote) bool {
 		s.claim = accepted
 		return true
 	}
+
 	if s.deadline == 0 {
 		s.deadline = p.now + uint64(p.cfg.StartWaitTicks)
 	}
 	if p.now < s.deadline {
 		return false
 	}
+
 	if s.skipTo == 0 {
 		gap := EpochGapMin + p.cfg.Rand.Uint64N(uint64(p.cfg.EpochGapSpread))
 		s.skipTo = accepted
@@ -115,7 +121,7 @@ func (p *Peer) takeOffer(c *contact) {
 	v := Vote{Epoch: m.Vote.Epoch, Zxid: m.Vote.Zxid, Leader: m.From}
 	established := m.Flags.has(FlagEstablished)
 	if established {
-		v.Epoch, v.Zxid = m.Epoch, math.MaxInt64 // it has all of its epoch
+		v.Epoch, v.Zxid = m.Epoch, math.MaxInt64 // an established leader has every entry of its epoch
 	}
 	// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
 	probe := established && m.Epoch < p.epochs.Current
@@ -127,7 +133,7 @@ func (p *Peer) takeOffer(c *contact) {
 	p.follow(m.From, probe)
 }
 
-// takeOffers follows a leader that this server had to leave waiting, if it may by now.
+// takeOffers follows the first leader with a pending offer that this server may now accept.
 func (p *Peer) takeOffers() {
 	for i := 0; i < len(p.others) && p.state == Looking; i++ {
 		if c := &p.others[i]; c.offer.Type != 0 {
@@ -145,7 +151,7 @@ func (p *Peer) outvoted(m *Message) bool {
 	})
 }
 
-// diverged ends the peer's life because of the leader's DIFF, TRUNC or SNAP.
+// diverged fails the peer because the leader's DIFF, TRUNC or SNAP conflicts with its history.
 func (p *Peer) diverged(m *Message) {
 	err := &DivergedError{Leader: p.leader, Epoch: p.fl.epoch, After: m.Zxid, Committed: p.win.zxid(p.committed)}
 	if m.Type == MsgSnap {

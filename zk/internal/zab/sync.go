@@ -2,6 +2,14 @@ package zab
 
 import "github.com/vivarium-go/vivarium/internal/base/invariant"
 
+// Synchronization makes a learner's log equal to the leader's before the learner's ACKs count. The leader finds the end
+// of their common prefix, and takes the missing entries from the first source that has them:
+//  1. the window in memory, after DIFF or TRUNC;
+//  2. the log on disk, which the shell reads (HistoryRead), also after DIFF or TRUNC;
+//  3. a snapshot (SnapshotTaken), sent as SNAP.
+//
+// In each case the rest of the window follows, and then NEWLEADER.
+
 // tailsMax bounds the epochs that ACKEPOCH lists; a log with more of them may need SNAP where DIFF would do.
 const tailsMax = 128
 
@@ -60,6 +68,7 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 	if l.phase != learnerLog || l.session != session {
 		return
 	}
+
 	base, last, n := p.win.base, from, 0
 	for n < len(entries) && entries[n].Zxid <= base && follows(last, entries[n].Zxid) {
 		last = entries[n].Zxid
@@ -69,6 +78,7 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 		p.wantSnapshot(i)
 		return
 	}
+
 	l.heard = p.now
 	p.sendDiff(i, from)
 	w := window{base: from, entries: entries[:n:n]}
@@ -95,6 +105,7 @@ func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
 	if l.phase != learnerSnap || l.session != session {
 		return
 	}
+
 	if snap == nil {
 		l.phase = learnerGone
 		p.send(Message{Type: MsgReset, To: to, Session: session})
@@ -106,6 +117,7 @@ func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
 		p.wanted = append(p.wanted, SnapshotWanted{To: to, Session: session})
 		return
 	}
+
 	l.heard = p.now
 	p.send(Message{
 		Type: MsgSnap, To: to, Session: session, Epoch: p.ld.epoch, Zxid: z, Prev: min(l.truncate, z), Snapshot: snap,

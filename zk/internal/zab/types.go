@@ -24,8 +24,7 @@ func (z Zxid) Counter() uint32 { return uint32(uint64(z)) }
 // String formats z as (epoch,counter), both in decimal.
 func (z Zxid) String() string { return fmt.Sprintf("(%d,%d)", z.Epoch(), z.Counter()) }
 
-// Entry is one transaction of the replicated log. Data is opaque to this package and immutable: whoever hands it in
-// never writes to it again, and whoever reads it never writes to it at all.
+// Entry is one transaction of the replicated log. Data is opaque to this package and must never be modified.
 type Entry struct {
 	Zxid Zxid
 	Data []byte
@@ -78,8 +77,7 @@ func (s State) String() string {
 	return fmt.Sprintf("State(%d)", uint8(s))
 }
 
-// Snapshot is a handle on a copy of the state machine. The core passes it on unseen, but for the zxid of the last entry
-// in it and the configuration.
+// Snapshot is a handle on a copy of the state machine. The peer reads only its last zxid and its configuration.
 type Snapshot interface {
 	Zxid() Zxid
 	// Membership is the configuration as of then; nil: Config.Initial.

@@ -7,9 +7,9 @@ import (
 
 // window is the part of the history that is in memory: entries above base.
 //
-// A position is the length of a prefix of the history, counted from an origin that only this window knows; so it names
-// the place after an entry, and stays valid while the window is trimmed at its head. Slots of entries are written once:
-// whoever was given a part of the slice may keep it.
+// A position is the length of a prefix of the history, counted from an origin that is private to this window. It names
+// the point after an entry, and stays valid when old entries are trimmed. Elements of entries are never overwritten, so
+// callers may keep subslices.
 type window struct {
 	base    Zxid
 	start   uint64 // position of base
@@ -63,7 +63,7 @@ func (w *window) slice(from, to uint64) []Entry {
 
 func (w *window) append(es ...Entry) {
 	if need := len(w.entries) + len(es); need > cap(w.entries) {
-		// Growing copies what is alive and leaves the trimmed head behind.
+		// Growing copies only the live entries, which frees the trimmed ones.
 		grown := make([]Entry, len(w.entries), max(2*need, 64))
 		copy(grown, w.entries)
 		w.entries = grown
@@ -80,7 +80,7 @@ func (w *window) cut(pos uint64) {
 		w.bytes -= len(e.Data)
 	}
 	n := pos - w.start
-	w.entries = w.entries[:n:n] // the next append moves elsewhere: slots are written once
+	w.entries = w.entries[:n:n] // the next append reallocates, so no element is overwritten
 }
 
 // trim removes the entries before pos.
@@ -101,8 +101,8 @@ func (w *window) reset(base Zxid) {
 	*w = window{base: base, start: w.end() + 1}
 }
 
-// batch returns the end of the longest run from pos that has at most maxEntries entries and, beyond its first, at
-// most maxBytes bytes, and ends at limit at the latest.
+// batch returns the end of the longest run of entries between pos and limit that fits maxEntries and maxBytes. The
+// first entry is included even if it exceeds maxBytes.
 func (w *window) batch(pos, limit uint64, maxEntries, maxBytes int) uint64 {
 	limit = min(limit, pos+uint64(maxEntries))
 	bytes := 0

@@ -16,9 +16,8 @@ func (p *Peer) issue(w Write, after ...Message) {
 	}
 }
 
-// Persisted reports that the write id is durable, or that it failed, which ends this peer's life: its role
-// becomes Failed, and only a new Peer, made from what the disk then holds, can take its place. Completions of
-// writes that are not outstanding are ignored.
+// Persisted reports that write id is durable, or has failed. After a failure the peer is Failed for good, and the shell
+// must create a new Peer from the disk. Persisted ignores writes that are not outstanding.
 func (p *Peer) Persisted(id WriteID, err error) {
 	if !p.busy || id != p.write.ID || p.state == Failed {
 		return
@@ -29,6 +28,7 @@ func (p *Peer) Persisted(id WriteID, err error) {
 		p.fail(fmt.Errorf("zab: write of %v failed: %w", w.Kind, err))
 		return
 	}
+
 	switch w.Kind {
 	case WriteEntries:
 		p.durable = p.issued
@@ -39,6 +39,7 @@ func (p *Peer) Persisted(id WriteID, err error) {
 		p.runDrained()
 		return
 	}
+
 	switch p.state {
 	case Following:
 		p.followerPersisted(w.Kind)
@@ -70,14 +71,15 @@ func (p *Peer) issueEntries(limit uint64, after ...Message) {
 	p.issue(Write{Kind: WriteEntries, Entries: es}, after...)
 }
 
-// Ready returns what is to be done, and whether there is anything; see the type for the order and for how long
-// its slices are valid.
+// Ready returns the work for the shell, or false if there is none. The type's comment gives the order of the work and
+// the lifetime of the slices.
 func (p *Peer) Ready() (Ready, bool) {
 	if p.state == Leading {
 		p.flush()
 	}
 	p.pump()
 	p.check()
+
 	var rd Ready
 	if len(p.msgs) > 0 {
 		rd.Messages = p.msgs
@@ -112,12 +114,16 @@ func (p *Peer) Ready() (Ready, bool) {
 		p.reportedTo = p.members
 		rd.Memberships = &p.members
 	}
-	ok := rd.Messages != nil || rd.Persist != nil || rd.Committed != nil || rd.Barriers != nil || rd.SnapshotsWanted != nil || rd.HistoryWanted != nil ||
-		rd.Role != nil || rd.Memberships != nil
+
+	hasIO := rd.Messages != nil || rd.Persist != nil
+	hasResults := rd.Committed != nil || rd.Barriers != nil
+	hasReads := rd.SnapshotsWanted != nil || rd.HistoryWanted != nil
+	hasWork := hasIO || hasResults || hasReads
+	ok := hasWork || rd.Role != nil || rd.Memberships != nil
 	return rd, ok
 }
 
-// deliver returns what is committed, durable here and not handed out yet, and trims the window behind it.
+// deliver returns the entries that are committed and durable but not yet delivered, and trims the window.
 func (p *Peer) deliver() []Entry {
 	to := min(p.committed, p.durable)
 	if to <= p.delivered {
@@ -132,7 +138,7 @@ func (p *Peer) deliver() []Entry {
 	return es
 }
 
-// trim takes out of memory what was delivered and is more than the window keeps.
+// trim drops the oldest delivered entries until the window is within its bounds.
 func (p *Peer) trim() {
 	if n := int(p.delivered - p.win.start); n > p.cfg.WindowEntriesIdle {
 		from := min(p.delivered-uint64(p.cfg.WindowEntriesIdle), p.needed())
@@ -146,8 +152,8 @@ func (p *Peer) trim() {
 	}
 }
 
-// needed returns the position from which on learners have not been sent everything, or will not be when the
-// shell has found what they lack.
+// needed returns the lowest position from which a learner still has to be sent entries. A learner that waits for the
+// shell's log or snapshot needs the whole window.
 func (p *Peer) needed() uint64 {
 	from := p.win.end()
 	if p.state != Leading {
