@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// recorded is a connection whose peer has said all it will.
+// recorded is a connection that replays fixed bytes from its peer.
 type recorded struct {
 	net.Conn
 	io.Reader

@@ -54,7 +54,7 @@ type Gate struct {
 	}
 }
 
-// Open reads the ledger. A damaged one is an empty one, which the other servers fill again.
+// Open reads the ledger. A damaged ledger counts as empty, and is refilled from the other servers.
 func Open(cfg Config) *Gate {
 	g := &Gate{cfg: cfg, path: filepath.Join(cfg.Dir, ledgerFile)}
 	var err error
@@ -94,15 +94,16 @@ func (g *Gate) Admit(p Peer) error {
 		return nil
 	case !p.Listed:
 		return ErrUnlisted
-	case g.poses(p.ID, namesOf(p.Conn)):
+	case g.impersonates(p.ID, namesOf(p.Conn)):
 		return fmt.Errorf("it has not proved the join secret (on nodes: the brokers' login), as the member with its id did before (%s)", g.path)
 	}
 	return nil
 }
 
-// poses reports whether a peer without a proof is not the member whose id it claims. Without certificates a member that
-// went back to an older release looks the same, so the ledger counts only once every member is in it.
-func (g *Gate) poses(id uint8, shown names) bool {
+// impersonates reports whether a peer without a proof is impersonating the member whose id it claims. Without
+// certificates a member that went back to an older release looks the same, so in that case the ledger counts only once
+// every member is in it.
+func (g *Gate) impersonates(id uint8, shown names) bool {
 	l := g.ledger()
 	known, ok := l[id]
 	if shown != (names{}) {
