@@ -10,9 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// A server was killed, or its disk was full, when it began a log: nothing was
-// acknowledged by it. Releases 3.8 and 3.9 open some of these.
-func TestLogOnlyBegun(t *testing.T) {
+// A server was killed, or its disk was full, while it created a log, so that log holds no acknowledged transaction.
+// Releases 3.8 and 3.9 open some of these logs.
+func TestTornLogHeader(t *testing.T) {
 	header := logFile()
 	for name, data := range map[string][]byte{
 		"empty": {}, "a byte": header[:1], "its magic number": header[:4], "most of a header": header[:15], "a header": header, "what was preallocated": make([]byte, 4096),
@@ -36,7 +36,7 @@ func TestLogOnlyBegun(t *testing.T) {
 	require.ErrorContains(t, err, "log.12: corrupt file: at byte 0: it begins with 00000000", "there are transactions behind it")
 }
 
-// The first log that is left of an ensemble may have the number of a first one, and be none.
+// The oldest remaining log may be numbered like an ensemble's first log without being the first.
 func TestLogsWithoutTheirBeginning(t *testing.T) {
 	const first = 1<<32 | 1
 	child := func(path string, cversion int32) []byte {
@@ -66,7 +66,7 @@ func TestLogsWithoutTheirBeginning(t *testing.T) {
 	require.ErrorContains(t, err, "they do not begin with the first transaction")
 }
 
-// Whoever names a server's two directories may have taken one for the other.
+// The operator may have swapped the server's two directories.
 func TestSides(t *testing.T) {
 	all, snapshots, logs := version2(t), version2(t), version2(t)
 	maps.DeleteFunc(snapshots, func(name string, _ *fstest.MapFile) bool { return name[0] == 'l' })

@@ -35,7 +35,7 @@ func list(dir fs.FS, prefix string) (files, error) {
 			continue
 		}
 		z, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSuffix(rest, ".gz"), ".snappy"), 16, 64)
-		if err == nil && z >= 0 { // else it is no file of the server's
+		if err == nil && z >= 0 { // other files are not ZooKeeper's
 			found = append(found, file{z, e.Name()})
 		}
 	}
@@ -43,13 +43,12 @@ func list(dir fs.FS, prefix string) (files, error) {
 	return found, nil
 }
 
-// firstOfEnsemble is the zxid of an ensemble's first transaction: 1 is that of a server alone.
+// firstOfEnsemble is the zxid of an ensemble's first transaction. A standalone server starts at 1.
 const firstOfEnsemble = 1<<32 | 1
 
-// Load reads the newest state from the version-2 directories of a server that
-// does not run: that of its snapshots and that of its logs, which may be the same.
-// A snapshot that cannot be read is passed over if an older one and the logs
-// reach as far. Without any, the logs have to begin with the first transaction.
+// Load reads a stopped server's newest state from its version-2 directories of snapshots and logs, which may be the
+// same. It skips an unreadable snapshot if an older one and the logs reach as far. Without a snapshot, the logs must
+// begin with the first transaction.
 func Load(snapshots, logs fs.FS) (*Image, error) {
 	snaps, err := list(snapshots, "snapshot.")
 	if err != nil {
@@ -59,6 +58,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var failed error
 	var missed []int64
 	for _, s := range slices.Backward(snaps) {
@@ -74,6 +74,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 		}
 		return replay(logs, from, im, failed)
 	}
+
 	switch {
 	case len(txns) == 0 && failed == nil:
 		return nil, errors.New("no snapshot and no log")
@@ -85,13 +86,12 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	return replay(logs, txns, im, failed)
 }
 
-// replay does what the logs say. An error joins those of snapshots that could not
-// be read.
+// replay applies the logs to im. Its error includes failed, the errors of the unreadable snapshots.
 func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 	for i, t := range logs {
 		last := i == len(logs)-1
 		err := readLog(dir, t, im, last)
-		if errors.Is(err, errCut) && !last && continues(im.Zxid, logs[i+1].zxid) {
+		if errors.Is(err, errTornTail) && !last && continues(im.Zxid, logs[i+1].zxid) {
 			err = nil // the server was killed, started again, and went on in the next file
 		}
 		if err != nil {
@@ -107,8 +107,8 @@ func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 	return im, nil
 }
 
-// Sides returns which of the two directories of a server has its snapshots and which
-// its logs, though they may have been named in the other order, or one of them have both.
+// Sides determines which of a server's two directories holds the snapshots and which the logs. The caller may have
+// swapped them, or one may hold both.
 func Sides(data, logs fs.FS) (snapshotsIn, logsIn fs.FS, err error) {
 	var has [2][2]bool
 	for i, dir := range []fs.FS{data, logs} {
@@ -130,8 +130,7 @@ func Sides(data, logs fs.FS) (snapshotsIn, logsIn fs.FS, err error) {
 	return snapshotsIn, logsIn, nil
 }
 
-// Beyond returns the name of a snapshot or log of a directory that has
-// something newer than the image, empty if there is none.
+// Beyond returns the name of a snapshot or log in dir that is newer than the image, or "".
 func (im *Image) Beyond(dir fs.FS) (string, error) {
 	snaps, err := list(dir, "snapshot.")
 	if err != nil {
@@ -151,7 +150,7 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 	return "", nil
 }
 
-// continues says whether a transaction may come directly after another.
+// continues reports whether a transaction may come directly after another.
 func continues(z, next int64) bool {
 	return next == z+1 || (next>>32 > z>>32 && next&0xffffffff == 1)
 }

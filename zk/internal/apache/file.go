@@ -28,14 +28,13 @@ const (
 	transactionBytesMin = 8 + 4 + 32 + 1 // of a header alone
 )
 
-// ErrCorrupt is what errors about a file's bytes wrap.
+// ErrCorrupt is wrapped by the errors for an undecodable file.
 var ErrCorrupt = errors.New("corrupt file")
 
-// errCut is what errors about a log wrap whose last transaction was not written whole.
-var errCut = errors.New("nothing follows it")
+// errTornTail is wrapped by the error for a log with a torn tail.
+var errTornTail = errors.New("nothing follows it")
 
-// reader takes values from the front of a file and sums them up. After the first
-// error it returns zeros.
+// reader decodes values from a file and computes their checksum. After the first error it returns zeros.
 type reader struct {
 	r   *bufio.Reader
 	sum hash.Hash32
@@ -95,7 +94,7 @@ func (r *reader) int64() int64 {
 	return int64(binary.BigEndian.Uint64(r.few[:]))
 }
 
-// buffer takes data, nil for null, into memory that grows as bytes come.
+// buffer reads a byte array, or nil for null. It allocates as bytes arrive, and does not trust the declared length.
 func (r *reader) buffer() []byte {
 	n := r.int32()
 	if n < 0 || r.err != nil {
@@ -138,6 +137,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 	r := newReader(in)
 	r.header(snapshotMagic)
 	im := newImage(zxid)
+
 	for range r.count() {
 		if r.err != nil {
 			break
@@ -145,6 +145,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 		id := r.int64()
 		im.Sessions[id] = r.int32()
 	}
+
 	lists := r.lists()
 	for r.err == nil {
 		path := r.string()
@@ -153,6 +154,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 		}
 		r.node(im, path, lists)
 	}
+
 	at, sum := r.at, r.sum.Sum32()
 	if got := r.int64(); r.err == nil && got != int64(sum) {
 		r.at = at
@@ -202,15 +204,15 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 	im.add(path, n)
 }
 
-// ReadLog applies a log to an image. With last, which says that no other log
-// follows, it may end in a transaction that was not written whole.
+// ReadLog applies a log to an image. last means that no other log follows, in which case a torn tail is allowed.
 func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
-	if begun, err := onlyBegun(in, size); err != nil || begun {
+	if begun, err := hasTornHeader(in, size); err != nil || begun {
 		if err == nil && !last {
-			err = fmt.Errorf("%w: a header that was not written whole: %w", ErrCorrupt, errCut)
+			err = fmt.Errorf("%w: a header that was not written whole: %w", ErrCorrupt, errTornTail)
 		}
 		return err
 	}
+
 	r := newReader(io.NewSectionReader(in, 0, size))
 	r.header(logMagic)
 	for r.err == nil && r.at < size {
@@ -218,7 +220,7 @@ func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
 		sum := r.int64()
 		txn := r.buffer()
 		if r.err == nil && len(txn) == 0 {
-			return nil // what was preallocated
+			return nil // the rest is preallocated space
 		}
 		if r.int8() != endOfRecord {
 			r.at = at
@@ -227,7 +229,7 @@ func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
 				if last {
 					return nil
 				}
-				return fmt.Errorf("%w: %w", r.err, errCut)
+				return fmt.Errorf("%w: %w", r.err, errTornTail)
 			}
 		}
 		if r.err == nil && sum != int64(adler32.Checksum(txn)) {
@@ -244,9 +246,9 @@ func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
 	return r.err
 }
 
-// onlyBegun says whether a log is empty or has a part of its header, with nothing but
-// zeros behind: its server was killed, or its disk full, before the first transaction.
-func onlyBegun(in io.ReaderAt, size int64) (bool, error) {
+// hasTornHeader reports whether a log holds at most part of its header, followed by zeros. That happens if the server
+// was killed, or its disk filled up, before the first transaction.
+func hasTornHeader(in io.ReaderAt, size int64) (bool, error) {
 	header := binary.BigEndian.AppendUint32(nil, logMagic)
 	header = binary.BigEndian.AppendUint32(header, fileVersion)
 	first := make([]byte, min(size, headerBytes))
@@ -260,8 +262,8 @@ func onlyBegun(in io.ReaderAt, size int64) (bool, error) {
 	return len(bytes.TrimRight(rest, "\x00")) <= len(header), err
 }
 
-// holdsTransaction says whether a whole transaction begins somewhere between two
-// places of a log: then what is before it was damaged, not cut short.
+// holdsTransaction reports whether an intact transaction begins between two offsets of a log. If so, a bad record
+// before it is corruption and not a torn tail.
 func holdsTransaction(in io.ReaderAt, from, to int64) bool {
 	rest, err := io.ReadAll(io.NewSectionReader(in, from, to-from))
 	if err != nil {

@@ -42,8 +42,8 @@ func logFile(txns ...[]byte) []byte {
 	return log
 }
 
-// A learner had logged up to 0x1e, was sent a snapshot at 0x50 (and wrote it, and began a new log behind it), and that
-// snapshot is damaged: what lies between is nowhere, so there is nothing that may be imported.
+// A learner logged up to 0x1e, saved the leader's snapshot at 0x50, and began a new log. That snapshot is damaged, so
+// the transactions in between are lost and the import must fail.
 func TestHoleBetweenLogs(t *testing.T) {
 	dir := version2(t)
 	dir["snapshot.50"] = &fstest.MapFile{Data: dir["snapshot.11"].Data[:700]}

@@ -19,10 +19,11 @@ type Image struct {
 	ephemerals map[int64]map[string]struct{} // by session: paths
 	missed     []int64                       // zxids of newer snapshots, which cannot be read
 	exact      bool                          // no snapshot was read: the logs are all there is
-	gap        string                        // then: a znode that a transaction needs and no earlier one has made
+	gap        string                        // if exact: a znode that a transaction needs but no earlier one created
 }
 
-// reaches says whether the image, before a transaction next, has all that the snapshots had which cannot be read.
+// reaches returns an error if going on to transaction next would skip the zxid of an unreadable snapshot, which means
+// that the logs have a gap.
 func (im *Image) reaches(next int64) error {
 	for _, z := range im.missed {
 		if im.Zxid < z && z < next {
@@ -35,7 +36,7 @@ func (im *Image) reaches(next int64) error {
 // Node is a znode, as it is stored.
 type Node struct {
 	Data  []byte     // nil: null
-	ACL   []jute.ACL // nil: not known yet, the log tells
+	ACL   []jute.ACL // nil until a log entry supplies a list that the fuzzy snapshot lacks
 	Czxid int64
 	Mzxid int64
 	Pzxid int64
@@ -48,7 +49,7 @@ type Node struct {
 	Owner    int64 // see Kind
 }
 
-// Kind is what kind of znode an owner makes.
+// Kind is the kind of a znode, which ZooKeeper encodes in the ephemeral owner.
 type Kind uint8
 
 // The kinds of znodes.
@@ -124,8 +125,8 @@ func depth(path string) int {
 
 func parent(path string) string { return path[:max(1, strings.LastIndexByte(path, '/'))] }
 
-// settle removes what a leader removes when it starts, ephemerals of sessions
-// that are no more, and says what the log should have told.
+// settle removes the ephemerals of closed sessions, as a starting leader does. It returns an error if a znode still has
+// no ACL.
 func (im *Image) settle() error {
 	for session := range im.ephemerals {
 		if _, alive := im.Sessions[session]; !alive {
@@ -146,7 +147,7 @@ type header struct {
 	op                  jute.OpCode
 }
 
-// Apply does what a transaction of the log says, if it is newer than the image.
+// Apply applies a logged transaction, if it is newer than the image.
 func (im *Image) Apply(txn []byte) error {
 	r := jute.NewReader(txn)
 	h := header{session: r.Int64()}
@@ -172,8 +173,8 @@ func (im *Image) Apply(txn []byte) error {
 	return nil
 }
 
-// apply does one operation. What cannot be done has been done: the image may be
-// ahead of the log.
+// apply applies one operation. It skips an operation that no longer fits, because a fuzzy snapshot may already contain
+// its effect.
 func (im *Image) apply(h *header, r *jute.Reader) error {
 	switch h.op {
 	case jute.OpCreateSession:
@@ -231,13 +232,16 @@ func (im *Image) create(h *header, r *jute.Reader) {
 	if h.op == jute.OpCreateTTL {
 		n.Owner = -1<<56 | r.Int64()
 	}
+
 	p := im.Nodes[parent(max(path, "/"))]
-	if r.Err() == nil && im.exact && (p == nil || cversion > p.Cversion+1) {
-		im.gap = path // its parent or a sibling was made before
+	missesEarlierCreate := p == nil || cversion > p.Cversion+1
+	if r.Err() == nil && im.exact && missesEarlierCreate {
+		im.gap = path // the logs lack the creation of its parent or of a sibling
 	}
 	if r.Err() != nil || p == nil {
 		return
 	}
+
 	if old := im.Nodes[path]; old == nil {
 		im.add(path, n)
 	} else if old.ACL == nil {
@@ -290,6 +294,7 @@ func (im *Image) multi(h *header, r *jute.Reader) error {
 	if r.Err() != nil {
 		return r.Err()
 	}
+
 	for i, p := range parts {
 		if p.op == jute.OpMulti {
 			return fmt.Errorf("operation %d: a multi in a multi", i)

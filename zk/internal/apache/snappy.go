@@ -47,6 +47,7 @@ func (r *snappyReader) fill() error {
 		}
 		r.head = true
 	}
+
 	var length [4]byte
 	if _, err := io.ReadFull(r.in, length[:]); err != nil {
 		return err
@@ -59,6 +60,7 @@ func (r *snappyReader) fill() error {
 	if _, err := io.ReadFull(r.in, block); err != nil {
 		return err
 	}
+
 	size, err := s2.DecodedLen(block)
 	if err == nil && size > snappyBlockMax {
 		return fmt.Errorf("%w: a block of %d bytes", ErrCorrupt, size)

@@ -23,8 +23,8 @@ const (
 	undigested = "/zookeeper/"
 )
 
-// Owner returns the owner that makes a znode one of kind k: an ephemeral of the session
-// value, or one with a time to live of value ms. It is the inverse of Node.Kind.
+// Owner encodes a znode of kind k as an ephemeral owner. value is the session of an ephemeral, or the time to live in
+// ms. Owner is the inverse of Node.Kind.
 func (k Kind) Owner(value int64) int64 {
 	switch k {
 	case Ephemeral:
@@ -38,12 +38,11 @@ func (k Kind) Owner(value int64) int64 {
 	return 0
 }
 
-// WriteSnapshot writes a snapshot as a server of release 3.9 does, which those since 3.4
-// can read; its name is to bear zxid. The znodes, by their paths, come with parents first.
-// They are iterated over twice, and must be the same both times. Of a Node nothing is kept,
-// and an empty ACL is world:anyone with all permissions.
+// WriteSnapshot writes a snapshot in the format of release 3.9, which releases since 3.4 can read. The file's name must
+// contain zxid. znodes must yield parents first, and is iterated twice, with the same result. No Node is retained. An
+// empty ACL means world:anyone with all permissions.
 //
-// Behind what ReadSnapshot reads are
+// After the part that ReadSnapshot reads come
 //
 //	the state's digest: zxid i64 | version i32 = 2 | sum i64 of a CRC-32 for each znode
 //	the last zxid i64
@@ -55,15 +54,18 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 	w.buf = jute.AppendInt32(w.buf, snapshotMagic)
 	w.buf = jute.AppendInt32(w.buf, fileVersion)
 	w.buf = jute.AppendInt64(w.buf, dbID)
+
 	w.buf = jute.AppendInt32(w.buf, int32(len(sessions)))
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
 		w.buf = jute.AppendInt64(w.buf, id)
 		w.buf = jute.AppendInt32(w.buf, sessions[id])
 	}
+
 	lists := w.lists(znodes)
 	if err := w.flush(); err != nil {
 		return err
 	}
+
 	var digest int64
 	for path, n := range znodes {
 		digest += w.node(path, n, lists)
@@ -75,6 +77,7 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 	if err := w.seal(); err != nil {
 		return err
 	}
+
 	w.buf = jute.AppendInt64(w.buf, zxid)
 	w.buf = jute.AppendInt32(w.buf, digestVersion)
 	w.buf = jute.AppendInt64(w.buf, digest)
@@ -85,7 +88,7 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 	return w.seal()
 }
 
-// writer sums up what it writes.
+// writer computes the checksum of the bytes that it writes.
 type writer struct {
 	out  *bufio.Writer // to the file and to sum
 	sum  hash.Hash32

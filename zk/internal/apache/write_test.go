@@ -63,8 +63,7 @@ func randomImage(r *rand.Rand) *Image {
 	return im
 }
 
-// TestWrittenIsRead reads random states as they were written, and one that was read is
-// written as the same bytes.
+// TestWrittenIsRead round-trips random states, and checks that writing a loaded state yields the same bytes.
 func TestWrittenIsRead(t *testing.T) {
 	seed := rand.Uint64()
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -80,7 +79,7 @@ func TestWrittenIsRead(t *testing.T) {
 	}
 }
 
-// TestDigest makes the digest that a server of release 3.8 has written behind the same znodes.
+// TestDigest reproduces the digest that a server of release 3.8 wrote for the same znodes.
 func TestDigest(t *testing.T) {
 	const tail = 8 + 4 + 1 // of a checksum
 	theirs := version2(t)["snapshot.11"].Data
@@ -95,7 +94,7 @@ func TestDigest(t *testing.T) {
 	require.Equal(t, theirs[len(theirs)-size-tail:len(theirs)-tail], digest[len(digest)-size-tail:len(digest)-tail])
 }
 
-// fullDisk takes so many bytes.
+// fullDisk accepts a limited number of bytes.
 type fullDisk struct{ room int }
 
 var errFull = errors.New("no room")
@@ -109,7 +108,7 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// TestWriteFails hands on the error of each write that may be the last.
+// TestWriteFails checks that a write error is returned wherever it occurs.
 func TestWriteFails(t *testing.T) {
 	im := randomImage(rand.New(rand.NewPCG(1, 0)))
 	im.Nodes["/"].Data = make([]byte, 600<<10)
