@@ -1,7 +1,7 @@
 // Package jute encodes and decodes the records of the ZooKeeper client protocol.
 //
-// Writers append: every record has Append(dst) []byte, which returns dst extended by the record. Readers stick: a
-// [Reader] remembers its first error, returns zero values after it, and is asked once, at the end. Both directions
+// Writers append: every record has Append(dst) []byte, which returns dst extended by the record. Errors are sticky: a
+// [Reader] remembers its first error, returns zero values after it, and is checked once, at the end. Both directions
 // exist for every record, so that servers, clients and tests share one description of the bytes.
 //
 // The format is big endian. A string or buffer is an int32 length and its bytes, a vector an int32 count and its

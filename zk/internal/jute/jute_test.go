@@ -197,7 +197,8 @@ func sampleResults() []OpResult {
 	}
 }
 
-// TestCountBomb is row S5: a vector that announces more than the record can hold is refused before it is allocated.
+// TestCountBomb checks that a vector whose count exceeds what the record can hold is refused before it is allocated
+// (S5).
 func TestCountBomb(t *testing.T) {
 	for _, count := range []int32{math.MaxInt32, 1 << 20, -2, math.MinInt32} {
 		acl := AppendInt32(AppendBuffer(AppendString(nil, "/a"), nil), count)
@@ -347,7 +348,8 @@ func BenchmarkAppendStat(b *testing.B) {
 	}
 }
 
-// Rows of creates in a multi, measured on 3.9.5: what the flags make of the operation, or -5 for the whole.
+// The flags of a create in a multi select its operation, or fail the whole multi with -5, as measured on ZooKeeper
+// 3.9.5.
 func TestCreateFlagsInMulti(t *testing.T) {
 	for _, row := range []struct {
 		op    OpCode

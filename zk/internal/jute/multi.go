@@ -115,9 +115,9 @@ func (m *MultiRequest) Decode(r *Reader) {
 	}
 }
 
-// fitFlags makes a create what a multi takes it for, as org.apache.zookeeper.Op does, which looks at the flags as it
-// decodes: create and createTTL with a container's are createContainer, createTTL without a TTL's is create. It reports
-// whether the flags are possible; a createTTL's may be anything, which is found out later.
+// fitFlags corrects the type of a create in a multi from its flags, as org.apache.zookeeper.Op does. A createTTL
+// without a TTL flag becomes a create, and a create with the container flag becomes a createContainer. It reports
+// whether the flags are valid. Those of a createTTL are checked later.
 func (o *Op) fitFlags() bool {
 	ttl := o.Flags == FlagTTL || o.Flags == FlagPersistentSequentialTTL
 	switch o.Type {

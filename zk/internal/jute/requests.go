@@ -122,8 +122,8 @@ func (q *PathTypeRequest) Append(dst []byte) []byte {
 // Decode implements Record.
 func (q *PathTypeRequest) Decode(r *Reader) { *q = PathTypeRequest{r.String(), r.Int32()} }
 
-// SetWatchesRequest is the body of setWatches, and of setWatches2 if Two is set: Two decides which fields there are,
-// for Decode, too.
+// SetWatchesRequest is the body of setWatches, and of setWatches2 if Two is set. The caller must set Two before Decode
+// as well.
 type SetWatchesRequest struct {
 	Two                 bool
 	RelativeZxid        int64

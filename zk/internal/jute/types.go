@@ -167,7 +167,8 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	if c.HasReadOnly = r.Len() > 0; c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
-	c.Reserved = r.Len() > 0 && r.Len() <= 2 && r.Rest()[0] == reservedMark && r.Bool()
+	marked := r.Len() > 0 && r.Len() <= 2 && r.Rest()[0] == reservedMark
+	c.Reserved = marked && r.Bool()
 	c.ShowKinds = r.Len() == 1 && r.Rest()[0] == showKindsMark && r.Bool()
 }
 

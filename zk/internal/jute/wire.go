@@ -47,8 +47,7 @@ func AppendStrings(dst []byte, v []string) []byte {
 	return dst
 }
 
-// BeginFrame appends room for a frame's length. The frame begins at len(dst) before the call, which is what [EndFrame]
-// wants.
+// BeginFrame appends a placeholder for a frame's length. Pass the length that dst had before the call to [EndFrame].
 func BeginFrame(dst []byte) []byte { return append(dst, 0, 0, 0, 0) }
 
 // EndFrame writes the length of the frame that began at start: everything appended since BeginFrame.
