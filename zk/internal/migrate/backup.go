@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// epochsSkipped is how far a restored ensemble's zxids begin above those of its backup. The original has gone on, and
-// clients may hold its later zxids, as fencing tokens too. It takes an epoch for each election.
+// epochsSkipped is how many epochs a restored ensemble starts above its backup. The original ensemble has continued
+// since the backup, using one epoch per election, and clients may hold its later zxids, for example as fencing tokens.
 const epochsSkipped = 10_000
 
 // WriteBackup writes a backup of the znodes of a snapshot, except the ephemerals and the configuration.
@@ -23,6 +23,7 @@ func WriteBackup(w io.Writer, snap *tree.Snapshot, now time.Time) error {
 	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: now, Zxid: snap.Zxid()}); err != nil {
 		return err
 	}
+
 	var acl []backupfile.ACL
 	for z := range snap.Znodes() {
 		if z.Session != 0 || z.Path == tree.ConfigPath {
@@ -40,6 +41,7 @@ func WriteBackup(w io.Writer, snap *tree.Snapshot, now time.Time) error {
 			return err
 		}
 	}
+
 	_, err := out.Close()
 	return err
 }
@@ -67,7 +69,7 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 			}
 			b = tree.NewBuilder(cfg, epoch<<32)
 		case kind == backupfile.KindZnodes:
-			err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error { return plantZnode(b, z) })
+			err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error { return addZnode(b, z) })
 		}
 		if err != nil {
 			return nil, err
@@ -75,7 +77,7 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 	}
 }
 
-func plantZnode(b *tree.Builder, z *backupfile.Znode) error {
+func addZnode(b *tree.Builder, z *backupfile.Znode) error {
 	if z.Path == tree.ConfigPath {
 		return nil
 	}

@@ -1,4 +1,4 @@
-// Package migrate turns what Apache ZooKeeper has stored into a tree, and a tree into what it starts from.
+// Package migrate converts Apache ZooKeeper's data directories and our backups to a tree, and back.
 package migrate
 
 import (
@@ -12,8 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// Read reads what a server has left in its directories, though they may have been
-// named in the other order.
+// Read loads a stopped server's state. It accepts the two directories in either order.
 func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 	data, err := Directory(dataDir)
 	if err != nil {
@@ -23,6 +22,7 @@ func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	snapshotsIn, logsIn, err := apache.Sides(data, logs)
 	if err != nil {
 		return nil, err
@@ -31,13 +31,16 @@ func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", dataDir, err)
 	}
+
 	if dataLogDir == "" {
 		if names, err := fs.Glob(data, "log.*"); err == nil && len(names) == 0 {
 			return nil, fmt.Errorf("%s: there are snapshots and no logs, without which newer writes are lost: name the dataLogDir, or dataDir again if there is none", dataDir)
 		}
 		return image, nil
 	}
-	for dir, files := range map[string]fs.FS{dataDir: data, dataLogDir: logs} { // the server may have used one of them for all, before or since
+
+	// At some time the server may have kept all its files in one of them.
+	for dir, files := range map[string]fs.FS{dataDir: data, dataLogDir: logs} {
 		name, err := image.Beyond(files)
 		if err != nil {
 			return nil, err
@@ -49,7 +52,7 @@ func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 	return image, nil
 }
 
-// Directory is where a server of Apache ZooKeeper keeps the files of dir.
+// Directory returns dir's subdirectory version-2 if there is one, or else dir itself.
 func Directory(dir string) (fs.FS, error) {
 	if inner := filepath.Join(dir, "version-2"); isDir(inner) {
 		dir = inner
@@ -65,7 +68,7 @@ func isDir(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-// Plant makes a tree of what was read.
+// Plant builds a tree from an image.
 func Plant(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
 	b := tree.NewBuilder(cfg, im.Zxid)
 	for id, timeout := range im.Sessions {
@@ -73,6 +76,7 @@ func Plant(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
 			return nil, err
 		}
 	}
+
 	for _, path := range im.Paths() {
 		if path == tree.ConfigPath {
 			continue

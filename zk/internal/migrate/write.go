@@ -25,7 +25,7 @@ const (
 	apacheFieldBytesMax = 0xfffff
 )
 
-// CheckEmpty refuses a directory that has something other than the id of the server to be.
+// CheckEmpty returns an error if dir contains anything but a myid file.
 func CheckEmpty(dir string) error {
 	names, err := vfs.OS.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -47,6 +47,7 @@ func Write(dir string, t *tree.Tree, epochs zab.Epochs) error {
 	if err := vfs.MakeDir(vfs.OS, unfinished); err != nil {
 		return err
 	}
+
 	name := fmt.Sprintf("snapshot.%x", uint64(t.Applied()))
 	err := vfs.ReplaceFile(vfs.OS, filepath.Join(unfinished, name), func(f vfs.File) error {
 		snap := t.Snapshot()
@@ -57,12 +58,14 @@ func Write(dir string, t *tree.Tree, epochs zab.Epochs) error {
 		}
 		return apache.WriteSnapshot(io.NewOffsetWriter(f, 0), t.Applied(), sessions, apacheNodes(snap))
 	})
+
 	current := max(epochs.Current, zab.Zxid(t.Applied()).Epoch())
 	for name, epoch := range map[string]uint32{"currentEpoch": current, "acceptedEpoch": max(epochs.Accepted, current)} {
 		if err == nil {
 			err = vfs.WriteFile(vfs.OS, filepath.Join(unfinished, name), fmt.Append(nil, epoch))
 		}
 	}
+
 	if err == nil {
 		err = vfs.OS.Rename(unfinished, made)
 	}
@@ -99,7 +102,7 @@ func apacheNodes(snap *tree.Snapshot) iter.Seq2[string, *apache.Node] {
 	}
 }
 
-// Options are those of the JVM that Apache ZooKeeper needs for the tree's znodes.
+// Options returns the JVM options that Apache ZooKeeper needs in order to load the tree.
 func Options(t *tree.Tree) (options []string) {
 	snap := t.Snapshot()
 	defer snap.Close()
