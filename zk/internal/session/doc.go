@@ -6,6 +6,6 @@
 // turns what Expired returns into closeSession transactions, and the log closes sessions. A new leader restarts all
 // timers in full.
 //
-// Times are milliseconds since any origin, given by the caller, and never go backwards; a time before an earlier one
-// counts as the earlier one. The package is pure and deterministic. A Table is not safe for concurrent use.
+// Times are milliseconds since any origin, given by the caller. If a time goes backwards, the table uses the latest
+// time that it has seen. The package is pure and deterministic. A Table is not safe for concurrent use.
 package session

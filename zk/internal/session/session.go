@@ -47,7 +47,7 @@ func New(cfg Config) *Table {
 	return t
 }
 
-// Clamp returns the timeout, in ms, that a client gets which asks for requested; 0 and negative ones get the least.
+// Clamp limits a requested timeout, in ms, to the configured bounds. Zero and negative values yield the minimum.
 func (t *Table) Clamp(requested int32) int32 { return max(min(requested, t.max), t.min) }
 
 // Len returns the number of sessions.
@@ -90,11 +90,11 @@ func (t *Table) Remove(id int64) bool {
 	return true
 }
 
-// Restart starts every timer anew, those of expired sessions, too: a new leader does it, and one whose proposals to
-// close sessions were lost.
+// Restart restarts every timer, including those of expired sessions. A new leader calls it, and so does a leader whose
+// proposals to close sessions were lost.
 func (t *Table) Restart(now int64) {
 	at := t.clock(now)
-	for id, s := range t.sessions { // in any order: each lands where its own timeout says
+	for id, s := range t.sessions { // map order does not affect the result
 		t.restart(id, s, at)
 	}
 }
@@ -132,7 +132,7 @@ func (t *Table) NextDeadline() (at int64, ok bool) {
 	return t.order[0], true
 }
 
-// Entry is a session as Sessions tells it.
+// Entry describes a session in the result of Sessions.
 type Entry struct {
 	ID            int64
 	TimeoutMillis int32
