@@ -5,9 +5,11 @@
 // restart and write a snapshot. On a disk that is nearly full it takes snapshots early and removes all that is older,
 // so writes that do not grow the tree go on for ever.
 //
-// A server's budget is how many more bytes it can take while half of the base stays in hand. Followers send theirs in
-// their heartbeats. The leader's [Ledger] refuses a write that a quorum has no budget for, with QuotaExceeded. So one
-// full disk stops nothing, and a full ensemble serves reads, deletions and sessions. What Kafka's brokers need to
-// delete a topic may use half of the rest, see [NeedOf]. A server that purges nothing never gets its log back. So its
-// refusals take no entries, and it also limits the entries that store no data, see [Need.Overdraft].
+// A server's budget is how many more bytes it can store while keeping half of the base. Followers report their budgets
+// in heartbeats. The leader's [Ledger] refuses a write with QuotaExceeded unless a quorum has the budget for it. So one
+// full disk stops nothing, and a full ensemble still serves reads, deletions and sessions. The writes that Kafka's
+// brokers need to delete a topic may use another quarter of the base; see [NeedOf].
+//
+// A server with purging disabled never frees its log. It therefore refuses writes without logging the refusal, and also
+// limits the entries that store no data; see [Need.Overdraft].
 package space

@@ -24,13 +24,13 @@ type Keeper struct {
 	disk, guarded vfs.FS
 	dirs          []*dir // the data directory, and the log's if that is another
 	snapshot      func() int64
-	short         atomic.Bool // a reserve is not whole
+	short         atomic.Bool // a reserve is below its target size
 	exhausted     atomic.Bool
-	lent          atomic.Pointer[loan] // nil unless Compact runs
+	compacting    atomic.Pointer[compactionSpace] // nil unless Compact runs
 }
 
-// loan is the space that a compaction's snapshot takes until the older files are removed.
-type loan struct{ bytes, budgetBefore int64 }
+// compactionSpace is the space that a compaction's snapshot takes until the older files are removed.
+type compactionSpace struct{ bytes, budgetBefore int64 }
 
 type dir struct {
 	*reserve.Reserve
@@ -84,7 +84,8 @@ func (k *Keeper) Begin() {
 		if total, _, err := vfs.Space(k.disk, d.path); err == nil {
 			d.base = min(max(total/10, baseMin), baseMax)
 		}
-		if reserve.NoSpace(d.Grow(k.target(d))) { // no shrinking: the tree still lacks the log's entries
+		// Only grow: the log is not replayed yet, so the target may be too low.
+		if reserve.NoSpace(d.Grow(k.target(d))) {
 			k.short.Store(true)
 		}
 	}
@@ -132,12 +133,12 @@ func (k *Keeper) Refill() (tight bool) {
 	return tight || k.Short()
 }
 
-// Exhausted reports whether the last Refill has found no budget to speak of. It does not wait for the disk.
+// Exhausted reports whether the last Refill found almost no budget left. It does not wait for the disk.
 func (k *Keeper) Exhausted() bool { return k.exhausted.Load() }
 
 // Budget returns how many more bytes the server can take for its clients. It is negative when it has taken more.
 func (k *Keeper) Budget() int64 {
-	budget, lent := int64(Unlimited), k.lent.Load()
+	budget, compacting := int64(Unlimited), k.compacting.Load()
 	for _, d := range k.dirs {
 		_, free, err := vfs.Space(k.disk, d.path)
 		if err != nil && !k.Short() {
@@ -148,17 +149,18 @@ func (k *Keeper) Budget() int64 {
 		}
 		budget = min(budget, max(free, 0)/freeShare+d.Size()-k.target(d)+d.base/2)
 	}
-	if lent != nil {
-		return min(budget+lent.bytes, lent.budgetBefore)
+	if compacting != nil {
+		return min(budget+compacting.bytes, compacting.budgetBefore)
 	}
 	return budget
 }
 
-// Compact calls replace, which writes a snapshot and removes the older files, and takes the freed space before others
-// do. Meanwhile the snapshot does not count against the budget. One call may run at a time.
+// Compact calls replace, which writes a snapshot and removes the older files, and then refills the reserves before
+// other processes take the freed space. Meanwhile the snapshot does not count against the budget. One call may run at a
+// time.
 func (k *Keeper) Compact(replace func() error) error {
-	k.lent.Store(&loan{k.snapshot(), k.Budget()})
-	defer k.lent.Store(nil)
+	k.compacting.Store(&compactionSpace{k.snapshot(), k.Budget()})
+	defer k.compacting.Store(nil)
 	defer k.Refill()
 	return replace()
 }

@@ -12,8 +12,8 @@ const measureBytes = 256 << 10
 // Cost returns what an entry of that length may take of a budget: its place in the log, and as much in a snapshot.
 func Cost(entryBytes int) int64 { return 2*int64(entryBytes) + 128 }
 
-// Ledger decides which writes a leader admits. A budget is out of date as soon as it is reported, so the ledger takes
-// off it all that has been applied since, and all that is proposed.
+// Ledger decides which writes a leader admits. A budget is out of date as soon as it is reported, so the ledger
+// subtracts the cost of the entries applied since then, and of those still proposed.
 //
 // Report and Forget are safe for concurrent use. The other methods are for the server's loop.
 type Ledger struct {
@@ -58,7 +58,7 @@ func (l *Ledger) Applied(entryBytes int) {
 // Spent returns the cost of all entries that this process has applied.
 func (l *Ledger) Spent() int64 { return l.applied.Load() }
 
-// Covered reports whether an entry fits into what the last call of Admits has found. It is the fast way to admit one.
+// Covered is the fast path of admission. It reports whether an entry fits the budget that Admits last verified.
 func (l *Ledger) Covered(entryBytes int) bool {
 	return l.applied.Load()+l.pending+Cost(entryBytes) <= l.verified
 }
@@ -71,9 +71,10 @@ func (l *Ledger) Reports(server int64) bool {
 	return known
 }
 
-// Admits reports whether a majority of so many voters has the budget for an entry. With an overdraft they may exceed it
-// by that much, and this server alone suffices too. own is this server's budget, and others are the ids of the other
-// voters that are connected: the rest stores nothing. One that has not reported counts as this server does.
+// Admits reports whether a majority of the voters has the budget for an entry. A positive overdraft is added to the
+// budgets, and makes this server's budget sufficient by itself. own is this server's budget. others lists the other
+// connected voters; disconnected ones store nothing. A voter that has not reported is assumed to have this server's
+// budget.
 func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others []int64) bool {
 	own += l.applied.Load()
 	limits := []int64{own}

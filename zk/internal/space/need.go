@@ -7,10 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// Need says how badly an ensemble that is short of space needs a transaction.
+// Need is a transaction's priority in an ensemble that is short of space.
 type Need int
 
-// The needs. A multi has the first in this list that one of its operations has.
+// The needs, lowest first. A multi has the lowest need among its operations.
 const (
 	Ordinary  Need = iota // refused without a budget
 	Essential             // may overdraw the budget: brokers need it to run, and to delete topics
@@ -20,9 +20,10 @@ const (
 	Always                // ends a session, or is the server's own
 )
 
-// Overdraft returns by how much an entry may exceed the budget of a server whose reserve has that base, and whose
-// snapshot that size. If the server purges, a compaction frees all that stores no data. If it does not, every entry
-// stays for good; the space that is held for a snapshot then serves the log, and the last eighth of the base no client.
+// Overdraft returns how far an entry may exceed a server's budget, given the sizes of the reserve's base and of a
+// snapshot. If the server purges, entries that store no data are unlimited, since compaction frees them. Otherwise
+// every entry stays for good. The log may then use the space reserved for a snapshot, but clients never get the last
+// eighth of the base.
 func (n Need) Overdraft(base, snapshot int64, purges bool) int64 {
 	switch {
 	case n == Ordinary:
@@ -89,7 +90,8 @@ func needOfOp(op *jute.Op, exists func(path string) bool) Need {
 			return Ordinary // a new topic, other than the brokers' own
 		}
 	}
-	small := len(op.Data) <= essentialBytesMax || strings.Contains(op.Path, "/brokers/tombstones/") // that lists all partitions
+	// A tombstone lists all partitions, so it may be large.
+	small := len(op.Data) <= essentialBytesMax || strings.Contains(op.Path, "/brokers/tombstones/")
 	for _, part := range kafkaPaths {
 		if small && strings.Contains(op.Path, part) {
 			return Essential
