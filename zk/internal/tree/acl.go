@@ -15,7 +15,8 @@ type ACL struct {
 	world   int32  // permissions that anyone has
 	sum     uint64 // hash of the entries
 
-	// Of a list longer than aclScanMax, so that who has many identities does not look through all of it for each.
+	// These fields index a list longer than aclScanMax, so that a check does not scan it once for each of a caller's
+	// ids.
 	perms map[jute.ID]int32 // by id, "ip" excepted
 	nets  []netACL          // the entries of "ip"
 }
@@ -27,7 +28,7 @@ type netACL struct {
 
 const aclScanMax = 16
 
-// index makes a long list quick to ask.
+// index builds the index of a long list.
 func (a *ACL) index() {
 	if len(a.entries) <= aclScanMax {
 		return
@@ -42,7 +43,7 @@ func (a *ACL) index() {
 	}
 }
 
-// allows is Allowed's response for one id under an indexed list.
+// allows is Allowed for one id and an indexed list.
 func (a *ACL) allows(s *Scheme, perm int32, id jute.ID) bool {
 	switch {
 	case id.Scheme == schemeIP:
@@ -73,9 +74,10 @@ func (a *ACL) Masked() []jute.ACL {
 // Scheme is an authentication scheme as far as access control lists know it. Its functions must be pure and the same on
 // every server of the ensemble (R5).
 type Scheme struct {
-	Authenticated bool                                // its ids replace "auth" in a list; ip's do not
-	Valid         func(id string) bool                // may the id stand in a list; nil: any but ""
-	Matches       func(callerID, entryID string) bool // nil: equality
+	Authenticated bool // its ids replace "auth" in a list; ip's do not
+	// Valid reports whether a list may contain the id; nil accepts all but "".
+	Valid   func(id string) bool
+	Matches func(callerID, entryID string) bool // nil: equality
 }
 
 const schemeIP = "ip"
@@ -99,27 +101,28 @@ func validSASL(id string) bool {
 	return !found || (!strings.ContainsAny(realm, "/@") && strings.Count(name, "/") <= 1)
 }
 
-// matchSASL knows a user called super, who is every user of the scheme.
+// matchSASL compares two ids. The user "super" matches every id of the scheme.
 func matchSASL(caller, id string) bool { return caller == id || caller == "super" }
 
 // validDigest accepts what Java's split(":") cuts into two, trailing empty parts dropped.
 func validDigest(id string) bool {
-	user, hash, found := strings.Cut(strings.TrimRight(id, ":"), ":")
-	return found && hash != "" && !strings.Contains(hash, ":") && (user != "" || hash != "")
+	_, hash, found := strings.Cut(strings.TrimRight(id, ":"), ":")
+	return found && hash != "" && !strings.Contains(hash, ":")
 }
 
 // parseIP takes an address with dots as Java's provider does, leading zeros included, or an IPv6 one.
 func parseIP(s string) (netip.Addr, bool) {
 	if strings.Contains(s, ":") {
 		a, err := netip.ParseAddr(s)
-		return a.WithZone(""), err == nil && !strings.Contains(s, "/") // a zone may be anything else
+		return a.WithZone(""), err == nil && !strings.Contains(s, "/") // ParseAddr would accept a slash in the zone
 	}
 	var quad [4]byte
 	rest := s
 	for i := range quad {
 		part, tail, found := strings.Cut(rest, ".")
 		n, err := strconv.Atoi(part)
-		if err != nil || n < 0 || n > 255 || found != (i < 3) {
+		isByte := err == nil && n >= 0 && n <= 255
+		if !isByte || found != (i < 3) {
 			return netip.Addr{}, false
 		}
 		quad[i], rest = byte(n), tail
@@ -168,12 +171,14 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 			return true
 		}
 	}
+
 	if a.perms != nil {
 		return slices.ContainsFunc(ids, func(id jute.ID) bool {
 			s, known := t.schemes[id.Scheme]
 			return known && a.allows(&s, perm, id)
 		})
 	}
+
 	for i := range a.entries {
 		e := &a.entries[i]
 		if e.Perms&perm == 0 {
@@ -187,7 +192,11 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 			if ids[j].Scheme != e.ID.Scheme {
 				continue
 			}
-			if (s.Matches == nil && ids[j].ID == e.ID.ID) || (s.Matches != nil && s.Matches(ids[j].ID, e.ID.ID)) {
+			matches := ids[j].ID == e.ID.ID
+			if s.Matches != nil {
+				matches = s.Matches(ids[j].ID, e.ID.ID)
+			}
+			if matches {
 				return true
 			}
 		}
@@ -203,6 +212,7 @@ func (t *Tree) fixACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 	if len(list) > aclEntriesMax {
 		return nil, jute.CodeInvalidACL
 	}
+
 	out := t.aclBuf[:0]
 	var seen map[jute.ACL]struct{}
 	if len(list) > aclScanMax {
@@ -237,6 +247,7 @@ func (t *Tree) fixACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 			out = append(out, e)
 		}
 	}
+
 	t.aclBuf = out
 	if len(out) == 0 || len(out) > aclEntriesMax {
 		return nil, jute.CodeInvalidACL
@@ -246,7 +257,10 @@ func (t *Tree) fixACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 
 // same reports whether two lists have the same entries.
 func (a *ACL) same(b *ACL) bool {
-	return a == b || (a != nil && b != nil && a.sum == b.sum && slices.Equal(a.entries, b.entries))
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a == b || (a.sum == b.sum && slices.Equal(a.entries, b.entries))
 }
 
 // openACL is world:anyone with all permissions, what almost every znode has.
@@ -269,7 +283,7 @@ const (
 	internedBytesMax = 1024 // of one list; longer ones are not shared
 )
 
-// intern returns a list with these entries, a shared one if it can, else one of copies.
+// intern returns an ACL with these entries, shared with other znodes if possible. It does not retain entries.
 func (t *Tree) intern(entries []jute.ACL) *ACL {
 	if len(entries) == 1 && entries[0] == openACL.entries[0] {
 		return openACL

@@ -18,6 +18,7 @@ func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	if len(t.ready)+len(t.pending)+len(t.pins) > 0 {
 		t.Sweep(sweepPerApply)
 	}
+
 	t.zxid = zxid
 	*res = Result{Ops: res.Ops[:0], Events: res.Events[:0]}
 	switch txn.Kind {
@@ -69,6 +70,7 @@ func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	frozen, digest, stats := t.frozen, t.digest, t.stats
 	t.inMulti, t.frozen = true, max(t.frozen, t.zxid-1) // each entry gets a new version, which rollBack can remove
+
 	failed := -1
 	for i := range txn.Ops {
 		op := &txn.Ops[i]
@@ -80,6 +82,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 		}
 		res.Ops = append(res.Ops, jute.OpResult{Type: op.Type, Path: res.Path, Stat: res.Stat})
 	}
+
 	res.Path, res.Stat = "", jute.Stat{}
 	t.inMulti, t.frozen = false, frozen
 	t.endQuotas(failed >= 0)
@@ -94,6 +97,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 			res.Ops = append(res.Ops, jute.OpResult{Type: jute.OpError, Err: jute.CodeRuntimeInconsistency})
 		}
 	}
+
 	clear(t.touched)
 	t.touched = t.touched[:0]
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Znode is a znode that comes from elsewhere.
+// Znode is a znode in the form used for import, export and backups.
 type Znode struct {
 	Path    string
-	Data    []byte     // nil: null
+	Data    []byte     // nil means null data
 	ACL     []jute.ACL // empty: open to anyone
 	Czxid   int64
 	Mzxid   int64
@@ -18,17 +18,16 @@ type Znode struct {
 	Ctime   int64 // ms
 	Mtime   int64 // ms
 	Version int32
-	Creates int32 // of children, ever: the number of the next sequential one
+	Creates int32 // children ever created; the next sequence number
 	Aver    int32
 
-	// At most one of them is set: the session that owns an ephemeral, that this is a
-	// container, or a time to live in ms.
+	// At most one of these is set: the owner of an ephemeral, the container flag, or a time to live in ms.
 	Session   int64
 	Container bool
 	TTL       int64
 }
 
-// Builder makes a Tree of sessions and znodes that come from elsewhere. One goroutine at a time uses it.
+// Builder makes a Tree from imported sessions and znodes. One goroutine at a time uses it.
 type Builder struct{ l *Loader }
 
 // NewBuilder returns a Builder of a tree at a zxid.
@@ -50,7 +49,7 @@ func (b *Builder) Session(id int64, timeout int32) error {
 	return nil
 }
 
-// Znode adds a znode. Parents come before their children. It keeps nothing of n.
+// Znode adds a znode. Parents come before their children. It does not retain n.
 func (b *Builder) Znode(n *Znode) error {
 	t := b.l.t
 	v := &version{znode: znode{
@@ -65,12 +64,14 @@ func (b *Builder) Znode(n *Znode) error {
 	case n.TTL != 0:
 		v.kind, v.owner = kindTTL, n.TTL
 	}
+
 	if len(n.ACL) > aclEntriesMax {
 		return fmt.Errorf("znode %.200q: %d access control entries, at most %d", n.Path, len(n.ACL), aclEntriesMax)
 	}
 	if len(n.ACL) > 0 {
 		v.acl = t.intern(n.ACL)
 	}
+
 	reason := b.l.impossible(n.Path, v)
 	if reason == "" && t.table.find(n.Path) != nil {
 		reason = "there already"
@@ -81,12 +82,13 @@ func (b *Builder) Znode(n *Znode) error {
 	if reason != "" {
 		return fmt.Errorf("znode %.200q: %s", n.Path, reason)
 	}
+
 	t.insert(t.newEntry(n.Path), v)
 	return nil
 }
 
-// Finish returns the tree, its state published, with such of the special znodes
-// as have not come. The Builder must not be used any more.
+// Finish adds any missing special znodes, and returns the tree with its state published. The Builder must not be used
+// afterwards.
 func (b *Builder) Finish() (*Tree, error) {
 	t := b.l.t
 	if t.root == nil {
@@ -94,7 +96,7 @@ func (b *Builder) Finish() (*Tree, error) {
 	}
 	t.insertSpecial()
 	for _, q := range t.quotas {
-		t.startQuota(q.stats) // counts are in no transaction of the log that they come from
+		t.startQuota(q.stats) // the imported log does not record quota usage, so count it again
 	}
 	t.frozen = t.zxid
 	t.show()

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// TestBuilder makes a tree of foreign znodes and goes on in it.
+// TestBuilder builds a tree of imported znodes and then applies transactions to it.
 func TestBuilder(t *testing.T) {
 	b := NewBuilder(Config{}, 0x500000007)
 	require.NoError(t, b.Session(7, 4000))

@@ -8,12 +8,12 @@ import (
 )
 
 // childSet is an ordered set of entries, by path: children of one parent, whose paths begin alike, or the ephemerals of
-// a session. Few are a sorted slice, many a B-tree, whose clone costs O(1). The zero value is empty.
+// a session. A small set is a sorted slice, and a large one a B-tree, whose clone costs O(1). The zero value is empty.
 //
 // A set that a visible version holds is never changed; the writer changes a clone.
 type childSet struct {
 	few  []*entry
-	many *btree.BTreeG[*entry] // nil: few counts
+	many *btree.BTreeG[*entry] // nil while few holds the set
 }
 
 const (

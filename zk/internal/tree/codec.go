@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// ErrMalformed is what every error about a transaction's bytes wraps.
+// ErrMalformed is wrapped by the errors for an undecodable transaction.
 var ErrMalformed = errors.New("malformed transaction")
 
 // ErrUnknownVersion is what DecodeTxn's error wraps if the transaction needs a newer Apply than this one. A server that
@@ -31,6 +31,7 @@ func AppendTxn(dst []byte, t *Txn) []byte {
 	if version == 0 {
 		version = ApplyVersion
 	}
+
 	dst = append(dst, version, byte(t.Kind), byte(t.Features))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(t.Session))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(t.Time))
@@ -39,6 +40,7 @@ func AppendTxn(dst []byte, t *Txn) []byte {
 	for i := range t.Auth {
 		dst = appendText(appendText(dst, t.Auth[i].Scheme), t.Auth[i].ID)
 	}
+
 	switch t.Kind {
 	case KindError:
 		dst = binary.AppendVarint(dst, int64(t.Code))
@@ -120,8 +122,9 @@ func appendOp(dst []byte, o *jute.Op) []byte {
 func DecodeTxn(b []byte, t *Txn) error {
 	d := decoder{buf: b}
 	auth, ops, acl := t.Auth[:0], t.Ops[:0], t.Op.ACL[:0]
-	*t = Txn{} // in place: a literal that reads t is built aside and copied
+	*t = Txn{} // cleared in place, since a literal that reads t would be built on the stack and copied
 	t.Auth, t.Ops, t.Op.ACL = auth, ops, acl
+
 	t.Version = d.byte()
 	if d.err == nil && (t.Version == 0 || t.Version > ApplyVersion) {
 		return fmt.Errorf("%w: %d, this server knows up to %d", ErrUnknownVersion, t.Version, ApplyVersion)
@@ -135,6 +138,7 @@ func DecodeTxn(b []byte, t *Txn) error {
 	for range d.count(2) {
 		t.Auth = append(t.Auth, jute.ID{Scheme: d.text(), ID: d.text()})
 	}
+
 	switch t.Kind {
 	case KindNone, KindCloseSession:
 	case KindError:
@@ -161,6 +165,7 @@ func DecodeTxn(b []byte, t *Txn) error {
 	default:
 		d.fail("unknown kind")
 	}
+
 	if d.err == nil && len(d.buf) > 0 {
 		d.fail("bytes left over")
 	}

@@ -5,10 +5,9 @@ import (
 	"math/bits"
 )
 
-// The digest is a sum modulo 2^64 of one hash per znode, session and property, as AdHash makes of a set: order does not
-// matter and a change costs one subtraction and one addition. It finds servers that differ by mistake; it is no defence
-// against somebody who searches for collisions. Its definition is part of the snapshot format and of what servers
-// compare.
+// The digest is a sum modulo 2^64 of one hash per znode, session and property, like AdHash: order does not matter and a
+// change costs one subtraction and one addition. It finds servers that differ by mistake; it is no defence against
+// somebody who searches for collisions. Its definition is part of the snapshot format and of what servers compare.
 
 const (
 	mixA = 0xa0761d6478bd642f
@@ -34,7 +33,7 @@ func hashBytes[T string | []byte](s T) uint64 {
 	return mix(binary.LittleEndian.Uint64(tail[:8])^mixA^h, binary.LittleEndian.Uint64(tail[8:])^mixB)
 }
 
-// hashData tells null from empty.
+// hashData hashes a znode's data. Null and empty data hash differently.
 func hashData(b []byte) uint64 {
 	if b == nil {
 		return mixB
@@ -56,8 +55,8 @@ func nodeSum(pathSum, dataSum uint64, v *version) uint64 {
 	return h
 }
 
-// resum brings the digest up to date with a change of v, the newest version of e.
-func (t *Tree) resum(e *entry, v *version) {
+// updateDigest brings the digest up to date with a change of v, the newest version of e.
+func (t *Tree) updateDigest(e *entry, v *version) {
 	sum := nodeSum(e.pathSum, v.dataSum, v)
 	t.digest += sum - v.sum
 	v.sum = sum

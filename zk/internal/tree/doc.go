@@ -13,15 +13,16 @@
 // opaque bytes for the server itself. It is a function of the sequence of (zxid, txn) alone. A transaction carries
 // whatever else decides its outcome: the caller's ids, the leader's time, feature switches, limits (R5). A failed
 // transaction changes nothing but the last zxid. The digest, a sum over all entries that does not depend on their
-// order, is equal on two servers if and, but for collisions, only if their states are (P10).
+// order, is equal on two servers exactly when their states are equal, barring hash collisions (P10).
 //
 // # Versions
 //
 // Paths lead to entries through a hash table that one goroutine writes and all read without locks. An entry points to
 // its newest version, an immutable znode, which points to the one before it. Invariant: a version whose zxid is at most
-// the published zxid, or that of a pinned snapshot, is never changed; one above it is invisible and may be, which makes
-// a batch that writes one znode many times cost one version. Versions that neither readers nor snapshots can reach are
-// unlinked, a few with each later Apply. Children are ordered copy-on-write sets in their parent's version.
+// the published zxid, or that of a pinned snapshot, is never changed. A newer version is invisible and is changed in
+// place, so a batch that writes one znode many times creates only one version. Versions that neither readers nor
+// snapshots can reach are unlinked, a few with each later Apply. Children are ordered copy-on-write sets in their
+// parent's version.
 //
 // # Concurrency
 //

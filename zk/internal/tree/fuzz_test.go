@@ -30,7 +30,8 @@ func FuzzTxn(f *testing.F) {
 	})
 }
 
-// FuzzApply is R6: whatever decodes applies, to any tree, the same way on two servers, and the digest is the contents'.
+// FuzzApply checks R6: every decodable transaction applies to any tree, identically on two servers, and the digest
+// matches the contents.
 func FuzzApply(f *testing.F) {
 	for seed := range uint64(20) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
@@ -116,8 +117,8 @@ func loadAnything(t *testing.T, b []byte, split int) {
 	}
 }
 
-// mend makes the checksums of a snapshot right, as far as its lengths are, and its digest what a failed load says it
-// is.
+// mend corrects a snapshot's checksums as far as its lengths allow, and sets its digest to the one that a failed load
+// reports.
 func mend(b []byte) {
 	if len(b) < headerSize {
 		return
@@ -224,7 +225,7 @@ func TestLoadRefusesImpossibleTrees(t *testing.T) {
 	}
 }
 
-// TestTxnErrors: what is wrong with a transaction's bytes is said.
+// TestTxnErrors checks that decoding errors name the defect.
 func TestTxnErrors(t *testing.T) {
 	var txn Txn
 	good := AppendTxn(nil, &Txn{Kind: KindOp, Op: jute.Op{Type: jute.OpCreate, Path: "/a", Data: []byte("d"), ACL: jute.OpenACL()}})
@@ -270,7 +271,7 @@ const goldenSnapshot = "766976747265650200000000000000034f39b873d4e751e4d8c2af6b
 	"720100000000000000000000004e0a072f636f6e66696701020205776f726c6406616e796f6e65000000" +
 	"000000000001004e0b0571756f746101000000000000000000000045010105"
 
-// FuzzACLID: whatever stands in an ACL or is shown as an identity is looked at without harm; what matches is valid.
+// FuzzACLID checks that no id in an ACL or of a caller causes a panic, and that only valid ids match.
 func FuzzACLID(f *testing.F) {
 	for _, s := range []string{"10.0.0.0/8", "::1/128", "1.2.3", "010.1.1.1", "1.2.3.4/33", "u:h", "nocolon", ":::", "fe80::1%eth0/64", "/"} {
 		f.Add(s, s)

@@ -20,7 +20,7 @@ func (a *ACL) heapBytes() int64 {
 	return aclHeapBytes(a.entries, nil)
 }
 
-// aclHeapBytes estimates the memory of a list in which the scheme auth stands for ids.
+// aclHeapBytes estimates the memory of a list after its "auth" entries are expanded to ids.
 func aclHeapBytes(list []jute.ACL, ids []jute.ID) (n int64) {
 	of := func(id jute.ID) int64 { return int64(aclEntryHeapBytes + len(id.Scheme) + len(id.ID)) }
 	for _, e := range list[:min(len(list), aclEntriesMax)] {
@@ -51,7 +51,7 @@ func (t *Tree) Growth(txn *Txn) (n int64) {
 }
 
 func (t *Tree) growthOf(op *jute.Op, ids []jute.ID) int64 {
-	var data, acl int64 // that the znode has
+	var data, acl int64 // the znode's current sizes
 	if node, _ := t.Lookup(op.Path); node.Exists() {
 		data, acl = int64(len(node.Data())), node.ACL().heapBytes()
 	}

@@ -10,14 +10,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// ErrCorrupt is what every error about a snapshot's bytes wraps.
+// ErrCorrupt is wrapped by the errors for an undecodable snapshot.
 var ErrCorrupt = errors.New("corrupt snapshot")
 
-// Loader makes a Tree of a snapshot's bytes as they come. It allocates in proportion to the bytes received, never to
-// what they announce. One goroutine at a time uses it.
+// Loader builds a Tree from a stream of snapshot bytes. It allocates in proportion to the bytes received, never to the
+// lengths that they declare. It is not safe for concurrent use.
 type Loader struct {
 	t       *Tree
-	buf     []byte // received and not yet understood
+	buf     []byte // received and not yet decoded
 	offset  int64  // of buf in the snapshot
 	started bool
 	ended   bool
@@ -86,20 +86,20 @@ func (l *Loader) Finish() (*Tree, error) {
 	return t, nil
 }
 
-// ForgetConfig empties the znode of the configuration, for a tree that goes to other servers than it names. Nothing
-// else was done to the tree since it was loaded.
+// ForgetConfig clears the stored configuration, for a tree that moves to a different ensemble. Call it only on a
+// freshly loaded tree.
 func (t *Tree) ForgetConfig() {
 	e, _ := t.lookup(configPath)
 	v := t.writable(e)
 	t.stats.DataBytes -= int64(len(v.data))
 	v.data = nil
 	v.dataSum = hashData(nil)
-	t.resum(e, v)
+	t.updateDigest(e, v)
 	t.setProperty(&Txn{Name: ConfigProperty})
 }
 
-// GiveProperty sets a property of a tree that no server has served yet. Nothing but ForgetConfig was done to it since
-// it was loaded or built.
+// GiveProperty sets a property outside any transaction. Call it only on a freshly loaded or built tree; ForgetConfig
+// may precede it.
 func (t *Tree) GiveProperty(name string, value []byte) { t.setProperty(&Txn{Name: name, Value: value}) }
 
 func (l *Loader) fail(reason string) {
@@ -108,7 +108,7 @@ func (l *Loader) fail(reason string) {
 	}
 }
 
-// step understands the header or a chunk at the front of b, and returns its length, 0 if it is not all there.
+// step decodes the header or chunk at the front of b. It returns the bytes consumed, or 0 if b is too short.
 func (l *Loader) step(b []byte) int {
 	if !l.started {
 		if len(b) < headerSize {
@@ -117,6 +117,7 @@ func (l *Loader) step(b []byte) int {
 		l.header(b[:headerSize])
 		return headerSize
 	}
+
 	if len(b) < chunkHeader {
 		return 0
 	}
@@ -133,6 +134,7 @@ func (l *Loader) step(b []byte) int {
 		l.fail("checksum of a chunk")
 		return 0
 	}
+
 	l.chunks++
 	d := decoder{buf: payload}
 	for len(d.buf) > 0 && d.err == nil {
@@ -195,7 +197,7 @@ func (l *Loader) session(d *decoder) {
 	if d.err == nil && (v.owner != int64(int32(v.owner)) || sessionID(e.path) == 0) {
 		d.fail("impossible session")
 	}
-	l.plant(d, e, v)
+	l.insertDecoded(d, e, v)
 }
 
 func (l *Loader) property(d *decoder) {
@@ -205,11 +207,11 @@ func (l *Loader) property(d *decoder) {
 	if d.err == nil && (len(e.path) == len(propertiesRoot) || v.data == nil) {
 		d.fail("impossible property")
 	}
-	l.plant(d, e, v)
+	l.insertDecoded(d, e, v)
 }
 
-// plant puts what a record describes into the tree, unless it is there.
-func (l *Loader) plant(d *decoder, e *entry, v *version) {
+// insertDecoded inserts a decoded entry into the tree. A duplicate is an error.
+func (l *Loader) insertDecoded(d *decoder, e *entry, v *version) {
 	switch {
 	case d.err != nil:
 	case l.t.table.find(e.path) != nil:
@@ -230,6 +232,7 @@ func (l *Loader) znode(d *decoder) {
 		return
 	}
 	l.path = append(l.path[:shared], rest...)
+
 	v := &version{}
 	v.data = bytes.Clone(d.blob())
 	v.acl = l.znodeACL(d)
@@ -241,15 +244,16 @@ func (l *Loader) znode(d *decoder) {
 	if d.err != nil {
 		return
 	}
+
 	e := l.t.newEntry(string(l.path))
 	if reason := l.impossible(e.path, v); reason != "" {
 		d.fail(reason)
 		return
 	}
-	l.plant(d, e, v)
+	l.insertDecoded(d, e, v)
 }
 
-// impossible says what keeps a znode from being where it is.
+// impossible returns the reason why a znode cannot be inserted at path, or "".
 func (l *Loader) impossible(path string, v *version) string {
 	if !ValidPath(path) {
 		return "impossible path"

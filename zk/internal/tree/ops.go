@@ -51,6 +51,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if op.Type == jute.OpCreateContainer {
 		kind = kindContainer // whatever the flags say, as in DataTree.processTxn
 	}
+
 	slash := strings.LastIndexByte(op.Path, '/')
 	if slash < 0 || strings.IndexByte(op.Path, 0) >= 0 {
 		return jute.CodeBadArguments
@@ -59,6 +60,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
+
 	pe, pv := t.lookup(op.Path[:slash])
 	if pv == nil {
 		return jute.CodeNoNode
@@ -66,6 +68,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code := t.checkACL(txn, pv.acl, jute.PermCreate); code != jute.CodeOK {
 		return code
 	}
+
 	path := append(t.pathBuf[:0], op.Path...)
 	if sequential {
 		path = appendSequence(path, pv.creates)
@@ -80,12 +83,14 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	case pv.kind == kindEphemeral:
 		return jute.CodeNoChildrenForEphemerals
 	}
+
 	if e == nil {
 		e = t.newEntry(string(path))
 	}
 	if code := t.checkQuota(txn, e.path, int64(len(op.Data)), 1, res); code != jute.CodeOK {
 		return code
 	}
+
 	e.parent = pe
 	v := &version{znode: znode{
 		data: cloneData(op.Data), acl: acl, kind: kind,
@@ -97,18 +102,18 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	case kindTTL:
 		v.owner = op.TTL
 	}
-	t.born(e, v, res)
+	t.addCreated(e, v, res)
 	return jute.CodeOK
 }
 
-// born puts a new znode into the tree and tells of it.
-func (t *Tree) born(e *entry, v *version, res *Result) {
+// addCreated inserts a new znode, updates its parent and its quota, and adds its events to res.
+func (t *Tree) addCreated(e *entry, v *version, res *Result) {
 	size := int64(len(v.data)) // startQuota may change it
 	t.insert(e, v)
 	pv := t.writable(e.parent)
 	pv.creates++
 	pv.pzxid = t.zxid
-	t.resum(e.parent, pv)
+	t.updateDigest(e.parent, pv)
 	res.Path, res.Stat = e.path, v.stat()
 	t.startQuota(e.path)
 	t.account(e.path, size, 1, res)
@@ -166,6 +171,7 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
+
 	_, pv := t.lookup(parent)
 	if pv == nil {
 		return jute.CodeNoNode
@@ -173,6 +179,7 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code := t.checkACL(txn, pv.acl, jute.PermDelete); code != jute.CodeOK {
 		return code
 	}
+
 	e, v := t.lookup(op.Path)
 	if v == nil {
 		return jute.CodeNoNode
@@ -183,6 +190,7 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if v.kids.len() > 0 {
 		return jute.CodeNotEmpty
 	}
+
 	t.deleteNode(e, v, res)
 	return jute.CodeOK
 }
@@ -194,15 +202,15 @@ func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
 	t.account(e.path, -bytes, -1, res)
 	pv := t.writable(e.parent)
 	pv.pzxid = t.zxid
-	t.resum(e.parent, pv)
+	t.updateDigest(e.parent, pv)
 	res.Events = append(res.Events,
 		Event{jute.EventDeleted, t.zxid, e.path, acl},
 		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, pv.acl})
 }
 
 // deleteContainer deletes a container without children, or a TTL znode whose time is over. Only the server itself asks
-// for it. A container that never had a child stays, unless op.TTL is not 0 and it is older than that: it may have been
-// made since the server looked.
+// for it. A container that never had a child stays, unless op.TTL is not 0 and it is older than that, because it may
+// have been created again since the server's scan.
 func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if txn.Features&FeatureInternal == 0 {
 		return jute.CodeUnimplemented
@@ -223,7 +231,7 @@ func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	return jute.CodeOK
 }
 
-// reapable reports whether the time of a container or TTL znode without children is over at now.
+// reapable reports whether a childless container or TTL znode has expired at now.
 func reapable(v *version, now, neverUsed int64) bool {
 	switch v.kind {
 	case kindTTL:
@@ -234,7 +242,7 @@ func reapable(v *version, now, neverUsed int64) bool {
 	return false
 }
 
-// elapsed reports whether more than d ms lie between since and now, which may be any numbers.
+// elapsed reports whether more than d ms lie between since and now. It does not overflow for any times.
 func elapsed(since, now, d int64) bool {
 	return now > since && uint64(now)-uint64(since) > uint64(d)
 }
@@ -253,6 +261,7 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code := t.checkACL(txn, v.acl, jute.PermWrite); code != jute.CodeOK {
 		return code
 	}
+
 	diff := int64(len(op.Data) - len(v.data))
 	if code := t.checkQuota(txn, op.Path, diff, 0, res); code != jute.CodeOK {
 		return code
@@ -267,19 +276,19 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 			t.setProperty(&Txn{Name: ConfigProperty, Value: op.Data})
 		}
 	}
+
 	v = t.writable(e)
 	t.stats.DataBytes += diff
 	v.data, v.dataSum = cloneData(op.Data), hashData(op.Data)
 	v.version, v.mzxid, v.mtime = next, t.zxid, txn.Time
-	t.resum(e, v)
+	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
 	t.account(e.path, diff, 0, res)
 	res.Events = append(res.Events, Event{jute.EventDataChanged, t.zxid, e.path, v.acl})
 	return jute.CodeOK
 }
 
-// validTarget checks the path of an operation on a znode. The znode's presence, v not nil, makes looking at each byte
-// needless.
+// validTarget checks the path of an operation. If the znode exists (v is not nil), the path needs no scan.
 func (t *Tree) validTarget(path string, v *version) bool {
 	return path != "" && (v != nil || ValidPath(path))
 }
@@ -306,10 +315,11 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
+
 	v = t.writable(e)
 	t.stats.ACLBytes += acl.heapBytes() - v.acl.heapBytes()
 	v.acl, v.aver = acl, next
-	t.resum(e, v)
+	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
 	return jute.CodeOK
 }
@@ -332,7 +342,7 @@ func (t *Tree) check(txn *Txn, op *jute.Op) jute.Code {
 	return code
 }
 
-// cloneData is bytes.Clone without its detour through append.
+// cloneData is a faster bytes.Clone, which avoids append.
 func cloneData(b []byte) []byte {
 	if b == nil {
 		return nil

@@ -20,12 +20,16 @@ const (
 // ConfigPath is the znode of the ensemble's configuration.
 const ConfigPath = configPath
 
-// ConfigProperty has what the servers themselves wrote to ConfigPath last. Who may write that znode does not decide who
-// is a quorum.
+// ConfigProperty holds the configuration that the servers themselves last wrote to ConfigPath. Quorums come from this
+// copy, so that a client with write access to the znode cannot change them.
 const ConfigProperty = "config"
 
 func specialPath(p string) bool {
-	return p == rootPath || p == zkPath || p == quotaPath || p == configPath
+	switch p {
+	case rootPath, zkPath, quotaPath, configPath:
+		return true
+	}
+	return false
 }
 
 // ValidPath reports whether a znode may have this path (PathUtils.validatePath). Java counts in UTF-16, so characters

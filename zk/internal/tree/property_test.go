@@ -280,7 +280,7 @@ func TestLongACL(t *testing.T) {
 	require.Equal(t, jute.CodeOK, create(aclEntriesMax, 1))
 }
 
-// TestIndexedACL: a long list, which is looked up, answers as one that is looked through.
+// TestIndexedACL checks that the index of a long list gives the same answers as a linear search.
 func TestIndexedACL(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	id := func(caller bool) jute.ID {

@@ -13,9 +13,10 @@ import (
 //	/zookeeper/quota/a/b/zookeeper_limits  what clients allow:  count=10,bytes=1000=;byteHardLimit=2000;countHardLimit=20
 //	/zookeeper/quota/a/b/zookeeper_stats   what the tree counts: count=7,bytes=512
 //
-// count is the number of znodes, /a/b itself included, bytes that of their data; -1 or nothing is no limit. The nearest
-// quota above a znode counts it, no other; one on the root counts nothing. The counts are made when the second znode is
-// created and kept from then on, without events, versions or zxids: a client sees them as data only.
+// count is the number of znodes, including /a/b, and bytes is the size of their data. A missing limit, or -1, means no
+// limit. A znode counts only towards the nearest quota above it, and a quota on the root is ignored. Usage is computed
+// when the stats znode is created. Later updates change only its data: they fire no watch, and change no version or
+// zxid.
 const (
 	quotaLimitsName = "/zookeeper_limits"
 	quotaStatsName  = "/zookeeper_stats"
@@ -27,8 +28,7 @@ type quota struct{ limits, stats string }
 // on returns the path that the quota is on.
 func (q quota) on() string { return q.limits[len(quotaPath) : len(q.limits)-len(quotaLimitsName)] }
 
-// quotaOn returns the path that a znode below /zookeeper/quota with this last name is about; ok is false for all other
-// znodes.
+// quotaOn returns P for a path of the form /zookeeper/quota + P + last. ok is false for all other paths.
 func quotaOn(path, last string) (on string, ok bool) {
 	if len(path) <= len(quotaPath) || path[:len(quotaPath)] != quotaPath {
 		return "", false
@@ -36,7 +36,7 @@ func quotaOn(path, last string) (on string, ok bool) {
 	return strings.CutSuffix(path[len(quotaPath):], last)
 }
 
-// watchQuota hears of a znode that was planted or, with gone, uprooted.
+// watchQuota updates the index of quotas after a znode was inserted or, if gone is set, removed.
 func (t *Tree) watchQuota(path string, gone bool) {
 	on, ok := quotaOn(path, quotaLimitsName)
 	if !ok || on == "" {
@@ -56,7 +56,7 @@ func (t *Tree) watchQuota(path string, gone bool) {
 	t.quotas[on] = quota{limits: quotaPath + on + quotaLimitsName, stats: quotaPath + on + quotaStatsName}
 }
 
-// endQuotas ends what watchQuota keeps for a multi that may fail.
+// endQuotas ends a multi. If the multi failed, it undoes the changes to the index of quotas.
 func (t *Tree) endQuotas(failed bool) {
 	if failed {
 		for _, u := range slices.Backward(t.quotasUndo) {
@@ -87,8 +87,8 @@ func (t *Tree) quotaAbove(path string) (quota, bool) {
 	return quota{}, false
 }
 
-// checkQuota reports whether a create or, with count 0, a set may go beyond the hard limits, and notes in res which
-// quota forbids it.
+// checkQuota returns CodeQuotaExceeded if adding bytes and count at path would exceed a hard limit. It then records the
+// quota's path in res.
 func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result) jute.Code {
 	if len(t.quotas) == 0 || txn.Features&FeatureEnforceQuota == 0 || txn.Features&FeatureInternal != 0 {
 		return jute.CodeOK
@@ -105,10 +105,10 @@ func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result
 	return jute.CodeOK
 }
 
-// exceeds reports whether something that changes is above a limit then.
+// exceeds reports whether a nonzero change leaves the usage above a limit.
 func exceeds(diff, have, limit int64) bool { return diff != 0 && limit > -1 && have+diff > limit }
 
-// account brings the counts above a znode up to date, and notes in res which quota has more than it should.
+// account adds bytes and count to the usage of the nearest quota, and records in res if a limit is exceeded.
 func (t *Tree) account(path string, bytes, count int64, res *Result) {
 	if len(t.quotas) == 0 || (bytes == 0 && count == 0) {
 		return
@@ -127,7 +127,7 @@ func (t *Tree) account(path string, bytes, count int64, res *Result) {
 	t.setQuietly(q.stats, stats)
 }
 
-// startQuota counts anew if the znode that was created is to hold counts.
+// startQuota computes a quota's usage, if path is the quota's stats znode.
 func (t *Tree) startQuota(path string) {
 	on, ok := quotaOn(path, quotaStatsName)
 	if !ok {
@@ -147,7 +147,7 @@ func (t *Tree) startQuota(path string) {
 	t.setQuietly(path, quotaTrack(nil).set(trackCount, count).set(trackBytes, bytes))
 }
 
-// setQuietly replaces the data of a znode that exists, and nothing else about it.
+// setQuietly replaces a znode's data, if the znode exists, without changing its versions or firing watches.
 func (t *Tree) setQuietly(path string, track quotaTrack) {
 	e, v := t.lookup(path)
 	if v == nil {
@@ -158,7 +158,7 @@ func (t *Tree) setQuietly(path string, track quotaTrack) {
 	v.data = track.append(nil)
 	t.stats.DataBytes += int64(len(v.data))
 	v.dataSum = hashData(v.data)
-	t.resum(e, v)
+	t.updateDigest(e, v)
 }
 
 // quotaTrack is the data of a quota's znode: names and numbers.
@@ -176,7 +176,7 @@ const (
 	trackBytesHard = "byteHardLimit"
 )
 
-// quotaBytesMax bounds what a quota's znode says: every write below reads it.
+// quotaBytesMax bounds the data of a quota's znode, because every write under the quota parses it.
 const quotaBytesMax = 512
 
 // quotaTrack reads a quota's znode.
@@ -185,7 +185,7 @@ func (t *Tree) quotaTrack(path string) quotaTrack {
 	return v.quotaTrack()
 }
 
-// quotaTrack reads a quota's znode. One that is not there, or is not written as it should be, says nothing.
+// quotaTrack parses a quota's znode. It returns nil if the znode is missing, too large or malformed.
 func (v *version) quotaTrack() quotaTrack {
 	if v == nil || len(v.data) > quotaBytesMax {
 		return nil
@@ -194,8 +194,8 @@ func (v *version) quotaTrack() quotaTrack {
 	return track
 }
 
-// parseQuotaTrack takes name=value pairs between commas and semicolons. A second "=" after a value is what older
-// versions want there.
+// parseQuotaTrack takes name=value pairs between commas and semicolons. It ignores a second "=" after a value, which
+// ZooKeeper writes for its older versions.
 func parseQuotaTrack(s string) (track quotaTrack, ok bool) {
 	for pair := range strings.FieldsFuncSeq(s, func(c rune) bool { return c == ',' || c == ';' }) {
 		name, rest, _ := strings.Cut(pair, "=")

@@ -2,24 +2,23 @@ package tree
 
 import "math"
 
-// QuotaSum is what the quotas of a namespace, a child of the root with all below it, say together.
+// QuotaSum totals the quotas of a namespace, which is a child of the root with its subtree.
 type QuotaSum struct {
 	Namespace string // the child's name
 	Quotas    int    // more than 0
 
-	CountLimit, BytesLimit int64 // the hard ones, or the soft where there is no hard one; -1, no limit, is added, too
+	CountLimit, BytesLimit int64 // hard limits, or else soft ones; an absent limit adds -1
 	CountUsage, BytesUsage int64
 }
 
-// QuotaSums returns the sums of the first namespaces that have a quota, in order of name and no more than most. It
-// looks at no more than znodes below /zookeeper/quota, which clients fill as they like; a namespace whose znodes are
-// beyond them is not told, nor are those after it.
+// QuotaSums returns the totals of up to most namespaces with quotas, sorted by name. Clients can create any number of
+// znodes below /zookeeper/quota, so the argument znodes bounds how many are visited. The namespace in which that bound
+// is reached is omitted, as are all later ones.
 //
-// It is safe for concurrent use and holds nobody up. Each znode is as it was published during the call, not all at one
-// zxid.
+// It is safe for concurrent use and never blocks the writer. It may read different znodes at different zxids.
 func (t *Tree) QuotaSums(most, znodes int) []QuotaSum {
 	var sums []QuotaSum
-	var paths []string // that are yet to be looked at
+	var paths []string // still to be visited
 	_, top, _ := t.readAt(quotaPath)
 	top.kids.each(func(e *entry) bool {
 		sum := QuotaSum{Namespace: name(e.path)}
@@ -49,7 +48,7 @@ func (t *Tree) QuotaSums(most, znodes int) []QuotaSum {
 	return sums
 }
 
-// add adds a quota. One whose counts are not there has used nothing.
+// add adds a quota to the totals. A quota without a stats znode has no usage.
 func (s *QuotaSum) add(limits quotaTrack, counts *version) {
 	s.Quotas++
 	s.CountLimit = addNumber(s.CountLimit, limits.soft(trackCount, trackCountHard))
@@ -61,8 +60,7 @@ func (s *QuotaSum) add(limits quotaTrack, counts *version) {
 	}
 }
 
-// addNumber adds what a quota's znode says, which is any number, to a sum: less than -1 is -1, and the sum stays at the
-// largest number.
+// addNumber adds a client-written number to a sum. It treats numbers below -1 as -1, and saturates at math.MaxInt64.
 func addNumber(sum, n int64) int64 {
 	if n = max(n, -1); n > 0 && sum > math.MaxInt64-n {
 		return math.MaxInt64

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// counted is what a quota's znode has to say, by looking at all znodes.
+// counted computes the expected usage of a quota by visiting all znodes.
 func counted(tr *Tree, on string, except ...string) string {
 	n, bytes := 0, 0
 	var walk func(path string)
@@ -107,7 +107,7 @@ func TestQuotaCounts(t *testing.T) {
 	require.NotZero(t, refused)
 }
 
-// TestQuotaSumsDuringApplies: who sums up quotas while they count misses none.
+// TestQuotaSumsDuringApplies checks that a reader that sums the quotas during applies misses none.
 func TestQuotaSumsDuringApplies(t *testing.T) {
 	tr := New(Config{})
 	var res Result

@@ -168,8 +168,8 @@ func TestHotZnode(t *testing.T) {
 	wg.Wait()
 }
 
-// TestSweptVersionIsNotSure: past a version that is gone, one that a snapshot pins can be found; a reader must not
-// believe it.
+// TestSweptVersionIsNotSure checks that a reader whose version was swept does not trust an older version that a
+// snapshot pins.
 func TestSweptVersionIsNotSure(t *testing.T) {
 	tr, paths := grown(t, 1)
 	set := Txn{Kind: KindOp, Op: jute.Op{Type: jute.OpSetData, Path: paths[0], Version: -1}}

@@ -42,7 +42,7 @@ func (n Node) StoredOwner() int64 {
 // NumChildren returns the number of children.
 func (n Node) NumChildren() int { return n.v.kids.len() }
 
-// Mzxid returns the zxid of the last setData, Pzxid that of the last create or delete of a child.
+// Mzxid returns the zxid of the last setData.
 func (n Node) Mzxid() int64 { return n.v.mzxid }
 
 // Pzxid returns the zxid of the last create or delete of a child.
@@ -116,8 +116,8 @@ func (t *Tree) Lookup(path string) (Node, int64) {
 	return Node{e, v}, z
 }
 
-// CountDescendants counts what lies below a znode at the published zxid, the znode itself not included; for "", which
-// ZooKeeper counts so, the root is. ok is false if the znode does not exist.
+// CountDescendants counts the znodes below a znode at the published zxid. As in ZooKeeper, the znode itself is
+// excluded, except that the path "" includes the root. ok is false if the znode does not exist.
 func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 	if path != "" && path[0] != '/' {
 		return 0, t.published.Load(), false
@@ -140,7 +140,8 @@ func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 	}
 }
 
-// countBelow counts at z; unless sure, the count stands only if z is still published afterwards.
+// countBelow counts e's descendants at z. If sure is false, the count is valid only if z is still the published zxid
+// afterwards.
 func countBelow(e *entry, z int64) (n int, sure bool) {
 	sure = true
 	for stack := []*entry{e}; len(stack) > 0; {
@@ -235,7 +236,7 @@ func (t *Tree) Property(name string) []byte {
 	return nil
 }
 
-// Mortal is a znode without children that goes once it has been unchanged for longer than Span, in ms.
+// Mortal is a znode without children that is deleted once it has been unchanged for longer than Span, in ms.
 type Mortal struct {
 	Path        string
 	Mzxid, Span int64

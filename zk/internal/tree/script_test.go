@@ -155,7 +155,7 @@ func (s *story) line(f []string) string {
 	case "wrap": // so many creates take too long
 		e, v := s.tr.lookup(f[1])
 		v.creates = int32(s.num(f[2]))
-		s.tr.resum(e, v)
+		s.tr.updateDigest(e, v)
 		return ""
 	case "open":
 		txn.Kind, txn.Session, txn.Timeout = KindCreateSession, s.num(f[1]), 1000
@@ -274,8 +274,8 @@ func (s *story) read(f []string) (string, bool) {
 	return strings.Join(out, ","), true
 }
 
-// TestSnapshotKeepsTheStory checks that the final tree of every script is restored exactly from its snapshot.
-func TestSnapshotKeepsTheStory(t *testing.T) {
+// TestSnapshotRestoresScripts checks that the final tree of every script is restored exactly from its snapshot.
+func TestSnapshotRestoresScripts(t *testing.T) {
 	s := &story{t: t, tr: New(Config{}), txn: Txn{Features: FeatureExtendedTypes, Time: 5}}
 	for _, l := range []string{
 		"open 1", "as 1 digest:u:h", "create /a data=null acl=rwcda:auth:", "create /a/e flags=1", "ttl /t ttl=9", "container /c", "property p v",

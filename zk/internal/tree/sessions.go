@@ -32,7 +32,7 @@ func (t *Tree) attachSession(txn *Txn) jute.Code {
 	}
 	v := t.writable(e)
 	v.owner, v.aver = int64(max(txn.Timeout, 0)), int32(txn.Owner)
-	t.resum(e, v)
+	t.updateDigest(e, v)
 	return jute.CodeOK
 }
 
@@ -43,12 +43,12 @@ func (t *Tree) closeSession(id int64, res *Result) {
 		return
 	}
 	t.lastSession = 0
-	doomed := e.head.Load().kids.after(t.doomed[:0], nil, e.head.Load().kids.len()+1)
-	for _, d := range doomed {
+	toDelete := e.head.Load().kids.after(t.toDelete[:0], nil, e.head.Load().kids.len()+1)
+	for _, d := range toDelete {
 		t.deleteNode(d, d.head.Load(), res)
 	}
-	clear(doomed)
-	t.doomed = doomed[:0]
+	clear(toDelete)
+	t.toDelete = toDelete[:0]
 	t.remove(e)
 }
 
@@ -73,7 +73,7 @@ func (t *Tree) setProperty(txn *Txn) jute.Code {
 		v = t.writable(e)
 		v.data = bytes.Clone(txn.Value)
 		v.dataSum, v.mzxid = hashData(v.data), t.zxid
-		t.resum(e, v)
+		t.updateDigest(e, v)
 	}
 	return jute.CodeOK
 }

@@ -189,6 +189,7 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 		dst = binary.AppendUvarint(dst, s.properties)
 		return binary.AppendUvarint(dst, s.znodes)
 	}
+
 	v := s.at(e)
 	s.sum += nodeSum(hashBytes(e.path), hashData(v.data), v)
 	switch v.kind {
@@ -203,6 +204,7 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 		dst = appendText(append(dst, recordProperty), e.path[len(propertiesRoot):])
 		return binary.AppendVarint(appendBlob(dst, v.data), v.mzxid)
 	}
+
 	s.znodes++
 	s.push(e)
 	return s.appendZnode(dst, e.path, v)
@@ -214,6 +216,7 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 		shared++
 	}
 	s.path = path
+
 	dst = binary.AppendUvarint(append(dst, recordZnode), uint64(shared))
 	dst = appendBlob(appendText(dst, path[shared:]), v.data)
 	switch {
@@ -226,6 +229,7 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 		s.sum += newACL(v.acl.entries).sum - v.acl.sum
 		dst = appendACL(dst, v.acl.entries)
 	}
+
 	dst = append(dst, byte(v.kind))
 	for _, n := range [...]int64{
 		v.czxid, v.mzxid, v.pzxid, v.ctime, v.mtime, int64(v.version), int64(v.creates), int64(v.aver), v.owner,
@@ -236,8 +240,8 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 }
 
 // Znodes iterates over the snapshot's znodes, parents first, as a Builder takes them. Each is valid until the next, and
-// what it points to is not to be changed. It may be called again and again, by one goroutine at a time, and changes
-// nothing about what Append encodes.
+// what it points to is not to be changed. The iteration may be repeated, by one goroutine at a time, and does not
+// affect Append.
 func (s *Snapshot) Znodes() iter.Seq[*Znode] {
 	return func(yield func(*Znode) bool) {
 		walk := &Snapshot{t: s.t, zxid: s.zxid}

@@ -10,11 +10,11 @@ import (
 // It is 256 open-addressed arrays of slots, probed linearly and chosen by the top bits of the hash, so that growing
 // copies a 256th of the tree at a time. A slot goes from empty to an entry, to a removed mark, perhaps to another
 // entry, never back to empty except by a copy to a new array. A reader therefore finds every entry that was there
-// during its whole search; one inserted meanwhile it may miss, which is right, since that entry's versions lie above
-// the zxid that the reader reads.
+// during its whole search. It may miss an entry inserted meanwhile, which is harmless, since that entry's versions lie
+// above the zxid that the reader reads.
 //
-// The hashes in the slots spare readers entries that are not theirs. They are hints: one that belongs to the slot's
-// former entry makes a reader miss an entry that was inserted during its search, or compare a path for nothing.
+// The hash in each slot saves readers most path comparisons. It is only a hint: a stale hash makes a reader miss an
+// entry inserted during its search, or compare a path needlessly.
 //
 // The seed of the hash is random, so that clients cannot choose paths that collide. Nothing that the tree returns
 // depends on it.
@@ -40,7 +40,7 @@ type slot struct {
 	e    atomic.Pointer[entry]
 }
 
-// removed marks a slot whose entry is gone. Its path is no key.
+// removed marks a slot whose entry is gone. No real entry has its path.
 var removed = &entry{path: "\xff"}
 
 const shardSlotsMin = 8

@@ -26,16 +26,16 @@ type Tree struct {
 	shown     shownStats
 
 	// Owned by the writer.
-	applied int64 // last transaction applied
-	zxid    int64 // the one being applied, or applied
-	frozen  int64 // versions up to here may be visible: the newest of published and snapshots
-	digest  uint64
-	stats   Stats
-	acls    map[string]*ACL
-	aclBuf  []jute.ACL
-	keyBuf  []byte
-	pathBuf []byte
-	doomed  []*entry // the ephemerals that closeSession is deleting
+	applied  int64 // last transaction applied
+	zxid     int64 // the one being applied, or applied
+	frozen   int64 // versions up to here may be visible: the newest of published and snapshots
+	digest   uint64
+	stats    Stats
+	acls     map[string]*ACL
+	aclBuf   []jute.ACL
+	keyBuf   []byte
+	pathBuf  []byte
+	toDelete []*entry // the ephemerals that closeSession is deleting
 
 	lastSession int64 // the last one found open, or 0: a session's writes come in runs
 
@@ -126,7 +126,8 @@ func (t *Tree) insert(e *entry, v *version) {
 			t.touched = append(t.touched, e)
 		}
 	}
-	t.resum(e, v)
+	t.updateDigest(e, v)
+
 	switch v.kind {
 	case kindSession:
 		e.parent = t.sessions
@@ -149,6 +150,7 @@ func (t *Tree) insert(e *entry, v *version) {
 			e.parent = t.table.find(parentPath(e.path))
 		}
 	}
+
 	t.writable(e.parent).writableKids().insert(e)
 	if set := t.ownerSet(v); set != nil {
 		t.writable(set).writableKids().insert(e)

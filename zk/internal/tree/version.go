@@ -2,14 +2,21 @@ package tree
 
 import "sync/atomic"
 
-// entry is what a path leads to. It outlives its znode by as long as a reader or snapshot may want an older version.
+// Readers take no locks, so the writer must never change a version that a reader or a snapshot can see.
+//  1. writable copies an entry's newest version if it is visible, and links the copy in front of it.
+//  2. Publish raises the published zxid. A reader follows the links to the newest version at or below that zxid.
+//  3. Sweep unlinks the versions that neither the published zxid nor a snapshot needs. A reader that races with it sees
+//     that the published zxid has moved, and starts over.
+
+// entry holds the versions of one path. After its znode is deleted, it stays while a reader or snapshot may need an
+// older version.
 type entry struct {
 	path    string
-	pathSum uint64 // the digest's, the same on every server
+	pathSum uint64 // hash of path for the digest; the same on every server
 	head    atomic.Pointer[version]
-	parent  *entry // the writer's; nil for roots
-	queued  bool   // the writer's: in pending or ready
-	held    bool   // the writer's: in held
+	parent  *entry // writer only; nil for roots
+	queued  bool   // writer only; the entry is in Tree.pending or Tree.ready
+	held    bool   // writer only; the entry is in Tree.held
 }
 
 // nodeKind tells znodes, sessions and properties apart. The numbers are part of the snapshot format.
@@ -39,8 +46,8 @@ type znode struct {
 	dataSum uint64
 	sum     uint64 // what this version adds to the digest
 	version int32
-	creates int32 // of children, ever: the number of the next sequential one
-	aver    int32 // session: the owner, a server
+	creates int32 // children ever created; the next sequence number
+	aver    int32 // ACL version; for a session, the server that owns it
 	kind    nodeKind
 	deleted bool
 	ownKids bool // kids was made for this version, so the writer may change it with the version
@@ -54,9 +61,9 @@ type version struct {
 	znode
 }
 
-// at returns the version of e at zxid z, nil if there was none. Unless it is sure, the response stands only if z is
-// pinned by a snapshot, or published, still, after the call: else the version may have been swept away, with an older
-// one that a snapshot pins left.
+// at returns the version of e at zxid z, or nil if there was none. If sure is false, the result is valid only if a
+// snapshot pins z, or z is still the published zxid after the call. Otherwise a sweep may have removed the right
+// version and left an older one.
 func (e *entry) at(z int64) (v *version, sure bool) {
 	v = e.head.Load()
 	if v != nil && v.zxid <= z {
@@ -114,9 +121,9 @@ func (w *version) writableKids() *childSet {
 	return w.kids
 }
 
-// The sweep lists. An entry that got a second version, or a tombstone, waits in pending until the next publication,
-// then in ready until an Apply gets to it. One whose old versions a snapshot pins is also remembered in held until a
-// snapshot closes.
+// enqueue schedules an entry for sweeping. An entry that got a second version, or a tombstone, waits in pending until
+// the next publication, then in ready until an Apply gets to it. One whose old versions a snapshot pins is also
+// remembered in held until a snapshot closes.
 
 func (t *Tree) enqueue(e *entry) {
 	if e.queued {
@@ -132,8 +139,8 @@ func (t *Tree) enqueue(e *entry) {
 // sweepPerApply is how many entries an Apply sweeps; it exceeds what most transactions add, so the lists drain.
 const sweepPerApply = 8
 
-// Sweep unlinks versions that nobody can reach, of up to n entries, and reports whether some are left. Apply does as
-// much as it adds; an idle server may call Sweep to free the rest. It belongs to the writer.
+// Sweep unlinks the unreachable versions of up to n entries, and reports whether more entries are ready. Apply sweeps
+// enough to keep up; an idle server may call Sweep to free the rest. Only the writer may call it.
 func (t *Tree) Sweep(n int) bool {
 	t.dropClosedPins()
 	if len(t.pending) > 0 && t.pendingAt <= t.published.Load() {
@@ -161,6 +168,7 @@ func (t *Tree) sweep(e *entry) {
 	if head == nil {
 		return
 	}
+
 	keep, published := head, t.published.Load()
 	for keep.zxid > published {
 		prev := keep.prev.Load()
@@ -169,6 +177,7 @@ func (t *Tree) sweep(e *entry) {
 		}
 		keep = prev
 	}
+
 	for i := len(t.pins) - 1; i >= 0; i-- {
 		pin := t.pins[i].zxid
 		if keep.zxid <= pin {
@@ -185,6 +194,7 @@ func (t *Tree) sweep(e *entry) {
 		keep = prev
 	}
 	keep.prev.Store(nil)
+
 	switch {
 	case head.zxid > published:
 		if head.deleted || head.prev.Load() != nil {
@@ -195,7 +205,7 @@ func (t *Tree) sweep(e *entry) {
 			e.held = true
 			t.held = append(t.held, e)
 		}
-	case head.deleted: // no snapshot reaches e: its child sets lead to entries that have a version at its zxid
+	case head.deleted: // no snapshot needs e, since it has no version old enough to be pinned
 		t.table.remove(e)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// TestZnodes builds a tree of what another one has, while that goes on.
+// TestZnodes builds a tree from the znodes of another tree that keeps changing.
 func TestZnodes(t *testing.T) {
 	b := NewBuilder(Config{}, 7)
 	require.NoError(t, b.Session(9, 4000))
