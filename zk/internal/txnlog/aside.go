@@ -15,19 +15,23 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A file in asideDir is named <time>.<zxid>-<zxid><suffix>: when it was written, where the histories part, and where
-// this server's ended.
+// A server may hold entries that its new leader lacks, and synchronization removes them. Usually they were never
+// committed, but after other servers have lost data they may include acknowledged writes. SetAside therefore copies
+// them to files before the caller truncates the log, and PruneAside bounds those files.
+
+// A file in asideDir is named <time>.<zxid>-<zxid><suffix>: the time of writing, the zxid after which the histories
+// diverge, and this server's last zxid.
 const (
 	asideDir        = "set-aside"
 	asideTimeLayout = "20060102T150405Z"
 
-	suffixEntries     = ".entries"     // text; clients may have been told that these took place
+	suffixEntries     = ".entries"     // text; entries that may have been acknowledged to clients
 	suffixSnapshot    = ".snapshot"    // a snapshot that contains such entries
 	suffixUncommitted = ".uncommitted" // text; proposals that no quorum is known to have had
 )
 
-// Bounds of asideDir. Only the age applies to the newest files with entries that may have been acknowledged: those are
-// no larger than the log and the snapshot that they replace.
+// These constants bound asideDir. The newest files with possibly acknowledged entries are exempt from the bounds on
+// count and size, since they are no larger than the log and snapshot that they replace.
 const (
 	asideAgeMax   = 7 * 24 * time.Hour
 	asideFilesMax = 32
@@ -43,9 +47,9 @@ type Gap struct {
 // Tail describes the part of this server's history that its leader lacks.
 type Tail struct {
 	After     zab.Zxid // the leader has none of the entries above it
-	Gaps      []Gap    // nor any in these, which ascend
+	Gaps      []Gap    // ranges in which the leader has no entries either, ascending
 	Committed zab.Zxid // how far this server knew its history to be committed
-	Epoch     uint32   // the leader's; 0: the accepted one
+	Epoch     uint32   // the leader's epoch; 0 means this server's accepted epoch
 
 	// AppendEntry appends the line that stands for an entry.
 	AppendEntry func(dst []byte, e zab.Entry) []byte
@@ -53,11 +57,11 @@ type Tail struct {
 
 // Aside says what SetAside has kept.
 type Aside struct {
-	After, Last zab.Zxid // the histories part behind After, and this server's ended at Last
+	After, Last zab.Zxid // the histories diverge after After; this server's ended at Last
 	Entries     int
 	Files       []string // none if the leader lacks nothing
-	// Acknowledged says that clients may have been told that the entries took place: this server knew one to be
-	// committed, or the leader's epoch was elected by servers that had just started and did not hear all voters.
+	// Acknowledged means that clients may have been told that the entries succeeded. Either this server knew one of
+	// them to be committed, or the leader was elected by freshly started servers that had not heard from all voters.
 	Acknowledged bool
 }
 
@@ -68,6 +72,7 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 		return a, err
 	}
 	defer func() { err = classify(s.logPath(), err) }()
+
 	snapshot := s.newestSnapshot()
 	if a.After, err = s.forkPoint(t, snapshot); err != nil {
 		return Aside{Acknowledged: true}, err
@@ -75,11 +80,13 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 	if a.Last = s.last(); a.Last <= a.After {
 		return a, nil
 	}
+
 	epoch := t.Epoch
 	if epoch == 0 {
 		epoch = s.epochs.Accepted
 	}
 	a.Acknowledged = a.After < max(t.Committed, snapshot) || epoch < s.epochs.Current || epoch-s.epochs.Current >= zab.EpochGapMin
+
 	if err := vfs.MakeDir(s.cfg.FS, s.path(asideDir)); err != nil {
 		return a, err
 	}
@@ -88,6 +95,7 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 	if a.Acknowledged {
 		a.Files[0] = stem + suffixEntries
 	}
+
 	err = s.writeFile(a.Files[0], func(w io.Writer) (err error) {
 		a.Entries, err = s.printEntries(w, a.After, t.AppendEntry)
 		return err
@@ -102,12 +110,13 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 	return a, err
 }
 
-// forkPoint returns the zxid behind which this server's history and the leader's part.
+// forkPoint returns the zxid after which this server's history diverges from the leader's.
 func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 	for _, g := range t.Gaps {
 		end := zab.MakeZxid(g.Epoch, 0)
 		z, _, err := s.floor(end)
-		if err != nil || z > g.After || (g.After < snapshot && snapshot < end) {
+		snapshotInGap := g.After < snapshot && snapshot < end
+		if err != nil || z > g.After || snapshotInGap {
 			return min(g.After, t.After), err
 		}
 	}
@@ -148,7 +157,7 @@ func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 
 // PruneAside removes the files of SetAside that are too old, too many or too large together: the oldest first, and
 // uncommitted proposals before all others. It also removes old sets of damaged files. It leaves other files alone, and
-// must not run beside SetAside or Mend.
+// must not run concurrently with SetAside or Mend.
 func (s *Store) PruneAside(now time.Time) error {
 	return errors.Join(s.pruneEntries(now), s.pruneDamaged(now))
 }
@@ -158,6 +167,7 @@ func (s *Store) pruneEntries(now time.Time) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	slices.Reverse(names)
 	var files int
 	var bytes int64

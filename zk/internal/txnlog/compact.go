@@ -7,13 +7,14 @@ import (
 )
 
 // Roll ends the log's current segment, and returns its last zxid. After a snapshot at or above that, Compact frees the
-// whole log up to there. Like Purge, it may run beside the Store's other methods.
+// whole log up to there. Like Purge, it may run concurrently with the Store's other methods.
 func (s *Store) Roll() (zab.Zxid, error) {
 	last, _ := s.log().Last()
 	return zab.Zxid(last), s.log().Roll()
 }
 
-// Compact is Purge for a full disk: it removes all that the snapshot at z, which was just saved, makes unnecessary.
+// Compact is Purge for a full disk: it removes all snapshots and log segments before the snapshot at z, which was just
+// saved.
 func (s *Store) Compact(z zab.Zxid) error {
 	zs, err := s.named(snapshotPrefix)
 	if err == nil {
@@ -21,7 +22,7 @@ func (s *Store) Compact(z zab.Zxid) error {
 	}
 	for _, old := range zs {
 		if err == nil && old < z {
-			s.forget(old) // first, or Scrub would miss it
+			s.forget(old) // first, or Scrub would report the file as missing
 			err = s.remove(s.snapshotPath(old))
 		}
 	}
@@ -31,8 +32,8 @@ func (s *Store) Compact(z zab.Zxid) error {
 	return s.FinishCompact()
 }
 
-// FinishCompact removes the segments that lie behind the base. The one with the last entry stays until another entry
-// follows, so a server that is short of space calls it again.
+// FinishCompact removes the log segments up to the base. The segment with the last entry stays until another entry
+// follows, so a server that is short of space calls FinishCompact again.
 func (s *Store) FinishCompact() error {
 	bases, err := s.named(basePrefix)
 	if err != nil || len(bases) == 0 {

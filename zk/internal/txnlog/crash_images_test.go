@@ -11,11 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Every state that the disk may be in, wherever power is lost (all subsets of what
-// was not synced where they are few, zeros and garbage in its sectors): the store
-// opens, has what was durable, the epochs are a pair that was written whole, and
-// it goes on from there through a second loss of power (Z13, Z14, Z21, Z23). So it
-// is on each system, whatever makes names durable there.
+// The store opens from every state that a power failure can leave: all subsets of the unsynced changes if they are few,
+// with zeros or garbage in their sectors. It keeps all durable data, its epochs are a pair that was written whole, and
+// it survives a second power failure (Z13, Z14, Z21, Z23). The test covers each system's way of making names durable.
 func TestCrashImages(t *testing.T) {
 	for name, names := range map[string]vfs.NameSync{
 		"synced directories": vfs.NamesByDir, "renames go through": vfs.NamesByRename, "only files are synced": vfs.NamesByFile,
@@ -41,17 +39,15 @@ func crashImages(t *testing.T, names vfs.NameSync) {
 	require.Greater(t, images, 2*points, "hardly anything was in doubt")
 }
 
-// The disk is full from some operation on, the process ends, and what it had
-// written is there although it was not synced: the store opens with it once there
-// is room again (Z16, Z23).
+// The disk fills up at some operation and the process ends, leaving unsynced writes. The store opens with them once
+// there is space again (Z16, Z23).
 func TestDiskFull(t *testing.T) {
 	interrupted(t, vfs.NamesByDir, func(fs *vfs.Mem, at int, durable *zab.Recovered) {
 		goesOn(t, fs, reopened(t, fs, at, durable), at)
 	})
 }
 
-// interrupted tells the story as often as it has operations of the disk, and has
-// one more of them done each time.
+// interrupted runs story once for each of its disk operations, and lets one more operation succeed each time.
 func interrupted(t *testing.T, names vfs.NameSync, then func(fs *vfs.Mem, at int, durable *zab.Recovered)) (points int) {
 	for at, finished := 1, false; !finished; at++ {
 		fs := vfs.NewMemNames(names)
@@ -97,7 +93,7 @@ func last(r *zab.Recovered) zab.Zxid {
 	return r.Snapshot
 }
 
-// goesOn writes to a store that came back, and has it come back once more.
+// goesOn writes to a recovered store, and recovers it once more.
 func goesOn(t *testing.T, fs vfs.FS, o *opened, at int) {
 	t.Helper()
 	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, Voter: true}))

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A server with damaged files may have forgotten what it acknowledged, so it must not vote until it has a verified copy
+// of the history (R19). Marker files make the repair survive a crash at any step:
+//  1. Abandon creates damaged-<stamp>, and renames the server's files to aside-<stamp>.*.
+//  2. It creates repairing-<stamp> and removes the first marker.
+//  3. The server starts empty and without a vote, and copies the history from a leader.
+//  4. SetEpochs reads the copy back, writes the voter mark, and removes the second marker.
+
 // A stamp is a time in asideTimeLayout. It names one set of damaged files.
 const (
 	damagedPrefix   = "damaged-"   // + stamp: marker, the files are being set aside
@@ -51,7 +58,8 @@ func classify(path string, err error) error {
 		return err
 	}
 	failed, _ := errors.AsType[*fs.PathError](err)
-	if errors.Is(err, wal.ErrCorrupt) || (failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO)) {
+	badSector := failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO)
+	if errors.Is(err, wal.ErrCorrupt) || badSector {
 		return &Damage{Path: path, Err: err}
 	}
 	return err
@@ -146,7 +154,9 @@ func Abandon(cfg Config, now time.Time) (err error) {
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
 	for _, dir := range s.dirs() {
-		if err := s.checkID(dir); err != nil && !IsDamage(err) && !errors.Is(err, fs.ErrNotExist) && (dir != cfg.Dir || s.witness() != cfg.ID) {
+		err := s.checkID(dir)
+		mayBeForeign := err != nil && !IsDamage(err) && !errors.Is(err, fs.ErrNotExist)
+		if mayBeForeign && (dir != cfg.Dir || s.epochsOwner() != cfg.ID) {
 			return err
 		}
 	}
@@ -176,13 +186,14 @@ func (s *Store) abandon(now time.Time) error {
 	return s.finishAbandon()
 }
 
-// finishAbandon does the work of Abandon if its marker is there. The epochs go first: a release that knows no markers
-// then does not vote either.
+// finishAbandon moves the files aside if Abandon's marker exists. The epochs move before the history, so that an older
+// release, which ignores the markers, does not vote either.
 func (s *Store) finishAbandon() error {
 	begun, err := s.stamps(damagedPrefix)
 	if err != nil || len(begun) == 0 {
 		return err
 	}
+
 	names, err := s.cfg.FS.ReadDir(s.cfg.Dir)
 	if err != nil {
 		return err
@@ -194,6 +205,7 @@ func (s *Store) finishAbandon() error {
 		}
 	}
 	paths = append(paths, s.logPath(), s.logPath()+newLogSuffix)
+
 	for _, dir := range s.dirs() {
 		if s.checkID(dir) != nil {
 			paths = append(paths, filepath.Join(dir, myidFile))
@@ -205,7 +217,9 @@ func (s *Store) finishAbandon() error {
 			return err
 		}
 	}
-	if err := vfs.WriteFile(s.cfg.FS, s.path(repairingPrefix+stamp), nil); err != nil { // a crash in a rename may lose both names
+
+	// Not a rename of the old marker: a crash in a rename may lose both names.
+	if err := vfs.WriteFile(s.cfg.FS, s.path(repairingPrefix+stamp), nil); err != nil {
 		return err
 	}
 	return vfs.Remove(s.cfg.FS, s.path(damagedPrefix+stamp))

@@ -30,8 +30,8 @@
 // appended (log.go), so it never trusts a second sync of the same data.
 //
 // An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
-// history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if nobody has (salvage.go).
+// history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if no server has it (salvage.go).
 //
 // A Store belongs to one goroutine. SaveSnapshot, PrepareMend, Purge, Roll, Compact, Behind, SetVoters and Scrub may
-// run beside it.
+// run concurrently with that goroutine.
 package txnlog

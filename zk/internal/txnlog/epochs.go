@@ -39,7 +39,8 @@ func readEpochs(fsys vfs.FS, path string) (e epochsText, err error) {
 		return e, err
 	}
 	text := string(data)
-	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+sealFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32)) // as far as it goes
+	// Older files end early; the comparison below validates.
+	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+sealFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32))
 	if forms := e.forms(); text != forms[0] && text != forms[1] && !strings.HasPrefix(text, forms[2]) {
 		return epochsText{}, damagef(path, "not an epochs file: %q", data)
 	}
@@ -62,9 +63,9 @@ func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 	return rec, err
 }
 
-// SetEpochs replaces the epochs file. With a new current epoch it notes where the history ends, so that a later start
-// can tell if the log has lost a part of that. Once the file bears the voter mark, a bootstrap mark has done its work
-// and goes. A server under repair gets the voter mark only after its new copy was read back, which ends the repair.
+// SetEpochs replaces the epochs file. With a new current epoch it also records the last zxid, so that a later start can
+// detect a log that has lost entries up to there. Writing the voter mark removes the bootstrap mark. A server under
+// repair gets the voter mark only after its new copy has been read back, which ends the repair.
 func (s *Store) SetEpochs(e zab.Epochs) error {
 	if err := s.reopen(); err != nil {
 		return err
@@ -113,7 +114,7 @@ func (s *Store) last() zab.Zxid {
 }
 
 // Clear removes the whole history and sets the epochs, which may be lower than before. If a crash interrupts it, Open
-// finishes it. Neither SaveSnapshot nor Purge may run beside it.
+// finishes it. Neither SaveSnapshot nor Purge may run concurrently with it.
 func (s *Store) Clear(e zab.Epochs) error {
 	if err := vfs.WriteFile(s.cfg.FS, s.path(clearFile), []byte(epochsText{e, 0, s.cfg.ID}.forms()[2])); err != nil {
 		return err
@@ -130,6 +131,7 @@ func (s *Store) finishClear() error {
 	if err != nil {
 		return err
 	}
+
 	if err := s.reset(0); err != nil {
 		return err
 	}
@@ -145,6 +147,7 @@ func (s *Store) finishClear() error {
 			}
 		}
 	}
+
 	if err := s.rebase(0); err != nil {
 		return err
 	}

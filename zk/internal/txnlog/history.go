@@ -9,10 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Behind reads what a learner lacks of the history (zab.HistoryWanted): the
-// entries behind the end of what its log and this one have in common, of bytesMax
-// bytes at most as they are sent. It returns none if the log does not reach back so far, or there
-// are more. It may run beside everything else.
+// Behind returns the entries that a learner lacks (zab.HistoryWanted), and the zxid at which the common prefix of the
+// two logs ends. It returns no entries if the log does not reach back that far, or if they would take more than
+// bytesMax bytes on the wire. It may run concurrently with all other methods.
 func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entries []zab.Entry, err error) {
 	defer func() { err = classify(s.logPath(), err) }()
 	from, ok, err := s.common(w)
@@ -39,9 +38,9 @@ func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entri
 	}
 }
 
-// common finds the end of the common prefix. Within an epoch all logs are
-// prefixes of one, so it is the greatest entry here, of an epoch that both have,
-// that is at most the learner's last of it.
+// common returns the end of the prefix that this log shares with the learner's. Within an epoch, every log is a prefix
+// of that leader's log. So the result lies in the newest epoch that both logs have, and is the lower of their last
+// zxids in it.
 func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	for _, t := range slices.Backward(w.Tails) {
 		z, ok, err := s.floor(t)
@@ -55,7 +54,8 @@ func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	}
 	first, ok := s.log().First()
 	z = zab.Zxid(first)
-	return w.Base, ok && (z == w.Base+1 || (w.Base == 0 && z == zab.MakeZxid(1, 1))), nil
+	followsBase := z == w.Base+1 || (w.Base == 0 && z == zab.MakeZxid(1, 1))
+	return w.Base, ok && followsBase, nil
 }
 
 // floor returns the greatest zxid in the log up to z.

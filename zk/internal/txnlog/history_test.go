@@ -12,8 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// What a learner's log and this one have in common ends where both have an entry
-// of one epoch, whatever came after.
+// The common prefix of a learner's log and this log ends in the last epoch of which both have an entry.
 func TestBehind(t *testing.T) {
 	o, err := open(vfs.NewMem(), 1)
 	require.NoError(t, err)
@@ -57,8 +56,7 @@ func TestBehind(t *testing.T) {
 	require.NoError(t, o.Close())
 }
 
-// Purge counts what can be read: damaged snapshots are not among those it keeps
-// (Z22), and nothing goes while there are too few.
+// Purge counts only readable snapshots among those that it keeps (Z22), and removes nothing while there are too few.
 func TestPurgeKeepsValid(t *testing.T) {
 	fs := vfs.NewMem()
 	o, err := open(fs, 1)

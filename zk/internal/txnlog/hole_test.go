@@ -45,7 +45,7 @@ func killedInInstall(t *testing.T) *vfs.Mem {
 	return fs
 }
 
-// As a leader it brings a learner up to date that has (1,5): what it sends does not lack epoch 2.
+// As leader, the server synchronizes a learner that has (1,5), and must not omit epoch 2.
 func TestNoHoleForLearner(t *testing.T) {
 	o, err := open(killedInInstall(t), 1)
 	require.NoError(t, err)
@@ -55,8 +55,7 @@ func TestNoHoleForLearner(t *testing.T) {
 	require.Empty(t, es, "(2,1) to (2,9) are not among them")
 }
 
-// The snapshot cannot be read any more: the server refuses to start; it does not begin with a history that lacks epoch
-// 2.
+// If the snapshot is unreadable, the server refuses to start, because its history would lack epoch 2.
 func TestNoHoleAtStart(t *testing.T) {
 	fs := killedInInstall(t)
 	f, err := fs.OpenFile("d/snapshot.0000000200000009", os.O_RDWR, 0)

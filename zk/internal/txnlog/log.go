@@ -14,15 +14,15 @@ import (
 // newLogSuffix ends the name of a complete log that is to replace a damaged one, see Mend.
 const newLogSuffix = ".new"
 
-// failure describes a log that has to be opened anew. Its last key must then be at least floor. What lies above ceiling
-// may never have reached the disk, and is cut.
+// failure describes a log that must be reopened after a failed write. The reopened log must reach floor. Entries above
+// ceiling may never have reached the disk, and are truncated.
 type failure struct{ floor, ceiling uint64 }
 
 // log returns the log, which may be a closed one after a failure. It is nil before the first one is open.
 func (s *Store) log() *wal.Log { return s.opened.Load() }
 
-// openLog opens the log, which must be there if it ever was: without it the server would have forgotten what it
-// acknowledged, and vote (R3).
+// openLog opens the log. It does not create a new log in place of a lost one, because the server would then vote
+// although it has forgotten what it acknowledged (R3).
 func (s *Store) openLog() error {
 	bases, err := s.named(basePrefix)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -31,6 +31,7 @@ func (s *Store) openLog() error {
 	if err := s.adoptNewLog(); err != nil {
 		return err
 	}
+
 	dir := s.logPath()
 	if _, err := s.cfg.FS.ReadDir(dir); (len(bases) > 0 || s.log() != nil) && errors.Is(err, fs.ErrNotExist) {
 		return s.missingLog()
@@ -38,9 +39,10 @@ func (s *Store) openLog() error {
 	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
 		return err
 	}
-	// The lock on Dir keeps nobody away from a directory of its own: servers of one host may name the same.
+
+	// A separate LogDir needs its own lock, because two servers on one host may be configured with the same one.
 	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == ""}
-	if s.failed == nil { // else each attempt would repeat what the caller has reported
+	if s.failed == nil { // a reopened log stays silent, or each retry would log the same failure
 		cfg.Logger = s.cfg.Logger
 	}
 	log, err := wal.Open(dir, cfg)
@@ -50,8 +52,9 @@ func (s *Store) openLog() error {
 	return classify(dir, err)
 }
 
-// missingLog returns the error for a log that is not in its place. A LogDir that was added, changed, dropped or not
-// mounted is no damage: all servers of an ensemble may be started so at once, and none could repair another.
+// missingLog returns the error for a log that is not where it should be. A LogDir that was added, changed, dropped or
+// not mounted does not count as damage. That mistake may affect all servers at once, and then none could repair
+// another.
 func (s *Store) missingLog() error {
 	dir, former := s.logPath(), s.path(logDir)
 	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
@@ -76,9 +79,9 @@ func (s *Store) noteLogDir() error {
 	return nil
 }
 
-// change applies f to the log, which keeps its entries up to keep. If an earlier change has failed, it first opens the
-// log anew and cuts what that change may have appended. So a failed sync is never repeated: the caller's next attempt
-// writes the entries again, from memory.
+// change applies f to the log; f must preserve the entries up to keep. If an earlier change has failed, change first
+// reopens the log and truncates what that change may have appended. So a failed sync is never repeated: the caller's
+// next attempt writes the entries again, from memory.
 func (s *Store) change(keep zab.Zxid, f func(*wal.Log) error) error {
 	if err := s.reopen(); err != nil {
 		return err
@@ -100,7 +103,7 @@ func (s *Store) reopen() error {
 	if s.failed == nil {
 		return nil
 	}
-	_ = s.log().Close() // its error is known
+	_ = s.log().Close() // the failure has been reported already
 	if err := s.openLog(); err != nil {
 		return err
 	}
@@ -120,7 +123,7 @@ func (s *Store) reopen() error {
 // zxidMax is above every zxid.
 const zxidMax = zab.Zxid(1<<63 - 1)
 
-// Append makes entries durable. They are read before it returns, and not kept.
+// Append makes entries durable. It does not retain them.
 func (s *Store) Append(entries []zab.Entry) error {
 	return s.change(zxidMax, func(log *wal.Log) error { return s.appendTo(log, entries) })
 }
@@ -151,7 +154,7 @@ func (s *Store) Truncate(z zab.Zxid) error {
 	return s.change(z, func(log *wal.Log) error { return log.TruncateAfter(uint64(z)) })
 }
 
-// reset empties the log. History goes on behind z.
+// reset empties the log. The next entry must be above z.
 func (s *Store) reset(z zab.Zxid) error {
 	return s.change(0, func(log *wal.Log) error { return log.Reset(uint64(z) + 1) })
 }

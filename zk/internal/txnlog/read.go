@@ -12,9 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Read restores what Open does and hands the entries behind it to apply, in order. It
-// changes nothing: the directory may be a copy, or on a disk that cannot be written to. Its
-// server must not run. An entry's data is valid until apply returns. The ID 0 stands for any server.
+// Read restores the same snapshot as Open, and passes the later entries to apply, in order. It writes nothing, so the
+// directory may be a copy or read-only, but its server must be stopped. An entry's data is valid until apply returns. A
+// cfg.ID of 0 accepts any server's directory.
 func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err error) {
 	s := &Store{cfg: cfg}
 	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
@@ -23,15 +23,19 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	lock, err := vfs.LockShared(cfg.FS, s.path(lockFile))
 	if err == nil {
 		defer func() { err = errors.Join(err, lock.Close()) }()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have it
+	} else if !errors.Is(err, fs.ErrNotExist) { // a copied directory may lack the lock file
 		return rec, err
 	}
-	if id, ok, err := s.readNumber(s.path(myidFile)); err != nil || (ok && cfg.ID != 0 && id != int64(cfg.ID)) {
+
+	id, ok, err := s.readNumber(s.path(myidFile))
+	foreign := ok && cfg.ID != 0 && id != int64(cfg.ID)
+	if err != nil || foreign {
 		return rec, cmp.Or(err, fmt.Errorf("%s: directory belongs to server %d, not %d", s.path(myidFile), id, cfg.ID))
 	}
 	if rec, err = s.recoverEpochs(); err != nil {
 		return rec, err
 	}
+
 	bases, err := s.named(basePrefix)
 	if err != nil {
 		return rec, err
@@ -40,6 +44,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 		return rec, err
 	}
 	defer func() { err = errors.Join(err, s.log().Close()) }()
+
 	if rec.Snapshot, err = s.restore(bases); err != nil {
 		return rec, err
 	}
@@ -72,7 +77,7 @@ func (s *Store) openLogToRead(was bool) (err error) {
 }
 
 // Check reads a stopped server's files, the snapshots with cfg.Check, and calls checked for each file and for the log.
-// If all are whole, it checks that together they are a history without a hole. It changes nothing, and ignores cfg.ID
+// If all are intact, it checks that together they are a history without a gap. It changes nothing, and ignores cfg.ID
 // and cfg.Restore.
 func Check(cfg Config, checked func(path, summary string, err error)) {
 	s, whole := &Store{cfg: cfg}, true
@@ -80,12 +85,14 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 		whole = whole && err == nil
 		checked(path, summary, err)
 	}
+
 	if lock, err := vfs.LockShared(cfg.FS, s.path(lockFile)); err == nil {
 		defer lock.Close()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have it
+	} else if !errors.Is(err, fs.ErrNotExist) { // a copied directory may lack the lock file
 		report(cfg.Dir, "", fmt.Errorf("the server must not run: %w", err))
 		return
 	}
+
 	id, _, err := s.readNumber(s.path(myidFile))
 	report(s.path(myidFile), "", err)
 	_, err = s.recoverEpochs()
@@ -95,6 +102,7 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 	}
 	_, _, err = Voters(cfg.FS, cfg.Dir)
 	report(s.path(votersFile), "", err)
+
 	snapshots, err := s.named(snapshotPrefix)
 	if err != nil {
 		report(cfg.Dir, "", err)
@@ -103,12 +111,14 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 		_, err := s.read(z, cfg.Check)
 		report(s.snapshotPath(z), fmt.Sprintf("%s: a snapshot\n", s.snapshotPath(z)), err)
 	}
+
 	dir := s.logPath()
 	if log, err := wal.Check(cfg.FS, dir); err == nil {
 		report(dir, log.String(), log.Err())
-	} else if !errors.Is(err, fs.ErrNotExist) { // Read knows whether there has to be one
+	} else if !errors.Is(err, fs.ErrNotExist) { // Read, below, decides whether a log must exist
 		report(dir, "", err)
 	}
+
 	if !whole {
 		return
 	}

@@ -17,7 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Replay receives what is left of a history above the snapshot that Config.Restore has got, in order.
+// Salvage is the last resort, for a damaged history of which no server has an intact copy. It deletes nothing:
+//  1. Salvage restores the newest intact snapshot, and replays the readable entries after it, reporting each gap.
+//  2. The caller builds a tree from them, and decides whether to accept the loss.
+//  3. Remains.Keep moves the old files aside, and stores that tree as the only snapshot.
+
+// Replay receives, in order, the surviving entries after the snapshot that was passed to Config.Restore.
 type Replay interface {
 	// Entry takes an entry, whose data is valid until it returns. If guessed is set, one byte was changed to make its
 	// checksum fit.
@@ -31,16 +36,16 @@ type Remains struct {
 	Damage   []error        // empty if the directory is whole
 	Voters   []zab.ServerID // nil if unknown
 	Starts   bool           // Open succeeds in spite of the damage
-	Salvaged bool           // it holds the result of Keep, and no server has used that yet
+	Salvaged bool           // the directory holds the result of Keep, which no server has used yet
 
 	s      *Store
-	stamp  string // of the files that are read; empty: those in place
-	moving bool   // some of them may still be in place
-	epoch  uint32 // the greatest that the files speak of
+	stamp  string // names the set-aside files to read; empty for the regular files
+	moving bool   // Abandon was interrupted, so some files may not have been moved
+	epoch  uint32 // the highest epoch found in the files
 }
 
-// Salvage reads a directory however damaged it is, and changes nothing. Of a server under repair it reads the files
-// that were set aside. It ignores cfg.ID. With exclusive the caller may go on to Keep.
+// Salvage reads a directory however damaged it is, and changes nothing. For a server under repair it reads the files
+// that were set aside. It ignores cfg.ID. The caller must set exclusive if it will call Keep.
 func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
 	r := &Remains{s: &Store{cfg: cfg}}
 	s := r.s
@@ -51,7 +56,7 @@ func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
 	if exclusive {
 		s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile))
 	} else if s.lock, err = vfs.LockShared(cfg.FS, s.path(lockFile)); errors.Is(err, fs.ErrNotExist) {
-		err = nil // a copy need not have it
+		err = nil // a copied directory may lack the lock file
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the server must not run: %w", err)
@@ -96,7 +101,7 @@ func (r *Remains) findSet() error {
 	return err
 }
 
-// at returns where the file is now whose regular place is path.
+// at returns the current location of the file that normally lives at path.
 func (r *Remains) at(path string) string {
 	if r.stamp == "" {
 		return path
@@ -130,6 +135,7 @@ func (r *Remains) read(to Replay) error {
 	if r.stamp != "" {
 		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the server has set damaged files aside as %s%s.*, and has no verified copy yet", asidePrefix, r.stamp))
 	}
+
 	epochs, err := readEpochs(s.cfg.FS, r.at(s.path(epochsFile)))
 	noEpochs := errors.Is(err, fs.ErrNotExist)
 	if err := r.note(err); err != nil && !noEpochs {
@@ -138,10 +144,12 @@ func (r *Remains) read(to Replay) error {
 	if _, err := readEpochs(s.cfg.FS, r.at(s.path(clearFile))); IsDamage(err) {
 		r.Damage = append(r.Damage, err)
 	}
+
 	r.Voters, _, err = readVoters(s.cfg.FS, r.at(s.path(votersFile)))
 	if err := r.note(err); err != nil {
 		return err
 	}
+
 	last, err := r.readHistory(epochs.start, to)
 	if err != nil {
 		return err
@@ -155,8 +163,8 @@ func (r *Remains) read(to Replay) error {
 	return r.identify(epochs.server, last != 0 && !r.Salvaged)
 }
 
-// identify finds out whose directory it is. If no file says so, the id stays 0, and the next start signs it.
-func (r *Remains) identify(witness zab.ServerID, signed bool) error {
+// identify determines which server owns the directory. If no file tells, the id stays 0 and the next start writes myid.
+func (r *Remains) identify(epochsOwner zab.ServerID, signed bool) error {
 	s := r.s
 	path := s.path(myidFile)
 	id, ok, err := s.readNumber(path)
@@ -164,10 +172,10 @@ func (r *Remains) identify(witness zab.ServerID, signed bool) error {
 	case err != nil:
 	case !ok && signed:
 		err = damagef(path, "the file is missing")
-	case ok && witness != 0 && zab.ServerID(id) != witness:
-		err = damagef(path, "it names server %d, and the epochs are those of server %d", id, witness)
+	case ok && epochsOwner != 0 && zab.ServerID(id) != epochsOwner:
+		err = damagef(path, "it names server %d, and the epochs are those of server %d", id, epochsOwner)
 	}
-	s.cfg.ID = cmp.Or(witness, zab.ServerID(id))
+	s.cfg.ID = cmp.Or(epochsOwner, zab.ServerID(id))
 	if err := r.note(err); err != nil || s.cfg.ID == 0 || len(s.dirs()) == 1 {
 		return err
 	}
@@ -186,6 +194,7 @@ func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	if err = errors.Join(err, berr); err != nil {
 		return 0, err
 	}
+
 	into := s.cfg.Restore
 	for _, z := range slices.Backward(snapshots) {
 		_, err := readSnapshot(s.cfg.FS, r.at(s.snapshotPath(z)), z, into)
@@ -198,8 +207,9 @@ func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 		durable = max(durable, z)
 	}
 	if n := len(bases); n > 0 {
-		w.doubt, durable = w.last < bases[n-1], max(durable, bases[n-1])
+		w.maybeGap, durable = w.last < bases[n-1], max(durable, bases[n-1])
 	}
+
 	dir := r.at(s.logPath() + newLogSuffix)
 	if _, err := s.cfg.FS.ReadDir(dir); err != nil {
 		dir = r.at(s.logPath())
@@ -208,9 +218,10 @@ func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 		if len(bases) > 0 {
-			r.Damage, w.doubt = append(r.Damage, damagef(dir, "the log is missing")), true
+			r.Damage, w.maybeGap = append(r.Damage, damagef(dir, "the log is missing")), true
 		}
 	}
+
 	for _, f := range log.Findings {
 		if f.Severity == wal.Corrupt || (log.Guessed && !opens(s.cfg.FS, dir)) {
 			r.Damage = append(r.Damage, damagef(dir, "%v", f))
@@ -219,7 +230,7 @@ func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	if log.Next > 0 {
 		r.epoch = zab.Zxid(log.Next - 1).Epoch()
 	}
-	if w.last < durable || (w.doubt && len(r.Damage) > 0) {
+	if w.last < durable || (w.maybeGap && len(r.Damage) > 0) {
 		w.gap(0)
 	}
 	if w.gaps > 0 && len(r.Damage) == 0 {
@@ -236,10 +247,10 @@ func opens(fsys vfs.FS, dir string) bool {
 
 // logWalk passes the records of a damaged log to a Replay.
 type logWalk struct {
-	to    Replay
-	last  zab.Zxid // of the snapshot, or of the last entry passed on
-	doubt bool     // records above last may be missing
-	gaps  int
+	to       Replay
+	last     zab.Zxid // of the snapshot, or of the last entry passed on
+	maybeGap bool     // records above last may be missing
+	gaps     int
 }
 
 func (w *logWalk) whole(rec wal.Record) error {
@@ -251,21 +262,21 @@ func (w *logWalk) lost(l wal.Loss) error {
 	if l.Likely != nil || (l.Payload != nil && zab.Zxid(l.First) <= w.last) {
 		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
 	} else {
-		w.doubt = true
+		w.maybeGap = true
 	}
 	return nil
 }
 
 func (w *logWalk) entry(e zab.Entry, guessed bool) {
 	if e.Zxid > w.last {
-		beginsEpoch := e.Zxid.Counter() == 1 && (!w.doubt || e.Zxid.Epoch() == 1)
+		beginsEpoch := e.Zxid.Counter() == 1 && (!w.maybeGap || e.Zxid.Epoch() == 1)
 		if e.Zxid != w.last+1 && !beginsEpoch {
 			w.gap(e.Zxid)
 		}
 		w.to.Entry(e, guessed)
 		w.last = e.Zxid
 	}
-	w.doubt = false
+	w.maybeGap = false
 }
 
 func (w *logWalk) gap(before zab.Zxid) {
@@ -273,15 +284,15 @@ func (w *logWalk) gap(before zab.Zxid) {
 	w.to.Gap(w.last, before)
 }
 
-// Keep sets all files aside, and puts the snapshot at z that write produces in their place. The server stays under
-// repair: its start decides whether it may vote with that. After a crash the caller begins again with Salvage.
+// Keep moves all files aside, and replaces them with the snapshot at z that write produces. The server stays under
+// repair, and decides at its next start whether it may vote. After a crash the caller begins again with Salvage.
 func (r *Remains) Keep(z zab.Zxid, write func(io.Writer) error, now time.Time) error {
 	s := r.s
 	if err := s.abandon(now); err != nil {
 		return err
 	}
 	if s.cfg.ID != 0 {
-		if err := s.sign(s.cfg.Dir); err != nil {
+		if err := s.writeMyID(s.cfg.Dir); err != nil {
 			return err
 		}
 	}

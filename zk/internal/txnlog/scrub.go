@@ -15,29 +15,36 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// coldFS reads from the disk and not from the page cache, where the system allows it. It calls pace before each read.
-type coldFS struct {
+// A running server rarely reads its files, so damage could stay hidden until a restart, when the intact copy in memory
+// is gone. This file finds and repairs damage while that copy exists:
+//  1. Scrub reads every file from the disk.
+//  2. PrepareMend saves a new snapshot and reads it back, if the log or a snapshot is damaged.
+//  3. Mend moves the damaged files aside and writes replacements from memory.
+
+// uncachedFS reads from the disk and not from the page cache, where the system allows it. It calls pace before each
+// read.
+type uncachedFS struct {
 	vfs.FS
 	pace func(bytes int) error
 }
 
-func (c coldFS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+func (c uncachedFS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
 	f, err := c.FS.OpenFile(name, flag, perm)
 	if err != nil {
 		return nil, err
 	}
 	if d, ok := f.(vfs.CacheDropper); ok {
-		_ = d.DropCache() // else the cache is read, which is all that can be done
+		_ = d.DropCache() // on failure the scrub reads cached pages, which is the best it can do
 	}
-	return coldFile{f, c.pace}, nil
+	return uncachedFile{f, c.pace}, nil
 }
 
-type coldFile struct {
+type uncachedFile struct {
 	vfs.File
 	pace func(bytes int) error
 }
 
-func (c coldFile) ReadAt(p []byte, off int64) (int, error) {
+func (c uncachedFile) ReadAt(p []byte, off int64) (int, error) {
 	if err := c.pace(len(p)); err != nil {
 		return 0, &fs.PathError{Op: "pace", Err: err}
 	}
@@ -45,10 +52,10 @@ func (c coldFile) ReadAt(p []byte, off int64) (int, error) {
 }
 
 // Scrub reads all files of a running server, and returns the damage that it finds. It calls pace before each read, and
-// skips what it cannot read for other reasons, such as an error of pace. It may run beside everything else: a file that
-// changes meanwhile may look damaged, so only what a second reading finds at the same place counts.
+// skips what it cannot read for other reasons, such as an error of pace. It may run concurrently with all other
+// methods. A file that is changing may look damaged, so damage counts only if a second read finds it at the same place.
 func (s *Store) Scrub(pace func(bytes int) error) (found []*Damage) {
-	cold := coldFS{s.cfg.FS, pace}
+	cold := uncachedFS{s.cfg.FS, pace}
 	checks := []func() error{
 		func() error { return s.scrubEpochs(cold) },
 		func() error { _, _, err := Voters(cold, s.cfg.Dir); return err },
@@ -57,7 +64,7 @@ func (s *Store) Scrub(pace func(bytes int) error) (found []*Damage) {
 	for _, dir := range s.dirs() {
 		checks = append(checks, func() error { return s.scrubID(dir) })
 	}
-	zs, _ := s.named(snapshotPrefix) // those that this life has seen are checked anyway
+	zs, _ := s.named(snapshotPrefix) // if listing fails, the snapshots known since Open are still checked
 	zs = append(zs, s.validSnapshots()...)
 	slices.Sort(zs)
 	for _, z := range slices.Compact(zs) {
@@ -98,8 +105,8 @@ func (s *Store) scrubEpochs(cold vfs.FS) error {
 	return err
 }
 
-// scrubSnapshot compares a snapshot's checksum with that of its first reading or writing in this life. Only the first
-// reading builds a tree. That does not make the snapshot a valid one, since Purge may have removed it meanwhile.
+// scrubSnapshot compares a snapshot's checksum with the one from its first read or write since Open. Only a first read
+// decodes the tree. It does not add the snapshot to mu.valid, since Purge may have removed the file meanwhile.
 func (s *Store) scrubSnapshot(cold vfs.FS, z zab.Zxid) error {
 	path, into := s.snapshotPath(z), s.cfg.Check
 	want, known := s.checksum(z)
@@ -111,6 +118,7 @@ func (s *Store) scrubSnapshot(cold vfs.FS, z zab.Zxid) error {
 	if known || into == nil {
 		into = func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 	}
+
 	sum, err := readSnapshot(cold, path, z, into)
 	switch _, still := s.checksum(z); {
 	case still && errors.Is(err, fs.ErrNotExist):
@@ -154,7 +162,7 @@ func (s *Store) scrubLog(cold vfs.FS) (err error) {
 
 // verify reads back the newest snapshot and the log. Nothing else may change the log meanwhile.
 func (s *Store) verify() error {
-	cold := coldFS{s.cfg.FS, func(int) error { s.progress(); return nil }}
+	cold := uncachedFS{s.cfg.FS, func(int) error { s.progress(); return nil }}
 	if z := s.newestSnapshot(); z != 0 {
 		if err := s.scrubSnapshot(cold, z); err != nil {
 			return err
@@ -163,10 +171,10 @@ func (s *Store) verify() error {
 	return s.scrubLog(cold)
 }
 
-// Found returns the damage that Open has met and could do without. Mend takes it.
+// Found returns the damage that Open found but could work around. Pass it to Mend.
 func (s *Store) Found() []*Damage { return s.found }
 
-// Memory is what a running server holds, which is all that its files stand for.
+// Memory is the state of a running server from which Mend rebuilds the log.
 type Memory struct {
 	Applied zab.Zxid    // of the snapshot that PrepareMend has saved
 	Entries []zab.Entry // the durable ones above Applied
@@ -178,9 +186,9 @@ func (d *Damage) isHistory() bool {
 	return name == logDir || strings.HasPrefix(name, snapshotPrefix)
 }
 
-// PrepareMend is the part of a mend that takes as long as the tree is large. If the history is damaged, it saves the
-// snapshot at z and reads it back, after which nothing older is needed. It may run beside the Store's other methods, as
-// SaveSnapshot may.
+// PrepareMend is the slow part of a mend, whose duration grows with the tree. If the history is damaged, it saves the
+// snapshot at z and reads it back, after which nothing older is needed. It may run concurrently with the Store's other
+// methods, as SaveSnapshot may.
 func (s *Store) PrepareMend(found []*Damage, z zab.Zxid, snapshot func(io.Writer) error, now time.Time) error {
 	for _, dir := range s.dirs() {
 		if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
@@ -202,16 +210,17 @@ func (s *Store) PrepareMend(found []*Damage, z zab.Zxid, snapshot func(io.Writer
 	if err := s.SaveSnapshot(z, snapshot); err != nil {
 		return err
 	}
-	return s.scrubSnapshot(coldFS{s.cfg.FS, func(int) error { return nil }}, z)
+	return s.scrubSnapshot(uncachedFS{s.cfg.FS, func(int) error { return nil }}, z)
 }
 
 // Mend sets damaged files aside, and writes new ones from memory. A crash leaves the directory no worse than it was.
-// It follows PrepareMend. The caller writes the voters anew. Neither SaveSnapshot nor Purge may run beside it.
+// Call PrepareMend before it and SetVoters after it. Neither SaveSnapshot nor Purge may run concurrently with it.
 func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 	stamp, err := s.newStamp(now)
 	if err != nil {
 		return err
 	}
+
 	var history []string
 	for _, d := range found {
 		name := filepath.Base(d.Path)
@@ -220,7 +229,7 @@ func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 			continue
 		}
 		if err = s.moveAside(d.Path, stamp); err == nil && name == myidFile {
-			err = s.sign(filepath.Dir(d.Path))
+			err = s.writeMyID(filepath.Dir(d.Path))
 		} else if err == nil && name == epochsFile {
 			err = s.writeEpochs(s.epochs, s.epochStart)
 		}
@@ -228,13 +237,14 @@ func (s *Store) Mend(found []*Damage, m Memory, now time.Time) error {
 			return err
 		}
 	}
+
 	if len(history) == 0 {
 		return nil
 	}
 	return s.mendHistory(history, m, stamp)
 }
 
-// mendHistory gives up the damaged paths, which the new snapshot has made unnecessary.
+// mendHistory sets aside the damaged paths, which the new snapshot has made unnecessary.
 func (s *Store) mendHistory(paths []string, m Memory, stamp string) error {
 	fresh := s.snapshotPath(m.Applied)
 	for _, path := range paths {
@@ -289,7 +299,7 @@ func (s *Store) adoptNewLog() error {
 	if _, err := s.cfg.FS.ReadDir(dir + newLogSuffix); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
-		return err // there may be nothing to take the old log's place
+		return err // keep the old log, since it is unknown whether a new one exists
 	}
 	stamp, err := s.newStamp(time.Now())
 	if err == nil {

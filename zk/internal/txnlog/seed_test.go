@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// TestSeedFails has each operation of the disk fail in turn: Seed says so, unless
-// all was done, and what it leaves is no voter (R3).
+// TestSeedFails fails each disk operation in turn. Unless Seed had finished, it returns an error and leaves a directory
+// that cannot vote (R3).
 func TestSeedFails(t *testing.T) {
 	failure := errors.New("no space left on device")
 	config := func(fsys vfs.FS) Config {

@@ -57,7 +57,7 @@ func (s *Store) SaveSnapshot(z zab.Zxid, write func(io.Writer) error) error {
 	return nil
 }
 
-// readSnapshot passes a snapshot file to into, and returns the checksum of what was read. What into refuses is a
+// readSnapshot passes a snapshot file to into, and returns the checksum of what was read. An error from into becomes a
 // *Damage, unless the file system is the cause or the format is a newer one.
 func readSnapshot(fsys vfs.FS, path string, z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (uint32, error) {
 	f, err := fsys.OpenFile(path, readOnly, 0)
@@ -94,8 +94,8 @@ func (w progressWriter) Write(p []byte) (int, error) {
 	return w.Writer.Write(p)
 }
 
-// InstallSnapshot removes the entries above truncate, saves the snapshot at z
-// that the leader sent, and empties the log behind it: history goes on from z.
+// InstallSnapshot removes the entries above truncate, saves the snapshot at z that the leader sent, and empties the
+// log, which then continues after z.
 func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) error) error {
 	if err := s.Truncate(truncate); err != nil {
 		return err
@@ -109,13 +109,14 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 	return s.reset(z)
 }
 
-// Purge keeps the newest keep snapshots that can be read, and the log from the oldest of them on; keep is at least one.
-// What cannot be read does not count, and stays if it is newer. It removes nothing while there are not so many.
+// Purge keeps the newest keep readable snapshots and the log after the oldest of them, and removes older files. keep is
+// at least one. Unreadable snapshots do not count, and with too few readable ones nothing is removed.
 func (s *Store) Purge(keep int) error {
 	zs, err := s.named(snapshotPrefix)
 	if err != nil || len(zs) <= keep {
 		return err
 	}
+
 	oldest := len(zs)
 	for n := 0; n < keep && oldest > 0; {
 		oldest--
@@ -123,14 +124,15 @@ func (s *Store) Purge(keep int) error {
 			n++
 		}
 		if oldest == 0 {
-			return nil // all are needed, or too few are any good
+			return nil // all are needed, or too few are readable
 		}
 	}
+
 	if err := s.rebase(zs[oldest]); err != nil {
 		return err
 	}
 	for _, z := range zs[:oldest] {
-		s.forget(z) // first, or Scrub would miss it
+		s.forget(z) // first, or Scrub would report the file as missing
 		if err := s.remove(s.snapshotPath(z)); err != nil {
 			return err
 		}
@@ -138,7 +140,7 @@ func (s *Store) Purge(keep int) error {
 	return s.log().TruncateBefore(uint64(zs[oldest]) + 1)
 }
 
-// valid says whether a snapshot can be read. It reads each once in its life.
+// valid reports whether a snapshot is readable. It remembers a successful read, and does not repeat it.
 func (s *Store) valid(z zab.Zxid) bool {
 	if _, known := s.checksum(z); known || s.cfg.Check == nil {
 		return true

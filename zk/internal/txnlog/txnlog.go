@@ -44,14 +44,14 @@ type Config struct {
 	LogDir string // holds log/; empty: Dir does
 	ID     zab.ServerID
 	Logger *slog.Logger
-	// SegmentBytes is that of wal.Config.
+	// SegmentBytes is passed to wal.Config.
 	SegmentBytes int64
 
 	// Restore replaces the caller's tree by the snapshot that r holds. It may be
 	// called again, for an older snapshot, if it fails.
 	Restore func(z zab.Zxid, r io.Reader) error
-	// Check says whether r holds a snapshot, and keeps nothing of it. Purge calls it
-	// for snapshots of an earlier life. Nil: each is taken for one.
+	// Check validates the snapshot in r without keeping it. Purge calls it for snapshots from before Open. If it is
+	// nil, every snapshot counts as valid.
 	Check func(z zab.Zxid, r io.Reader) error
 	// Progress is called now and then during a long write. It may be nil.
 	Progress func()
@@ -74,8 +74,8 @@ type Store struct {
 
 	mu struct {
 		sync.Mutex
-		valid    map[zab.Zxid]uint32 // checksums of the snapshots that were written or read in this life
-		scrubbed map[zab.Zxid]uint32 // those of the others that Scrub has found whole
+		valid    map[zab.Zxid]uint32 // checksums of the snapshots that were written or read since Open
+		scrubbed map[zab.Zxid]uint32 // checksums of the other snapshots that Scrub has found intact
 	}
 }
 
@@ -92,8 +92,7 @@ func Create(fsys vfs.FS, dir string, bootstrap bool) error {
 	return vfs.WriteFile(fsys, filepath.Join(dir, initializeFile), nil)
 }
 
-// Begun says whether a server with the data directory dir may vote although it is
-// Fresh: Create has marked it as one of a new ensemble.
+// Begun reports whether dir has the bootstrap mark, which lets a server of a new ensemble vote although it is Fresh.
 func Begun(fsys vfs.FS, dir string) (bool, error) {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +101,7 @@ func Begun(fsys vfs.FS, dir string) (bool, error) {
 	return slices.Contains(names, initializeFile), err
 }
 
-// Fresh tells whether dir holds nothing that a server wrote.
+// Fresh reports whether dir holds nothing that a server wrote.
 func Fresh(fsys vfs.FS, dir string) (bool, error) {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -126,8 +125,8 @@ func lockStore(cfg Config) (s *Store, err error) {
 	return s, err
 }
 
-// Open locks the directory, restores the newest snapshot that can be read, and returns what the protocol needs to know
-// of the rest. The error is a *Damage if the files are not a whole history; see Abandon and Salvage.
+// Open locks the directory, restores the newest snapshot that can be read, and returns the epochs and the later log
+// entries. The error is a *Damage if the files are not a complete history; see Abandon and Salvage.
 func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 	if s, err = lockStore(cfg); err != nil {
 		return nil, rec, err
@@ -138,19 +137,22 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			s = nil
 		}
 	}()
+
 	for _, step := range []func() error{s.finishAbandon, s.identifyAll, s.openLog, s.noteLogDir, s.finishClear} {
 		if err := step(); err != nil {
 			return s, rec, err
 		}
 	}
+
 	if rec, err = s.recoverEpochs(); err != nil {
 		return s, rec, err
 	}
-	if s.repairing && rec.HasEpochs { // the crash fell into SetEpochs
+	if s.repairing && rec.HasEpochs { // a crash interrupted SetEpochs
 		if err := s.finishRepair(); err != nil {
 			return s, rec, err
 		}
 	}
+
 	bases, err := s.named(basePrefix)
 	if err != nil {
 		return s, rec, err
@@ -163,6 +165,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			return s, rec, err
 		}
 	}
+
 	if err := s.finishInstall(rec.Snapshot); err != nil {
 		return s, rec, err
 	}
@@ -170,8 +173,8 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 	return s, rec, classify(s.logPath(), err)
 }
 
-// finishInstall empties a log that ends before the snapshot: the crash fell into InstallSnapshot. What comes next would
-// follow a hole.
+// finishInstall empties a log that ends before the snapshot, which means that a crash interrupted InstallSnapshot.
+// Appending to that log would leave a gap.
 func (s *Store) finishInstall(z zab.Zxid) error {
 	last, ok := s.log().Last()
 	if !ok || zab.Zxid(last) >= z {
@@ -183,8 +186,9 @@ func (s *Store) finishInstall(z zab.Zxid) error {
 	return s.reset(z)
 }
 
-// rebase notes, before the log gives up what it holds up to z, that history goes on from no older snapshot. That a note
-// is there says that there is a log. The newest counts, so that several may be written at a time.
+// rebase writes the marker base.<z>, which says that recovery needs a snapshot at z or later. Call it before the log
+// drops entries up to z. Any such marker also proves that a log must exist. The highest marker counts, so concurrent
+// calls are safe.
 func (s *Store) rebase(z zab.Zxid) error {
 	olds, err := s.named(basePrefix)
 	if err != nil {
@@ -213,8 +217,8 @@ func (s *Store) progress() {
 	}
 }
 
-// identifyAll refuses the directories of another server, and signs new ones. If myid is damaged or missing, only the
-// epochs file can say whose history this is.
+// identifyAll refuses the directories of another server, and writes myid into new ones. If myid is damaged or missing,
+// only the epochs file can say whose history this is.
 func (s *Store) identifyAll() error {
 	path := s.path(myidFile)
 	err := s.checkID(s.cfg.Dir)
@@ -223,7 +227,7 @@ func (s *Store) identifyAll() error {
 	case err == nil:
 	case unread && !IsDamage(err):
 		return err
-	case s.witness() == s.cfg.ID:
+	case s.epochsOwner() == s.cfg.ID:
 		s.found = append(s.found, &Damage{Path: path, Err: err})
 	case !missing:
 		return err
@@ -234,12 +238,13 @@ func (s *Store) identifyAll() error {
 			err = damagef(path, "the file is missing, so it is not known whose history this is")
 		}
 		if err == nil {
-			err = s.sign(s.cfg.Dir)
+			err = s.writeMyID(s.cfg.Dir)
 		}
 		if err != nil {
 			return err
 		}
 	}
+
 	if len(s.dirs()) == 1 {
 		return nil
 	}
@@ -247,12 +252,13 @@ func (s *Store) identifyAll() error {
 		return err
 	}
 	if err = s.checkID(s.cfg.LogDir); errors.Is(err, fs.ErrNotExist) {
-		return s.sign(s.cfg.LogDir)
+		return s.writeMyID(s.cfg.LogDir)
 	}
 	return err
 }
 
-// checkID returns an error unless dir is signed by this server. It wraps fs.ErrNotExist if nobody has signed it.
+// checkID returns an error unless the myid file in dir names this server. The error wraps fs.ErrNotExist if the file is
+// missing.
 func (s *Store) checkID(dir string) error {
 	path := filepath.Join(dir, myidFile)
 	switch id, ok, err := s.readNumber(path); {
@@ -266,18 +272,18 @@ func (s *Store) checkID(dir string) error {
 	return nil
 }
 
-// witness returns the server that the epochs file names under its checksum, or 0.
-func (s *Store) witness() zab.ServerID {
+// epochsOwner returns the server that the epochs file names under its checksum, or 0.
+func (s *Store) epochsOwner() zab.ServerID {
 	e, _ := readEpochs(s.cfg.FS, s.path(epochsFile)) // an unreadable one names nobody
 	return e.server
 }
 
-func (s *Store) sign(dir string) error {
+func (s *Store) writeMyID(dir string) error {
 	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
-// restore loads the newest snapshot that can be read. An older one serves only
-// if the log reaches back to it: history must not have a hole.
+// restore loads the newest snapshot that can be read. An older one serves only if the log reaches back to it: history
+// must not have a gap.
 func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 	zs, err := s.named(snapshotPrefix)
 	if err != nil {
@@ -300,16 +306,19 @@ func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 	return 0, s.covers(0, bases, failed)
 }
 
-// covers checks that the log continues where a snapshot ends: it does from its base on, and from wherever it still
-// holds an entry up to there. Newer snapshots may have failed, or be gone.
+// covers checks that the log holds every entry after the snapshot at z. That is so if z is at or above the base, or if
+// the log still has an entry at or below z. failed holds the errors of the newer snapshots that could not be read.
 func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	base, based := zab.Zxid(0), len(bases) > 0
 	if based {
 		base = bases[len(bases)-1]
 	}
 	first, ok := s.log().First()
-	reaches := ok && (zab.Zxid(first) <= z || (z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1)))
-	if reaches || (based && z >= base) || (!based && failed == nil) {
+	wholeHistory := z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1)
+	reaches := ok && (zab.Zxid(first) <= z || wholeHistory)
+	fromBase := based && z >= base
+	noSignOfLoss := !based && failed == nil
+	if reaches || fromBase || noSignOfLoss {
 		return nil
 	}
 	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)
@@ -367,21 +376,21 @@ func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
 	return n, true, nil
 }
 
-// Seed makes cfg.Dir, which must hold nothing, the data directory of a server that has seen all up to z: write produces
-// the snapshot at z. The server votes, so what it is said to have seen must be the whole truth. A directory that Seed
-// did not finish belongs to a server that does not vote. Nobody has voted on that history yet, so servers without data
-// may take it over.
+// Seed initializes the empty directory cfg.Dir with the snapshot at z that write produces. The server will vote, so the
+// snapshot must hold the complete history. If Seed is interrupted, the server does not vote. The list of voters starts
+// empty, so servers without data may adopt the history.
 func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	s, err := lockStore(cfg)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
+
 	fresh, err := Fresh(cfg.FS, cfg.Dir)
 	if err == nil && !fresh {
 		err = fmt.Errorf("%s: directory is not empty", cfg.Dir)
 	}
-	if err == nil { // what an old log holds would be taken for what came after the seed
+	if err == nil { // the entries of an old log would be replayed on top of the seed
 		dir := s.logPath()
 		names, derr := cfg.FS.ReadDir(dir)
 		if derr == nil && len(names) > 0 {
@@ -393,7 +402,8 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.sign(cfg.Dir); err != nil {
+
+	if err := s.writeMyID(cfg.Dir); err != nil {
 		return err
 	}
 	if err := s.SaveSnapshot(z, write); err != nil {

@@ -17,8 +17,8 @@ import (
 // votersBytesMax bounds the file of voters.
 const votersBytesMax = 4 << 10
 
-// Voters returns whose votes have counted for the history in dir. It is not known of
-// directories of older versions until they have met a leader.
+// Voters returns the servers whose votes have counted for the history in dir. known is false for a directory from an
+// older release, until its server has met a leader.
 func Voters(fsys vfs.FS, dir string) (ids []zab.ServerID, known bool, err error) {
 	return readVoters(fsys, filepath.Join(dir, votersFile))
 }
@@ -33,7 +33,8 @@ func readVoters(fsys vfs.FS, path string) (ids []zab.ServerID, known bool, err e
 	}
 	for word := range strings.FieldsSeq(string(data)) {
 		id, err := strconv.ParseUint(word, 10, 8)
-		if err != nil || id == 0 || (len(ids) > 0 && zab.ServerID(id) <= ids[len(ids)-1]) {
+		outOfOrder := len(ids) > 0 && zab.ServerID(id) <= ids[len(ids)-1]
+		if err != nil || id == 0 || outOfOrder {
 			break
 		}
 		ids = append(ids, zab.ServerID(id))
@@ -51,9 +52,9 @@ func votersText(ids []zab.ServerID) (text []byte) {
 	return append(text, '\n')
 }
 
-// SetVoters notes whose votes count from now on. It must be durable before anything is
-// proposed to them: who is not in it has never acknowledged any of the history, and may
-// lose its disk without anybody's loss. It may run beside everything else.
+// SetVoters records the servers whose votes count from now on. It must return before anything is proposed to them,
+// because a server that is not listed is assumed to have acknowledged nothing, so that the loss of its disk is
+// harmless. It may run concurrently with all other methods.
 func (s *Store) SetVoters(ids []zab.ServerID) error {
 	return vfs.WriteFile(s.cfg.FS, s.path(votersFile), votersText(ids))
 }
