@@ -1,8 +1,8 @@
-// Package watch is a server's table of who watches which path, and the rules of who hears of what.
+// Package watch is a server's table of watches. It decides which watchers are notified of an event.
 //
-// Two lists exist for a path, as in ZooKeeper: data watches (getData, exists) and child watches (getChildren). Both are
-// one-shot: an event takes them away. Persistent watches are on both lists and stay. Persistent recursive ones stay,
-// too, hear of everything below their path, but of childrenChanged nowhere. Who is watching in several ways hears once:
+// As in ZooKeeper, a path has data watches (getData, exists) and child watches (getChildren). Both are one-shot: an
+// event removes them. A persistent watch counts as both kinds, and stays. A persistent recursive watch also stays, and
+// covers the whole subtree, but never gets childrenChanged. A watcher with several matching watches is notified once:
 //
 //	event            data  child  persistent  recursive here or above
 //	created          yes   -      yes         yes
@@ -10,11 +10,10 @@
 //	deleted          yes   yes    yes         yes
 //	childrenChanged  -     yes    yes         -
 //
-// A watcher is a value of its owner, such as a connection, with a number that orders it. Registering a watch twice is
-// registering it once. Of a watcher that hears of something little memory is touched: it may be one of thousands that
-// nothing has touched for long. What a watcher may see (its ACLs) is the caller's business at delivery; a one-shot
-// watch is spent all the same.
+// A watcher wraps a value of the caller's, such as a connection, with an id that orders notifications. Registering a
+// watch again has no effect. An event touches little memory per watcher, because it may reach thousands whose memory is
+// cold. The caller checks ACLs at delivery; a one-shot watch is removed even if that check fails.
 //
-// The package is pure and deterministic. A Table is not safe for concurrent use: guard it with the lock under which
-// events and replies find their places (R4).
+// The package is pure and deterministic. A Table is not safe for concurrent use: guard it with the lock that orders
+// events and replies (R4).
 package watch

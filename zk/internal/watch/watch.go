@@ -45,38 +45,38 @@ func (k Kind) modes() modes {
 	return 0
 }
 
-// Table is who watches what. Its zero value is not usable; see New.
+// Table holds the watches of one server. Its zero value is not usable; see New.
 type Table[V any] struct {
-	paths     map[string]*place[V] // none without watches
-	watchers  int                  // with any watch
-	recursive int                  // recursive watches; 0: no parent needs looking at
-	data      int                  // see Stats
+	paths     map[string]*watchedPath[V] // only paths that have watches
+	watchers  int                        // with any watch
+	recursive int                        // recursive watches; 0: no parent needs looking at
+	data      int                        // see Stats
 	child     int
 	bytes     int
-	turn      uint64 // of Trigger
+	turn      uint64 // numbers the calls of Trigger, to detect duplicate watchers
 }
 
-// Watcher is one who watches: what its owner gives as Value, such as a connection, in the order of ID, which no two
-// have. The rest is its table's.
+// Watcher is a receiver of events. The caller sets Value, such as a connection, and a unique ID, which orders
+// notifications. The other fields belong to the Table.
 type Watcher[V any] struct {
 	ID    uint64
 	Value V
 
-	first *armed[V] // its watches, in no order
-	bytes int       // see Bytes
-	told  uint64    // Table.turn of the last event that it heard of
+	first    *armed[V] // its watches, in no order
+	bytes    int       // see Bytes
+	lastTurn uint64    // Table.turn of the last event that it heard of
 }
 
 // armed is a watcher's watches of one path.
 type armed[V any] struct {
 	watcher    *Watcher[V]
 	on         modes
-	at         *place[V]
+	at         *watchedPath[V]
 	prev, next *armed[V] // of the watcher
 }
 
-// place is a path that is watched.
-type place[V any] struct {
+// watchedPath is a path that is watched.
+type watchedPath[V any] struct {
 	path string
 	list []slot[V] // ordered by id
 }
@@ -86,23 +86,24 @@ type slot[V any] struct {
 	a  *armed[V]
 }
 
-func (p *place[V]) find(id uint64) (int, bool) {
+func (p *watchedPath[V]) find(id uint64) (int, bool) {
 	return slices.BinarySearchFunc(p.list, id, func(s slot[V], id uint64) int { return cmp.Compare(s.id, id) })
 }
 
 // New returns an empty table.
-func New[V any]() *Table[V] { return &Table[V]{paths: map[string]*place[V]{}} }
+func New[V any]() *Table[V] { return &Table[V]{paths: map[string]*watchedPath[V]{}} }
 
-// Add arms a watch and reports whether it was not armed already. An unknown kind arms nothing. path is kept, unlike
-// those of other methods.
+// Add arms a watch and reports whether it was not armed already. An unknown kind arms nothing. Unlike the other
+// methods, Add retains path.
 func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	m := kind.modes()
 	if m == 0 {
 		return false
 	}
+
 	p := t.paths[path]
 	if p == nil {
-		p = &place[V]{path: path}
+		p = &watchedPath[V]{path: path}
 		t.paths[path] = p
 	}
 	i, found := p.find(w.ID)
@@ -111,6 +112,7 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 		p.list = slices.Insert(p.list, i, slot[V]{w.ID, a})
 		t.link(a)
 	}
+
 	a := p.list[i].a
 	if a.on&m != 0 {
 		return false
@@ -124,7 +126,7 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	return true
 }
 
-// count follows a change of a watcher's modes at a path.
+// count updates the statistics when a watcher's modes at a path change.
 func (t *Table[V]) count(was, is modes) {
 	t.data += is.in(onData|persistent|recursive) - was.in(onData|persistent|recursive)
 	t.child += is.in(onChild|persistent) - was.in(onChild|persistent)
@@ -169,6 +171,7 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	if len(t.paths) == 0 {
 		return dst
 	}
+
 	var hears, spends modes
 	switch typ {
 	case jute.EventCreated, jute.EventDataChanged:
@@ -180,16 +183,18 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	default:
 		return dst
 	}
+
 	start := len(dst)
 	var turn uint64
-	if t.recursive > 0 { // else each is there once
+	if t.recursive > 0 { // without recursive watches, no watcher can match twice
 		t.turn++
 		turn = t.turn
 	}
 	if p := t.paths[path]; p != nil {
-		dst = p.hear(dst, hears, turn)
+		dst = p.appendWatchers(dst, hears, turn)
 		t.disarm(p, spends)
 	}
+
 	if t.recursive == 0 || hears&recursive == 0 {
 		return dst
 	}
@@ -200,7 +205,7 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 			up = "/"
 		}
 		if p := t.paths[up]; p != nil {
-			dst = p.hear(dst, recursive, turn)
+			dst = p.appendWatchers(dst, recursive, turn)
 		}
 	}
 	if len(dst) > here {
@@ -209,26 +214,27 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	return dst
 }
 
-// hear appends those who watch in one of the ways m and have not been told in this turn, if there is one.
-func (p *place[V]) hear(dst []*Watcher[V], m modes, turn uint64) []*Watcher[V] {
+// appendWatchers appends the watchers that have one of the modes m. If turn is not 0, it skips those already appended
+// in this turn.
+func (p *watchedPath[V]) appendWatchers(dst []*Watcher[V], m modes, turn uint64) []*Watcher[V] {
 	for _, s := range p.list {
 		if s.a.on&m == 0 {
 			continue
 		}
 		w := s.a.watcher
 		if turn != 0 {
-			if w.told == turn {
+			if w.lastTurn == turn {
 				continue
 			}
-			w.told = turn
+			w.lastTurn = turn
 		}
 		dst = append(dst, s.a.watcher)
 	}
 	return dst
 }
 
-// disarm takes modes from everybody who watches a path.
-func (t *Table[V]) disarm(p *place[V], m modes) {
+// disarm removes the modes m from all watchers of a path.
+func (t *Table[V]) disarm(p *watchedPath[V], m modes) {
 	kept := p.list[:0]
 	for _, s := range p.list {
 		was := s.a.on
@@ -244,7 +250,7 @@ func (t *Table[V]) disarm(p *place[V], m modes) {
 }
 
 // shrink keeps the first n watchers of a path.
-func (t *Table[V]) shrink(p *place[V], n int) {
+func (t *Table[V]) shrink(p *watchedPath[V], n int) {
 	clear(p.list[n:])
 	p.list = p.list[:n]
 	if n == 0 {
@@ -330,7 +336,7 @@ type Stats struct {
 	Bytes    int // of all watchers, see Bytes
 }
 
-// Stats counts what the table holds. It takes no time: anybody may ask for it by a four-letter word.
+// Stats returns the table's counts. It takes constant time, because any client can request it with a four-letter word.
 func (t *Table[V]) Stats() Stats {
 	return Stats{Watchers: t.watchers, Paths: len(t.paths), Data: t.data, Child: t.child, Bytes: t.bytes}
 }
@@ -357,10 +363,9 @@ func (t *Table[V]) ByPath(f func(path string, watchers []*Watcher[V])) {
 	}
 }
 
-// Missed tells what a client that reconnects with setWatches has missed of a watch that it had when it had seen
-// everything up to zxid rel: the event to send at once, in which case the watch is spent, or none, in which case it is
-// to be armed. Of a znode that does not exist mzxid and pzxid do not matter. Persistent watches miss nothing that is
-// told here: they are always armed.
+// Missed returns the event that a watch missed while its client was disconnected. rel is the last zxid that the client
+// saw, from setWatches. If missed is true, the caller sends the event at once; otherwise it arms the watch again. mzxid
+// and pzxid are ignored if the znode does not exist. Persistent watches are always armed again.
 func Missed(kind Kind, exists bool, mzxid, pzxid, rel int64) (typ jute.EventType, missed bool) {
 	switch {
 	case kind == Exist && exists:
