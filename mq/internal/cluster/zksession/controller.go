@@ -145,6 +145,9 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 	for _, id := range rd.Suspected {
 		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)
 	}
+	for _, note := range rd.Notes {
+		r.log.Warn("the controller passes over a znode or a topic", "reason", note)
+	}
 	if rd.Watch {
 		wake.Up(r.rewatch)
 	}
