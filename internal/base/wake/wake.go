@@ -2,11 +2,23 @@
 // durably blocked for testing/synctest.
 package wake
 
+import "context"
+
 // Up wakes the goroutine that receives from c, now or when it next receives. It never blocks: wake-ups that the
 // goroutine has not taken yet count as one.
 func Up(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
+	}
+}
+
+// Wait receives from c and returns true, or returns false if ctx ends first.
+func Wait[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -38,7 +38,7 @@ func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c
 			}
 			slow.Store(0)
 			chaosEnd(ctx, t, c)
-			pause(ctx, 2*replicahost.CompactPeriod)
+			pause(ctx, 2*upkeep.CompactPeriod)
 			require.Positive(t, slowed.Load())
 		})
 	})

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 )
 
 func TestCompactionLagsDoNotContradict(t *testing.T) {
@@ -61,7 +61,7 @@ func TestTimesOfCompaction(t *testing.T) {
 			r.mustProduce(name, 0, -1, keyedRecord("k", "old"))
 			r.mustProduce(name, 0, -1, keyedRecord("k", "new"))
 		}
-		pause(ctx, 3*replicahost.CompactPeriod)
+		pause(ctx, 3*upkeep.CompactPeriod)
 		for name := range topics {
 			r.mustProduce(name, 0, -1, keyedRecord("other", "value"))
 		}

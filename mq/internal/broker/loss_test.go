@@ -22,7 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -57,7 +57,7 @@ func withLossStage(t *testing.T, properties map[string]string, fn func(t *testin
 			}
 			s.mustProduce("t", 0, -1, records(nil, fmt.Sprint(i)))
 		}
-		pause(ctx, 2*replicahost.CheckpointPeriod) // for the saved high watermarks
+		pause(ctx, 2*upkeep.CheckpointPeriod) // for the saved high watermarks
 		fn(t, s)
 	})
 }
@@ -378,7 +378,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 			})
 		}
 		reassign(s.order[:2])
-		pause(s.ctx, 2*replicahost.CheckpointPeriod)
+		pause(s.ctx, 2*upkeep.CheckpointPeriod)
 		s.kill(back)
 		reassign(s.order)
 		s.start(back)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 )
 
 // hardened is a topic whose records are synced again before they are acknowledged, after some that were not.
@@ -83,7 +83,7 @@ func TestRelaxedTopicsAreRemembered(t *testing.T) {
 func TestHardenedTopicsAreTrusted(t *testing.T) {
 	onFirst(t, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient, partition int32, h hardened) {
 		h.harden(r)
-		pause(ctx, 3*replicahost.CheckpointPeriod)
+		pause(ctx, 3*upkeep.CheckpointPeriod)
 		r.close()
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))

@@ -28,7 +28,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -67,7 +68,7 @@ func withRot(t *testing.T, copies int, cfg brokercfg.Config, fn func(t *testing.
 		for range rotRecords {
 			w.write()
 		}
-		pause(ctx, replicahost.CheckpointPeriod+time.Second) // for the saved high watermarks, and the first scrub
+		pause(ctx, upkeep.CheckpointPeriod+time.Second) // for the saved high watermarks, and the first scrub
 		fn(t, w)
 	})
 }
@@ -281,7 +282,7 @@ func TestDamageIsFoundByItsReaders(t *testing.T) {
 				w.mustProduce("c", 0, -1, records(nil, rotValue(50+i)))
 			}
 			w.flip(bad, 51)
-			pause(w.ctx, 2*replicahost.CompactPeriod)
+			pause(w.ctx, 2*upkeep.CompactPeriod)
 		},
 	} {
 		t.Run(who, func(t *testing.T) {
@@ -532,7 +533,7 @@ func TestScrubGoesOnAfterARestart(t *testing.T) {
 		for range 6 {
 			w.kill(1)
 			w.start(1)
-			pause(w.ctx, replicahost.ScrubDelay+25*time.Second)
+			pause(w.ctx, repair.ScrubDelay+25*time.Second)
 			require.LessOrEqual(t, w.c.Broker(1).Stats().Repair.ScrubbedBytes, int64(27*4096))
 			if w.c.Broker(1).Stats().Repair.ScrubPasses > 0 {
 				break
@@ -690,7 +691,7 @@ func TestDeletedTopicLeavesNoWatermark(t *testing.T) {
 		saved := func() bool { return bytes.Contains(w.files(1)["broker/offsets"], id[:]) }
 		require.True(t, saved())
 		w.deleteTopic(1, "t")
-		pause(w.ctx, 2*replicahost.CheckpointPeriod)
+		pause(w.ctx, 2*upkeep.CheckpointPeriod)
 		require.False(t, saved())
 	})
 }

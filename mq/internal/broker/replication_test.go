@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -343,7 +344,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader := c.Leader("t", 0)
 		stalled.Store(dataFile(c.Broker(leader), offsetsFile))
-		pause(ctx, 2*replicahost.CheckpointPeriod)
+		pause(ctx, 2*upkeep.CheckpointPeriod)
 		lagging := leader%3 + 1
 		c.memory.Partition(hostName(leader), hostName(lagging))
 		r.mustProduce("t", 0, 1, records(nil, "b"))

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -45,7 +45,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 		require.Greater(t, readAtAStart(), batches*size)
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
-		pause(ctx, replicahost.SettlePeriod+time.Second)
+		pause(ctx, upkeep.SettlePeriod+time.Second)
 		require.Less(t, readAtAStart(), batches*size/3)
 	})
 }

@@ -14,8 +14,8 @@ type effects struct {
 	write      *replicastate.StateWrite
 	read       bool
 	role       bool
-	suspension bool // one has begun or ended
-	hw         bool
+	suspension bool // a suspension has begun or ended
+	hw         bool // the high watermark has moved
 	markDirty  bool // the replica follows, and its fetch position may have changed
 }
 
@@ -28,7 +28,7 @@ func (p *Replica) drainLocked() effects {
 			p.mu.role, fx.role = &role, true
 		}
 		if rd.SuspensionMoved {
-			p.tenure.Add(1)
+			p.suspensionChanges.Add(1)
 			fx.suspension = true
 		}
 		if rd.Role != nil || rd.SuspensionMoved {
@@ -51,24 +51,26 @@ func (p *Replica) drainLocked() effects {
 			}
 		}
 	}
+
 	_, version := p.mu.core.State()
 	all := fx.role || fx.suspension || version != p.mu.version // also wakes followers that have left the ISR
 	p.mu.version = version
 	if fx.hw || all {
 		p.wakeLocked(all || p.mu.referred)
 	}
+
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
 	if !p.mu.behind && p.mu.core.Behind() {
 		p.mu.behind = true
-		p.host.behind.add(p)
+		p.host.behind.Add(p)
 	}
 	if fx.hw {
-		p.host.watermarksDirty.Store(true)
+		p.host.watermarks.dirty.Store(true)
 	}
 	return fx
 }
 
-// wakeLocked wakes consumers that wait for the high watermark, and followers too if all.
+// wakeLocked wakes the consumers that wait for the high watermark. If all is set, it wakes the followers too.
 func (p *Replica) wakeLocked(all bool) {
 	for _, w := range p.mu.watchers {
 		if all || !w.follower {

@@ -12,6 +12,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// A leader's append must not overlap a change of role, and its response must wait until the records are safe.
+//
+//  1. The log inspects the batches while no lock is held.
+//  2. appendWith locks the log, and the core's BeginAppend checks the role and the ISR.
+//  3. The log assigns offsets and writes the batches.
+//  4. finishAppend tells the core, queues the response, and wakes the followers. acknowledge.go sends the response.
+//
+// Invariant: the done function of each append is called exactly once.
+
 // acksOwn is acks=all without a timeout, for a coordinator on this broker, which has to learn the outcome of its write.
 const acksOwn = -2
 
@@ -32,6 +41,7 @@ func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done 
 func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	p.serving.Add(1)
 	p.Append(records, budget, acks, done)
+
 	followers := make([]backend.Watcher, 0, 4)
 	p.mu.Lock()
 	p.serving.Add(-1)
@@ -41,6 +51,7 @@ func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, 
 		}
 	}
 	p.mu.Unlock()
+
 	for _, w := range followers {
 		backend.Serve(w)
 	}
@@ -57,6 +68,7 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 	if p.dir.Load().Refuses(p.topic) {
 		return partition.Appended{}, logdir.ErrFull
 	}
+
 	end := p.log.LEO()
 	a, err := p.log.AppendAsLeader(epoch, in, p.host.cfg.Clock.Now())
 	if err == nil && !a.Duplicate {
@@ -69,12 +81,13 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 // appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
 	p.host.pace.Wake()
-	if p.bypassed() { // the connection may carry records for other directories
+	if p.skipsHungDisk() { // the connection may carry records for other directories
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))
 		return
 	}
-	p.host.awaitRelease()
+
+	p.host.hold.wait()
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {
@@ -98,6 +111,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		done(res)
 		return
 	}
+
 	a, err := change(epoch)
 	p.finishAppend(epoch, a, err, acks, done)
 }
@@ -130,6 +144,7 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 	} else {
 		p.traffic.produced(kerr.None)
 	}
+
 	p.mu.Lock()
 	switch {
 	case err == nil:
@@ -159,6 +174,7 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	p.unlockLog()
+
 	if err != nil || acks == 0 {
 		done(res)
 	}
@@ -173,7 +189,7 @@ func (p *Replica) endAppendLocked() {
 	c.Synced(p.log.SyncedEnd())
 	p.use()
 	if p.mu.retains && p.log.RetentionDue() {
-		p.host.retainSoon(p)
+		p.host.upkeep.RetainSoon(&p.upkeep)
 	}
 }
 

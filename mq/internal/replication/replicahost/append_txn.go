@@ -26,6 +26,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		done(backend.Joined{Code: kerr.InvalidProducerEpoch})
 		return
 	}
+
 	first := t.Sequence
 	if t.Add { // each transaction has its own epoch and starts at sequence 0; earlier batches may have gone to the last leader
 		first = min(first, 0)
@@ -77,7 +78,7 @@ func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func
 		return
 	}
 	p.appendWith(epoch, acksOwn, func(epoch int32) (partition.Appended, error) {
-		if l.tenure != anyTenure && l.tenure != p.tenure.Load() {
+		if l.suspensionChanges != ignoreSuspensions && l.suspensionChanges != p.suspensionChanges.Load() {
 			return partition.Appended{}, partition.ErrFencedEpoch
 		}
 		return p.appendToLog(epoch, in.Guarded(guard))
@@ -115,6 +116,7 @@ func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionAct
 	if closed {
 		return nil, kerr.NotLeaderOrFollower
 	}
+
 	all := p.log.Producers()
 	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(all))
 	for _, q := range all {

@@ -7,31 +7,33 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// confirmPause is the time between two looks at the followers' fetches.
+// confirmPause is the time between two checks of the followers' fetches.
 const confirmPause = 20 * time.Millisecond
 
 // Unconfirmed implements backend.Logs.
 //
-// The client of ZooKeeper gives up its connection before the session can expire, but a leader is suspended only seconds
-// after that, when its followers have been silent for long. A successor may acknowledge records meanwhile. So without a
-// connection, a leader waits for the next fetch of each member of its ISR.
+// The ZooKeeper client gives up its connection before the session can expire. A leader is suspended only seconds later,
+// once its followers have been silent for long enough, and a successor may acknowledge records in between. So while the
+// client has no connection, a leader waits for the next fetch of each member of its ISR.
 func (h *Host) Unconfirmed(ctx context.Context, leaders []backend.Partition) map[backend.Partition]bool {
 	if h.sessionIsSure() {
 		return nil
 	}
+
 	marks := map[*Replica]int64{}
 	for _, leader := range leaders {
 		p := leader.(*Replica)
 		p.with(func(c *replicastate.Replica) { marks[p] = c.Fetches() })
 	}
-	h.vitals.round.Add(1)
+	h.watchdog.RepeatFetches()
 	h.pace.Wake()
 
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(h.quietTicks())*replicaTick)
+	ctx, cancel := context.WithTimeout(ctx, h.watchdog.QuietPeriod())
 	defer cancel()
 	for {
 		maps.DeleteFunc(marks, (*Replica).confirmed)
@@ -57,3 +59,10 @@ func (p *Replica) confirmed(mark int64) (ok bool) {
 	p.with(func(c *replicastate.Replica) { ok = c.Confirmed(mark) })
 	return ok
 }
+
+// ClientImage returns the image for responses that tell clients where to go. See health.Watchdog.ClientImage.
+func (h *Host) ClientImage() (img *metadata.Image, dismiss bool) { return h.watchdog.ClientImage() }
+
+// FollowerFetched is called for each request of a follower's fetch session. When its result has changed, the session
+// shows all its open fetches to their replicas again.
+func (h *Host) FollowerFetched() (round int64) { return h.watchdog.FollowerFetched(h.ticks.Load()) }

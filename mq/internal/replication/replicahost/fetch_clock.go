@@ -15,6 +15,6 @@ func (f *fetchLoop) hearClock(resp *kmsg.FetchResponse, began time.Time) {
 		return
 	}
 	if report, ok := clock.ParseReport(wire.Tagged(&resp.UnknownTags, wire.ClockTag)); ok {
-		f.host.cfg.Clock.Hear(int64(f.leader), report)
+		f.cfg.Clock.Hear(int64(f.leader), report)
 	}
 }

@@ -9,9 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
@@ -25,13 +23,12 @@ type fetcherKey struct {
 // the part that other goroutines share; fetchLoop is the rest.
 type fetcher struct {
 	fetcherKey
-	host        *Host
+	*fetchConfig
 	cancel      context.CancelFunc
 	wake        chan struct{}
 	inspections atomic.Int64 // calls of inspect
-	// askedAt is the tick, plus one, since which the fetcher waits for its leader; 0 if it does not. answeredAt is the
-	// tick of the last response.
-	askedAt, answeredAt atomic.Int64
+	// requestedAt and respondedAt are for the watchdog; see health.Fetcher.
+	requestedAt, respondedAt atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -108,39 +105,6 @@ func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
 	return err
 }
 
-// assign gives a replica to its leader's fetcher, or to none. It is called with each role in order, while the log is
-// locked.
-func (h *Host) assign(p *Replica, role replicastate.Role) {
-	h.fetchers.Lock()
-	defer h.fetchers.Unlock()
-	follows := role.Kind == replicastate.Follower && role.Leader != zklayout.NoLeader && !h.fetchers.closed
-	key := fetcherKey{role.Leader, p.dir.Load()}
-	if f := p.fetcher.Load(); f != nil && (!follows || f.fetcherKey != key) {
-		p.fetcher.Store(nil)
-		f.mu.Lock()
-		delete(f.mu.parts, p)
-		f.mu.dirty[p] = struct{}{}
-		f.mu.Unlock()
-		f.wakeUp()
-	}
-	if !follows {
-		return
-	}
-	f := h.fetchers.m[key]
-	if f == nil {
-		ctx, cancel := context.WithCancel(h.ctx)
-		f = &fetcher{fetcherKey: key, host: h, cancel: cancel, wake: make(chan struct{}, 1)}
-		f.mu.parts, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
-		h.fetchers.m[key] = f
-		h.wg.Go(func() { newFetchLoop(f).run(ctx) })
-	}
-	f.mu.Lock()
-	f.mu.parts[p] = struct{}{}
-	f.mu.Unlock()
-	p.fetcher.Store(f)
-	f.markDirty(p)
-}
-
 // changeFetcher gives a replica that has moved to the fetcher of its new directory.
 func (p *Replica) changeFetcher() {
 	defer p.Pause()()
@@ -148,28 +112,6 @@ func (p *Replica) changeFetcher() {
 	role, closed := p.mu.applied, p.mu.closed
 	p.mu.Unlock()
 	if !closed {
-		p.host.assign(p, role)
-	}
-}
-
-// closeFetchers stops all fetchers for good.
-func (h *Host) closeFetchers() {
-	h.fetchers.Lock()
-	defer h.fetchers.Unlock()
-	h.fetchers.closed = true
-	for _, f := range h.fetchers.m {
-		f.cancel()
-	}
-}
-
-// closeFetchersOf stops the fetchers of a directory that has no replicas any more.
-func (h *Host) closeFetchersOf(d *logdir.Dir) {
-	h.fetchers.Lock()
-	defer h.fetchers.Unlock()
-	for key, f := range h.fetchers.m {
-		if key.dir == d {
-			f.cancel()
-			delete(h.fetchers.m, key)
-		}
+		p.host.fetchers.assign(p, role)
 	}
 }

@@ -12,22 +12,20 @@ import (
 
 // Find implements backend.Logs.
 func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
-	name := partitionName{topic, index}
-	h.mu.RLock()
-	p := h.mu.byName[name]
-	h.mu.RUnlock()
-	if p = h.unlessDeleted(p); p != nil && p.leads.Load() {
+	p := h.unlessDeleted(h.replicas.byName(topic, index))
+	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
+
 	img := h.imageAfterFailover()
 	mp := img.Partition(topic, index)
 	if mp == nil {
 		return nil, kerr.UnknownTopicOrPartition
 	}
-	if h.aboutToLead(mp) && !p.turnsAway() {
+	if h.aboutToLead(mp) && !p.rejectsRequests() {
 		p = h.awaitLeading(logdir.Key{Topic: img.Topics.Get(topic).ID, Index: index})
 	}
-	if p == nil || p.turnsAway() {
+	if p == nil || p.rejectsRequests() {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	return p, kerr.None
@@ -40,16 +38,17 @@ func (h *Host) FindByID(topic zklayout.ID, index int32) (backend.Partition, kerr
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
+
 	t := h.imageAfterFailover().TopicByID(topic)
 	switch {
 	case t == nil:
 		return nil, kerr.UnknownTopicID
 	case index < 0 || int(index) >= len(t.Partitions):
 		return nil, kerr.UnknownTopicOrPartition
-	case h.aboutToLead(&t.Partitions[index]) && !p.turnsAway():
+	case h.aboutToLead(&t.Partitions[index]) && !p.rejectsRequests():
 		p = h.awaitLeading(key)
 	}
-	if p == nil || p.turnsAway() {
+	if p == nil || p.rejectsRequests() {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	return p, kerr.None
@@ -72,8 +71,8 @@ func (h *Host) Replica(topic zklayout.ID, index int32) backend.Partition {
 	return nil
 }
 
-// imageAfterFailover returns the image after a failover that is under way: another broker may already have told the
-// client that this one leads.
+// imageAfterFailover waits for a failover that is under way, and returns the image. Another broker may already have
+// told the client that this one leads.
 func (h *Host) imageAfterFailover() *metadata.Image {
 	h.view.AwaitFailover(false)
 	return h.view.Image()
@@ -83,7 +82,8 @@ func (h *Host) imageAfterFailover() *metadata.Image {
 // does not lead yet, it soon will.
 func (h *Host) aboutToLead(mp *metadata.Partition) bool {
 	session := h.view.Session()
-	return session != nil && mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == "" && mp.State.LeaderIncarnation == session.Incarnation()
+	elected := mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == ""
+	return elected && session != nil && mp.State.LeaderIncarnation == session.Incarnation()
 }
 
 // leadWait is how long a request waits for a replica that is about to lead. Without the wait, the first request after
@@ -95,11 +95,10 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 	deadline := time.NewTimer(leadWait)
 	defer deadline.Stop()
 	for {
-		h.mu.RLock()
-		next := h.mu.progress
-		h.mu.RUnlock()
+		next := h.replicas.nextProgress()
 		p := h.ByKey(key)
-		if h.isBroken(key) || (p != nil && (p.leads.Load() || p.failed())) {
+		decided := p != nil && (p.leads.Load() || p.failed())
+		if decided || h.replicas.isBroken(key) {
 			return p
 		}
 		select {
@@ -110,10 +109,4 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 			return p
 		}
 	}
-}
-
-// partitionName identifies a partition by its topic's name.
-type partitionName struct {
-	topic string
-	index int32
 }

@@ -14,7 +14,7 @@ import (
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
-	p.patch(req, rp)
+	p.repair.Patch(req, rp)
 	resp := replicastate.FetchResponse{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
@@ -22,6 +22,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	if rp.DivergingEpoch.Epoch >= 0 {
 		resp.DivergingEpoch, resp.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
 	}
+
 	p.lockLog()
 	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
 		resp.Erased = erased
@@ -35,6 +36,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	action := p.mu.core.HandleFetch(resp, len(rp.RecordBatches) > 0)
 	fx := p.drainLocked()
 	p.mu.Unlock()
+
 	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
@@ -48,14 +50,16 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 			p.log.CaughtUp()
 		}
 	}
+
 	p.mu.Lock()
 	more := p.drainLocked()
 	if p.mu.savedMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
-		p.host.watermarksDirty.Store(true)
+		p.host.watermarks.dirty.Store(true)
 	}
 	p.mu.Unlock()
 	p.applyRole()
 	p.unlockLog()
+
 	fx.role, more.role = false, false
 	p.carryOut(&fx)
 	p.carryOut(&more)
@@ -82,13 +86,14 @@ func (p *Replica) followStart(start int64) {
 // change carries out the core's action on the log, and reports the result to the core. The log is locked.
 func (p *Replica) change(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
 	if action.Kind == replicastate.Truncate || action.Kind == replicastate.Reset {
-		if err := p.prepareCut(action); err != nil {
+		if err := p.prepareTruncation(action); err != nil {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.mu.core.CancelChange()
 			return err
 		}
 	}
+
 	var end int64
 	switch action.Kind {
 	case replicastate.Append:
@@ -111,6 +116,7 @@ func (p *Replica) change(action replicastate.Action, epoch int32, rp *kmsg.Fetch
 	case replicastate.Ignore, replicastate.Stale:
 		return nil
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {

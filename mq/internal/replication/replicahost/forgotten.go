@@ -8,17 +8,17 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// An ensemble that has lost a part of its log knows less than the broker's disk: it lacks topics, partitions or leader
-// epochs. Epochs are raised at once. Topics stay untouched on the disk until a person asks for them (R12).
+// An ensemble that has lost part of its log lacks topics, partitions or leader epochs that the broker's disk has. The
+// broker raises such epochs at once. It leaves such topics untouched on the disk until an operator recovers them (R12).
 
 const (
 	// epochsSkipped is how far a leader epoch is raised beyond the log's last one. Clients and transaction markers may
@@ -45,23 +45,31 @@ func (h *Host) FindForgotten() []logdir.Forgotten {
 	return h.dirs.Forgotten(func(id zklayout.ID) int { return knownPartitions(img, id) })
 }
 
-// Forgotten returns the topics that the start found forgotten, without those that the image has shown since.
-func (h *Host) Forgotten() []logdir.Forgotten {
-	img := h.view.Image()
-	h.forgotten.Lock()
-	defer h.forgotten.Unlock()
-	h.forgotten.topics = slices.DeleteFunc(h.forgotten.topics, func(f logdir.Forgotten) bool {
-		return knownPartitions(img, f.ID) >= f.Partitions
-	})
-	return slices.Clone(h.forgotten.topics)
+// forgottenTopics are the topics that have files here, and that the ensemble did not know at the start.
+type forgottenTopics struct {
+	image func() *metadata.Image
+
+	mu     sync.Mutex
+	topics []logdir.Forgotten
 }
 
-func (h *Host) noteForgotten() {
-	found := h.FindForgotten()
-	h.forgotten.Lock()
-	defer h.forgotten.Unlock()
-	h.forgotten.topics = found
+func (f *forgottenTopics) set(topics []logdir.Forgotten) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.topics = topics
 }
+
+// current returns the topics that are still forgotten, and drops the others for good.
+func (f *forgottenTopics) current() []logdir.Forgotten {
+	img := f.image()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.topics = slices.DeleteFunc(f.topics, func(t logdir.Forgotten) bool { return knownPartitions(img, t.ID) >= t.Partitions })
+	return slices.Clone(f.topics)
+}
+
+// Forgotten returns the topics that the start found forgotten, without those that the image has shown since.
+func (h *Host) Forgotten() []logdir.Forgotten { return h.forgotten.current() }
 
 // IsOnlyBroker reports whether the ensemble knows of no other broker, alive or not.
 func (h *Host) IsOnlyBroker() bool {
@@ -73,11 +81,12 @@ func (h *Host) IsOnlyBroker() bool {
 	return true
 }
 
-// DescribeForgotten names forgotten topics, and the way on if there is one. It returns "" for none.
+// DescribeForgotten names forgotten topics, and says what the operator can do. It returns "" if there are none.
 func (h *Host) DescribeForgotten(topics []logdir.Forgotten) string {
 	if len(topics) == 0 {
 		return ""
 	}
+
 	var names []string
 	for _, f := range topics[:min(len(topics), forgottenNamedMax)] {
 		names = append(names, f.String())
@@ -85,25 +94,12 @@ func (h *Host) DescribeForgotten(topics []logdir.Forgotten) string {
 	if more := len(topics) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
+
 	text := "ZooKeeper has forgotten " + strings.Join(names, ", ") + ", whose records are on the disk"
 	if !h.IsOnlyBroker() {
 		return text + ": they stay there, and vivarium dump-log reads them"
 	}
 	return text + ": stop the process and run " + logdir.RecoverAdvice(cmp.Or(h.cfg.Owner.Root, h.dirs.All()[0].Path()))
-}
-
-// watermarksOfForgotten returns the saved high watermarks of forgotten partitions. They are kept because only they
-// tell how many partitions such a topic has.
-func (h *Host) watermarksOfForgotten(d *logdir.Dir) (offsets []partition.Offset) {
-	for _, f := range h.Forgotten() {
-		for i := f.Known; i < f.Partitions; i++ {
-			key := logdir.Key{Topic: f.ID, Index: int32(i)}
-			if h.ByKey(key) == nil {
-				offsets = append(offsets, partition.Offset{TopicID: f.ID, Partition: key.Index, Offset: d.SavedWatermark(key)})
-			}
-		}
-	}
-	return offsets
 }
 
 // raiseEpochs moves each partition's leader epoch beyond that of its log, where the ensemble has fallen behind. A log
@@ -112,9 +108,11 @@ func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metad
 	for _, p := range h.All() {
 		t, mp := h.assigned(img, p.key)
 		last := p.log.LatestEpoch()
-		if mp == nil || last < 0 || (mp.Version >= 0 && last <= mp.State.LeaderEpoch) {
+		epochKnown := mp != nil && mp.Version >= 0 && last <= mp.State.LeaderEpoch
+		if mp == nil || last < 0 || epochKnown {
 			continue
 		}
+
 		raise := func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := state.Clone()
 			next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation

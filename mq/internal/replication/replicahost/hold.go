@@ -1,19 +1,26 @@
 package replicahost
 
 import (
+	"sync/atomic"
 	"time"
-
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 // HoldAppends makes every append that a leader begins from now on wait, until release is called or the lease ends.
 // Appends under way and replication go on. release reports whether appends were still being held. HoldAppends returns
 // nil if they are held already.
-func (h *Host) HoldAppends(lease time.Duration) (release func() bool) {
+func (h *Host) HoldAppends(lease time.Duration) (release func() bool) { return h.hold.begin(lease) }
+
+// appendHold stops the leaders' appends while a backup chooses its offsets.
+type appendHold struct {
+	held atomic.Pointer[chan struct{}] // nil unless appends are held; the channel is closed at their release
+}
+
+func (h *appendHold) begin(lease time.Duration) (release func() bool) {
 	released := make(chan struct{})
 	if !h.held.CompareAndSwap(nil, &released) {
 		return nil
 	}
+
 	end := func() bool {
 		held := h.held.CompareAndSwap(&released, nil)
 		if held {
@@ -28,18 +35,9 @@ func (h *Host) HoldAppends(lease time.Duration) (release func() bool) {
 	}
 }
 
-// awaitRelease waits while appends are held. It waits for one hold only, so no series of them stops an append for long.
-func (h *Host) awaitRelease() {
+// wait waits while appends are held. It waits for one hold only, so that a series of holds cannot starve an append.
+func (h *appendHold) wait() {
 	if released := h.held.Load(); released != nil {
 		<-*released
 	}
-}
-
-// Leadership returns the epoch in which the replica leads, and its high watermark. ok is false if it does not lead.
-func (p *Replica) Leadership() (epoch int32, highWatermark int64, ok bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	role := p.mu.core.Role()
-	highWatermark, _ = p.mu.core.HighWatermark()
-	return role.Epoch, highWatermark, role.Kind == replicastate.Leader && !p.mu.closed
 }

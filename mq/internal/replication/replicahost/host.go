@@ -1,7 +1,6 @@
 package replicahost
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -11,18 +10,18 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
 // Hooks are how a Host reaches the coordinators and the server above it. They do not block.
@@ -40,136 +39,104 @@ type Hooks struct {
 	Unblock func()
 }
 
-// Host owns a broker's replicas. It opens, configures and closes them as the image says, ticks them, and runs one
-// fetcher for each broker that leads some of them.
-type Host struct {
-	pace *beat.Pace // nil outside of tests
+// env holds the values that the Host and its parts share. They do not change after New.
+type env struct {
+	ctx  context.Context
+	cfg  *brokercfg.Config
+	self int32
+	log  *slog.Logger
+	dirs *logdir.Set
+	view *zksession.View
+	pace *beat.Pace      // nil outside of tests
+	wg   *sync.WaitGroup // all goroutines of the host and its parts
+}
 
+// assigned returns a partition and its topic, or nil if this broker has no replica of it.
+func (e *env) assigned(img *metadata.Image, key logdir.Key) (*metadata.Topic, *metadata.Partition) {
+	return img.AssignedTo(e.self, key.Topic, key.Index)
+}
+
+// registeredSession returns the session in which the broker is registered, or nil.
+func (e *env) registeredSession() *zksession.Session {
+	if session := e.view.Session(); session != nil && session.Incarnation() >= 0 {
+		return session
+	}
+	return nil
+}
+
+// Host opens, configures and closes a broker's replicas as the image says, and ticks them.
+type Host struct {
 	// Hooks are set before Start.
 	Hooks
+	env
 
-	cfg    *brokercfg.Config
-	self   int32
-	log    *slog.Logger
-	dirs   *logdir.Set
-	dialer *peer.Dialer
-	view   *zksession.View
-	ctx    context.Context
-	wg     sync.WaitGroup // all goroutines of the host
+	replicas   *registry
+	fetchers   *fetcherPool
+	states     *stateReader
+	marks      *offlineMarks
+	reopener   *reopener
+	moves      *mover
+	watermarks *watermarkFiles
+	forgotten  *forgottenTopics
+	watchdog   *health.Watchdog
+	repairs    *repair.Repairer
+	upkeep     *upkeep.Scheduler
 
-	mu struct {
-		sync.RWMutex
-		closed bool
-		byName map[partitionName]*Replica
-		topics map[string]*hostedTopic
-		byID   map[logdir.Key]*Replica
-		broken map[logdir.Key]struct{} // replicas that cannot be opened
-		// progress is closed and replaced whenever an image has been applied.
-		progress chan struct{}
-		released Traffic // the counts of replicas that have been closed
-	}
-	fetchers struct {
-		sync.Mutex
-		closed bool
-		m      map[fetcherKey]*fetcher
-	}
-	wakeOpens chan struct{} // of retryOpens
-	// pending is the work that waits for run: the changed topics, or with all, every topic.
+	// pending is the work that waits for run.
 	pending struct {
 		sync.Mutex
-		topics map[string]struct{}
-		all    bool
-		synced []zklayout.ID // topics that syncHardened has synced
-		strays []string      // topics for dropStrays
+		topics map[string]struct{} // topics that have changed
+		all    bool                // every topic counts as changed
+		synced []zklayout.ID       // topics that syncHardened has synced
+		strays []string            // topics for dropStrays
 	}
 	wake     chan struct{}
 	applying chan struct{} // held by run while it applies an image; see pauseRun
-	// grown are the replicas that have grown by a segment since retention was last applied.
-	grown struct {
-		sync.Mutex
-		logs []*Replica
-	}
-	wakeRetention chan struct{}
-	wakeMarks     chan struct{}
-	compaction    compactionProgress
 
-	moves                            dirMoves
-	leaderThrottle, followerThrottle *throttle
+	ticks  atomic.Int64       // the clock of the replicas' cores
+	behind wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
 
-	// forgotten are the topics that have files here, and that the ensemble did not know at the start.
-	forgotten struct {
-		sync.Mutex
-		topics []logdir.Forgotten
-	}
-
-	setAside atomic.Int64 // records
-	vitals   vitals
-	repairs  repairs
-	failed   replicaSet // replicas to open again
-
-	held atomic.Pointer[chan struct{}] // nil unless a backup holds appends; closed when it lets them go
-
-	ticks           atomic.Int64 // the clock of the replicas' cores
-	watermarksDirty atomic.Bool  // a high watermark has changed since they were saved
-	// Periodic work visits only these sets: behind are leaders with a follower that lacks records, used were read or
-	// written since the last checkpoint, and flushed may have a flush.ms.
-	behind, used, flushed replicaSet
-	// stale are the replicas whose partition state has to be read again.
-	stale     replicaSet
-	wakeStale chan struct{}
-	compacted replicaSet // replicas that may belong to a compacted topic
-	// discarded are the replicas whose files may hold records that their logs no longer have.
-	discarded replicaSet
-	// journalWait is the least partition.Settings.EraseWait that a replica has had in this run, in nanoseconds.
-	journalWait atomic.Int64
+	leaderThrottle *throttle
+	hold           appendHold
+	setAside       atomic.Int64 // how many records the replicas have set aside
 }
 
-// New returns a host without replicas, which works until ctx ends.
-func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
-	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
-	h.wakeMarks, h.applying = make(chan struct{}, 1), make(chan struct{}, 1)
-	h.pace = memnet.Pace(cfg.Network)
-	h.wakeStale, h.wakeOpens = make(chan struct{}, 1), make(chan struct{}, 1)
-	h.moves.wake, h.moves.lock = make(chan struct{}, 1), make(chan struct{}, 1)
-	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
-	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
-	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
-	h.journalWait.Store(int64(journalPauseMax))
-	h.repairs.init()
-	dirs.PackWhen(h.crowded)
-	h.fetchers.m = map[fetcherKey]*fetcher{}
-	h.pending.topics = map[string]struct{}{}
-	return h
-}
-
-// crowded reports whether new partitions are to be packed: the broker has many replicas, and every broker supports
+// shouldPack reports whether new partitions are to be packed: the broker has many replicas, and every broker supports
 // packing.
-func (h *Host) crowded() bool {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return int64(len(h.mu.byID)) >= h.cfg.LogPackMinReplicas && h.view.Image().Packs()
+func (h *Host) shouldPack() bool {
+	return int64(h.replicas.count()) >= h.cfg.LogPackMinReplicas && h.view.Image().Packs()
 }
 
 // Start starts the host's goroutines.
 func (h *Host) Start() {
 	h.wg.Go(h.run)
 	h.wg.Go(h.tick)
-	h.wg.Go(h.readStates)
-	h.wg.Go(h.upkeep)
-	h.wg.Go(h.expire)
-	h.wg.Go(h.settleLogs)
-	h.wg.Go(h.retainGrown)
-	h.wg.Go(h.erase)
-	h.wg.Go(h.flush)
-	h.wg.Go(h.markOffline)
-	h.wg.Go(h.runMoves)
-	h.wg.Go(h.tendRepairs)
-	h.wg.Go(h.retryOpens)
+	h.wg.Go(h.states.run)
+	h.upkeep.Start(h.wg)
+	h.wg.Go(h.marks.run)
+	h.wg.Go(h.moves.run)
+	h.wg.Go(func() { h.repairs.Run(h.reopener.round) })
+	h.wg.Go(func() { h.reopener.retryOpens(h.ChangedAll) })
 	for _, d := range h.dirs.All() {
-		h.wg.Go(func() { h.tendDisk(d) })
+		h.wg.Go(func() { h.superviseDir(d) })
 	}
-	if h.cfg.LogCleanerEnable {
-		h.wg.Go(h.compact)
+}
+
+// tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
+// log must not keep other leaders from noticing that a follower lags.
+func (h *Host) tick() {
+	tick := h.pace.New(health.Tick)
+	defer tick.Stop()
+	for wake.Wait(h.ctx, tick.C) {
+		tick.Again()
+		h.watchdog.Check(int(h.ticks.Add(1)))
+		for p := range h.behind.Take() {
+			h.pace.Wake()
+			p.mu.Lock()
+			p.mu.behind = false // drainLocked sets it again if a follower still lags
+			p.mu.Unlock()
+			p.with(func(*replicastate.Replica) {})
+		}
 	}
 }
 
@@ -195,248 +162,58 @@ func (h *Host) wakeUp() { wake.Up(h.wake) }
 
 // run applies each new image to the replicas, until the host ends.
 func (h *Host) run() {
-	for woken(h, h.wake) {
-		session := h.view.Session()
-		if session == nil || session.Incarnation() < 0 {
+	for wake.Wait(h.ctx, h.wake) {
+		session := h.registeredSession()
+		if session == nil {
 			continue // Register wakes this loop again
 		}
+
 		resume := h.pauseRun()
 		h.pending.Lock()
 		topics, all, synced := h.pending.topics, h.pending.all, h.pending.synced
 		h.pending.topics, h.pending.all, h.pending.synced = map[string]struct{}{}, false, nil
 		h.pending.Unlock()
-		h.vitals.applyingAt.Store(h.ticks.Load() + 1)
+		h.watchdog.BeginApply(h.ticks.Load())
 		h.forgetHardened(synced) // before anything is relaxed again
+
 		img := h.view.Image()
 		if all {
 			for name := range img.Topics.Keys() {
 				topics[name] = struct{}{}
 			}
-			for _, name := range h.hostedTopics() {
+			for _, name := range h.replicas.topicNames() {
 				topics[name] = struct{}{}
 			}
 		}
-		h.setAsideGranted(img, topics)
+
+		h.repairs.SetAsideGranted(img, topics, func(key logdir.Key) { h.closeBroken(h.ByKey(key)) })
 		h.closeFailed(topics)
 		h.noteRelaxed(img, slices.Collect(maps.Keys(topics)))
 		for name := range topics {
-			h.follow(img, name, session.Incarnation())
+			h.applyTopic(img, name, session.Incarnation())
 		}
-		h.progressed()
+		h.replicas.progressed()
+
 		h.dropTombstoned(img, session)
 		h.dropStrays(img, session)
-		h.discardJournals(img)
-		h.vitals.applyingAt.Store(0)
+		h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
+		h.watchdog.EndApply()
 		resume()
 	}
 }
 
-// pauseRun waits until no image is being applied, and lets its caller alone open and close replicas until resume.
+// pauseRun waits until no image is being applied. Until resume is called, only the caller may open and close replicas.
 func (h *Host) pauseRun() (resume func()) {
 	h.applying <- struct{}{}
 	return func() { <-h.applying }
 }
 
-// opened records whether a partition could be opened. Requests do not wait for one that could not.
-func (h *Host) opened(key logdir.Key, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.mu.broken, key)
-	if err != nil {
-		h.mu.broken[key] = struct{}{}
-	}
-}
-
-// isBroken reports whether a partition could not be opened.
-func (h *Host) isBroken(key logdir.Key) bool {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	_, broken := h.mu.broken[key]
-	return broken
-}
-
-// lagTicks is replica.lag.time.max in ticks.
-func (h *Host) lagTicks() int { return int(max(h.cfg.ReplicaLagTimeMax/replicaTick, 1)) }
-
-// live reports whether a broker is registered and not suspected to be dead.
-func (h *Host) live(broker int32) bool {
-	img := h.view.Image()
-	return img.Brokers[broker] != nil && !img.Suspected(broker)
-}
-
-// configure applies changed settings or a changed assignment.
-func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTicks int) {
-	p.mu.Lock()
-	same := p.mu.settings == *s && slices.Equal(p.mu.replicas, replicas)
-	p.mu.settings, p.mu.replicas = *s, replicas
-	p.mu.Unlock()
-	if same {
-		return
-	}
-	if !s.Durable {
-		p.relaxed.Store(true) // set before the first unsynced record is acknowledged, and cleared after the last
-	}
-	p.log.Configure(s.Log)
-	p.host.noteEraseWait(s)
-	p.relaxed.Store(!s.Durable)
-	p.with(func(c *replicastate.Replica) {
-		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
-		p.flushLater()
-		p.compactLater(s)
-		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).
-		c.Configure(replicastate.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})
-	})
-}
-
-// openLog opens a log that reports to p, which may be nil.
-func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, p *Replica) (*partition.Partition, error) {
-	cfg := d.LogConfig(key)
-	cfg.Settings, cfg.Logger = s.Log, h.log
-	if p != nil {
-		cfg.Clock = h.cfg.Clock
-		cfg.OnSynced, cfg.OnError, cfg.OnDiscard = func(int64) { p.synced() }, p.Fail, p.eraseLater
-	}
-	return partition.Open(cfg)
-}
-
-// open opens a replica and makes it visible to requests.
-func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*Replica, error) {
-	p := &Replica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
-	h.dirs.PlacePreferred(name, key)
-	d, err := h.dirs.Home(key)
-	if err == nil {
-		err = cmp.Or(d.Unstage(key), d.CreateBesideJournal(key))
-	}
-	if err != nil {
-		return nil, err
-	}
-	p.dir.Store(d)
-	log, err := h.openLog(d, key, s, p)
-	if err != nil {
-		d.ProbeSoon()
-		return nil, err
-	}
-	marked, err := log.Damage()
-	if err != nil {
-		log.Abort()
-		return nil, err
-	}
-	p.log = log
-	p.mu.acks = map[uint64]ackWaiter{}
-	p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
-	p.mu.settings, p.mu.replicas = *s, replicas
-	p.flushLater()
-	p.relaxed.Store(!s.Durable)
-	starting := incarnation < 0 || h.isBroken(key)
-	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
-		p.mu.savedMax = d.SavedWatermark(key)
-	}
-	found := replicastate.Log{
-		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
-	}
-	damaged := h.resumeRepair(p, &found, marked)
-	p.mu.core = replicastate.New(h.healthConfig(key, replicastate.Config{
-		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
-		CompareTicks: inTicks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
-	}), found, log)
-	p.mu.core.SetDamaged(damaged)
-	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.pending(key) {
-		h.logLost(p, lost, len(replicas) == 1)
-	}
-	p.mu.applied = p.mu.core.Role()
-	h.mu.Lock()
-	if h.mu.closed {
-		h.mu.Unlock()
-		log.Abort()
-		return nil, kerr.ErrClosed
-	}
-	h.mu.byName[partitionName{name, key.Index}], h.mu.byID[key] = p, p
-	h.topicLocked(name).replicas[p] = struct{}{}
-	h.mu.Unlock()
-	p.compactLater(s)
-	h.noteEraseWait(s)
-	p.eraseLater() // the last process may have left something
-	if h.dirs.Several() {
-		p.failWithDisk()              // watchDisk may have missed this replica
-		h.watermarksDirty.Store(true) // the file of high watermarks records where an empty replica lives
-	}
-	// If the broker has registered again meanwhile, Register has missed this replica.
-	if session := h.view.Session(); session != nil && session.Incarnation() != incarnation {
-		p.register(session.Incarnation())
-	}
-	return p, nil
-}
-
-// register tells the replica that the broker has a new incarnation.
-func (p *Replica) register(incarnation int64) {
-	p.withRoleApplied(func(c *replicastate.Replica) { c.Register(incarnation) })
-}
-
-// release closes a replica that is no longer assigned to this broker. Its data stays on disk.
-func (h *Host) release(p *Replica, clean bool) {
-	h.mu.Lock()
-	h.keepTrafficLocked(p)
-	delete(h.mu.byID, p.key)
-	if i := (partitionName{p.topic, p.key.Index}); h.mu.byName[i] == p {
-		delete(h.mu.byName, i)
-	}
-	if t := h.mu.topics[p.topic]; t != nil {
-		t.applied = nil
-		delete(t.replicas, p)
-		if len(t.replicas) == 0 {
-			delete(h.mu.topics, p.topic)
-		}
-	}
-	h.mu.Unlock()
-	if err := p.close(clean); err != nil {
-		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.Index, "err", err)
-	}
-	h.assign(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader}) // after close has applied the last pending role
-	h.RoleChanged(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: 1<<31 - 1})
-}
-
-// dropTombstoned deletes the data of deleted topics, and confirms each deletion (R12).
-func (h *Host) dropTombstoned(img *metadata.Image, session *zksession.Session) {
-	for id, t := range img.Tombstones {
-		if t.Confirmed[h.self] || !slices.Contains(t.Brokers(), h.self) {
-			continue
-		}
-		remove := func() error { return h.deleteTopic(t.Topic, id, len(t.Replicas)) }
-		if err := session.ConfirmDeletion(id, remove, h.wakeUp); err != nil {
-			h.log.Error("a deleted topic's data cannot be deleted", "topic", t.Topic, "id", id.String(), "err", err)
-		}
-	}
-}
-
-// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files until it returns: waiting
-// for it would block the topic's name.
-func (h *Host) deleteTopic(name string, id zklayout.ID, partitions int) error {
-	for _, p := range h.OfTopic(name) {
-		if p.key.Topic == id {
-			h.release(p, true)
-		}
-	}
-	h.mu.Lock()
-	maps.DeleteFunc(h.mu.broken, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
-	h.mu.Unlock()
-	h.dirs.Forget(id, partitions)
-	h.watermarksDirty.Store(true) // vivarium repair takes a high watermark without files for a lost partition
-	return h.dirs.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })
-}
-
-// ByKey returns the open replica of a partition, or nil.
-func (h *Host) ByKey(key logdir.Key) *Replica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.mu.byID[key]
-}
-
 // roleChanged is called after a role has been applied to a replica's log. The log is locked.
 func (h *Host) roleChanged(p *Replica, role replicastate.Role) {
 	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
-	h.assign(p, role)
+	h.fetchers.assign(p, role)
 	if role.Kind == replicastate.Failed {
-		h.reopenLater(p)
+		h.reopener.add(p)
 	}
 	p.announce(true)
 }
@@ -459,14 +236,14 @@ func (h *Host) Retire() {
 // Close closes all replicas, cleanly or as a crash would leave them, and waits for the host's goroutines. The host's
 // context must have ended.
 func (h *Host) Close(clean bool) error {
-	h.mu.Lock()
-	h.mu.closed = true
-	h.mu.Unlock()
-	h.closeFetchers()
+	h.replicas.close()
+	h.fetchers.close()
+
 	all := h.All()
 	if clean {
-		h.saveWatermarks()
+		h.watermarks.saveAll()
 	}
+
 	errs := make([]error, len(all))
 	var closing bulkio.Group
 	for i, p := range all {
@@ -477,43 +254,11 @@ func (h *Host) Close(clean bool) error {
 	return errors.Join(errs...)
 }
 
-// replicaSet is a set of replicas with work to do. It spares periodic tasks a visit to all others.
-type replicaSet struct {
-	mu sync.Mutex
-	m  map[*Replica]struct{}
-}
+// ByKey returns the open replica of a partition, or nil.
+func (h *Host) ByKey(key logdir.Key) *Replica { return h.replicas.byKey(key) }
 
-func (s *replicaSet) add(p *Replica) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.m == nil {
-		s.m = map[*Replica]struct{}{}
-	}
-	s.m[p] = struct{}{}
-}
+// OfTopic returns the open replicas of a topic's partitions.
+func (h *Host) OfTopic(name string) []*Replica { return h.replicas.ofTopic(name) }
 
-// take empties the set and returns what was in it.
-func (s *replicaSet) take() map[*Replica]struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	m := s.m
-	s.m = nil
-	return m
-}
-
-// All returns every replica.
-func (h *Host) All() []*Replica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return slices.AppendSeq(make([]*Replica, 0, len(h.mu.byID)), maps.Values(h.mu.byID))
-}
-
-// woken waits for c, and returns false instead if the host ends.
-func woken[T any](h *Host, c <-chan T) bool {
-	select {
-	case <-c:
-		return true
-	case <-h.ctx.Done():
-		return false
-	}
-}
+// All returns every open replica.
+func (h *Host) All() []*Replica { return h.replicas.all() }

@@ -24,14 +24,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// stage is a Host with a ZooKeeper session and a controller, as the only broker of its cluster. It has no listener.
-type stage struct {
+// testHost is a Host with a ZooKeeper session and a controller, as the only broker of its cluster. It has no listener.
+type testHost struct {
 	*Host
 	t *testing.T
 }
 
 // withHost runs fn in a bubble with a registered Host that leads the topic t, of one partition.
-func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h stage)) {
+func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h testHost)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
@@ -43,7 +43,7 @@ func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h stage)
 		dirs, err := logdir.Open(&cfg, random())
 		require.NoError(t, err)
 
-		h, dialer := stage{t: t}, peer.NewDialer(&cfg)
+		h, dialer := testHost{t: t}, peer.NewDialer(&cfg)
 		view := zksession.NewView(ctx, zksession.Config{
 			Broker: &cfg, Dialer: dialer, Random: random, JoinCluster: dirs.JoinCluster,
 			Changed: func(_, _ *metadata.Image, topics []string) { h.Changed(topics) },
@@ -74,7 +74,7 @@ func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h stage)
 }
 
 // create creates a topic, and waits until its replicas lead.
-func (h stage) create(name string, partitions int, config map[string]string) {
+func (h testHost) create(name string, partitions int, config map[string]string) {
 	synctest.Wait()
 	reply := h.view.Session().Controller.Ask(h.ctx, func(c *controller.Controller, token uint64) {
 		c.CreateTopic(token, controller.TopicSpec{Name: name, Partitions: partitions, Replicas: 1, Config: config})
@@ -85,7 +85,7 @@ func (h stage) create(name string, partitions int, config map[string]string) {
 }
 
 // produce appends a record to a topic's first partition, and demands its acknowledgement.
-func (h stage) produce(topic, value string) {
+func (h testHost) produce(topic, value string) {
 	h.t.Helper()
 	var b batch.Builder
 	require.NoError(h.t, b.Append(1_000_000, []byte("k"), []byte(value), nil))
@@ -98,30 +98,30 @@ func (h stage) produce(topic, value string) {
 
 // A session may expire while many partitions are being opened: the last ones get the new incarnation too.
 func TestPartitionsOpenedWhileRejoining(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(_ *testing.T, h stage) {
+	withHost(t, brokercfg.Config{}, func(_ *testing.T, h testHost) {
 		h.release(h.OfTopic("t")[0], true)
-		h.follow(h.view.Image(), "t", h.view.Session().Incarnation()-2)
+		h.applyTopic(h.view.Image(), "t", h.view.Session().Incarnation()-2)
 		h.produce("t", "a")
 	})
 }
 
 // No fetcher copies a replica that was closed while a new role waited to be applied.
 func TestReleasedReplicasAreNotFetched(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(t *testing.T, h stage) {
+	withHost(t, brokercfg.Config{}, func(t *testing.T, h testHost) {
 		p := h.OfTopic("t")[0]
 		p.mu.Lock()
 		p.mu.role = &replicastate.Role{Kind: replicastate.Follower, Leader: 2, Epoch: 7}
 		p.mu.Unlock()
 		h.release(p, true)
-		h.fetchers.Lock()
-		defer h.fetchers.Unlock()
-		require.NotContains(t, h.fetchers.m[fetcherKey{2, h.dirs.All()[0]}].mu.parts, p)
+		h.fetchers.mu.Lock()
+		defer h.fetchers.mu.Unlock()
+		require.NotContains(t, h.fetchers.fetchers[fetcherKey{2, h.dirs.All()[0]}].mu.parts, p)
 	})
 }
 
 // A large topic is deleted in many steps. Its replicas must not be opened again in between: nobody would delete them.
 func TestDeletedReplicasStayDeleted(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(t *testing.T, h stage) {
+	withHost(t, brokercfg.Config{}, func(t *testing.T, h testHost) {
 		id, builder, assigned := zklayout.ID{7}, metadata.NewBuilder(), [][]int32{{1}}
 		for path, data := range map[string][]byte{
 			zklayout.TopicPath("gone"): zklayout.EncodeTopic(zklayout.Topic{ID: id, Replicas: assigned}),
@@ -130,14 +130,14 @@ func TestDeletedReplicasStayDeleted(t *testing.T) {
 			require.NoError(t, builder.Set(metadata.Node{Path: path, Data: data}))
 		}
 		img, _ := builder.Image()
-		h.follow(img, "gone", h.view.Session().Incarnation())
+		h.applyTopic(img, "gone", h.view.Session().Incarnation())
 		require.Empty(t, h.OfTopic("gone"))
 	})
 }
 
 // A broker that has just registered may see that it is elected before its replica knows the new incarnation.
 func TestElectedBeforeRegistered(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(_ *testing.T, h stage) {
+	withHost(t, brokercfg.Config{}, func(_ *testing.T, h testHost) {
 		h.produce("t", "a")
 		p := h.OfTopic("t")[0]
 		p.register(zklayout.NoIncarnation)
@@ -145,16 +145,16 @@ func TestElectedBeforeRegistered(t *testing.T) {
 		next.Version++
 		next.State = next.State.Clone()
 		next.State.LeaderEpoch++
-		p.show(&next)
+		p.applyState(&next)
 		p.register(h.view.Session().Incarnation())
 		h.produce("t", "b")
 	})
 }
 
-// A follower may fetch from a new leader before the leader's log has begun its epoch. The follower must not be sent
+// A follower may fetch from a new leader before the leader's log has begun its epoch. The follower must not be told
 // that it has nothing in common with the leader: it would empty its log while it is in the ISR.
 func TestFetchWhileALeaderBegins(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(t *testing.T, h stage) {
+	withHost(t, brokercfg.Config{}, func(t *testing.T, h testHost) {
 		h.produce("t", "a")
 		p := h.OfTopic("t")[0]
 		p.configure(new(p.mu.settings), []int32{1, 2}, h.lagTicks())
@@ -181,7 +181,7 @@ func TestFetchWhileALeaderBegins(t *testing.T) {
 
 // A retention of 0 is how people empty a topic. "No bound" is -1.
 func TestRetentionOfNothing(t *testing.T) {
-	withHost(t, brokercfg.Config{LogSegmentBytes: 64 << 10}, func(t *testing.T, h stage) {
+	withHost(t, brokercfg.Config{LogSegmentBytes: 64 << 10}, func(t *testing.T, h testHost) {
 		for name, config := range map[string]map[string]string{
 			"time": {"retention.ms": "0"}, "size": {"retention.ms": "-1", "retention.bytes": "0"},
 		} {
@@ -189,25 +189,9 @@ func TestRetentionOfNothing(t *testing.T) {
 			for range 5 {
 				h.produce(name, strings.Repeat("a", 40<<10))
 			}
-			h.retain(h.All())
+			h.upkeep.RetainSoon(&h.OfTopic(name)[0].upkeep)
+			synctest.Wait()
 			require.NotZero(t, h.OfTopic(name)[0].log.LogStart(), name)
 		}
-	})
-}
-
-func TestCompactionVisitsCompactedTopicsOnly(t *testing.T) {
-	withHost(t, brokercfg.Config{}, func(t *testing.T, h stage) {
-		h.create("plain", 20, nil)
-		h.create("keyed", 2, map[string]string{"cleanup.policy": "compact"})
-		all := h.toCompact()
-		require.Len(t, all, 2)
-		p, s := all[0], all[0].mu.settings
-		for i, compacts := range []bool{false, true} {
-			s.Log.Compacts = compacts
-			p.configure(&s, p.mu.replicas, h.lagTicks())
-			require.Len(t, h.toCompact(), 1+i)
-		}
-		require.NoError(t, p.close(false))
-		require.Len(t, h.toCompact(), 1)
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
@@ -16,14 +15,15 @@ const setAsideRetry = 10 * time.Second
 // errSetAsideLater is returned until setAsideRetry has passed.
 var errSetAsideLater = errors.New("records are set aside later")
 
-// prepareCut does what has to be durable before a follower's log is truncated or reset. The log is locked.
-func (p *Replica) prepareCut(action replicastate.Action) error {
+// prepareTruncation does what has to be durable before a follower's log is truncated or reset. The log is locked.
+func (p *Replica) prepareTruncation(action replicastate.Action) error {
 	if time.Now().Before(p.setAsideAfter) {
 		return errSetAsideLater
 	}
 	if err := p.lowerWatermark(); err != nil || !action.SetAside {
 		return err
 	}
+
 	tail := setaside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
 	end, err := p.setTailAside(p.log, tail)
 	if err == nil && end < tail.End {
@@ -33,10 +33,11 @@ func (p *Replica) prepareCut(action replicastate.Action) error {
 	return err
 }
 
-// setTailAside writes records that the leader lacks to a file, and returns where that ends. The log is locked.
+// setTailAside writes records that the leader lacks to a file, and returns the offset at which the file ends. The log
+// is locked.
 func (p *Replica) setTailAside(from setaside.Log, tail setaside.Tail) (end int64, err error) {
 	saved, err := p.dir.Load().Aside().Save(from, tail, time.UnixMilli(p.host.cfg.Clock.Now()))
-	if p.reportDamage(err) { // the repair sets aside what is whole
+	if p.reportDamage(err) { // the repair sets aside the records that are intact
 		return 0, err
 	}
 	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
@@ -45,6 +46,7 @@ func (p *Replica) setTailAside(from setaside.Log, tail setaside.Tail) (end int64
 		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
 		return 0, errSetAsideLater
 	}
+
 	p.host.setAside.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
 		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
@@ -52,19 +54,6 @@ func (p *Replica) setTailAside(from setaside.Log, tail setaside.Tail) (end int64
 		p.host.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}
 	return saved.End, nil
-}
-
-// expireSetAside deletes old files of records that were set aside.
-func (h *Host) expireSetAside() {
-	for _, d := range h.dirs.Online() {
-		deleted, err := d.Aside().Expire(time.UnixMilli(h.cfg.Clock.Read().Safe))
-		for _, name := range deleted {
-			h.log.Info("deleted records that were set aside", "file", name)
-		}
-		if err != nil {
-			h.log.Warn("old records that were set aside cannot be deleted", "dir", d.Path(), "err", err)
-		}
-	}
 }
 
 // logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
@@ -99,14 +88,4 @@ func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
 // electAdvice returns the command with which an operator accepts a loss.
 func electAdvice(topic string, index int32) string {
 	return fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index)
-}
-
-// assignmentCheck returns a ZooKeeper check that holds while all these brokers are assigned. It returns false if one of
-// them is not.
-func (p *Replica) assignmentCheck(brokers []int32) (zklayout.Op, bool) {
-	t := p.host.view.Image().TopicByID(p.key.Topic)
-	if t == nil || int(p.key.Index) >= len(t.Partitions) {
-		return zklayout.Op{}, false
-	}
-	return replicastate.AssignmentCheck(t.Name, t.Partitions[p.key.Index].Replicas, t.Version, brokers)
 }

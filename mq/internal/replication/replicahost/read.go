@@ -1,12 +1,9 @@
 package replicahost
 
 import (
-	"context"
 	"errors"
 	"slices"
-	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
@@ -36,6 +33,7 @@ func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	if self := img.Brokers[p.host.self]; self == nil || self.Rack == r.Rack {
 		return 0, false
 	}
+
 	follower, ok = p.mu.core.ReadReplica(r.Offset, func(id int32) bool {
 		b := img.Brokers[id]
 		if b == nil || b.Rack != r.Rack || !img.Features[id].FollowerReads {
@@ -60,6 +58,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
 	}
+
 	code := p.mu.core.CheckReader(r.CurrentEpoch)
 	follower, referred := int32(0), false
 	switch {
@@ -77,6 +76,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		p.staleEpoch(code)
 		return dst, res
 	}
+
 	start, stable := p.log.LogStart(), p.log.LastStable(hw)
 	if r.LastEpoch >= 0 { // the consumer may have read what another leader has truncated (KIP-595)
 		epoch, ends := p.log.EndOffsetFor(r.LastEpoch)
@@ -93,9 +93,10 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		res.Code = kerr.OffsetOutOfRange
 		return dst, res
 	}
+
 	res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
 	res.ReadReplica, res.Referred = follower, referred
-	if referred || p.holdsReadsBack() {
+	if referred || p.host.repairs.BlocksReads(&p.repair) {
 		return dst, res
 	}
 	if r.Committed {
@@ -109,6 +110,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	if r.Offset >= upTo || (r.MaxBytes <= 0 && !r.Whole) {
 		return dst, res
 	}
+
 	p.use()
 	at := len(dst)
 	var out []byte
@@ -124,6 +126,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	default:
 		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
 	}
+
 	switch {
 	case err == nil:
 	case errors.Is(err, partition.ErrOffsetOutOfRange):
@@ -140,6 +143,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	}
+
 	if !r.Whole && len(out)-at > r.MaxBytes {
 		res.Aborted = nil
 		return out[:at], res // the first batch alone exceeds the space left in the response
@@ -158,8 +162,9 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
 	}
+
 	var resp replicastate.FetchResponse
-	if p.withholds(r.Follower) {
+	if p.tooOldToFollow(r.Follower) {
 		resp = replicastate.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
 	} else if r.Again {
 		hw, _ := p.mu.core.HighWatermark()
@@ -171,12 +176,14 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 			LastEpoch: r.LastEpoch, LogStart: r.LogStart,
 		})
 	}
+
 	fx := p.drainLocked()
 	state, _ := p.mu.core.State()
 	outside := !slices.Contains(state.ISR, r.Follower)
 	res.Outside, res.Urgent = outside && !p.mu.core.Excludes(r.Follower), p.mu.referred // a sick follower need not try to join
 	p.mu.Unlock()
 	p.carryOut(&fx)
+
 	// Followers get the log end in the field of the last stable offset, which they do not need.
 	res.Code, res.HighWatermark, res.LogStart, res.LastStable = resp.Code, resp.HighWatermark, resp.LogStart, resp.LogEnd
 	res.DivergingEpoch, res.DivergingEnd = resp.DivergingEpoch, resp.DivergingEnd
@@ -187,10 +194,12 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	if resp.DivergingEpoch >= 0 {
 		return dst, res
 	}
+
 	if outside && r.Offset < resp.LogEnd && p.host.leaderThrottle.spend(p, 0) {
 		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
+
 	at := len(dst)
 	// Read up to the core's log end, not the log's. A follower that got a batch which is still being appended would
 	// seem to be ahead of its leader.
@@ -219,142 +228,21 @@ func (p *Replica) Unwatch(w backend.Watcher) {
 	p.mu.watchers = slices.DeleteFunc(p.mu.watchers, func(x watcher) bool { return x.w == w })
 }
 
-// ListOffset implements backend.Leader.
-func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed bool) backend.ListedOffset {
-	out := backend.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
-	p.mu.Lock()
-	if p.mu.closed {
-		p.mu.Unlock()
-		out.Code = kerr.NotLeaderOrFollower
-		return out
+// producersFor returns the producers below the offset at which a response may make a follower restart its log. It
+// returns nil for any other response. See replicastate.Replica.HandleFetch for the cases.
+func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte {
+	switch logEnd := res.LastStable; {
+	case res.Code == kerr.OffsetOutOfRange && r.Offset > logEnd:
+		return p.log.ProducersBelow(logEnd)
+	case res.Code == kerr.OffsetOutOfRange, res.Code == kerr.None && (res.DivergingEpoch >= 0 || res.Erased > 0):
+		return p.log.ProducersBelow(res.LogStart)
 	}
-	code := p.mu.core.CheckReader(currentEpoch)
-	hw, known := p.mu.core.HighWatermark()
-	end, _ := p.mu.core.LogEnd()
-	epoch := p.mu.core.Role().Epoch
-	p.mu.Unlock()
-	if committed {
-		hw = p.log.LastStable(hw)
-	}
-	switch {
-	case code != kerr.None:
-		out.Code = code
-		p.staleEpoch(code)
-		return out
-	case at == backend.OffsetEarliest, at == backend.OffsetEarliestLocal:
-		out.Offset = p.log.LogStart()
-		out.LeaderEpoch = p.log.EpochAt(out.Offset)
-		return out
-	case at == backend.OffsetLatest && follower:
-		out.Offset, out.LeaderEpoch = end, epoch
-		return out
-	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
-		return out
-	case !known:
-		out.Code = kerr.OffsetNotAvailable
-		return out
-	case at == backend.OffsetLatest:
-		out.Offset, out.LeaderEpoch = hw, epoch
-		return out
-	}
-	f, ok, err := p.searchByTime(at, hw)
-	switch {
-	case err != nil:
-		p.reportDamage(err)
-		out.Code = kerr.KafkaStorageError
-	case ok:
-		out.Offset, out.Timestamp, out.LeaderEpoch = f.Offset, f.Timestamp, f.LeaderEpoch
-	}
-	return out
+	return nil
 }
 
-// LogEnd implements backend.Leader.
-func (p *Replica) LogEnd() backend.ListedOffset {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.closed || p.mu.core.Role().Kind == replicastate.Failed {
-		return backend.ListedOffset{Code: kerr.KafkaStorageError, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
-	}
-	end := p.mu.core.Position()
-	return backend.ListedOffset{Offset: end.End, Timestamp: -1, LeaderEpoch: end.Epoch}
-}
-
-// searchByTime finds a record below upTo.
-func (p *Replica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
-	if at == backend.OffsetMaxTimestamp {
-		return p.log.OffsetOfMaxTimestamp(upTo)
-	}
-	return p.log.OffsetForTimestamp(at, upTo)
-}
-
-// EpochEnd implements backend.Leader.
-func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) {
-	p.lockInRole()
-	defer p.mu.Unlock()
-	if p.mu.closed {
-		return kerr.NotLeaderOrFollower, -1, -1
-	}
-	code, epoch, end := p.mu.core.OffsetForEpoch(currentEpoch, asked)
-	return code, epoch, end
-}
-
-// DeleteRecords implements backend.Leader.
-func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
-	p.mu.Lock()
-	closed, leads := p.mu.closed, p.mu.core.Role().Kind == replicastate.Leader
-	hw, known := p.mu.core.HighWatermark()
-	p.mu.Unlock()
-	switch {
-	case closed || !leads:
-		return -1, kerr.NotLeaderOrFollower
-	case offset < -1:
-		return -1, kerr.OffsetOutOfRange
-	case !known && (offset == -1 || offset > hw): // a new leader does not know yet what the last one has acknowledged
-		return -1, kerr.OffsetNotAvailable
-	case offset == -1:
-		offset = hw
-	case offset < p.log.LogStart():
-		return p.log.LogStart(), kerr.None
-	case offset > hw:
-		return -1, kerr.OffsetOutOfRange
-	}
-	if err := p.log.DeleteRecordsBefore(offset); err != nil {
-		p.reportDamage(err)
-		return -1, kerr.KafkaStorageError
-	}
-	start := p.log.LogStart()
-	p.with(func(c *replicastate.Replica) {
-		c.SetLogStart(start)
-		p.wakeLocked(true) // or followers of an idle partition would never learn the new log start
-	})
-	return start, kerr.None
-}
-
-// deletedPause is the interval at which AwaitDeleted checks the followers, which learn the log start from their next
-// fetch response.
-const deletedPause = 10 * time.Millisecond
-
-// AwaitDeleted implements backend.Leader.
-func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
-	for {
-		p.mu.Lock()
-		leads, deleted := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader, p.mu.core.Deleted(logStart)
-		p.mu.Unlock()
-		switch {
-		case !leads:
-			return kerr.NotLeaderOrFollower
-		case deleted:
-			return kerr.None
-		case ctx.Err() != nil:
-			return kerr.RequestTimedOut
-		}
-		_ = retry.Sleep(ctx, deletedPause)
-	}
-}
-
-// withholds reports whether a follower must not copy the log because its release knows no transactions. Such a broker
-// may have been down when the others began to use them. As a leader it would show aborted records to readers of
+// tooOldToFollow reports whether a follower must not copy the log because its release knows no transactions. Such a
+// broker may have been down when the others began to use them. As a leader it would show aborted records to readers of
 // committed ones, and a controller of its release would elect it, so the leader keeps it out of the ISR.
-func (p *Replica) withholds(follower int32) bool {
+func (p *Replica) tooOldToFollow(follower int32) bool {
 	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.HasTransactions())
 }

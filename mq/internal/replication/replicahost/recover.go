@@ -9,10 +9,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
+
+// A starting broker may have lost records that its place in an ISR promises. Invariant: it has left all such ISRs
+// before it registers, and so before it can be elected (R9).
+//
+//  1. It compares its directories with those of its last registration, and leaves the ISRs of untrusted data.
+//  2. It opens its replicas, and leaves the ISRs of those that are damaged or cannot be opened.
+//  3. It records the current boot in each directory. After a crash before that, the next start repeats the steps.
 
 // Recover opens the replicas of a starting broker before it registers, and takes it out of the ISRs in which its data
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
@@ -21,23 +29,25 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 	if err := h.dirs.MendIdentities(former, h.lastCopy); err != nil {
 		return err
 	}
-	h.noteForgotten()
+	h.forgotten.set(h.FindForgotten())
 	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
 	if err := h.dirs.ForgetLostRelaxed(); err != nil {
 		return err
 	}
+
 	err := h.openReplicas(ctx, s)
 	h.logRecovered()
 	for _, d := range h.dirs.Online() {
-		h.saveTopicNames(d)
+		h.watermarks.saveTopicNames(d)
 	}
+
 	if err == nil {
 		err = h.dirs.Each((*logdir.Dir).NoteBoot)
 	}
 	if err == nil && h.dirs.Several() { // no directory may keep naming a replica that now lives in another
-		err = h.dirs.Each(h.saveWatermarksOf)
+		err = h.dirs.Each(h.watermarks.save)
 	}
 	return err
 }
@@ -47,7 +57,7 @@ func (h *Host) lastCopy() string {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
 		for i, mp := range img.Topics.Get(name).Partitions {
-			if mp.Version >= 0 && slices.Contains(mp.Replicas, h.self) && h.isLastCopy(&mp) {
+			if mp.Version >= 0 && slices.Contains(mp.Replicas, h.self) && mp.LastCopyOn(h.self) {
 				return fmt.Sprintf("%s-%d", name, i)
 			}
 		}
@@ -56,8 +66,8 @@ func (h *Host) lastCopy() string {
 }
 
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
-// directory is a different one, or the machine went down while the topic relaxed flush. Where it is the last copy and a
-// repair has vouched for its directory, it stays, and is no longer suspect.
+// directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
+// and an operator has accepted it with vivarium repair, the broker stays, and is no longer suspect.
 func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
@@ -71,12 +81,14 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge f
 			if !slices.Contains(p.Replicas, h.self) || p.Version < 0 {
 				continue
 			}
+
 			d, missing := judge(key)
-			if d != nil && !d.Survived() && (!settings.Durable || d.Relaxes(t.ID)) {
+			lostPageCache := d != nil && !d.Survived()
+			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
 				missing = h.unclean(d, key, &settings)
 			}
-			if h.isLastCopy(p) && h.dirs.Trusts(key) {
-				if _, err := s.AmendState(ctx, t, key.Index, h.endSuspicion); err != nil {
+			if p.LastCopyOn(h.self) && h.dirs.Trusts(key) {
+				if _, err := s.AmendState(ctx, t, key.Index, repair.EndSuspicion(h.self)); err != nil {
 					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
 				}
 				continue
@@ -92,25 +104,27 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge f
 	return nil
 }
 
-// openReplicas opens the broker's replicas before it can be elected, and leaves the ISRs of those that cannot be
-// opened: otherwise the replica would be elected, and the healthy ones would leave the ISR. A replica that is alone in
-// its ISR stays, since the cause may pass, unless its topic relaxes flush: then it may have lost records.
+// openReplicas opens the broker's replicas, and leaves the ISRs of those that cannot be opened. Otherwise such a
+// replica could be elected, and the healthy ones would drop out of the ISR. A replica that is alone in its ISR stays
+// electable, since the cause may pass. It becomes suspect if its topic relaxes flush, because it may have lost records.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
 	h.noteRelaxed(img, img.TopicNames())
 	h.openAll(img, s.Incarnation())
 	for _, name := range img.TopicNames() {
-		h.follow(img, name, s.Incarnation())
+		h.applyTopic(img, name, s.Incarnation())
 	}
+
 	if err := h.raiseEpochs(ctx, s, img); err != nil {
 		return err
 	}
-	if err := h.leaveDamaged(ctx, s, img); err != nil {
+	if err := h.repairs.LeaveISRs(ctx, s, img); err != nil {
 		return err
 	}
-	if err := h.acceptSalvaged(ctx, s, img); err != nil {
+	if err := h.repairs.AcceptSalvaged(ctx, s, img, h.replicas.forRepair()); err != nil {
 		return err
 	}
+
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
 		if len(h.OfTopic(name)) < len(t.Partitions) {
@@ -124,7 +138,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 			if suspect || (alone && state.Pending == zklayout.PendingRecords) {
 				h.logOffline(name, int32(i), "as an earlier start has said")
 			}
-			if !h.isBroken(key) {
+			if !h.replicas.isBroken(key) {
 				continue
 			}
 			const missing = "unknown: the log cannot be opened"
@@ -181,7 +195,7 @@ func (h *Host) leave(ctx context.Context, s *zksession.Session, t *metadata.Topi
 // logRecovered logs, by topic, what the broker found in logs that were not closed cleanly. It must run before the
 // broker registers, since the logs change afterwards.
 func (h *Host) logRecovered() {
-	for _, name := range slices.Sorted(slices.Values(h.hostedTopics())) {
+	for _, name := range slices.Sorted(slices.Values(h.replicas.topicNames())) {
 		partitions, offsets, unclean := h.OfTopic(name), int64(0), false
 		for _, p := range partitions {
 			offsets, unclean = offsets+p.log.LEO()-p.log.LogStart(), unclean || p.log.Unclean()

@@ -8,13 +8,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 )
 
-// noteRelaxed records on disk which of these topics relax flush and have a replica here. They relax it only afterwards.
+// A relaxed topic acknowledges records before they are synced, so a crash of the machine can lose them. The next start
+// must know which topics that concerns, even if their settings have changed since. Invariant: the data directories list
+// a topic as relaxed for as long as it may have such records.
+//
+//  1. noteRelaxed lists the topic. Only then does settingsOf let it relax flush.
+//  2. When the topic is hardened, which means that it syncs again, syncHardened syncs its logs.
+//  3. forgetHardened takes it off the list.
+
+// noteRelaxed records on disk which of these topics relax flush and have a replica here.
 func (h *Host) noteRelaxed(img *metadata.Image, topics []string) {
 	var relaxed []zklayout.ID
 	for _, name := range topics {
 		t := img.Topics.Get(name)
 		here := func(p metadata.Partition) bool { return slices.Contains(p.Replicas, h.self) }
-		if t == nil || t.ID.IsZero() || h.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
+		exists := t != nil && !t.ID.IsZero()
+		if !exists || h.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
 		if s := h.cfg.TopicSettings(img, t); !s.Durable {
@@ -24,6 +33,7 @@ func (h *Host) noteRelaxed(img *metadata.Image, topics []string) {
 	if len(relaxed) == 0 {
 		return
 	}
+
 	if err := h.dirs.NoteRelaxed(relaxed); err != nil {
 		h.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
 	}
@@ -38,31 +48,15 @@ func (h *Host) settingsOf(img *metadata.Image, t *metadata.Topic) brokercfg.Topi
 	return s
 }
 
-// relaxing returns the topics that may have records which were acknowledged before they were synced. That includes
-// every topic with a replica that cannot be opened.
-func (h *Host) relaxing() map[zklayout.ID]bool {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	topics := map[zklayout.ID]bool{}
-	for key := range h.mu.broken {
-		topics[key.Topic] = true
-	}
-	for key, p := range h.mu.byID {
-		if p.relaxed.Load() {
-			topics[key.Topic] = true
-		}
-	}
-	return topics
-}
-
 // syncHardened syncs the replicas of topics that are recorded as relaxed but no longer are. Then run removes those
 // topics from the record.
 func (h *Host) syncHardened() {
 	noted := h.dirs.RelaxedTopics()
-	if session := h.view.Session(); len(noted) == 0 || session == nil || session.Incarnation() < 0 {
+	if len(noted) == 0 || h.registeredSession() == nil {
 		return // without an incarnation the replicas may not be open yet
 	}
-	relaxing, synced := h.relaxing(), map[zklayout.ID]bool{}
+
+	relaxing, synced := h.replicas.relaxing(), map[zklayout.ID]bool{}
 	for id := range noted {
 		if !relaxing[id] {
 			synced[id] = true
@@ -71,6 +65,7 @@ func (h *Host) syncHardened() {
 	if len(synced) == 0 {
 		return
 	}
+
 	for _, p := range h.All() {
 		if !synced[p.key.Topic] {
 			continue
@@ -84,6 +79,7 @@ func (h *Host) syncHardened() {
 	if len(synced) == 0 {
 		return
 	}
+
 	h.pending.Lock()
 	for id := range synced {
 		h.pending.synced = append(h.pending.synced, id)
@@ -97,7 +93,7 @@ func (h *Host) forgetHardened(synced []zklayout.ID) {
 	if len(synced) == 0 {
 		return
 	}
-	relaxing := h.relaxing()
+	relaxing := h.replicas.relaxing()
 	synced = slices.DeleteFunc(synced, func(id zklayout.ID) bool { return relaxing[id] })
 	if err := h.dirs.ForgetRelaxed(synced); err != nil {
 		h.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint

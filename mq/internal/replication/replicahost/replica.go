@@ -1,6 +1,7 @@
 package replicahost
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -8,7 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -28,19 +31,16 @@ type Replica struct {
 	leads   atomic.Bool             // whether the core's role is Leader, and it is not suspended
 	relaxed atomic.Bool             // whether records are acknowledged before they are synced
 	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
-	// retentionOwed says that the replica did not lead at the last check of retention.
-	retentionOwed atomic.Bool
-	used          atomic.Bool             // whether it is in Host.used
-	serving       atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
-	copy          atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
-	salvaged      atomic.Bool             // the log has the mark of vivarium repair
-	traffic       trafficCounters
-	// tenure grows when a suspension begins or ends. announcing keeps the calls of Hooks.RoleChanged in order.
-	tenure     atomic.Int64
-	announcing sync.Mutex
+	serving atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	traffic trafficCounters
+	// suspensionChanges counts the beginnings and ends of suspensions.
+	suspensionChanges atomic.Int64
+	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
 	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
 	setAsideAfter time.Time
-	eraseAfter    time.Time // when to try again after erasure has failed; Host.erase owns it
+
+	repair repair.Replica
+	upkeep upkeep.Replica
 
 	mu struct {
 		sync.Mutex
@@ -48,20 +48,19 @@ type Replica struct {
 		// role is the role that has yet to be applied to the log, if any.
 		role *replicastate.Role
 		// applied is the role that the log is in.
-		applied  replicastate.Role
-		version  int32 // of the partition's state when the watchers were last woken
-		savedMax int64 // an upper bound of the saved high watermark
-		behind   bool  // whether it is in Host.behind
-		settings brokercfg.TopicSettings
-		replicas []int32 // the assignment
-		acks     map[uint64]ackWaiter
-		token    uint64
-		watchers []watcher
-		closed   bool
-		referred bool // consumers were referred to followers, so those need each high watermark at once
-		retains  bool // whether retention applies
-		// flushMillis is the topic's flush.ms; flushed is when that last caused a flush.
-		flushMillis, flushed int64
+		applied     replicastate.Role
+		version     int32 // of the partition's state when the watchers were last woken
+		savedMax    int64 // an upper bound of the saved high watermark
+		behind      bool  // whether it is in Host.behind
+		settings    brokercfg.TopicSettings
+		replicas    []int32 // the assignment
+		acks        map[uint64]ackWaiter
+		token       uint64
+		watchers    []watcher
+		closed      bool
+		referred    bool  // consumers were referred to followers, so those need each high watermark at once
+		retains     bool  // whether retention applies
+		flushMillis int64 // the topic's flush.ms
 	}
 }
 
@@ -120,6 +119,7 @@ func (p *Replica) applyRole() {
 	if role == nil || closed {
 		return
 	}
+
 	var err error
 	switch role.Kind {
 	case replicastate.Leader:
@@ -133,13 +133,14 @@ func (p *Replica) applyRole() {
 	if err != nil {
 		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
 	}
+
 	p.mu.Lock()
 	compared := p.mu.applied.Kind == replicastate.Comparing
 	p.mu.applied = *role
 	p.mu.Unlock()
 	p.host.roleChanged(p, *role)
 	if compared {
-		p.host.progressed()
+		p.host.replicas.progressed()
 	}
 }
 
@@ -174,7 +175,7 @@ func (p *Replica) with(fn func(core *replicastate.Replica)) {
 	p.carryOut(&fx)
 }
 
-// withLogLocked is with for a caller that has locked the log: a change of role is applied at once.
+// withLogLocked is like with, for a caller that has locked the log. It applies a change of role at once.
 func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
 	fx := p.call(fn)
 	if fx.role {
@@ -184,7 +185,7 @@ func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
 	p.carryOut(&fx)
 }
 
-// withRoleApplied is with for a call that may change the role. The log is in the new role when it returns.
+// withRoleApplied is like with, for a call that may change the role. The log is in the new role when it returns.
 func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
 	p.lockLog()
 	p.withLogLocked(fn)
@@ -209,11 +210,7 @@ func (p *Replica) coreLocked() *replicastate.Replica {
 }
 
 // use records that the log was read or written since the last checkpoint.
-func (p *Replica) use() {
-	if !p.used.Load() && !p.used.Swap(true) {
-		p.host.used.add(p)
-	}
-}
+func (p *Replica) use() { p.host.upkeep.Used(&p.upkeep) }
 
 // synced is called by the log when more of it is on disk.
 func (p *Replica) synced() {
@@ -229,7 +226,7 @@ func (p *Replica) Fail(err error) {
 	if err := p.dir.Load().Distrust(); err != nil {
 		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
-	p.host.markSoon() // the failed disk may lose the note, so it goes into the partition's state too
+	p.host.marks.updateSoon() // the failed disk may lose the note, so it goes into the partition's state too
 }
 
 // failed reports whether the replica's log has failed, so that it cannot lead.
@@ -264,12 +261,61 @@ func (p *Replica) close(clean bool) error {
 	p.mu.acks = map[uint64]ackWaiter{}
 	p.wakeLocked(true)
 	p.mu.Unlock()
+
 	for _, a := range acks {
 		a.done(refused(kerr.NotLeaderOrFollower))
 	}
+
 	if !clean || p.dir.Load().Failure() != nil {
 		p.log.Abort()
 		return nil
 	}
 	return p.log.Close()
 }
+
+// configure applies changed settings or a changed assignment.
+func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTicks int) {
+	p.mu.Lock()
+	same := p.mu.settings == *s && slices.Equal(p.mu.replicas, replicas)
+	p.mu.settings, p.mu.replicas = *s, replicas
+	p.mu.Unlock()
+	if same {
+		return
+	}
+
+	if !s.Durable {
+		p.relaxed.Store(true) // set before the first unsynced record is acknowledged, and cleared after the last
+	}
+	p.log.Configure(s.Log)
+	p.relaxed.Store(!s.Durable)
+
+	p.with(func(c *replicastate.Replica) {
+		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
+		p.host.upkeep.Configure(&p.upkeep, s)
+		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).
+		c.Configure(replicastate.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})
+	})
+}
+
+// register tells the replica that the broker has a new incarnation.
+func (p *Replica) register(incarnation int64) {
+	p.withRoleApplied(func(c *replicastate.Replica) { c.Register(incarnation) })
+}
+
+// Leadership returns the epoch in which the replica leads, and its high watermark. ok is false if it does not lead.
+func (p *Replica) Leadership() (epoch int32, highWatermark int64, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	role := p.mu.core.Role()
+	highWatermark, _ = p.mu.core.HighWatermark()
+	return role.Epoch, highWatermark, role.Kind == replicastate.Leader && !p.mu.closed
+}
+
+func (p *Replica) lag() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Lag()
+}
+
+// reportDamage begins the replica's repair if err says that its files are damaged, and returns whether err says so.
+func (p *Replica) reportDamage(err error) bool { return p.host.repairs.Report(&p.repair, err) }

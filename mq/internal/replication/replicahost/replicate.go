@@ -20,10 +20,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A follower copies thousands of partitions from one leader over one connection, and idle partitions must cost nothing.
+// Invariant: a fetch offset is never above the replica's synced end, because the leader takes it as an acknowledgement.
+// The loop repeats these steps:
+//
+//  1. It inspects the dirty replicas, whose fetch positions may have changed, and waits briefly for their syncs.
+//  2. It sends the positions that have changed, and waits for the response.
+//  3. It passes each replica its part of the response (follow.go). A partition that has failed is paused.
+
 const (
 	// FetchVersion is the version of Fetch between brokers. It has topic ids and the follower's incarnation.
 	FetchVersion = 15
-	// responseSlack is how much larger than what a fetch asks for its response may be.
+	// responseSlack is by how much a response may exceed the size that the fetch has asked for.
 	responseSlack = 4 << 20
 	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that one request covers them all.
 	syncWaitMax = 20 * time.Millisecond
@@ -105,19 +113,20 @@ func (f *fetchLoop) run(ctx context.Context) {
 			f.waitSynced(ctx)
 		}
 		if len(f.sent)+len(f.unsent) == 0 {
-			f.askedAt.Store(0)
+			f.requestedAt.Store(0)
 			f.await(ctx, nil)
 			continue
 		}
-		f.askedAt.CompareAndSwap(0, f.host.ticks.Load()+1)
+
+		f.requestedAt.CompareAndSwap(0, f.ticks.Load()+1)
 		if err := f.fetch(ctx); err != nil {
 			if ctx.Err() == nil {
-				f.host.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
+				f.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
 			}
 			f.disconnect()
 			_ = retry.Sleep(ctx, fetchRetryPause)
 		}
-		f.host.pace.Rest(ctx)
+		f.pace.Rest(ctx)
 	}
 }
 
@@ -160,29 +169,35 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 	req, ok := p.mu.core.NextFetch()
 	end, synced := p.mu.core.LogEnd()
 	known, state := p.mu.core.State()
-	outside := !slices.Contains(known.ISR, f.host.self)
-	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.patched()
+	outside := !slices.Contains(known.ISR, f.self)
+	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.repair.Patched()
 	p.mu.Unlock()
+
 	delete(f.syncing, p)
-	if w := f.paused[p]; w != nil && (!copied || (ok && w.epoch != req.LeaderEpoch)) {
-		delete(f.paused, p)
+	if w := f.paused[p]; w != nil {
+		if newEpoch := ok && w.epoch != req.LeaderEpoch; newEpoch || !copied {
+			delete(f.paused, p)
+		}
 	}
 	old := f.unsent[p.key]
 	if old == nil {
 		old = f.sent[p.key]
 	}
+
+	active := copied && inRole
+	unchanged := old != nil && old.p == p && old.req == req
 	switch {
-	case !copied || !inRole || !ok || req.Leader != f.leader:
-		if copied && inRole && !ok && synced < end {
+	case !active || !ok || req.Leader != f.leader:
+		if active && !ok && synced < end {
 			f.syncing[p] = struct{}{}
 		}
 		if old != nil && old.p == p {
 			f.drop(p.key)
 		}
 	case f.paused[p] != nil && !f.paused[p].until.IsZero():
-	case old == nil && outside && f.host.followerThrottle.spend(p, 0):
+	case old == nil && outside && f.throttle.spend(p, 0):
 		f.pauseAt(p, req.LeaderEpoch, false)
-	case old == nil || old.p != p || old.req != req || old.state != state:
+	case !unchanged || old.state != state:
 		f.unsent[p.key] = &position{p, req, state, outside}
 		delete(f.forgotten, p.key)
 		if !verified {
@@ -216,6 +231,7 @@ func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
 		f.retryWithin(pause)
 		return
 	}
+
 	w.fails++
 	w.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(w.fails))
 	f.retryWithin(fetchRetryPause)
@@ -253,9 +269,10 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	if f.conn != nil {
 		return nil
 	}
+
 	// The first batch always comes whole, and a topic may allow batches as large as a request.
-	bytesMax := int(f.host.cfg.ReplicaFetchResponseBytesMax) + int(f.host.cfg.SocketRequestBytesMax) + responseSlack
-	c, err := f.host.dialer.DialBroker(ctx, f.host.view.Image(), f.leader, "vivarium-replica", bytesMax)
+	bytesMax := int(f.cfg.ReplicaFetchResponseBytesMax) + int(f.cfg.SocketRequestBytesMax) + responseSlack
+	c, err := f.dialer.DialBroker(ctx, f.view.Image(), f.leader, "vivarium-replica", bytesMax)
 	if err != nil {
 		return err
 	}
@@ -291,40 +308,43 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	if err := f.connect(ctx); err != nil {
 		return err
 	}
+
 	c := f.conn
 	req := f.request()
-	if f.host.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
-		defer c.Guard(ctx, f.host.view.Image, f.leader)()
+	if f.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
+		defer c.Guard(ctx, f.view.Image, f.leader)()
 	}
 	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
 	// Patience.
 	began := time.Now()
-	deadline := began.Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
+	deadline := began.Add(2*f.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
 	_ = c.Net.SetReadDeadline(deadline)
 	if err := c.Send(req); err != nil {
 		return err
 	}
+
 	corr := c.LastSent()
-	cut, err := f.awaitOrCut(deadline)
+	interrupt, err := f.awaitOrInterrupt(deadline)
 	if err != nil {
 		return err
 	}
+
 	_ = c.Net.SetReadDeadline(deadline)
 	resp, err := c.Receive(req, corr)
 	if err == nil {
 		f.hearClock(resp.(*kmsg.FetchResponse), began)
 		err = f.take(resp.(*kmsg.FetchResponse))
 	}
-	if err == nil && cut != nil {
+	if err == nil && interrupt != nil {
 		_ = c.Net.SetReadDeadline(time.Now().Add(c.Patience))
-		_, err = c.Receive(cut, c.LastSent())
+		_, err = c.Receive(interrupt, c.LastSent())
 	}
 	return err
 }
 
-// awaitOrCut waits for the response to begin. If a position changes first, it sends a second request, which makes the
-// leader respond at once, and returns that request.
-func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error) {
+// awaitOrInterrupt waits for the response to begin. If a position changes first, it sends a second request, which makes
+// the leader respond at once, and returns that request.
+func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request, err error) {
 	for len(f.unsent) == 0 {
 		until := deadline
 		if f.retrying && f.retryAt.Before(until) {
@@ -340,19 +360,20 @@ func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error)
 		}
 		f.inspectDirty()
 	}
-	cut = kmsg.NewPtrApiVersionsRequest()
-	return cut, f.conn.Send(cut)
+	interrupt = kmsg.NewPtrApiVersionsRequest()
+	return interrupt, f.conn.Send(interrupt)
 }
 
 // request builds the Fetch for the unsent positions, and marks them as sent.
 func (f *fetchLoop) request() *kmsg.FetchRequest {
-	cfg := f.host.cfg
+	cfg := f.cfg
 	req, lists := &f.req, f.req.Topics[:0]
 	*req = kmsg.NewFetchRequest()
 	req.Version, req.Topics = FetchVersion, lists
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(cfg.ReplicaFetchWaitMax.Milliseconds()), 1, cfg.ReplicaFetchResponseBytesMax
-	req.ReplicaState.ID, req.ReplicaState.Epoch = f.host.self, -1
+	req.ReplicaState.ID, req.ReplicaState.Epoch = f.self, -1
 	req.SessionID, req.SessionEpoch = f.session, f.epoch
+
 	for _, q := range f.unsent {
 		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // a position with an older incarnation is about to be replaced
 	}
@@ -371,6 +392,7 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 		f.sent[key] = q
 	}
+
 	if f.session == 0 {
 		clear(f.forgotten)
 	}
@@ -386,11 +408,12 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 
 // take passes each partition its part of the response.
 func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
-	f.askedAt.Store(0)
-	f.answeredAt.Store(f.host.ticks.Load())
+	f.requestedAt.Store(0)
+	f.respondedAt.Store(f.ticks.Load())
 	if resp.ErrorCode != 0 {
 		return fmt.Errorf("the leader answers with error %d", resp.ErrorCode)
 	}
+
 	switch {
 	case resp.SessionID != 0:
 		f.session = resp.SessionID
@@ -398,20 +421,23 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
-	// After the last partition with records the fetcher can only wait for the syncs, so it syncs that one itself.
-	// Not with several data directories: a disk that hangs would hold up the partitions of the others.
-	unfed := f.warm(resp)
+
+	// After the last partition with records, the fetcher has nothing to do but wait for the syncs, so it syncs that
+	// partition itself. It does not with several data directories, where a hung disk would hold up the other disks'
+	// partitions.
+	remaining := f.warm(resp)
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
-			unfed -= min(len(rp.RecordBatches), 1)
+			remaining -= min(len(rp.RecordBatches), 1)
 			if q := f.sent[key]; q != nil {
-				f.takePartition(q, rp, unfed == 0 && len(f.host.cfg.ExtraDataDirs) == 0)
+				f.takePartition(q, rp, remaining == 0 && len(f.cfg.ExtraDataDirs) == 0)
 			}
 		}
 	}
+
 	if f.session == 0 {
 		f.resendAll()
 	}
@@ -420,21 +446,21 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 
 // warm concurrently prepares the logs that need new files for the records of a response. It returns how many partitions
 // get records.
-func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
+func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	var cold bulkio.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		cold.Expect(max(len(resp.Topics), len(t.Partitions)))
 		for j := range t.Partitions {
 			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
-			fed += min(size, 1)
+			withRecords += min(size, 1)
 			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}
 	}
 	cold.Wait()
-	return fed
+	return withRecords
 }
 
 func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
@@ -443,7 +469,7 @@ func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartit
 		f.markDirty(q.p)
 	}
 	if q.outside {
-		f.host.followerThrottle.spend(q.p, len(rp.RecordBatches))
+		f.throttle.spend(q.p, len(rp.RecordBatches))
 	}
 	if q.p.takeFetched(q.req, rp, syncNow) {
 		f.pauseAt(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode) == kerr.UnknownTopicID)

@@ -17,10 +17,10 @@ import (
 // partition that its session knows. So the follower must take the partition out of the session, also if the epoch
 // changes while the request that opens the session is in flight.
 func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
-	h := &Host{cfg: &brokercfg.Config{}, self: 1}
+	h := &Host{env: env{cfg: &brokercfg.Config{}, self: 1}}
 	p := &Replica{host: h}
 	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &replicastate.EpochList{})
-	f := newFetchLoop(&fetcher{host: h, fetcherKey: fetcherKey{leader: 2}})
+	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: h.env, ticks: &h.ticks}, fetcherKey: fetcherKey{leader: 2}})
 	elect := func(epoch int32) {
 		p.mu.core.SetState(zklayout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
 		f.inspect(p, true)

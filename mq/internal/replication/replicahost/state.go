@@ -23,6 +23,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 		p.with(func(c *replicastate.Replica) { c.WriteDone(w.ID, zklayout.Unknown) })
 		return
 	}
+
 	id := w.ID
 	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
 	ops := replicastate.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
@@ -34,6 +35,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 		}
 		ops = append(ops, check)
 	}
+
 	session.ZK.GoMulti(session.Context(), func(_ []zk.OpResult, err error) {
 		if zksession.OutcomeOf(err) != zklayout.Refused {
 			p.logComparison(w)
@@ -42,27 +44,34 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 	}, zksession.Ops(p.host.cfg, ops)...)
 }
 
-// readState has the partition's state read after a ZooKeeper sync, and passed to the core.
+// readState asks the stateReader to read the partition's state, and to pass it to the core.
 func (p *Replica) readState() {
-	p.host.stale.add(p)
-	wake.Up(p.host.wakeStale)
+	p.host.states.stale.Add(p)
+	wake.Up(p.host.states.wake)
 }
 
-// readStates serves readState until the host ends. After an election thousands of replicas ask at once, and share one
-// sync.
-func (h *Host) readStates() {
-	for woken(h, h.wakeStale) {
-		h.readStatesOf(slices.Collect(maps.Keys(h.stale.take())))
+// stateReader reads partitions' states for the replicas. After an election thousands of them ask at once, and share one
+// sync with ZooKeeper.
+type stateReader struct {
+	env
+	stale wake.Set[*Replica]
+	wake  chan struct{}
+}
+
+func (r *stateReader) run() {
+	for wake.Wait(r.ctx, r.wake) {
+		r.read(slices.Collect(maps.Keys(r.stale.Take())))
 	}
 }
 
-func (h *Host) readStatesOf(stale []*Replica) {
+func (r *stateReader) read(stale []*Replica) {
 	defer func() {
 		for _, unread := range stale {
-			h.wg.Go(unread.readLater)
+			r.wg.Go(unread.readLater)
 		}
 	}()
-	session := h.view.Session()
+
+	session := r.view.Session()
 	if session == nil || len(stale) == 0 {
 		return
 	}
@@ -71,6 +80,7 @@ func (h *Host) readStatesOf(stale []*Replica) {
 	if session.ZK.Sync(ctx, zklayout.TopicsPath) != nil {
 		return
 	}
+
 	for chunk := range slices.Chunk(stale, zksession.ReadChunk) {
 		ops := make([]zk.Op, len(chunk))
 		for i, p := range chunk {
@@ -81,7 +91,7 @@ func (h *Host) readStatesOf(stale []*Replica) {
 			return
 		}
 		for i, p := range chunk {
-			h.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
+			r.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
 		}
 		stale = stale[len(chunk):]
 	}
@@ -116,15 +126,16 @@ func (p *Replica) readLater() {
 	}
 }
 
-// show passes the partition's state in the image to the core.
-func (p *Replica) show(mp *metadata.Partition) {
+// applyState passes the partition's state in the image to the core.
+func (p *Replica) applyState(mp *metadata.Partition) {
 	if mp.Version < 0 {
 		return
 	}
 	p.withRoleApplied(func(c *replicastate.Replica) { c.SetState(mp.State, mp.Version) })
 }
 
-// staleEpoch has the partition's state read again if a request named a newer leader epoch than this replica knows (R8).
+// staleEpoch asks the session to read the partition's state again, if a request has named a newer leader epoch than
+// this replica knows (R8).
 func (p *Replica) staleEpoch(code kerr.Code) {
 	if code != kerr.UnknownLeaderEpoch {
 		return
@@ -134,13 +145,12 @@ func (p *Replica) staleEpoch(code kerr.Code) {
 	}
 }
 
-// markSoon wakes markOffline.
-func (h *Host) markSoon() { wake.Up(h.wakeMarks) }
-
-// progressed wakes the requests that wait for a replica to lead.
-func (h *Host) progressed() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	close(h.mu.progress)
-	h.mu.progress = make(chan struct{})
+// assignmentCheck returns a ZooKeeper check that holds while all these brokers are assigned. It returns false if one of
+// them is not.
+func (p *Replica) assignmentCheck(brokers []int32) (zklayout.Op, bool) {
+	t := p.host.view.Image().TopicByID(p.key.Topic)
+	if t == nil || int(p.key.Index) >= len(t.Partitions) {
+		return zklayout.Op{}, false
+	}
+	return replicastate.AssignmentCheck(t.Name, t.Partitions[p.key.Index].Replicas, t.Version, brokers)
 }

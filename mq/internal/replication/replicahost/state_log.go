@@ -7,12 +7,12 @@ import (
 
 // StateLog adapts a leading replica to coordinator.Log.
 type StateLog struct {
-	p      *Replica
-	tenure int64
+	p                 *Replica
+	suspensionChanges int64 // the replica's count when the StateLog was made, or ignoreSuspensions
 }
 
-// anyTenure is the tenure of an EpochLog.
-const anyTenure = -1
+// ignoreSuspensions marks an EpochLog.
+const ignoreSuspensions = -1
 
 // Bounds implements coordinator.Log.
 func (l StateLog) Bounds() (start, end int64) { return l.p.log.LogStart(), l.p.log.LEO() }
@@ -51,7 +51,7 @@ func (l StateLog) Unreadable(err error) { l.p.reportDamage(err) }
 
 // StateLog returns the replica as the log of a coordinator. It takes no appends after a suspension, which leaves the
 // outcome of earlier ones unknown: a new coordinator has to load the log.
-func (p *Replica) StateLog() StateLog { return StateLog{p, p.tenure.Load()} }
+func (p *Replica) StateLog() StateLog { return StateLog{p, p.suspensionChanges.Load()} }
 
 // EpochLog is StateLog for a writer that reads the log again after any error. It outlasts suspensions.
-func (p *Replica) EpochLog() StateLog { return StateLog{p, anyTenure} }
+func (p *Replica) EpochLog() StateLog { return StateLog{p, ignoreSuspensions} }

@@ -8,7 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
@@ -39,6 +41,7 @@ func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
 	if h.ctx.Err() != nil {
 		return nil, kerr.ErrClosed
 	}
+
 	var out []ReplicaStatus
 	for _, p := range h.All() {
 		if topic != "" && p.topic != topic {
@@ -53,6 +56,7 @@ func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
 	if topic != "" && len(out) == 0 {
 		return nil, &ReplicaError{topic, fmt.Errorf("broker %d has no replica of it", h.self)}
 	}
+
 	slices.SortFunc(out, func(a, b ReplicaStatus) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
@@ -67,6 +71,7 @@ func (p *Replica) status() (ReplicaStatus, error) {
 	hw, _ := p.mu.core.HighWatermark()
 	isr := slices.Clone(state.ISR)
 	p.mu.Unlock()
+
 	s := ReplicaStatus{
 		Topic: p.topic, Partition: p.key.Index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
 		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
@@ -103,13 +108,16 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
 		return ""
 	}
-	if why := h.repairFault(mp, key); why != "" {
+	if why := h.repairs.Fault(mp, key); why != "" {
 		return why
 	}
-	switch p := h.ByKey(key); {
-	case p == nil && h.isBroken(key), p != nil && p.failed():
+
+	p := h.ByKey(key)
+	onlyReplica := p != nil && len(mp.Replicas) == 1
+	switch {
+	case p == nil && h.replicas.isBroken(key), p != nil && p.failed():
 		return "is offline"
-	case p != nil && len(mp.Replicas) == 1 && p.lacksRecords() && !p.dir.Load().InMemory():
+	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
 		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
 	case slices.Contains(mp.State.Suspect, h.self) && h.repairSeesCluster():
 		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
@@ -137,12 +145,13 @@ func (p *Replica) lacksRecords() bool {
 	return p.mu.core.Lost() > 0
 }
 
-// repairSeesCluster reports whether the owner's directory holds the whole cluster, with its znodes.
+// repairSeesCluster reports whether vivarium repair would find the whole cluster, with its znodes, in one directory.
 func (h *Host) repairSeesCluster() bool {
 	return h.cfg.Owner.Root != "" && (h.cfg.Owner.Cluster || h.IsOnlyBroker())
 }
 
-// howToElect names the way to an unclean election. No command reaches a network in memory.
+// howToElect tells the operator how to start an unclean election. The command cannot reach a cluster on an in-memory
+// network.
 func (h *Host) howToElect(topic string, index int32) string {
 	if h.cfg.Owner.OwnNetwork {
 		return "call Client.ElectLeaders with ElectUnclean"
@@ -166,14 +175,16 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 	key := logdir.Key{Topic: t.ID, Index: index}
 	p := h.ByKey(key)
 	if p == nil {
-		s.Offline = h.isBroken(key)
+		s.Offline = h.replicas.isBroken(key)
 		return s
 	}
+
 	p.mu.Lock()
 	role := p.mu.core.Role().Kind
 	s.Leads, s.Offline, s.MinInsync = p.leads.Load() && !p.mu.closed, role == replicastate.Failed, p.mu.settings.MinInsync
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
+
 	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
 	if p.dir.Load().Condition() != zklayout.DiskStalled {
 		s.Bytes = p.log.StoredSize() // which may open the log
@@ -181,21 +192,29 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 	return s
 }
 
+// The statistics of the host's parts.
+type (
+	CompactionStats = upkeep.CompactionStats
+	RepairStats     = repair.Stats
+)
+
 // CompactionStats returns the progress of compaction.
-func (h *Host) CompactionStats() (stats CompactionStats) {
-	h.compaction.with(func(s *CompactionStats) { stats = *s })
-	return stats
-}
+func (h *Host) CompactionStats() CompactionStats { return h.upkeep.CompactionStats() }
+
+// RepairStats returns the state of repairs and of the scrub.
+func (h *Host) RepairStats() RepairStats { return h.repairs.Stats() }
+
+// Traffic returns the totals of the counters, for the broker and by topic.
+func (h *Host) Traffic() (Traffic, map[string]Traffic) { return h.replicas.traffic() }
+
+// Sickness returns why the broker leaves leadership to others, or "" if it is healthy.
+func (h *Host) Sickness() string { return h.watchdog.Sickness() }
+
+// Resignations returns how often the broker has become sick.
+func (h *Host) Resignations() int64 { return h.watchdog.Resignations() }
 
 // RecordsSetAside returns how many records the replicas have set aside since the start.
 func (h *Host) RecordsSetAside() int64 { return h.setAside.Load() }
 
 // FetcherWork returns how often the fetchers have looked at a partition. Idle partitions must not make it grow.
-func (h *Host) FetcherWork() (looks int64) {
-	h.fetchers.Lock()
-	defer h.fetchers.Unlock()
-	for _, f := range h.fetchers.m {
-		looks += f.inspections.Load()
-	}
-	return looks
-}
+func (h *Host) FetcherWork() (looks int64) { return h.fetchers.inspections() }

@@ -35,11 +35,13 @@ func (t *throttle) rate(p *Replica) float64 {
 	if topic == nil || topic.Config[t.replicasKey] == "" {
 		return 0
 	}
+
 	now := p.host.cfg.Dynamic(img)
 	rate := now.Rate(t.limit)
 	if rate == 0 {
 		return 0
 	}
+
 	self := fmt.Sprintf("%d:%d", p.key.Index, p.host.self)
 	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
 		if named = strings.TrimSpace(named); named == "*" || named == self {
@@ -55,6 +57,7 @@ func (t *throttle) spend(p *Replica, bytes int) (wait bool) {
 	if rate == 0 {
 		return false
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()

@@ -51,7 +51,7 @@ func (c *trafficCounters) produced(code kerr.Code) {
 	}
 }
 
-// Fetched implements api.Partition.
+// Fetched implements backend.Partition.
 func (p *Replica) Fetched(bytes int, code kerr.Code) {
 	p.traffic.fetches.Add(1)
 	if bytes > 0 {
@@ -60,28 +60,4 @@ func (p *Replica) Fetched(bytes int, code kerr.Code) {
 	if failure(code) {
 		p.traffic.failedFetches.Add(1)
 	}
-}
-
-// keepTrafficLocked keeps the counts of a replica that is about to be released, so that no total decreases.
-func (h *Host) keepTrafficLocked(p *Replica) {
-	if t := h.mu.topics[p.topic]; t != nil && h.mu.byID[p.key] == p {
-		t.released.add(&p.traffic)
-		h.mu.released.add(&p.traffic)
-	}
-}
-
-// Traffic returns the totals of the counters, for the broker and by topic.
-func (h *Host) Traffic() (Traffic, map[string]Traffic) {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	all, topics := h.mu.released, make(map[string]Traffic, len(h.mu.topics))
-	for name, t := range h.mu.topics {
-		sum := t.released
-		for p := range t.replicas {
-			sum.add(&p.traffic)
-			all.add(&p.traffic)
-		}
-		topics[name] = sum
-	}
-	return all, topics
 }

@@ -2,7 +2,10 @@ package replicahost
 
 import (
 	"slices"
+	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -10,45 +13,46 @@ import (
 // A saved high watermark may be too low, which costs a follower or a new leader a moment. It must never be too high: a
 // start takes one beyond the log's end as evidence that records are lost.
 
-// saveWatermarks writes the high watermarks of all data directories.
-func (h *Host) saveWatermarks() {
-	if err := h.dirs.Each(h.saveWatermarksOf); err != nil {
-		h.log.Warn("saving high watermarks failed", "err", err)
+// watermarkFiles keeps each data directory's file of high watermarks up to date.
+type watermarkFiles struct {
+	env
+	replicas  *registry
+	forgotten *forgottenTopics
+	dirty     atomic.Bool // a high watermark has changed since the files were written
+}
+
+func (w *watermarkFiles) saveIfDirty() {
+	if w.dirty.Swap(false) {
+		w.saveAll()
 	}
 }
 
-// watermarksOfBroken returns the saved high watermarks of replicas that cannot be opened. They are kept because a
-// repair may shorten those logs.
-func (h *Host) watermarksOfBroken(d *logdir.Dir) (offsets []partition.Offset) {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	for key := range h.mu.broken {
-		if hw := d.SavedWatermark(key); hw > 0 && h.mu.byID[key] == nil {
-			offsets = append(offsets, partition.Offset{TopicID: key.Topic, Partition: key.Index, Offset: hw})
-		}
+// saveAll writes the high watermarks of all data directories.
+func (w *watermarkFiles) saveAll() {
+	if err := w.dirs.Each(w.save); err != nil {
+		w.log.Warn("saving high watermarks failed", "err", err)
 	}
-	return offsets
 }
 
 // lowerWatermark saves the high watermarks if the replica's may be too high on disk: its log is about to be truncated,
 // or its loss has been accepted. The log is locked.
 func (p *Replica) lowerWatermark() error {
 	p.mu.Lock()
-	early := p.mu.savedMax > p.mu.core.Checkpoint()
+	tooHigh := p.mu.savedMax > p.mu.core.Checkpoint()
 	p.mu.Unlock()
-	if !early {
+	if !tooHigh {
 		return nil
 	}
-	return p.host.saveWatermarksOf(p.dir.Load())
+	return p.host.watermarks.save(p.dir.Load())
 }
 
-// saveWatermarksOf writes the high watermarks of one data directory.
-func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
-	defer h.saveTopicNames(d)
+// save writes the high watermarks of one data directory.
+func (w *watermarkFiles) save(d *logdir.Dir) error {
+	defer w.saveTopicNames(d)
 	written := map[*Replica]int64{}
 	return d.SaveWatermarks(func() []partition.Offset {
 		var offsets []partition.Offset
-		for _, p := range h.All() {
+		for _, p := range w.replicas.all() {
 			if p.dir.Load() != d {
 				continue
 			}
@@ -58,7 +62,7 @@ func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
 			p.mu.Unlock()
 			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
 		}
-		return slices.Concat(offsets, h.watermarksOfBroken(d), h.watermarksOfForgotten(d))
+		return slices.Concat(offsets, w.replicas.watermarksOfBroken(d), w.watermarksOfForgotten(d))
 	}, func() {
 		for p, hw := range written {
 			p.mu.Lock()
@@ -66,4 +70,35 @@ func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
 			p.mu.Unlock()
 		}
 	})
+}
+
+// watermarksOfForgotten returns the saved high watermarks of forgotten partitions. They are kept because only they
+// tell how many partitions such a topic has.
+func (w *watermarkFiles) watermarksOfForgotten(d *logdir.Dir) (offsets []partition.Offset) {
+	for _, f := range w.forgotten.current() {
+		for i := f.Known; i < f.Partitions; i++ {
+			key := logdir.Key{Topic: f.ID, Index: int32(i)}
+			if w.replicas.byKey(key) == nil {
+				offsets = append(offsets, partition.Offset{TopicID: f.ID, Partition: key.Index, Offset: d.SavedWatermark(key)})
+			}
+		}
+	}
+	return offsets
+}
+
+// saveTopicNames writes the names of the topics that have replicas here into a data directory.
+func (w *watermarkFiles) saveTopicNames(d *logdir.Dir) {
+	if d.InMemory() {
+		return
+	}
+	names := map[zklayout.ID]string{}
+	for _, f := range w.forgotten.current() {
+		names[f.ID] = f.Name
+	}
+	for name, t := range w.view.Image().Topics.All() {
+		if slices.ContainsFunc(t.Partitions, func(mp metadata.Partition) bool { return slices.Contains(mp.Replicas, w.self) }) {
+			names[t.ID] = name
+		}
+	}
+	d.SaveTopicNames(names)
 }

@@ -1,15 +1,16 @@
-package replicahost
+package upkeep
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"log/slog"
+	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
 const (
@@ -24,40 +25,48 @@ const (
 	eraseBytesPerSecond = 64 << 20
 	// eraseSlice is how long erasure works between two pauses.
 	eraseSlice = 10 * time.Millisecond
-	// eraseSpareBytes is the free space that a rewrite leaves to others.
-	eraseSpareBytes = 1 << 20
 )
 
 const eraseFailed = "deleted records cannot be erased from the files yet"
 
-// eraseLater makes Host.erase visit the replica.
-func (p *Replica) eraseLater() { p.host.discarded.add(p) }
+// eraser takes deleted records out of the logs' files and out of the journals of packed partitions.
+type eraser struct {
+	ctx  context.Context
+	log  *slog.Logger
+	pace *beat.Pace
+	dirs *logdir.Set
+
+	replicas wake.Set[*Replica] // their files may hold deleted records
+	// journalWait is the least partition.Settings.EraseWait that a replica has had in this run, in nanoseconds.
+	journalWait atomic.Int64
+}
 
 // noteEraseWait lets a topic's file.delete.delay.ms apply to the journals.
-func (h *Host) noteEraseWait(s *brokercfg.TopicSettings) {
+func (e *eraser) noteEraseWait(s *brokercfg.TopicSettings) {
 	wait := int64(s.Log.EraseWait())
-	for old := h.journalWait.Load(); wait < old && !h.journalWait.CompareAndSwap(old, wait); {
-		old = h.journalWait.Load()
+	for old := e.journalWait.Load(); wait < old && !e.journalWait.CompareAndSwap(old, wait); {
+		old = e.journalWait.Load()
 	}
 }
 
-// erase takes deleted records out of the files: those of one log after the other, and then those of the journals.
-func (h *Host) erase() {
-	tick := h.pace.New(erasePeriod)
+// run erases one log after the other, and then the journals, until the context ends.
+func (e *eraser) run() {
+	tick := e.pace.New(erasePeriod)
 	defer tick.Stop()
 	var journalsErased time.Time
-	for woken(h, tick.C) {
-		budget := &eraseBudget{ctx: h.ctx, since: time.Now()}
-		for p := range h.discarded.take() {
-			if p.erase(budget) {
-				p.eraseLater()
+	for wake.Wait(e.ctx, tick.C) {
+		budget := &eraseBudget{ctx: e.ctx, since: time.Now()}
+		for p := range e.replicas.Take() {
+			if e.erase(p, budget) {
+				e.replicas.Add(p)
 			}
 			if budget.Pace(0) != nil {
 				return
 			}
 		}
-		if time.Since(journalsErased) >= max(time.Duration(h.journalWait.Load()), journalPauseMin) {
-			h.eraseJournals(budget)
+
+		if time.Since(journalsErased) >= max(time.Duration(e.journalWait.Load()), journalPauseMin) {
+			e.eraseJournals(budget)
 			journalsErased = time.Now()
 		}
 		tick.Again()
@@ -65,28 +74,31 @@ func (h *Host) erase() {
 }
 
 // erase erases what is due in the replica's log, and reports whether something is left.
-func (p *Replica) erase(budget *eraseBudget) (left bool) {
-	if budget.dir = p.dir.Load(); budget.dir.Failure() != nil {
+func (e *eraser) erase(p *Replica, budget *eraseBudget) (left bool) {
+	budget.dir = p.Dir()
+	if budget.dir.Failure() != nil {
 		return false
 	}
 	if time.Now().Before(p.eraseAfter) {
 		return true
 	}
-	left, err := p.log.Erase(budget)
-	if err == nil || errors.Is(err, partition.ErrClosed) || p.log.Err() != nil || p.host.ctx.Err() != nil {
+
+	left, err := p.Log.Erase(budget)
+	if !p.isNewError(err) || e.ctx.Err() != nil {
 		return left
 	}
+
 	p.eraseAfter = time.Now().Add(eraseRetry)
-	if !p.reportDamage(err) {
-		p.host.log.Warn(eraseFailed, "topic", p.topic, "partition", p.key.Index, "err", err)
+	if !p.ReportDamage(err) {
+		e.log.Warn(eraseFailed, "topic", p.Topic, "partition", p.Key.Index, "err", err)
 	}
 	return true
 }
 
-func (h *Host) eraseJournals(budget *eraseBudget) {
-	for _, budget.dir = range h.dirs.Online() {
-		if err := budget.dir.Journal().Erase(budget); err != nil && h.ctx.Err() == nil {
-			h.log.Warn(eraseFailed, "dir", budget.dir.Path(), "err", err)
+func (e *eraser) eraseJournals(budget *eraseBudget) {
+	for _, budget.dir = range e.dirs.Online() {
+		if err := budget.dir.Journal().Erase(budget); err != nil && e.ctx.Err() == nil {
+			e.log.Warn(eraseFailed, "dir", budget.dir.Path(), "err", err)
 		}
 	}
 }
@@ -100,12 +112,7 @@ type eraseBudget struct {
 	bytes int64       // handled since then
 }
 
-func (b *eraseBudget) Reserve(bytes int64) error {
-	if _, usable := b.dir.Size(); b.dir.Full() || (usable >= 0 && usable < bytes+eraseSpareBytes) {
-		return fmt.Errorf("no free space for a copy of %d bytes", bytes)
-	}
-	return nil
-}
+func (b *eraseBudget) Reserve(bytes int64) error { return b.dir.CheckSpace(bytes) }
 
 func (b *eraseBudget) Pace(bytes int) error {
 	b.bytes += int64(bytes)
@@ -113,6 +120,7 @@ func (b *eraseBudget) Pace(bytes int) error {
 	if max(worked, allowed) < eraseSlice {
 		return nil
 	}
+
 	err := retry.Sleep(b.ctx, max(min(worked, erasePeriod), allowed-worked))
 	b.since, b.bytes = time.Now(), 0
 	return err

@@ -1,4 +1,4 @@
-package replicahost
+package repair
 
 import (
 	"errors"
@@ -7,12 +7,14 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
 // rereadPauseMax bounds the pause between two attempts to read a log again. It begins at repairRetry, and doubles.
 const rereadPauseMax = time.Hour
 
-// reread is the progress of reading a log again that the disk has failed to read.
+// reread is the progress of another attempt to read a log after an I/O error.
 type reread struct {
 	pause       time.Duration
 	notBefore   time.Time
@@ -25,23 +27,26 @@ func (r *reread) later() {
 	r.notBefore, r.offset = time.Now().Add(r.pause), 0
 }
 
-// reread finds out whether the read error of the last replica in sync has passed, since no repair can end that damage.
-// It reports whether it has more to read at once.
-func (r *repairRound) reread(d *damage) (more bool) {
-	h, s := r.h, &d.reread
+// reread finds out whether the last replica in sync can be read again after an I/O error. No repair could end that
+// damage. It reports whether it has more to read at once.
+func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
+	s := &d.reread
 	if !strings.Contains(d.cause.Error(), syscall.EIO.Error()) { // after a restart the mark has the cause only as text
 		return false
 	}
-	_, mp := h.assigned(r.img, d.key)
-	p := h.ByKey(d.key)
+
+	_, mp := r.assigned(img, d.key)
+	p := r.cfg.Find(d.key)
 	if s.pause == 0 {
 		s.later()
 	}
-	if mp == nil || p == nil || !h.isLastCopy(mp) || p.failed() || time.Now().Before(s.notBefore) {
+	lastCopy := mp != nil && p != nil && r.isLastCopy(mp)
+	if !lastCopy || p.Condition().Failed || time.Now().Before(s.notBefore) {
 		return false
 	}
+
 	if s.offset == 0 {
-		s.end = p.log.LEO()
+		s.end = p.Log.LEO()
 	}
 	var err error
 	for read, n := int64(0), int64(0); err == nil; read += max(n, 1) {
@@ -49,13 +54,14 @@ func (r *repairRound) reread(d *damage) (more bool) {
 			return true
 		}
 		if s.offset >= s.end {
-			s.offset = math.MaxInt64 // producers may be faster
+			s.offset = math.MaxInt64 // skip the newer records, or fast producers would keep this going
 		}
-		s.offset, n, err = p.log.Scrub(s.offset, scrubPieceBytes)
+		s.offset, n, err = p.Log.Scrub(s.offset, scrubPieceBytes)
 	}
+
 	s.later()
 	if errors.Is(err, io.EOF) {
-		p.damageGone(d)
+		r.clearDamage(p, d)
 	}
 	return false
 }

@@ -1,0 +1,79 @@
+package health
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// diskWatch turns the conditions of the data directories into the fault that the broker reports.
+type diskWatch struct {
+	dirs       *logdir.Set
+	stallTicks int
+	spawn      func(func())
+	resumed    func() // see Config.DiskResumed
+
+	all []disk // in the order of dirs
+	// applyingAt is the tick, plus one, at which the broker began to apply an image. It is 0 between images.
+	applyingAt atomic.Int64
+	// blocksAll says that a stalled directory has held up the applying of an image, which serves all directories.
+	blocksAll bool
+}
+
+// disk is a data directory, and the fault that the broker reports of it.
+type disk struct {
+	dir    *logdir.Dir
+	damper replicastate.Damper
+	fault  zklayout.DiskFault
+	hung   bool
+}
+
+// check ticks the directories, and reports whether a fault has begun or ended.
+func (w *diskWatch) check(now int) (changed bool) {
+	hung := false
+	for i := range w.all {
+		d, fault := &w.all[i], zklayout.DiskFault("")
+		d.dir = w.dirs.All()[i] // a directory that returns from being offline is a new Dir
+		if d.dir.Tick(w.stallTicks) {
+			w.spawn(d.dir.Test)
+		}
+
+		if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
+			fault = d.dir.Condition()
+		}
+		if d.damper.Observe(now, fault != "") && fault == "" {
+			fault = d.fault
+		}
+
+		if d.hung && !d.dir.Hung() && w.dirs.Several() {
+			w.resumed()
+		}
+		changed = changed || fault != d.fault
+		d.fault, d.hung = fault, d.dir.Hung()
+		hung = hung || d.hung
+	}
+
+	since := int(w.applyingAt.Load())
+	applyStuck := hung && since > 0 && now-since >= stuckTicks
+	w.blocksAll = w.stalled() && (w.blocksAll || applyStuck)
+	return changed
+}
+
+// fault returns the fault of some directory, or "". A stall takes precedence over other faults.
+func (w *diskWatch) fault() (fault zklayout.DiskFault) {
+	for i := range w.all {
+		if f := w.all[i].fault; f != "" && fault != zklayout.DiskStalled {
+			fault = f
+		}
+	}
+	return fault
+}
+
+func (w *diskWatch) stalled() bool { return w.fault() == zklayout.DiskStalled }
+
+func (w *diskWatch) faultOf(dir *logdir.Dir) zklayout.DiskFault {
+	return w.all[slices.IndexFunc(w.all, func(d disk) bool { return d.dir.Label() == dir.Label() })].fault
+}

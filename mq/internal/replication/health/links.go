@@ -1,0 +1,210 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// A cut link between two brokers stops replication although both are registered. Fetches show at no cost that the links
+// work, so a healthy cluster sends no probes.
+//
+//  1. When a fetch is overdue, all followers fall silent, or the session is unconfirmed, the watchdog probes all
+//     brokers at once, so that one report covers every link. It probes each broker until that one responds.
+//  2. It reports a broker that stays silent for unreachedTicks.
+//  3. That broker acknowledges the report after acknowledgeTicks, which shows that it is alive. Only then does the link
+//     count as cut.
+
+const (
+	// roundTicks is the least pause between two rounds of probes, and probeTicks that between two probes of a broker.
+	roundTicks = 10
+	probeTicks = 3
+	// unreachedTicks is how long probes must fail before a broker is reported.
+	unreachedTicks = 20
+	// acknowledgeTicks is how long a broker waits before it acknowledges such a report. If it was merely paused, it
+	// responds to a probe meanwhile.
+	acknowledgeTicks = 10
+	// probeVersion is the version of Metadata in a probe. Every release serves it.
+	probeVersion = 4
+)
+
+// probeState is the state of a link's latest probe.
+type probeState = int32
+
+const (
+	probeNone probeState = iota
+	probeRunning
+	probeAnswered
+	probeUnlisted // answered by a broker whose metadata lacks this one
+)
+
+// Fetcher is the progress of a fetcher, in ticks.
+type Fetcher struct {
+	Leader int32
+	// RequestedAt is the tick, plus one, since which the fetcher waits for a response. It is 0 if the fetcher does not
+	// wait.
+	RequestedAt int
+	RespondedAt int
+}
+
+// linkWatch is the watchdog's knowledge of the links to other brokers.
+type linkWatch struct {
+	self       int32
+	quietTicks int // see Watchdog.QuietPeriod
+	spawn      func(func())
+	probe      func(img *metadata.Image, broker int32) probeState
+
+	// fetchedAt is the tick, plus one, of the last fetch of any follower. followersSilent resets it to 0.
+	fetchedAt atomic.Int64
+	peers     map[int32]*link
+	roundAt   int // when the last round of probes began
+}
+
+// link is the state of the connection to one incarnation of another broker.
+type link struct {
+	zklayout.Registration
+	probe    atomic.Int32 // a probeState
+	probedAt int
+	// probing says that the broker has not responded since the tick silentAt.
+	probing  bool
+	silentAt int
+	unlisted bool // the other broker's metadata lacks this broker
+	damper   replicastate.Damper
+	// unreached says that this broker reports the other one. reportedTicks is for how long the other one has reported
+	// this broker.
+	unreached     bool
+	reportedTicks int
+}
+
+// check advances the probes, and reports whether a new round of them has begun.
+func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, session sessionStatus) (newRound bool) {
+	peers := w.peers
+	maps.DeleteFunc(peers, func(id int32, l *link) bool {
+		return img.Brokers[id] == nil || img.Brokers[id].Incarnation != l.Incarnation
+	})
+	for id, b := range img.Brokers {
+		if id != w.self && peers[id] == nil {
+			peers[id] = &link{Registration: zklayout.Registration{Broker: id, Incarnation: b.Incarnation}}
+		}
+	}
+
+	overdue := w.checkFetchers(now, fetchers)
+	if now-w.roundAt >= roundTicks {
+		newRound = overdue || w.followersSilent(now) || session.unconfirmed >= stuckTicks
+	}
+	if newRound {
+		w.roundAt = now
+	}
+
+	accusers := img.Diagnosis.Accusers(w.self)
+	for id, l := range peers {
+		if newRound && !l.probing {
+			l.probing, l.silentAt = true, now
+		}
+		w.advance(now, img, l, session)
+		l.reportedTicks++
+		if !slices.Contains(accusers, id) {
+			l.reportedTicks = 0
+		}
+	}
+	return newRound
+}
+
+// checkFetchers reports whether a fetch is overdue. A fetch response counts as a successful probe, because a broker may
+// refuse new connections and still serve its old ones.
+func (w *linkWatch) checkFetchers(now int, fetchers []Fetcher) (overdue bool) {
+	for _, f := range fetchers {
+		l := w.peers[f.Leader]
+		if l == nil {
+			continue
+		}
+		if f.RequestedAt > 0 && now-f.RequestedAt >= w.quietTicks {
+			overdue = true
+		}
+		if l.probing && f.RespondedAt > l.silentAt {
+			l.probing = false
+		}
+	}
+	return overdue
+}
+
+// followersSilent reports, once, that followers have fetched and have all stopped.
+func (w *linkWatch) followersSilent(now int) bool {
+	at := w.fetchedAt.Load()
+	return at > 0 && now-int(at) >= w.quietTicks && w.fetchedAt.CompareAndSwap(at, 0)
+}
+
+// advance takes the result of a link's probe, and starts the next one.
+func (w *linkWatch) advance(now int, img *metadata.Image, l *link, session sessionStatus) {
+	switch state := l.probe.Load(); {
+	case state == probeAnswered || state == probeUnlisted:
+		l.probing, l.unlisted = false, state == probeUnlisted
+		l.probe.Store(probeNone)
+	case state == probeNone && l.probing && now-l.probedAt >= probeTicks:
+		l.probedAt = now
+		l.probe.Store(probeRunning)
+		w.spawn(func() { l.probe.Store(w.probe(img, l.Broker)) })
+	}
+
+	l.unlisted = l.unlisted && session.unconfirmed > 0
+	timedOut := l.probing && now-l.silentAt >= unreachedTicks
+	silent := timedOut && (session.lapsed || !img.Suspected(l.Broker))
+	// Only an acknowledged report is damped. A report about a broker that was merely paused is withdrawn at once.
+	l.unreached = l.damper.Observe(now, silent && img.Diagnosis.Cut(w.self, l.Broker)) || silent
+}
+
+// probe asks a broker, on a new connection, which brokers it knows.
+func probe(ctx context.Context, dialer *peer.Dialer, img *metadata.Image, self, broker int32) probeState {
+	ctx, cancel := context.WithTimeout(ctx, peer.DialTimeout)
+	defer cancel()
+	conn, err := dialer.DialBroker(ctx, img, broker, "vivarium-probe", peer.ResponseBytesMax)
+	if err != nil {
+		return probeNone
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+
+	resp, err := conn.Ask(&kmsg.MetadataRequest{Version: probeVersion, Topics: []kmsg.MetadataRequestTopic{}})
+	switch {
+	case err != nil:
+		return probeNone
+	case slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Brokers, func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == self }):
+		return probeAnswered
+	}
+	return probeUnlisted
+}
+
+// findings returns the links' part of the broker's report.
+func (w *linkWatch) findings() (unreached []zklayout.Registration, acknowledged []int32) {
+	for id, l := range w.peers {
+		if l.unreached {
+			unreached = append(unreached, l.Registration)
+		}
+		if l.reportedTicks >= acknowledgeTicks {
+			acknowledged = append(acknowledged, id)
+		}
+	}
+
+	slices.SortFunc(unreached, func(a, b zklayout.Registration) int { return cmp.Compare(a.Broker, b.Broker) })
+	slices.Sort(acknowledged)
+	return unreached, acknowledged
+}
+
+// isolation describes how far the broker is cut off. unlisted says that another broker's metadata lacks this one. alone
+// says that there are other brokers, and that none of them responds.
+func (w *linkWatch) isolation() (unlisted, alone bool) {
+	alone = len(w.peers) > 0
+	for _, l := range w.peers {
+		unlisted, alone = unlisted || l.unlisted, alone && l.unreached
+	}
+	return unlisted, alone
+}

@@ -1,0 +1,106 @@
+package health
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// A broker that cannot reach the ensemble is not told when its session expires and other brokers take over. So the
+// watchdog counts the ticks since the session was last confirmed. The session has lapsed when that count passes the
+// session timeout, or earlier if there is other evidence that the broker has been replaced. It is renewed as soon as
+// the ensemble responds.
+
+// sessionStatus is how sure the broker is of its session.
+type sessionStatus struct {
+	unconfirmed  int // ticks since the ensemble may last have heard of the session
+	disconnected int // ticks since the broker was last registered and connected
+	lapsed       bool
+}
+
+// sessionWatch keeps the sessionStatus up to date.
+type sessionWatch struct {
+	sessionStatus
+	timeout    time.Duration // of the last session
+	confirming atomic.Bool   // confirm waits for a response
+}
+
+// tickConnected counts a tick in which the client is connected, and reports whether the session counts as confirmed.
+func (s *sessionWatch) tickConnected() (confirmed bool) {
+	s.disconnected = 0
+	if s.confirming.Load() {
+		// The response may wait behind slow writes, whose responses show that the session lives. A client that has
+		// heard nothing at all for two thirds of the timeout is no longer connected.
+		s.unconfirmed = min(s.unconfirmed+1, Ticks(s.timeout*2/3))
+		return false
+	}
+	s.unconfirmed = 0
+	return true
+}
+
+func (s *sessionWatch) tickDisconnected() {
+	s.unconfirmed++
+	s.disconnected++
+}
+
+// update decides whether the session has lapsed, and reports whether that has changed. unlisted says that another
+// broker's metadata lacks this broker, and isolated is the result of Watchdog.isolatedByStall.
+func (s *sessionWatch) update(unlisted, isolated bool) (changed bool) {
+	timedOut := s.unconfirmed > Ticks(s.timeout)
+	replaced := unlisted && s.unconfirmed >= stuckTicks
+	lapsed := timedOut || replaced || isolated
+	changed, s.lapsed = lapsed != s.lapsed, lapsed
+	return changed
+}
+
+// confirm waits until the ensemble has responded in a session, or the session has ended. It asks with a read:
+// some servers respond to no ping while a Sync waits for a slow write, and the client would give up the connection.
+func (s *sessionWatch) confirm(session *zksession.Session) {
+	defer s.confirming.Store(false)
+	ctx, cancel := context.WithCancel(session.Context())
+	defer cancel()
+	_, _ = session.ZK.Exists(ctx, "/") // the next tick reads the outcome from the client's state
+}
+
+// checkSession reports whether the session has lapsed or has been renewed. session is nil unless the broker is
+// registered. The client notices a silent ensemble late, so any other sign of trouble makes the watchdog send a
+// request.
+func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session, probing bool) (changed bool) {
+	s := &w.session
+	if session == nil || session.ZK.State() != zk.StateConnected {
+		if w.reportedIn != nil { // a broker that is starting leads nothing
+			s.tickDisconnected()
+		}
+	} else if s.tickConnected() {
+		s.timeout = session.ZK.SessionTimeout()
+		if probing || w.disks.stalled() {
+			s.confirming.Store(true)
+			w.cfg.Go(func() { s.confirm(session) })
+		}
+	}
+
+	unlisted, _ := w.links.isolation()
+	changed = s.update(unlisted, w.isolatedByStall(img))
+	if changed && s.lapsed {
+		w.logAsync(w.cfg.Broker.Logger.Warn, "the ensemble does not respond: this broker leads only where all in-sync replicas keep fetching")
+	} else if changed {
+		w.logAsync(w.cfg.Broker.Logger.Info, "the ensemble responds again")
+	}
+	return changed
+}
+
+// isolatedByStall reports whether a disk stalls, the broker is disconnected from ZooKeeper, and another broker is
+// healthy.
+//
+// On a node, the disk also blocks the broker's own ZooKeeper server, so the broker cannot learn that others take over.
+// That server disconnects its clients if the other servers go on. A server that is only slow proves nothing: all disks
+// may be slow, with the other brokers' reports still on their way.
+func (w *Watchdog) isolatedByStall(img *metadata.Image) bool {
+	return w.session.disconnected >= stuckTicks && w.disks.stalled() &&
+		slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != w.self && !img.Diagnosis.Sick(id) })
+}

@@ -1,0 +1,94 @@
+package health
+
+import (
+	"math"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// clientView is what a broker whose session has lapsed tells clients about the cluster.
+type clientView struct {
+	source  *metadata.Image // the image from which this view was derived
+	image   *metadata.Image
+	dismiss bool
+}
+
+// ClientImage returns the image for responses that tell clients where to go. While the session has lapsed, suspended
+// partitions have no leader in it. If other brokers probably know better, dismiss is set: the caller then closes the
+// connection, and the image may lack this broker.
+func (w *Watchdog) ClientImage() (img *metadata.Image, dismiss bool) {
+	img = w.cfg.View.Image()
+	if v := w.clients.Load(); v != nil && v.source == img {
+		return v.image, v.dismiss
+	}
+	return img, false
+}
+
+// visit lets every replica act on the diagnosis and the session. It locks no log, because a write to a hung disk may
+// hold that lock.
+func (w *Watchdog) visit() {
+	all := w.cfg.Replicas()
+	img, stalled := w.cfg.View.Image(), w.disks.stalled()
+	suspended, led, servedHung := map[zklayout.ID][]int32{}, 0, 0
+
+	for _, p := range all {
+		diskStalled := w.disks.faultOf(p.Dir()) == zklayout.DiskStalled
+		p.WithCore(func(c *replicastate.Replica) {
+			if w.session.lapsed {
+				c.Lapse(w.session.unconfirmed, diskStalled)
+			} else {
+				c.Renew()
+			}
+			if stalled {
+				foresee(c, p.Key(), img)
+			}
+
+			leads := c.Role().Kind == replicastate.Leader && !c.Suspended()
+			if c.Suspended() {
+				suspended[p.Key().Topic] = append(suspended[p.Key().Topic], p.Key().Index)
+			}
+			if leads {
+				led++
+			}
+			if diskStalled && (leads || c.FollowsInSync()) {
+				servedHung++
+			}
+		})
+	}
+
+	w.RepeatFetches()
+	w.publishClientView(img, suspended, led)
+	if stalled && servedHung < w.servedHung {
+		w.cfg.Disconnect() // a request that is blocked in a call of the disk can get no response
+	}
+	w.servedHung = servedHung
+}
+
+// foresee shows a core its partition's state in the image. A hung disk may keep the broker from applying that state.
+func foresee(c *replicastate.Replica, key logdir.Key, img *metadata.Image) {
+	t := img.TopicByID(key.Topic)
+	if img.Tombstones[key.Topic] != nil {
+		c.Foresee(zklayout.PartitionState{LeaderEpoch: math.MaxInt32}, math.MaxInt32)
+	} else if t != nil && int(key.Index) < len(t.Partitions) && t.Partitions[key.Index].Version >= 0 {
+		c.Foresee(t.Partitions[key.Index].State, t.Partitions[key.Index].Version)
+	}
+}
+
+// publishClientView publishes the clientView. If the whole ensemble is down, no broker knows better than this one, and
+// clients stay. led counts the partitions that the broker still serves.
+func (w *Watchdog) publishClientView(img *metadata.Image, suspended map[zklayout.ID][]int32, led int) {
+	if !w.session.lapsed {
+		w.clients.Store(nil)
+		return
+	}
+
+	unlisted, alone := w.links.isolation()
+	v := &clientView{source: img, image: img.WithoutLeaders(suspended), dismiss: unlisted || alone || w.isolatedByStall(img)}
+	if unlisted || (v.dismiss && led == 0) {
+		v.image = v.image.WithoutBroker(w.self)
+	}
+	w.clients.Store(v)
+}

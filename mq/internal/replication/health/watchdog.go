@@ -1,0 +1,279 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// Tick is the time between two calls of Watchdog.Check. The replicas' cores count time in the same ticks.
+const Tick = 100 * time.Millisecond
+
+// Ticks converts a duration to ticks, rounding up.
+func Ticks(d time.Duration) int { return int((d + Tick - 1) / Tick) }
+
+const (
+	// visitTicks is how often the watchdog visits all replicas while something is wrong in the cluster.
+	visitTicks = 5
+	// stuckTicks is how long the watchdog waits before it acts on a second sign of trouble. See diskWatch.blocksAll,
+	// sessionWatch.update and Watchdog.isolatedByStall.
+	stuckTicks = 10
+	// reportedPartitionsMax bounds the partitions that a report lists. A fault that affects more of them is reported
+	// for all partitions.
+	reportedPartitionsMax = 10_000
+	// diagnosisSlack is how long the brokers may take to act on a fault that one of them has noticed.
+	diagnosisSlack = 2 * time.Second
+)
+
+// View is the broker's view of the cluster. zksession.View implements it.
+type View interface {
+	Image() *metadata.Image
+	Session() *zksession.Session
+}
+
+// Replica is an open replica of the broker.
+type Replica interface {
+	Key() logdir.Key
+	Dir() *logdir.Dir
+	// WithCore calls fn with the replica's state machine, unless the replica is closed. It does not lock the log.
+	WithCore(fn func(*replicastate.Replica))
+}
+
+// Config is what a Watchdog observes and acts on. None of its functions may block.
+type Config struct {
+	Broker *brokercfg.Config
+	Dirs   *logdir.Set
+	Dialer *peer.Dialer
+	View   View
+	Pace   *beat.Pace // nil outside of tests
+	// Go starts a goroutine for which the broker waits when it closes.
+	Go func(func())
+	// Replicas returns the open replicas in a new slice.
+	Replicas func() []Replica
+	// Fetchers appends the progress of each fetcher to dst.
+	Fetchers func(dst []Fetcher) []Fetcher
+	// DiskResumed is called when one of several directories no longer hangs.
+	DiskResumed func()
+	// Disconnect closes all connections of clients.
+	Disconnect func()
+}
+
+// Watchdog finds out whether the broker can serve, reports that to the other brokers, and tells the replicas what
+// follows from all reports. One goroutine calls Check; the other methods are safe for concurrent use.
+type Watchdog struct {
+	cfg  Config
+	self int32
+
+	disks    diskWatch
+	links    linkWatch
+	session  sessionWatch
+	patience replicastate.Patience
+	fetchers []Fetcher // scratch
+
+	report     zklayout.Report     // the last one sent
+	reportedIn *zksession.Session  // nil before the first report
+	diagnosis  *zklayout.Diagnosis // as of the last tick
+	troubled   bool                // something was wrong at the last visit
+	visitedAt  int
+	// servedHung counts the replicas in stalled directories that served clients at the last visit.
+	servedHung int
+
+	// Other goroutines use the remaining fields.
+	fetchRound   atomic.Int64 // see RepeatFetches
+	unreported   atomic.Bool  // a directory has stalled, and the broker's report of that is on its way
+	sharedStall  atomic.Bool  // see checkSharedStall
+	sickness     atomic.Pointer[string]
+	resignations atomic.Int64
+	clients      atomic.Pointer[clientView] // nil unless the session has lapsed
+}
+
+// New returns a watchdog whose probes end with ctx.
+func New(ctx context.Context, cfg Config) *Watchdog {
+	self := cfg.Broker.BrokerID
+	return &Watchdog{
+		cfg: cfg, self: self, diagnosis: &zklayout.Diagnosis{},
+		disks: diskWatch{
+			dirs: cfg.Dirs, stallTicks: Ticks(cfg.Broker.LogDirStallTimeout), spawn: cfg.Go, resumed: cfg.DiskResumed,
+			all: make([]disk, len(cfg.Dirs.All())),
+		},
+		links: linkWatch{
+			self: self, quietTicks: Ticks(cfg.Broker.ReplicaFetchWaitMax) + 5, spawn: cfg.Go, peers: map[int32]*link{},
+			probe: func(img *metadata.Image, broker int32) probeState { return probe(ctx, cfg.Dialer, img, self, broker) },
+		},
+		session: sessionWatch{timeout: cfg.Broker.ZookeeperSessionTimeout},
+	}
+}
+
+// Check takes the steps of one tick. now is the number of that tick.
+func (w *Watchdog) Check(now int) {
+	img, session := w.cfg.View.Image(), w.cfg.View.Session()
+	if session != nil && session.Incarnation() < 0 {
+		session = nil
+	}
+
+	disksChanged := w.disks.check(now)
+	w.unreported.Store(w.disks.stalled() && img.Diagnosis.Disk(w.self) == "" && img.Resignations())
+	w.checkSharedStall(img, session)
+
+	w.fetchers = w.cfg.Fetchers(w.fetchers[:0])
+	probing := w.links.check(now, img, w.fetchers, w.session.sessionStatus)
+	sessionChanged := w.checkSession(img, session, probing)
+
+	diagnosisChanged := w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
+	w.diagnosis = &img.Diagnosis
+	changed := disksChanged || sessionChanged || diagnosisChanged
+	sessionInDoubt := w.session.lapsed || w.session.unconfirmed > 1
+	troubled := sessionInDoubt || w.disks.fault() != "" || !img.Diagnosis.Empty()
+	if troubled {
+		w.cfg.Pace.Wake()
+	}
+
+	due := changed || ((troubled || w.troubled) && now-w.visitedAt >= visitTicks)
+	if due {
+		w.troubled, w.visitedAt = troubled, now
+		w.visit()
+	}
+	w.sendReport(session, due)
+	if due {
+		w.noteSickness(img)
+	}
+}
+
+// checkSharedStall tells the replicas and the controller whether other brokers' stalls are probably this broker's too.
+// Stalled brokers then keep their partitions.
+func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Session) {
+	slow := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.dir.Slow() })
+	others := !img.Diagnosis.Empty() && slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool {
+		return id != w.self && img.Diagnosis.Disk(id) == zklayout.DiskStalled
+	})
+
+	sharedStall := w.patience.Tick(slow, w.disks.stalled(), others)
+	if changed := w.sharedStall.Swap(sharedStall) != sharedStall; session != nil && (changed || session != w.reportedIn) {
+		session.Controller.Spare(sharedStall)
+	}
+}
+
+// sendReport passes the broker's report to the controller core, if it has changed. With relist, it lists the affected
+// partitions anew.
+func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
+	if session == nil {
+		return
+	}
+
+	r := zklayout.Report{Incarnation: session.Incarnation(), Disk: w.disks.fault(), Partitions: w.report.Partitions}
+	r.Unreached, r.Acknowledged = w.links.findings()
+	if relist || r.Disk != w.report.Disk {
+		r.Partitions = w.affectedPartitions()
+	}
+
+	if session != w.reportedIn || !r.Equal(w.report) {
+		w.report, w.reportedIn = r, session
+		session.Controller.Report(r)
+	}
+}
+
+// affectedPartitions lists the partitions in directories with a fault. It returns nil if that is all or none of them.
+func (w *Watchdog) affectedPartitions() map[zklayout.ID][]int32 {
+	healthy := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.fault == "" && d.dir.Failure() == nil })
+	if w.disks.fault() == "" || !healthy || w.disks.blocksAll {
+		return nil
+	}
+
+	sick := slices.DeleteFunc(w.cfg.Replicas(), func(p Replica) bool { return w.disks.faultOf(p.Dir()) == "" })
+	if len(sick) > reportedPartitionsMax {
+		return nil
+	}
+
+	partitions := map[zklayout.ID][]int32{}
+	for _, p := range sick {
+		partitions[p.Key().Topic] = append(partitions[p.Key().Topic], p.Key().Index)
+	}
+	for _, indexes := range partitions {
+		slices.Sort(indexes)
+	}
+	return partitions
+}
+
+// noteSickness publishes why the broker is sick, and logs its resignation and its return.
+func (w *Watchdog) noteSickness(img *metadata.Image) {
+	why := ""
+	if img.Diagnosis.Blamed(w.self) {
+		why = "its links to other brokers are cut"
+	}
+	for _, d := range w.disks.all {
+		if d.fault != "" {
+			why = fmt.Sprintf("its data directory %s is on a %s disk", d.dir.Label(), d.fault)
+		}
+	}
+
+	was := w.Sickness()
+	w.sickness.Store(&why)
+	switch {
+	case why == was || (why != "" && was != ""):
+	case why != "":
+		w.resignations.Add(1)
+		w.logAsync(w.cfg.Broker.Logger.With("reason", why).Warn, "this broker resigns: healthy in-sync replicas take over, where there are any")
+	default:
+		w.logAsync(w.cfg.Broker.Logger.With("was", was).Info, "this broker is healthy again, and rejoins the in-sync replicas")
+	}
+}
+
+// logAsync logs on another goroutine, since the log may be on the disk that hangs.
+func (w *Watchdog) logAsync(log func(string, ...any), message string) {
+	w.cfg.Go(func() { log(message) })
+}
+
+// Sickness returns why the broker leaves leadership to others, or "" if it is healthy.
+func (w *Watchdog) Sickness() string {
+	if why := w.sickness.Load(); why != nil {
+		return *why
+	}
+	return ""
+}
+
+// Resignations returns how often the broker has become sick.
+func (w *Watchdog) Resignations() int64 { return w.resignations.Load() }
+
+// ConfigureCore adds to a core's configuration what it needs to deal with sick brokers.
+func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replicastate.Config {
+	cfg.Fitness = func(broker int32) replicastate.Fitness {
+		o := replicastate.Outlook{Broker: w.self, Diagnosis: &w.cfg.View.Image().Diagnosis, Unreported: w.unreported.Load(), Sparing: w.sharedStall.Load()}
+		return o.Fitness(broker, key.Topic, key.Index)
+	}
+	cfg.DiagnosisTicks = w.links.quietTicks + unreachedTicks + acknowledgeTicks + Ticks(diagnosisSlack)
+	cfg.FetchTicks = 2*w.links.quietTicks + visitTicks
+	return cfg
+}
+
+// BeginApply records the tick at which the broker begins to apply an image to its replicas. A disk that blocks that
+// work blocks it for all directories.
+func (w *Watchdog) BeginApply(now int64) { w.disks.applyingAt.Store(now + 1) }
+
+// EndApply records that the image has been applied.
+func (w *Watchdog) EndApply() { w.disks.applyingAt.Store(0) }
+
+// QuietPeriod is how long a healthy link may be without a fetch or its response.
+func (w *Watchdog) QuietPeriod() time.Duration { return time.Duration(w.links.quietTicks) * Tick }
+
+// RepeatFetches makes the fetch sessions show their open fetches to the replicas again. A follower names an idle
+// partition only once in a session, so its leader would otherwise not see that the follower is still there.
+func (w *Watchdog) RepeatFetches() { w.fetchRound.Add(1) }
+
+// FollowerFetched records that a follower has sent a request. The result changes with each call of RepeatFetches.
+func (w *Watchdog) FollowerFetched(now int64) (round int64) {
+	if w.links.fetchedAt.Load() != now+1 {
+		w.links.fetchedAt.Store(now + 1)
+	}
+	return w.fetchRound.Load()
+}

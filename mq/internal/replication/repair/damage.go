@@ -1,0 +1,175 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// Report begins a replica's repair if err says that its files are damaged, and returns whether err says so. Every user
+// of a log passes its errors here.
+func (r *Repairer) Report(p *Replica, err error) bool {
+	if !partition.IsDamage(err) {
+		return false
+	}
+	inUse := r.cfg.Find(p.Key) == p && !p.Dir().Vanished()
+	if !inUse || !r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: p.Dir(), cause: err}) {
+		return true
+	}
+
+	p.SetDamaged(true)
+	if err := p.Log.MarkDamaged(err); err != nil && !errors.Is(err, partition.ErrClosed) {
+		r.log.Warn("the damage cannot be noted on disk", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+	}
+	return true
+}
+
+// noteDamage records and logs damage. It returns false if the damage was already known.
+func (r *Repairer) noteDamage(d *damage) bool {
+	if !r.table.add(d) {
+		return false
+	}
+	r.cfg.MarkSoon()
+
+	log := r.log.With("topic", d.topic, "partition", d.key.Index, "err", d.cause)
+	switch _, mp := r.assigned(r.cfg.Image(), d.key); {
+	case logdir.InJournal(d.cause): // logged once, for all its partitions
+	case errors.Is(d.cause, partition.ErrSalvaged):
+		log.Warn("a replica was salvaged: it is copied anew as soon as another one is in sync")
+	case mp != nil && r.isLastCopy(mp):
+		log.Error("a replica is damaged, and no other one is in sync: its files stay as they are",
+			"to keep what is whole, stop the broker and run", d.dir.RepairAdvice())
+	default:
+		log.Error("a replica is damaged: it leaves the ISR, and is copied anew from the others")
+	}
+	return true
+}
+
+// OpenFailed is Report for a replica that cannot be opened. Such damage needs no mark on disk, since each start finds
+// it again.
+func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
+	d := r.cfg.Dirs.Place(key)
+	if d == nil || !partition.IsDamage(err) || d.Vanished() {
+		return false
+	}
+	r.noteDamage(&damage{topic: topic, key: key, dir: d, cause: err})
+	return true
+}
+
+// Resume continues the repair of a replica that is being opened, which this process or an earlier one may have begun.
+// cause is the damage that the log's mark names, or nil. If the log is a new copy, Resume marks it as reopened, so that
+// the replica's core does not trust it. It reports whether the log is damaged.
+func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damaged bool) {
+	d := p.Dir()
+	_, mp := r.assigned(r.cfg.Image(), p.Key)
+	p.salvaged.Store(errors.Is(cause, partition.ErrSalvaged))
+	if p.salvaged.Load() && mp != nil && len(mp.Replicas) == 1 { // see AcceptSalvaged
+		return false
+	}
+	if cause != nil {
+		r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: d, cause: cause})
+		return true
+	}
+
+	was, c := r.table.of(p.Key)
+	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // the mark may not have reached the disk
+	underRepair := was != nil || listed || d.HasSetAside(p.Key)
+	if c == nil && underRepair {
+		c = &newCopy{topic: p.Topic, key: p.Key, dir: d, acknowledged: log.HighWatermark, bytes: d.DamagedBytes(p.Key)}
+		r.table.begin(c)
+	}
+	if c != nil {
+		p.copy.Store(c)
+		log.Reopened = true
+	}
+	return false
+}
+
+// LeaveISRs takes a starting broker out of the ISRs of its damaged replicas, before it can be elected.
+func (r *Repairer) LeaveISRs(ctx context.Context, s Session, img *metadata.Image) error {
+	damaged, _ := r.table.all()
+	errs := make([]error, len(damaged))
+	var writing bulkio.Group
+	for i, d := range damaged {
+		if t, mp := r.assigned(img, d.key); mp != nil && mp.Version >= 0 && len(mp.Replicas) > 1 {
+			writing.Go(func() { _, errs[i] = s.AmendState(ctx, t, d.key.Index, r.amendRepair(d.key)) })
+		}
+	}
+	writing.Wait()
+
+	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
+		return fmt.Errorf("leaving the in-sync set of %s-%d: %w", damaged[i].topic, damaged[i].key.Index, errs[i])
+	}
+	return nil
+}
+
+// Due returns the amendment that adds this broker to a partition's list of damaged replicas, or removes it. It returns
+// nil if the list is correct.
+func (r *Repairer) Due(mp *metadata.Partition, key logdir.Key) zksession.Amendment {
+	if len(mp.State.Damaged) == 0 && (len(mp.Replicas) == 1 || !r.Pending(key)) {
+		return nil
+	}
+	amend := r.amendRepair(key)
+	if _, due := amend(mp.State); !due {
+		return nil
+	}
+	return amend
+}
+
+// amendRepair returns an amendment that uses the replica's condition at the time of the write.
+func (r *Repairer) amendRepair(key logdir.Key) zksession.Amendment {
+	return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+		open := r.cfg.Find(key) != nil // read first: an open replica has resumed its repair
+		switch d, c := r.table.of(key); {
+		case d != nil, c != nil && !slices.Contains(s.ISR, r.self):
+			return replicastate.ListDamaged(s, r.self)
+		case c == nil && open:
+			return replicastate.EndRepair(s, r.self)
+		}
+		return s, false
+	}
+}
+
+// Fault describes the damage or the repair of a replica for a health check. It returns "" if there is none.
+func (r *Repairer) Fault(mp *metadata.Partition, key logdir.Key) string {
+	switch d, c := r.table.of(key); {
+	case c != nil:
+		return "was damaged, and is being repaired"
+	case d == nil:
+		return ""
+	case errors.Is(d.cause, partition.ErrSalvaged):
+		return "was salvaged, and waits to be copied anew from another one"
+	case r.isLastCopy(mp):
+		return "is damaged, and no other one is in sync: stop the broker and run " + d.dir.RepairAdvice()
+	case d.noSpace.Load():
+		return "is damaged, and its repair waits for the disk space of a second copy"
+	}
+	return "is damaged, and waits for its repair"
+}
+
+// clearDamage ends the known damage of the last replica in sync, after all its files could be read: retention has
+// deleted the damaged segment, or the disk works again. A salvaged log stays damaged, because it lacks records although
+// it can be read.
+func (r *Repairer) clearDamage(p *Replica, d *damage) {
+	_, mp := r.assigned(r.cfg.Image(), p.Key)
+	lastCopy := mp != nil && r.isLastCopy(mp)
+	if !lastCopy || p.salvaged.Load() || p.Log.ClearDamage() != nil {
+		return
+	}
+	if cause, err := p.Log.Damage(); cause != nil || err != nil {
+		return
+	}
+
+	p.SetDamaged(false)
+	r.endRepair(p.Key, d, nil)
+	r.log.Info("a replica is no longer damaged", "topic", p.Topic, "partition", p.Key.Index)
+}

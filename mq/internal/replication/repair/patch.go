@@ -1,0 +1,109 @@
+package repair
+
+import (
+	"log/slog"
+	"math"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// The leader of a new copy may be damaged too. The copy's old files then fill in the batches that the leader cannot
+// read, so that two replicas with damage in different places make an intact one.
+//
+//  1. The fetcher gets a storage error, and Patch notes where the log ends.
+//  2. Repairer.Run reads the batches that continue the log there from the old files.
+//  3. At the next storage error, Patch puts those batches into the response.
+//
+// Invariant: a patch counts as committed only after the leader has compared its epoch in a later fetch, like the tail
+// of any follower's log.
+
+// patchBytesMax bounds the batches that a copy takes from its damaged files at a time.
+const patchBytesMax = 1 << 20
+
+// patches passes batches from Repairer.Run, which reads them, to the fetcher, which appends them.
+type patches struct {
+	mu sync.Mutex
+	// wanted says that the leader has failed to read on, and refused is where the log ended at that time.
+	refused replicastate.Position
+	wanted  bool
+	// records continue a log that ends at tried. Each position is tried once, because the leader may tell the follower
+	// to truncate the patch.
+	tried    replicastate.Position
+	hasTried bool
+	records  []byte
+	// appended says that the leader has not yet compared its log with one that ends in a patch.
+	appended bool
+}
+
+// Patched reports whether the log ends in a patch that the leader has yet to confirm.
+func (p *Replica) Patched() bool {
+	c := p.copy.Load()
+	if c == nil {
+		return false
+	}
+	c.patches.mu.Lock()
+	defer c.patches.mu.Unlock()
+	return c.patches.appended
+}
+
+// Patch is called with each fetch response. If the leader cannot read and a patch is ready, it replaces the response
+// with one that carries the patch, and no high watermark.
+func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition) {
+	c := p.copy.Load()
+	if c == nil {
+		return
+	}
+
+	ps, at := &c.patches, replicastate.Position{Epoch: req.LastEpoch, End: req.Offset}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	switch code := kerr.Code(rp.ErrorCode); {
+	case code == kerr.None && rp.DivergingEpoch.Epoch < 0:
+		ps.wanted, ps.appended = false, false
+	case code != kerr.KafkaStorageError:
+	case ps.tried == at && len(ps.records) > 0:
+		*rp = kmsg.NewFetchResponseTopicPartition()
+		rp.Partition, rp.RecordBatches, rp.LastStableOffset = p.Key.Index, ps.records, math.MaxInt64
+		ps.records, ps.appended = nil, true
+	default:
+		ps.refused, ps.wanted = at, true
+	}
+}
+
+// preparePatch looks in the old files for the batches that the leader cannot read. erased is Partition.Erased of the
+// new copy. It reports whether it has more to read at once.
+func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
+	ps := &c.patches
+	ps.mu.Lock()
+	at, due := ps.refused, ps.wanted && (!ps.hasTried || ps.tried != ps.refused)
+	ps.mu.Unlock()
+	if !due || at.End < erased { // below that, old batches could bring back keys whose tombstones are gone
+		return false
+	}
+	if c.openOldFiles() != nil { // tried again in the next round
+		return false
+	}
+
+	old := c.old.reader
+	found, err := old.Skip(at.End, repairStepBytes)
+	var records []byte
+	if found {
+		records, err = old.Continuation(at.End, at.Epoch, patchBytesMax)
+	}
+	if err != nil || !found {
+		return err == nil
+	}
+
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.tried, ps.hasTried, ps.records = at, true, records
+	if len(records) == 0 {
+		log.Error("a repair is stuck: neither the leader nor the damaged files have a whole batch at this offset",
+			"topic", c.topic, "partition", c.key.Index, "offset", at.End, "to go on without it, stop the leader and run", "vivarium repair DIR")
+	}
+	return false
+}

@@ -1,0 +1,209 @@
+package repair
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+const (
+	// repairPause is the pause between two rounds of Repairer.Run while a copy is under way, and repairIdlePause while
+	// all replicas wait for something else.
+	repairPause     = 50 * time.Millisecond
+	repairIdlePause = 500 * time.Millisecond
+	// repairRetry is the pause after a step of a repair has failed.
+	repairRetry = 10 * time.Second
+	// stallMax is how long a repair may make no progress before the partition's next one gets the turn.
+	stallMax = 30 * time.Second
+	// repairStepBytes is how much of one replica a round reads, so that large ones do not hold up the others.
+	repairStepBytes = 16 << 20
+	// setAsideMax bounds the replicas that one call of SetAsideGranted handles, because that delays the next image.
+	setAsideMax = 64
+	// repairSpareBytes is the free space that a new copy leaves to others.
+	repairSpareBytes = 1 << 20
+)
+
+// Session writes partitions' states. zksession.Session implements it.
+type Session interface {
+	Context() context.Context
+	AmendState(ctx context.Context, t *metadata.Topic, index int32, amend zksession.Amendment) (*zklayout.PartitionState, error)
+}
+
+// Config is what a Repairer needs of its broker.
+type Config struct {
+	Broker *brokercfg.Config
+	Dirs   *logdir.Set
+	Image  func() *metadata.Image
+	// Session returns nil unless the broker is registered.
+	Session func() Session
+	// Find returns the open replica of a partition, or nil.
+	Find func(logdir.Key) *Replica
+	// MarkSoon asks the broker to write the amendments that Due returns.
+	MarkSoon func()
+	// ApplySoon asks the broker to call SetAsideGranted and DiscardJournals.
+	ApplySoon func()
+}
+
+// Repairer keeps track of a broker's damaged replicas, and carries out their repairs. It is safe for concurrent use.
+type Repairer struct {
+	ctx  context.Context
+	cfg  Config
+	self int32
+	log  *slog.Logger
+
+	table                            table
+	completed, scrubbed, scrubPasses atomic.Int64
+}
+
+// New returns a Repairer that works until ctx ends.
+func New(ctx context.Context, cfg Config) *Repairer {
+	r := &Repairer{ctx: ctx, cfg: cfg, self: cfg.Broker.BrokerID, log: cfg.Broker.Logger}
+	r.table.init()
+	return r
+}
+
+// Stats is mq.RepairStats.
+type Stats struct {
+	Damaged, Repairing         int
+	Completed                  int64
+	ScrubbedBytes, ScrubPasses int64
+}
+
+// Stats returns the state of repairs and of the scrub.
+func (r *Repairer) Stats() Stats {
+	damaged, copying := r.table.count()
+	return Stats{damaged, copying, r.completed.Load(), r.scrubbed.Load(), r.scrubPasses.Load()}
+}
+
+// Pending reports whether a replica is damaged or being copied anew.
+func (r *Repairer) Pending(key logdir.Key) bool {
+	d, c := r.table.of(key)
+	return d != nil || c != nil
+}
+
+// Damaged reports whether a replica's damaged files are still in place.
+func (r *Repairer) Damaged(key logdir.Key) bool {
+	d, _ := r.table.of(key)
+	return d != nil
+}
+
+// Forget drops the repairs of an offline directory. They are found again when its replicas are opened.
+func (r *Repairer) Forget(dir *logdir.Dir) { r.table.forget(dir) }
+
+// Wake makes Run begin a round.
+func (r *Repairer) Wake() { wake.Up(r.table.wake) }
+
+// Run advances the repairs in rounds until the context ends, and sleeps while there are none. It calls afterRound after
+// each round, and keeps making rounds while that returns true.
+func (r *Repairer) Run(afterRound func() (waiting bool)) {
+	var reading []*newCopy // the copies whose old files may be open
+	defer func() { closeFinished(reading, nil) }()
+	for wake.Wait(r.ctx, r.table.wake) {
+		for pause := time.Duration(0); pause >= 0 && r.ctx.Err() == nil; {
+			damaged, copying := r.table.all()
+			closeFinished(reading, copying)
+			reading = copying
+
+			began := time.Now()
+			busy := r.runRound(damaged, copying)
+			switch waiting := afterRound(); {
+			case busy:
+				pause = min(time.Since(began), repairPause) // leaves some of the disk's time to others
+			case len(copying) > 0:
+				pause = repairPause
+			case len(damaged) > 0 || waiting:
+				pause = repairIdlePause
+			default:
+				pause = -1
+			}
+			if pause > 0 {
+				_ = retry.Sleep(r.ctx, pause)
+			}
+		}
+	}
+}
+
+// round is what the steps of one round share.
+type round struct {
+	ctx     context.Context // of writes to ZooKeeper
+	session Session
+	img     *metadata.Image
+	space   spaceClaims
+}
+
+// runRound takes one step for each replica, and reports whether some have more to read at once.
+func (r *Repairer) runRound(damaged []*damage, copying []*newCopy) bool {
+	session, img := r.cfg.Session(), r.cfg.Image()
+	if session == nil {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
+	defer cancel()
+	rd := &round{ctx: ctx, session: session, img: img}
+	if len(damaged) > 0 {
+		rd.space.claimed = r.countClaims(damaged, copying)
+	}
+
+	var busy atomic.Bool
+	var steps bulkio.Group
+	for _, d := range damaged {
+		steps.Go(func() {
+			r.requestTurn(rd, d)
+			if r.reread(img, d) {
+				busy.Store(true)
+			}
+		})
+	}
+	for _, c := range copying {
+		steps.Go(func() {
+			if r.advance(rd, c) {
+				busy.Store(true)
+			}
+		})
+	}
+	steps.Wait()
+	return busy.Load()
+}
+
+// endRepair forgets a replica's damage or copy. The broker then takes the replica off the partition's list of damaged
+// ones, and deletes a journal that is no longer needed.
+func (r *Repairer) endRepair(key logdir.Key, d *damage, c *newCopy) {
+	r.table.drop(key, d, c)
+	r.cfg.MarkSoon()
+	r.cfg.ApplySoon()
+}
+
+// DiscardJournals deletes each damaged journal once every replica that may be in it has a verified copy. hasUnopened
+// reports whether an assigned replica cannot be opened, in which case it may be in such a journal.
+func (r *Repairer) DiscardJournals(hasUnopened func() bool) {
+	for _, dir := range r.cfg.Dirs.Online() {
+		if !dir.JournalDamaged() || r.needsJournal(dir) || hasUnopened() {
+			continue
+		}
+		if err := r.cfg.Dirs.DiscardJournal(dir); err != nil {
+			r.log.Warn("a damaged journal cannot be deleted", "dir", dir.Path(), "err", err) // tried again with the next image
+		} else {
+			r.log.Info("the partitions of a damaged journal are repaired", "dir", dir.Path())
+		}
+	}
+}
+
+// needsJournal reports whether a replica may still have records only in a directory's damaged journal. With two such
+// journals a replica may be in either.
+func (r *Repairer) needsJournal(dir *logdir.Dir) bool {
+	damaged, copying := r.table.all()
+	return slices.ContainsFunc(damaged, func(d *damage) bool { return d.dir == dir || d.dir.JournalDamaged() }) ||
+		slices.ContainsFunc(copying, func(c *newCopy) bool { return c.dir == dir || c.dir.JournalDamaged() })
+}

@@ -1,0 +1,62 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+)
+
+// A salvaged log can be read without an error, but lacks records. If the partition has other replicas, the log counts
+// as damaged and is copied anew. Otherwise the operator who salvaged it has accepted the loss.
+
+// AcceptSalvaged lets the salvaged logs of partitions without another replica serve, even if an earlier start has
+// marked them as suspect. It removes a log's mark last, so that after a kill the next start repeats the work.
+func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.Image, all []*Replica) error {
+	for _, p := range all {
+		t, mp := r.assigned(img, p.Key)
+		if !p.salvaged.Load() || mp == nil || len(mp.Replicas) > 1 {
+			continue
+		}
+
+		_, err := s.AmendState(ctx, t, p.Key.Index, EndSuspicion(r.self))
+		if err == nil {
+			err = p.Log.ClearDamage()
+		}
+		if err != nil {
+			return fmt.Errorf("accepting the salvaged log of %s-%d: %w", p.Topic, p.Key.Index, err)
+		}
+
+		p.salvaged.Store(false)
+		r.log.Warn("a salvaged partition goes on without the records that it has lost", "topic", p.Topic, "partition", p.Key.Index)
+	}
+	return nil
+}
+
+// EndSuspicion returns the amendment that lets a broker be elected again, if it is alone in the ISR.
+func EndSuspicion(broker int32) zksession.Amendment {
+	return func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
+		next := state.Clone()
+		next.Suspect = nil
+		return next, len(state.Suspect) > 0 && slices.Equal(state.ISR, []int32{broker})
+	}
+}
+
+// BlocksReads reports whether consumers must wait for another replica. They would skip the records that a salvaged log
+// lacks, although a running broker may have them. That broker takes over as soon as it is in sync.
+func (r *Repairer) BlocksReads(p *Replica) bool {
+	if !p.salvaged.Load() {
+		return false
+	}
+
+	img := r.cfg.Image()
+	_, mp := r.assigned(img, p.Key)
+	return mp != nil && slices.ContainsFunc(mp.Replicas, func(b int32) bool {
+		live := img.Brokers[b] != nil && !img.Suspected(b)
+		intact := !slices.Contains(mp.State.Damaged, b) && !slices.Contains(mp.State.Offline, b)
+		return b != r.self && live && intact
+	})
+}

@@ -1,0 +1,143 @@
+package repair
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// table holds the replicas that are damaged or being copied anew. Invariant: no replica is in both maps.
+type table struct {
+	wake chan struct{} // wakes Repairer.Run
+
+	mu struct {
+		sync.Mutex
+		damaged map[logdir.Key]*damage
+		copying map[logdir.Key]*newCopy
+		granted []*damage // these have their turn, and wait for SetAsideGranted
+	}
+}
+
+// damage is a replica whose damaged files are still in place. Its log is open, or cannot be opened.
+type damage struct {
+	topic string
+	key   logdir.Key
+	dir   *logdir.Dir
+	cause error
+	// noSpace says that the directory cannot hold a second copy.
+	noSpace atomic.Bool
+
+	// Owned by Repairer.Run.
+	notBefore time.Time // of the next attempt to begin the repair
+	claim     int64     // the disk space that it was granted, until notBefore
+	sealed    bool      // the log is the last one in sync, and continues in a new segment
+	stall     stall
+	reread    reread
+}
+
+// newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are set aside.
+type newCopy struct {
+	topic string
+	key   logdir.Key
+	dir   *logdir.Dir
+	// acknowledged is the high watermark that the damaged replica had.
+	acknowledged int64
+	bytes        int64 // of the damaged files, which is about what the copy will take
+	patches      patches
+
+	// Owned by Repairer.Run.
+	notBefore time.Time // of the next step
+	stall     stall
+	// caughtUp is where the log ended when it had caught up with the leader.
+	caughtUp int64
+	// readBack is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed caughtUp.
+	readBack int64
+	old      oldFiles
+}
+
+func (t *table) init() {
+	t.wake = make(chan struct{}, 1)
+	t.mu.damaged, t.mu.copying = map[logdir.Key]*damage{}, map[logdir.Key]*newCopy{}
+}
+
+// of returns a replica's damage or its new copy. Both are nil if the replica is intact.
+func (t *table) of(key logdir.Key) (*damage, *newCopy) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.damaged[key], t.mu.copying[key]
+}
+
+func (t *table) all() ([]*damage, []*newCopy) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Values(t.mu.damaged)), slices.Collect(maps.Values(t.mu.copying))
+}
+
+// add records damage. It returns false if the replica was already known to be damaged.
+func (t *table) add(d *damage) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.damaged[d.key] != nil {
+		return false
+	}
+
+	if t.mu.copying[d.key] != nil {
+		d.notBefore = time.Now().Add(repairRetry) // the disk may damage every copy
+	}
+	delete(t.mu.copying, d.key)
+	t.mu.damaged[d.key] = d
+	wake.Up(t.wake)
+	return true
+}
+
+// begin records that a replica's files are a copy that has yet to be verified.
+func (t *table) begin(c *newCopy) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.mu.damaged, c.key)
+	t.mu.copying[c.key] = c
+	wake.Up(t.wake)
+}
+
+// drop forgets damage or a copy, unless something else has taken its place.
+func (t *table) drop(key logdir.Key, d *damage, c *newCopy) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.damaged[key] == d && t.mu.copying[key] == c {
+		delete(t.mu.damaged, key)
+		delete(t.mu.copying, key)
+	}
+}
+
+func (t *table) forget(dir *logdir.Dir) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.mu.damaged, func(_ logdir.Key, d *damage) bool { return d.dir == dir })
+	maps.DeleteFunc(t.mu.copying, func(_ logdir.Key, c *newCopy) bool { return c.dir == dir })
+}
+
+func (t *table) count() (damaged, copying int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.mu.damaged), len(t.mu.copying)
+}
+
+func (t *table) grant(d *damage) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.mu.granted = append(t.mu.granted, d)
+}
+
+// takeGranted removes up to setAsideMax replicas from the queue, and reports whether more are left.
+func (t *table) takeGranted() (granted []*damage, more bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n := min(len(t.mu.granted), setAsideMax)
+	granted, t.mu.granted = t.mu.granted[:n], t.mu.granted[n:]
+	return granted, len(t.mu.granted) > 0
+}

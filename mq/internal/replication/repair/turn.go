@@ -1,0 +1,173 @@
+package repair
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+)
+
+// The damaged replicas of a partition are repaired one at a time, in the order of a list in the partition's state. A
+// repair that makes no progress moves to the end of the list, because the next replica may have the records that it
+// lacks.
+
+// stall measures for how long a repair has stood still.
+type stall struct {
+	at    int64
+	since time.Time
+}
+
+// stuckAt records a repair's position. While the position does not change, it returns true once every stallMax.
+func (s *stall) stuckAt(at int64) bool {
+	stuck := at == s.at && !s.since.IsZero()
+	if stuck && time.Since(s.since) < stallMax {
+		return false
+	}
+	s.at, s.since = at, time.Now()
+	return stuck
+}
+
+// spaceClaims counts the disk space that new copies have yet to fill. Copies that do not fit together would fill the
+// disk, and none would get far enough to delete its damaged files.
+type spaceClaims struct {
+	mu      sync.Mutex
+	claimed map[*logdir.Dir]int64
+}
+
+// claim takes space for a new copy, and reports whether the directory has it. free is -1 if the free space is unknown.
+func (s *spaceClaims) claim(dir *logdir.Dir, free, bytes int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if dir.Full() || (free >= 0 && free < s.claimed[dir]+bytes+repairSpareBytes) {
+		return false
+	}
+	s.claimed[dir] += bytes
+	return true
+}
+
+// countClaims returns the space that the repairs under way still need in each directory.
+func (r *Repairer) countClaims(damaged []*damage, copying []*newCopy) map[*logdir.Dir]int64 {
+	claimed := map[*logdir.Dir]int64{}
+	for _, d := range damaged {
+		if !time.Now().Before(d.notBefore) { // the replica claims its space again in this round
+			d.claim = 0
+		}
+		claimed[d.dir] += d.claim
+	}
+	for _, c := range copying {
+		rest := c.bytes
+		if p := r.cfg.Find(c.key); p != nil {
+			rest -= p.Log.Size()
+		}
+		claimed[c.dir] += max(rest, 0)
+	}
+	return claimed
+}
+
+// repairers returns a function that reports whether a broker counts in a partition's queue of repairs.
+func repairers(img *metadata.Image, mp *metadata.Partition) func(int32) bool {
+	return func(b int32) bool {
+		return img.Brokers[b] != nil && img.Features[b].Repairs && slices.Contains(mp.Replicas, b)
+	}
+}
+
+// requestTurn tries to take a damaged replica's turn by a write to ZooKeeper, and queues the replica for
+// SetAsideGranted if that succeeds. The last replica in sync gets no turn: its log continues in a new segment.
+func (r *Repairer) requestTurn(rd *round, d *damage) {
+	t, mp := r.assigned(rd.img, d.key)
+	if mp == nil {
+		r.endRepair(d.key, d, nil)
+		return
+	}
+	if p := r.cfg.Find(d.key); p != nil && !d.sealed && r.isLastCopy(mp) {
+		d.sealed = true
+		_ = p.Log.SealDamage() // the log reports a lasting failure to its replica
+	}
+
+	if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(rd.img, mp)); !turn || d.dir.Failure() != nil {
+		d.stall = stall{}
+		return
+	}
+	r.passTurn(rd, t, d.key, d.stall.stuckAt(0))
+	if time.Now().Before(d.notBefore) {
+		return
+	}
+
+	bytes := d.dir.StoredBytes(d.key)
+	_, free := d.dir.Size()
+	d.noSpace.Store(!rd.space.claim(d.dir, free, bytes))
+	if d.noSpace.Load() {
+		d.claim, d.notBefore = 0, time.Now().Add(repairRetry)
+		return
+	}
+
+	// The state as ZooKeeper has it decides: the image may be from before the replica last joined the ISR.
+	granted, _ := rd.session.AmendState(rd.ctx, t, d.key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
+	}) // the next round tries again
+	if granted != nil {
+		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be set aside
+		r.table.grant(d)
+		r.cfg.ApplySoon()
+	}
+}
+
+// passTurn lets the partition's next repair begin, if this one is stuck.
+func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key, stuck bool) {
+	if stuck && len(t.Partitions[key.Index].State.Damaged) > 1 {
+		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+			return replicastate.PassTurn(s, r.self)
+		}) // tried again after stallMax
+	}
+}
+
+// SetAsideGranted closes the damaged replicas whose turn has come, using closeReplica, and sets their files aside. It
+// adds their topics to topics; the caller then opens the empty replicas. Nobody else may open or close replicas
+// meanwhile.
+func (r *Repairer) SetAsideGranted(img *metadata.Image, topics map[string]struct{}, closeReplica func(logdir.Key)) {
+	granted, more := r.table.takeGranted()
+	if more {
+		r.cfg.ApplySoon()
+	}
+
+	var working bulkio.Group
+	defer working.Wait()
+	for _, d := range granted {
+		_, mp := r.assigned(img, d.key)
+		if now, _ := r.table.of(d.key); now != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
+			continue
+		}
+		if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp)); turn {
+			topics[d.topic] = struct{}{}
+			working.Go(func() { r.setAside(d, closeReplica) })
+		}
+	}
+}
+
+func (r *Repairer) setAside(d *damage, closeReplica func(logdir.Key)) {
+	if d.dir.Vanished() {
+		return
+	}
+
+	c := &newCopy{topic: d.topic, key: d.key, dir: d.dir}
+	if p := r.cfg.Find(d.key); p != nil {
+		c.dir = p.Dir()
+		closeReplica(d.key)
+	}
+
+	c.acknowledged = c.dir.SavedWatermark(d.key)
+	if err := c.dir.SetAside(d.key); err != nil {
+		r.log.Warn("a damaged replica cannot be set aside yet", "topic", d.topic, "partition", d.key.Index, "err", err)
+		c.dir.ProbeSoon()
+		return
+	}
+
+	c.bytes = c.dir.DamagedBytes(d.key)
+	r.cfg.Dirs.Admit(d.key)
+	r.table.begin(c)
+}

@@ -1,0 +1,140 @@
+package repair
+
+import (
+	"errors"
+	"io"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
+)
+
+// advance takes the next step of a new copy, and reports whether it has more to read at once.
+func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
+	t, mp := r.assigned(rd.img, c.key)
+	p := r.cfg.Find(c.key)
+	switch {
+	case mp == nil:
+		r.endRepair(c.key, nil, c)
+		return false
+	case !c.hasCaughtUp(p):
+		end := int64(0)
+		if p != nil {
+			end = p.Log.LEO()
+			more = c.preparePatch(p.Log.Erased(), r.log)
+		}
+		c.readBack = 0 // the log may yet be truncated
+		r.passTurn(rd, t, c.key, c.stall.stuckAt(end))
+		return more
+	case time.Now().Before(c.notBefore):
+		return false
+	}
+
+	done, err := r.verify(c, p, mp)
+	switch {
+	case err != nil:
+		c.notBefore = time.Now().Add(repairRetry)
+		if !r.Report(p, err) && r.cfg.Find(c.key) == p && r.ctx.Err() == nil {
+			r.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err)
+		}
+		return false
+	case !done:
+		return true
+	}
+
+	p.copy.Store(nil)
+	r.completed.Add(1)
+	if !c.dir.JournalDamaged() {
+		r.log.Info("a damaged replica is repaired", "topic", c.topic, "partition", c.key.Index, "bytes", p.Log.Size())
+	}
+	r.endRepair(c.key, nil, c)
+	return false
+}
+
+// hasCaughtUp reports whether p is the open replica of this copy, and its leader has confirmed the whole log.
+func (c *newCopy) hasCaughtUp(p *Replica) bool {
+	if p == nil || p.copy.Load() != c {
+		return false
+	}
+	condition := p.Condition()
+	return !condition.Failed && condition.Verified && !p.Patched()
+}
+
+// verify takes the next step with a copy that has caught up: it reads the copy back from the disk, keeps the records
+// that only the damaged files have, and deletes those files.
+func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done bool, err error) {
+	if c.readBack == 0 {
+		c.caughtUp = p.Log.LEO()
+		err = p.Log.Flush()
+	}
+	for read, n := int64(0), int64(0); c.readBack < math.MaxInt64 && err == nil; read += max(n, 1) {
+		if read >= repairStepBytes {
+			return false, nil
+		}
+		c.readBack, n, err = p.Log.Scrub(c.readBack, scrubPieceBytes)
+		if errors.Is(err, io.EOF) || (err == nil && c.readBack > c.caughtUp) {
+			c.readBack, err = math.MaxInt64, nil
+		}
+	}
+	if err != nil {
+		return false, err
+	}
+
+	if done, err = r.saveMissing(c, p, mp); !done || err != nil {
+		return false, err
+	}
+	c.old.close()
+	return true, c.dir.RemoveDamaged(c.key)
+}
+
+// saveMissing compares the next batches of the old files with the new copy. At the end it sets aside the records that
+// the copy lacks, if they may have been acknowledged, as a follower does before it truncates its log (R17). The old
+// files are kept for good if not all those records could be set aside, or if they fill gaps in the leader's log.
+func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (done bool, err error) {
+	if err := c.openOldFiles(); err != nil {
+		return false, err
+	}
+	old := &c.old
+	if old.compared < math.MaxInt64 {
+		old.compared, err = old.reader.Lacking(p.Log, &old.missing, old.compared, repairStepBytes, p.Condition().Compacts)
+		if err != nil || old.compared < math.MaxInt64 {
+			return false, err
+		}
+	}
+
+	// A replica that has joined the ISR may have been overruled before: joining removes it from that list.
+	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
+	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
+	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.acknowledged
+	if old.missing.End == 0 || (!mayBeAcknowledged && !old.keep) {
+		return true, nil
+	}
+
+	resume := p.Pause() // so that the file is not written after its topic's files were deleted
+	defer resume()
+	if r.cfg.Find(c.key) != p {
+		return false, partition.ErrClosed
+	}
+
+	tail := setaside.Tail{Topic: c.key.Topic, Partition: c.key.Index, From: old.missing.From, End: old.missing.End}
+	if !old.saved {
+		end, err := p.SetTailAside(old.reader, tail)
+		if err != nil {
+			return false, err
+		}
+		old.saved, old.keep = true, old.missing.Gaps || end < tail.End
+	}
+	if old.keep {
+		kept, err := c.dir.KeepDamaged(c.key, old.reader, tail)
+		if err != nil {
+			return false, err
+		}
+		r.log.Error("the old files of a repaired replica are kept: they may be the last copy of some records",
+			"topic", c.topic, "partition", c.key.Index, "from", tail.From, "end", tail.End, "dir", kept)
+	}
+	old.missing = partition.Lack{}
+	return true, nil
+}

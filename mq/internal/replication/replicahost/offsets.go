@@ -1,0 +1,149 @@
+package replicahost
+
+import (
+	"context"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// ListOffset implements backend.Leader.
+func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed bool) backend.ListedOffset {
+	out := backend.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		out.Code = kerr.NotLeaderOrFollower
+		return out
+	}
+	code := p.mu.core.CheckReader(currentEpoch)
+	hw, known := p.mu.core.HighWatermark()
+	end, _ := p.mu.core.LogEnd()
+	epoch := p.mu.core.Role().Epoch
+	p.mu.Unlock()
+
+	if committed {
+		hw = p.log.LastStable(hw)
+	}
+	switch {
+	case code != kerr.None:
+		out.Code = code
+		p.staleEpoch(code)
+		return out
+	case at == backend.OffsetEarliest, at == backend.OffsetEarliestLocal:
+		out.Offset = p.log.LogStart()
+		out.LeaderEpoch = p.log.EpochAt(out.Offset)
+		return out
+	case at == backend.OffsetLatest && follower:
+		out.Offset, out.LeaderEpoch = end, epoch
+		return out
+	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
+		return out
+	case !known:
+		out.Code = kerr.OffsetNotAvailable
+		return out
+	case at == backend.OffsetLatest:
+		out.Offset, out.LeaderEpoch = hw, epoch
+		return out
+	}
+
+	f, ok, err := p.searchByTime(at, hw)
+	switch {
+	case err != nil:
+		p.reportDamage(err)
+		out.Code = kerr.KafkaStorageError
+	case ok:
+		out.Offset, out.Timestamp, out.LeaderEpoch = f.Offset, f.Timestamp, f.LeaderEpoch
+	}
+	return out
+}
+
+// LogEnd implements backend.Leader.
+func (p *Replica) LogEnd() backend.ListedOffset {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed || p.mu.core.Role().Kind == replicastate.Failed {
+		return backend.ListedOffset{Code: kerr.KafkaStorageError, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+	}
+	end := p.mu.core.Position()
+	return backend.ListedOffset{Offset: end.End, Timestamp: -1, LeaderEpoch: end.Epoch}
+}
+
+// searchByTime finds a record below upTo.
+func (p *Replica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
+	if at == backend.OffsetMaxTimestamp {
+		return p.log.OffsetOfMaxTimestamp(upTo)
+	}
+	return p.log.OffsetForTimestamp(at, upTo)
+}
+
+// EpochEnd implements backend.Leader.
+func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) {
+	p.lockInRole()
+	defer p.mu.Unlock()
+	if p.mu.closed {
+		return kerr.NotLeaderOrFollower, -1, -1
+	}
+	code, epoch, end := p.mu.core.OffsetForEpoch(currentEpoch, asked)
+	return code, epoch, end
+}
+
+// DeleteRecords implements backend.Leader.
+func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
+	p.mu.Lock()
+	closed, leads := p.mu.closed, p.mu.core.Role().Kind == replicastate.Leader
+	hw, known := p.mu.core.HighWatermark()
+	p.mu.Unlock()
+	switch {
+	case closed || !leads:
+		return -1, kerr.NotLeaderOrFollower
+	case offset < -1:
+		return -1, kerr.OffsetOutOfRange
+	case !known && (offset == -1 || offset > hw): // a new leader does not know yet what the last one has acknowledged
+		return -1, kerr.OffsetNotAvailable
+	case offset == -1:
+		offset = hw
+	case offset < p.log.LogStart():
+		return p.log.LogStart(), kerr.None
+	case offset > hw:
+		return -1, kerr.OffsetOutOfRange
+	}
+
+	if err := p.log.DeleteRecordsBefore(offset); err != nil {
+		p.reportDamage(err)
+		return -1, kerr.KafkaStorageError
+	}
+
+	start := p.log.LogStart()
+	p.with(func(c *replicastate.Replica) {
+		c.SetLogStart(start)
+		p.wakeLocked(true) // or followers of an idle partition would never learn the new log start
+	})
+	return start, kerr.None
+}
+
+// deletedPause is the interval at which AwaitDeleted checks the followers, which learn the log start from their next
+// fetch response.
+const deletedPause = 10 * time.Millisecond
+
+// AwaitDeleted implements backend.Leader.
+func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
+	for {
+		p.mu.Lock()
+		leads, deleted := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader, p.mu.core.Deleted(logStart)
+		p.mu.Unlock()
+		switch {
+		case !leads:
+			return kerr.NotLeaderOrFollower
+		case deleted:
+			return kerr.None
+		case ctx.Err() != nil:
+			return kerr.RequestTimedOut
+		}
+		_ = retry.Sleep(ctx, deletedPause)
+	}
+}

@@ -1,0 +1,131 @@
+package replicahost
+
+import (
+	"context"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
+)
+
+// New returns a host without replicas, which works until ctx ends.
+func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
+	e := env{ctx: ctx, cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, view: view, pace: memnet.Pace(cfg.Network), wg: new(sync.WaitGroup)}
+	replicas := newRegistry()
+	h := &Host{
+		env: e, replicas: replicas, leaderThrottle: newThrottle(brokercfg.LeaderThrottle),
+		wake: make(chan struct{}, 1), applying: make(chan struct{}, 1),
+	}
+	h.pending.topics = map[string]struct{}{}
+	dirs.PackWhen(h.shouldPack)
+
+	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(brokercfg.FollowerThrottle)})
+	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)}
+	h.forgotten = &forgottenTopics{image: view.Image}
+	h.watermarks = &watermarkFiles{env: e, replicas: replicas, forgotten: h.forgotten}
+
+	h.repairs = repair.New(ctx, repair.Config{
+		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
+		MarkSoon: func() { h.marks.updateSoon() }, ApplySoon: h.wakeUp,
+	})
+	h.marks = &offlineMarks{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
+	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, marks: h.marks, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
+	h.moves = &mover{
+		env: e, replicas: replicas, watermarks: h.watermarks, repairing: h.repairs.Pending, markSoon: h.marks.updateSoon, applySoon: h.wakeUp,
+		wake: make(chan struct{}, 1), lock: make(chan struct{}, 1),
+	}
+
+	// The hooks are set after New, so the closures below look them up at each call.
+	h.watchdog = health.New(ctx, health.Config{
+		Broker: cfg, Dirs: dirs, Dialer: dialer, View: view, Pace: e.pace, Go: e.wg.Go,
+		Replicas: replicas.forHealth, Fetchers: h.fetchers.progress,
+		DiskResumed: h.ChangedAll, // applyPartition has skipped the replicas on that disk
+		Disconnect:  func() { h.Unblock() },
+	})
+	h.upkeep = upkeep.New(ctx, upkeep.Config{
+		Broker: cfg, Dirs: dirs, Pace: e.pace, Image: view.Image, Replicas: replicas.forUpkeep,
+		KeepsUnfinished: func(topic string) bool { return h.KeepsUnfinished != nil && h.KeepsUnfinished(topic) },
+		AfterCheckpoint: func() {
+			h.watermarks.saveIfDirty()
+			h.syncHardened()
+		},
+	})
+	return h
+}
+
+func (e *env) repairSession() repair.Session {
+	if session := e.registeredSession(); session != nil {
+		return session
+	}
+	return nil
+}
+
+func (r *registry) findForRepair(key logdir.Key) *repair.Replica {
+	if p := r.byKey(key); p != nil {
+		return &p.repair
+	}
+	return nil
+}
+
+func (r *registry) forRepair() []*repair.Replica {
+	return collect(r, func(p *Replica) *repair.Replica { return &p.repair })
+}
+
+func (r *registry) forUpkeep() []*upkeep.Replica {
+	return collect(r, func(p *Replica) *upkeep.Replica { return &p.upkeep })
+}
+
+func (r *registry) forHealth() []health.Replica {
+	return collect(r, func(p *Replica) health.Replica { return control{p} })
+}
+
+// control implements health.Replica, repair.Control and upkeep.Control. It keeps their methods out of Replica's API.
+type control struct{ *Replica }
+
+func (p control) WithCore(fn func(*replicastate.Replica)) { p.with(fn) }
+
+func (p control) Leads() bool { return p.leads.Load() }
+
+func (p control) ReportDamage(err error) bool { return p.reportDamage(err) }
+
+func (p control) SetDamaged(damaged bool) {
+	p.with(func(c *replicastate.Replica) { c.SetDamaged(damaged) })
+}
+
+func (p control) SetTailAside(from setaside.Log, tail setaside.Tail) (int64, error) {
+	return p.setTailAside(from, tail)
+}
+
+func (p control) Condition() repair.Condition {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return repair.Condition{
+		Failed: p.mu.core.Role().Kind == replicastate.Failed, Verified: p.mu.core.Verified(), Compacts: p.mu.settings.Log.Compacts,
+	}
+}
+
+func (p control) UpkeepStatus() upkeep.Status {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	hw, _ := p.mu.core.HighWatermark()
+	return upkeep.Status{
+		Closed: p.mu.closed, Retains: p.mu.retains, Compacts: p.mu.settings.Log.Compacts, FlushMillis: p.mu.flushMillis, HighWatermark: hw,
+	}
+}
+
+func (p control) Retained(logStart int64, raised bool) {
+	p.with(func(c *replicastate.Replica) {
+		c.SetLogStart(logStart)
+		if raised {
+			p.wakeLocked(false) // the queues' sweeper then reports the messages that retention has removed
+		}
+	})
+}

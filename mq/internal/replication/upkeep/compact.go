@@ -1,0 +1,154 @@
+package upkeep
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// CompactPeriod is how often the logs of compacted topics are checked.
+const CompactPeriod = 5 * time.Second
+
+// CompactionStats is mq.CompactionStats.
+type CompactionStats struct {
+	Topic                     string
+	Partition                 int32
+	DirtyBytes                int64
+	Runs, Failures            int64
+	BytesRead, RecordsRemoved int64
+	Time                      time.Duration
+}
+
+// compactionProgress publishes the statistics of the compacting goroutine.
+type compactionProgress struct {
+	mu    sync.Mutex
+	stats CompactionStats
+}
+
+func (c *compactionProgress) with(fn func(*CompactionStats)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fn(&c.stats)
+}
+
+// compactor compacts one log after the other. Every replica compacts its own log.
+type compactor struct {
+	ctx   context.Context
+	log   *slog.Logger
+	pace  *beat.Pace
+	clock *clock.Clock
+	image func() *metadata.Image
+
+	replicas wake.Set[*Replica] // their topics may be compacted
+	progress compactionProgress
+}
+
+func (c *compactor) run() {
+	tick := time.NewTimer(CompactPeriod)
+	defer tick.Stop()
+	for wake.Wait(c.ctx, tick.C) {
+		c.pace.Reset(tick, CompactPeriod)
+
+		all, dirty := c.toCompact(), int64(0)
+		for _, p := range all {
+			dirty += p.Log.DirtyBytes()
+		}
+		c.progress.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
+
+		for _, p := range all {
+			// A compaction stores the time for its tombstones, so it waits while the safe time lags behind the clock.
+			if now := c.clock.Read(); now.Safe == now.Now {
+				c.compact(p, now.Now)
+			}
+		}
+	}
+}
+
+// toCompact returns the open replicas of compacted topics, and drops all others from the set.
+func (c *compactor) toCompact() (all []*Replica) {
+	for p := range c.replicas.Take() {
+		if status := p.UpkeepStatus(); !status.Closed && status.Compacts {
+			c.replicas.Add(p)
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
+// compact removes the records that newer ones supersede.
+func (c *compactor) compact(p *Replica, nowMillis int64) {
+	if !p.allAcceptGaps(c.image()) {
+		return
+	}
+
+	before, began := p.Log.Size(), time.Now()
+	pace := pacer{ctx: c.ctx, since: began}
+	removed, err := p.Log.Compact(nowMillis, p.UpkeepStatus().HighWatermark, func(bytes int) error {
+		c.progress.with(func(s *CompactionStats) {
+			s.Topic, s.Partition, s.BytesRead = p.Topic, p.Key.Index, s.BytesRead+int64(bytes)
+		})
+		return pace.read(bytes)
+	})
+
+	failed := err != nil && !errors.Is(err, partition.ErrClosed) && c.ctx.Err() == nil
+	c.progress.with(func(s *CompactionStats) {
+		if failed {
+			s.Failures++
+		} else {
+			s.RecordsRemoved += int64(removed)
+		}
+		if failed || s.Topic != "" {
+			s.Topic, s.Partition, s.Runs, s.Time = "", 0, s.Runs+1, s.Time+time.Since(began)
+		}
+	})
+
+	switch {
+	case p.ReportDamage(err):
+	case failed:
+		c.log.Warn("compaction failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+	case removed > 0:
+		c.log.Info("compacted", "topic", p.Topic, "partition", p.Key.Index, "records removed", removed,
+			"bytes before", before, "bytes after", p.Log.Size(), "took", time.Since(began).Round(time.Millisecond))
+	}
+}
+
+// allAcceptGaps reports whether every replica, even one whose broker is down, can follow a log with gaps in its
+// offsets. The release before compaction refuses such logs.
+func (p *Replica) allAcceptGaps(img *metadata.Image) bool {
+	t := img.Topics.Get(p.Topic)
+	if t == nil || t.ID != p.Key.Topic || int(p.Key.Index) >= len(t.Partitions) {
+		return false
+	}
+	return !slices.ContainsFunc(t.Partitions[p.Key.Index].Replicas, func(b int32) bool { return !img.Features[b].Sparse })
+}
+
+// paceBytes is how much a compaction reads between two pauses.
+const paceBytes = 1 << 20
+
+// pacer leaves half of the disk's and a processor's time to others: each piece of work is followed by an equally long
+// pause.
+type pacer struct {
+	ctx   context.Context
+	since time.Time
+	bytes int
+}
+
+func (p *pacer) read(bytes int) error {
+	p.bytes += bytes
+	if p.bytes < paceBytes {
+		return nil
+	}
+	err := retry.Sleep(p.ctx, time.Since(p.since))
+	p.since, p.bytes = time.Now(), 0
+	return err
+}

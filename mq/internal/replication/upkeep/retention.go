@@ -1,0 +1,98 @@
+package upkeep
+
+import (
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// retain removes old records. It is called once every LogRetentionCheckInterval.
+func (s *Scheduler) retain(all []*Replica) {
+	for _, p := range all {
+		s.retainOne(p)
+		if p.Log.LogStart() == p.Log.LEO() {
+			_ = p.Log.Shrink() // the log reports a lasting failure to its replica
+		}
+	}
+}
+
+// Shrink makes the logs give back the disk space that they can do without.
+func (s *Scheduler) Shrink() {
+	for _, p := range s.cfg.Replicas() {
+		_ = p.Log.Shrink() // the log reports a lasting failure to its replica
+	}
+}
+
+// RetainSoon queues a replica for retention, ahead of the next periodic check.
+func (s *Scheduler) RetainSoon(p *Replica) {
+	s.grown.Lock()
+	s.grown.logs = append(s.grown.logs, p)
+	s.grown.Unlock()
+	wake.Up(s.wakeRetention)
+}
+
+// retainGrown applies retention as logs grow, so that a fast producer does not overrun the limit between two checks.
+func (s *Scheduler) retainGrown() {
+	for wake.Wait(s.ctx, s.wakeRetention) {
+		s.grown.Lock()
+		logs := s.grown.logs
+		s.grown.logs = nil
+		s.grown.Unlock()
+		for _, p := range logs {
+			s.retainOne(p)
+		}
+	}
+}
+
+// BeganLeading queues retention for a new leader that was a follower at the last check. Where brokers are restarted in
+// turn, no replica may ever lead at the time of its broker's check.
+func (s *Scheduler) BeganLeading(p *Replica) {
+	if p.retentionOwed.Swap(false) {
+		s.RetainSoon(p)
+	}
+}
+
+// retainOne removes old records, if the topic's cleanup policy includes delete. Only the leader removes them for their
+// age; its followers learn the new log start from their fetches.
+func (s *Scheduler) retainOne(p *Replica) {
+	status := p.UpkeepStatus()
+	if !status.Retains || status.Closed {
+		return
+	}
+
+	p.retentionOwed.Store(true) // before leads is read, so that a replica which is just becoming the leader sees it
+	leads := p.Leads()
+	if leads {
+		p.retentionOwed.Store(false)
+	}
+
+	apply := p.Log.ApplyRetention
+	if !leads || s.cfg.KeepsUnfinished(p.Topic) {
+		apply = p.Log.ApplySizeRetention
+	}
+
+	before := p.Log.LogStart()
+	start, err := apply(s.cfg.Broker.Clock.Read().Safe, status.HighWatermark)
+	if err != nil {
+		if !errors.Is(err, partition.ErrClosed) && !p.ReportDamage(err) {
+			s.log.Warn("retention failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+		}
+		return
+	}
+	p.Retained(start, start > before)
+}
+
+// expireSetAside deletes old files of records that were set aside.
+func (s *Scheduler) expireSetAside() {
+	for _, d := range s.cfg.Dirs.Online() {
+		deleted, err := d.Aside().Expire(time.UnixMilli(s.cfg.Broker.Clock.Read().Safe))
+		for _, name := range deleted {
+			s.log.Info("deleted records that were set aside", "file", name)
+		}
+		if err != nil {
+			s.log.Warn("old records that were set aside cannot be deleted", "dir", d.Path(), "err", err)
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package upkeep
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// Status is what upkeep needs to know about a running replica.
+type Status struct {
+	Closed            bool
+	Retains, Compacts bool  // whether cleanup.policy includes delete, and compact
+	FlushMillis       int64 // flush.ms, or 0
+	HighWatermark     int64
+}
+
+// Control is how upkeep observes and changes a running replica.
+type Control interface {
+	Dir() *logdir.Dir
+	UpkeepStatus() Status
+	Leads() bool
+	// Retained passes on the log start offset after retention was applied, and whether retention has raised it.
+	Retained(logStart int64, raised bool)
+	// ReportDamage begins a repair if err says that the log is damaged, and returns whether err says so.
+	ReportDamage(err error) bool
+}
+
+// Replica is the upkeep state of one open replica.
+type Replica struct {
+	Control
+	Topic string
+	Key   logdir.Key
+	Log   *partition.Partition
+
+	used          atomic.Bool // the replica is in Scheduler.used
+	retentionOwed atomic.Bool // the replica did not lead at the last check of retention
+	flushedAt     int64       // when flush.ms last caused a flush; Scheduler.flush owns it
+	eraseAfter    time.Time   // when to try again after erasure has failed; the eraser owns it
+}
+
+// isNewError reports whether err is an error other than that the log is closed or has failed.
+func (p *Replica) isNewError(err error) bool {
+	return err != nil && !errors.Is(err, partition.ErrClosed) && p.Log.Err() == nil
+}
+
+// Config is what a Scheduler needs of its broker.
+type Config struct {
+	Broker *brokercfg.Config
+	Dirs   *logdir.Set
+	Pace   *beat.Pace // nil outside of tests
+	Image  func() *metadata.Image
+	// Replicas returns the open replicas in a new slice.
+	Replicas func() []*Replica
+	// KeepsUnfinished reports whether a topic's records stay until its queues have finished them, whatever their age.
+	KeepsUnfinished func(topic string) bool
+	// AfterCheckpoint is called once in each CheckpointPeriod, after the logs have written their checkpoints.
+	AfterCheckpoint func()
+}
+
+// Scheduler runs the periodic work. It is safe for concurrent use. The methods that only queue a replica do not call
+// its Control, so the caller may hold the replica's locks.
+type Scheduler struct {
+	ctx context.Context
+	cfg Config
+	log *slog.Logger
+
+	used    wake.Set[*Replica] // read or written since the last checkpoint
+	flushed wake.Set[*Replica] // their topics may set flush.ms
+	// grown are the replicas that RetainSoon has queued, usually because they have grown by a segment.
+	grown struct {
+		sync.Mutex
+		logs []*Replica
+	}
+	wakeRetention chan struct{}
+
+	compactor compactor
+	eraser    eraser
+}
+
+// New returns a Scheduler that works from Start until ctx ends.
+func New(ctx context.Context, cfg Config) *Scheduler {
+	log := cfg.Broker.Logger
+	s := &Scheduler{
+		ctx: ctx, cfg: cfg, log: log, wakeRetention: make(chan struct{}, 1),
+		compactor: compactor{ctx: ctx, log: log, pace: cfg.Pace, clock: cfg.Broker.Clock, image: cfg.Image},
+		eraser:    eraser{ctx: ctx, log: log, pace: cfg.Pace, dirs: cfg.Dirs},
+	}
+	s.eraser.journalWait.Store(int64(journalPauseMax))
+	return s
+}
+
+// Start starts the scheduler's goroutines in wg.
+func (s *Scheduler) Start(wg *sync.WaitGroup) {
+	wg.Go(s.run)
+	wg.Go(s.expire)
+	wg.Go(s.settleLogs)
+	wg.Go(s.retainGrown)
+	wg.Go(s.eraser.run)
+	wg.Go(s.flush)
+	if s.cfg.Broker.LogCleanerEnable {
+		wg.Go(s.compactor.run)
+	}
+}
+
+// Configure queues a replica for the tasks that its topic's settings call for. The replica's Status must already show
+// those settings.
+func (s *Scheduler) Configure(p *Replica, settings *brokercfg.TopicSettings) {
+	if settings.FlushMillis > 0 {
+		s.flushed.Add(p)
+	}
+	if settings.Log.Compacts {
+		s.compactor.replicas.Add(p)
+	}
+	s.eraser.noteEraseWait(settings)
+}
+
+// EraseLater queues a replica whose files may hold records that its log no longer has.
+func (s *Scheduler) EraseLater(p *Replica) { s.eraser.replicas.Add(p) }
+
+// CompactionStats returns the progress of compaction.
+func (s *Scheduler) CompactionStats() (stats CompactionStats) {
+	s.compactor.progress.with(func(now *CompactionStats) { stats = *now })
+	return stats
+}
+
+// run writes checkpoints and applies retention.
+func (s *Scheduler) run() {
+	checkpoint, retention := time.NewTimer(CheckpointPeriod), time.NewTicker(s.cfg.Broker.LogRetentionCheckInterval)
+	defer checkpoint.Stop()
+	defer retention.Stop()
+	for {
+		select {
+		case <-checkpoint.C:
+			s.cfg.Pace.Reset(checkpoint, CheckpointPeriod)
+			s.checkpoint()
+			s.cfg.AfterCheckpoint()
+		case <-retention.C:
+			s.retain(s.cfg.Replicas())
+			s.expireSetAside()
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}

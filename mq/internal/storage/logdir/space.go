@@ -1,0 +1,14 @@
+package logdir
+
+import "fmt"
+
+// rewriteSpareBytes is the free space that the rewrite of a file leaves to others.
+const rewriteSpareBytes = 1 << 20
+
+// CheckSpace returns an error if a copy of so many bytes would fill the disk.
+func (d *Dir) CheckSpace(bytes int64) error {
+	if _, usable := d.Size(); d.Full() || (usable >= 0 && usable < bytes+rewriteSpareBytes) {
+		return fmt.Errorf("no free space for a copy of %d bytes", bytes)
+	}
+	return nil
+}
