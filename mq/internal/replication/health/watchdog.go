@@ -75,11 +75,11 @@ type Watchdog struct {
 	cfg  Config
 	self int32
 
-	disks    diskWatch
-	links    linkWatch
-	session  sessionWatch
-	patience replicastate.Patience
-	fetchers []Fetcher // scratch
+	disks         diskWatch
+	links         linkWatch
+	session       sessionWatch
+	stallDetector replicastate.SharedStallDetector
+	fetchers      []Fetcher // scratch
 
 	report     zklayout.Report     // the last one sent
 	reportedIn *zksession.Session  // nil before the first report
@@ -139,7 +139,8 @@ func (w *Watchdog) Check(now int) {
 		w.cfg.Pace.Wake()
 	}
 
-	due := changed || ((troubled || w.troubled) && now-w.visitedAt >= visitTicks)
+	repeat := (troubled || w.troubled) && now-w.visitedAt >= visitTicks
+	due := changed || repeat
 	if due {
 		w.troubled, w.visitedAt = troubled, now
 		w.visit()
@@ -158,7 +159,7 @@ func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Sess
 		return id != w.self && img.Diagnosis.Disk(id) == zklayout.DiskStalled
 	})
 
-	sharedStall := w.patience.Tick(slow, w.disks.stalled(), others)
+	sharedStall := w.stallDetector.Tick(slow, w.disks.stalled(), others)
 	if changed := w.sharedStall.Swap(sharedStall) != sharedStall; session != nil && (changed || session != w.reportedIn) {
 		session.Controller.Spare(sharedStall)
 	}
@@ -248,7 +249,7 @@ func (w *Watchdog) Resignations() int64 { return w.resignations.Load() }
 // ConfigureCore adds to a core's configuration what it needs to deal with sick brokers.
 func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replicastate.Config {
 	cfg.Fitness = func(broker int32) replicastate.Fitness {
-		o := replicastate.Outlook{Broker: w.self, Diagnosis: &w.cfg.View.Image().Diagnosis, Unreported: w.unreported.Load(), Sparing: w.sharedStall.Load()}
+		o := replicastate.HealthView{Broker: w.self, Diagnosis: &w.cfg.View.Image().Diagnosis, Unreported: w.unreported.Load(), SharedStall: w.sharedStall.Load()}
 		return o.Fitness(broker, key.Topic, key.Index)
 	}
 	cfg.DiagnosisTicks = w.links.quietTicks + unreachedTicks + acknowledgeTicks + Ticks(diagnosisSlack)

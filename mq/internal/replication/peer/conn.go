@@ -75,7 +75,7 @@ func (c *Conn) AwaitClose(ctx context.Context) {
 	keepAlive(c.plain)
 	defer c.Close()
 	defer context.AfterFunc(ctx, c.Close)()
-	if c.Send(kmsg.NewPtrApiVersionsRequest()) == nil { // a broker that refuses clients admits this connection for it
+	if c.Send(kmsg.NewPtrApiVersionsRequest()) == nil { // this request makes a broker that refuses clients admit the connection
 		_, _ = io.Copy(io.Discard, c.br)
 	}
 }
@@ -97,6 +97,7 @@ func (c *Conn) Send(req kmsg.Request) error {
 			return err
 		}
 	}
+
 	if c.out = c.Format.AppendRequest(c.out[:0], req, c.corr+1); c.out == nil {
 		return wire.EncodeError(req)
 	}
@@ -105,6 +106,7 @@ func (c *Conn) Send(req kmsg.Request) error {
 		_, err := c.Net.Write(c.out)
 		return err
 	}
+
 	c.writeLimited = true
 	for part := range slices.Chunk(c.out, progressBytes) {
 		_ = c.Net.SetWriteDeadline(time.Now().Add(c.Patience)) // on a closed connection the write fails too
@@ -162,6 +164,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 	if size < 4 || size > c.bytesMax {
 		return nil, fmt.Errorf("mq: broker's response has %d bytes, want 4 to %d", size, c.bytesMax)
 	}
+
 	if cap(c.in) < size {
 		c.in = make([]byte, size+size/4) // the next may be a little longer
 	}
@@ -172,12 +175,14 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 	if got := int32(binary.BigEndian.Uint32(c.in)); got != corr {
 		return nil, fmt.Errorf("mq: broker answered request %d, want %d", got, corr)
 	}
+
 	body := c.in[4:]
 	if c.steady != nil {
 		if resp := c.steady.Response(req.Key(), req.GetVersion(), body); resp != nil {
 			return resp, nil
 		}
 	}
+
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) {
@@ -187,6 +192,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 		}
 		body = rest
 	}
+
 	decode := wire.Decode
 	if resp.Key() == int16(kmsg.Fetch) {
 		decode = wire.DecodeAlias

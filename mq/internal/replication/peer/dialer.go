@@ -66,6 +66,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 	if err != nil {
 		return nil, err
 	}
+
 	nc := plain
 	if d.tls != nil {
 		nc, err = tlsconn.Client(ctx, plain, addr, d.tls)
@@ -78,6 +79,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 	if err == nil {
 		return c, nil
 	}
+
 	if _, refused := errors.AsType[*sasl.RefusedError](err); refused || tlsconn.Refused(err) {
 		// Callers retry, which will not help: the operator has to know.
 		if minute := d.cfg.Clock.Steady() / time.Minute.Milliseconds(); d.loggedAt.Swap(minute) != minute {

@@ -13,9 +13,9 @@ import (
 // guardPeriod is how often Guard checks on a broker whose response is outstanding.
 const guardPeriod = 2 * time.Second
 
-// Guard closes a connection to a broker when waiting for it has become pointless: the broker has left the cluster or
-// gives way because its links are cut, or the network has been away and the connection waits for a retransmission. A
-// broker that is only slow keeps its connection. The caller calls stop when it has its responses.
+// Guard closes a connection when waiting for its response has become pointless. That is when the broker has left the
+// cluster, when it is blamed for cut links, or when the network is back after an outage and TCP still waits to
+// retransmit. A broker that is only slow keeps its connection. The caller calls stop when it has its responses.
 func (c *Conn) Guard(ctx context.Context, image func() *metadata.Image, broker int32) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
@@ -42,6 +42,6 @@ func (c *Conn) Guard(ctx context.Context, image func() *metadata.Image, broker i
 // keepAlive makes the kernel give up an idle connection whose peer has been silent for 5 s. That wakes no goroutine.
 func keepAlive(nc net.Conn) {
 	if tcp, ok := nc.(*net.TCPConn); ok {
-		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}) // some systems cannot
+		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}) // some systems do not support it
 	}
 }

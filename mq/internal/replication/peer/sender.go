@@ -60,6 +60,7 @@ func (s *Sender[R]) Send(broker int32, req R) {
 		return
 	}
 	defer s.mu.Unlock()
+
 	q := s.queues[broker]
 	if q == nil {
 		q = &queue[R]{wake: make(chan struct{}, 1)}
@@ -91,6 +92,7 @@ func (s *Sender[R]) run(broker int32, q *queue[R]) {
 		case <-idle.C:
 		case <-s.ctx.Done():
 		}
+
 		s.mu.Lock()
 		batch := q.waiting
 		q.waiting = nil
@@ -98,6 +100,7 @@ func (s *Sender[R]) run(broker int32, q *queue[R]) {
 			delete(s.queues, broker)
 		}
 		s.mu.Unlock()
+
 		if over {
 			if conn != nil {
 				conn.Close()
@@ -119,6 +122,7 @@ func (s *Sender[R]) send(broker int32, conn *Conn, batch []R) *Conn {
 	if conn == nil {
 		conn, err = s.dialer.DialBroker(ctx, s.image(), broker, s.dialer.ClientID(), ResponseBytesMax)
 	}
+
 	if err == nil {
 		stop := context.AfterFunc(ctx, conn.Close)
 		unguard := conn.Guard(ctx, s.image, broker)
@@ -131,6 +135,7 @@ func (s *Sender[R]) send(broker int32, conn *Conn, batch []R) *Conn {
 	if err == nil {
 		return conn
 	}
+
 	if conn != nil {
 		conn.Close()
 	}
@@ -181,6 +186,7 @@ func Pipeline(conn *Conn, calls []*Call) error {
 				return err
 			}
 		}
+
 		for i, c := range some {
 			resp, err := conn.Receive(c.req, first+int32(i))
 			if err != nil {

@@ -3,14 +3,14 @@ package repair
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
 )
 
 // oldFiles are the damaged files that a new copy replaces.
 type oldFiles struct {
-	reader   *partition.Remnant // nil unless the files are open
+	reader   *damagedlog.Reader // nil unless the files are open
 	compared int64              // the batches below this offset have been compared with the new copy
-	missing  partition.Lack     // what the new copy lacks of those batches
+	missing  damagedlog.Missing // what the new copy lacks of those batches
 	saved    bool               // the missing records are set aside
 	keep     bool               // the files must stay nevertheless
 }

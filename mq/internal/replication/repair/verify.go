@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
@@ -99,7 +100,7 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 	}
 	old := &c.old
 	if old.compared < math.MaxInt64 {
-		old.compared, err = old.reader.Lacking(p.Log, &old.missing, old.compared, repairStepBytes, p.Condition().Compacts)
+		old.compared, err = old.reader.Compare(p.Log, &old.missing, old.compared, repairStepBytes, p.Condition().Compacts)
 		if err != nil || old.compared < math.MaxInt64 {
 			return false, err
 		}
@@ -135,6 +136,6 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 		r.log.Error("the old files of a repaired replica are kept: they may be the last copy of some records",
 			"topic", c.topic, "partition", c.key.Index, "from", tail.From, "end", tail.End, "dir", kept)
 	}
-	old.missing = partition.Lack{}
+	old.missing = damagedlog.Missing{}
 	return true, nil
 }

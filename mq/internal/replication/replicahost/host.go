@@ -186,7 +186,11 @@ func (h *Host) run() {
 			}
 		}
 
-		h.repairs.SetAsideGranted(img, topics, func(key logdir.Key) { h.closeBroken(h.ByKey(key)) })
+		h.repairs.SetAsideGranted(img, topics, func(key logdir.Key) {
+			if p := h.ByKey(key); p != nil {
+				h.closeBroken(p)
+			}
+		})
 		h.closeFailed(topics)
 		h.noteRelaxed(img, slices.Collect(maps.Keys(topics)))
 		for name := range topics {

@@ -7,10 +7,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A comparison of logs (R17) needs no request of its own: a follower's fetch names its last epoch and its log end, in
-// every release. The elected replica refuses these fetches until it has one from every assigned replica, or has waited
-// long enough. If no log is better than its own it leads, and in the common case nothing is written. Otherwise it
-// resigns and makes the best logs the ISR, from which the controller elects.
+// An elected replica may have lost records while its broker was down, and its followers would truncate their logs to
+// match. Invariant: a replica that has not been verified since its start leads only if no replica that reports has a
+// better log (R17).
+//
+//  1. The elected replica refuses fetches, and notes the last epoch and the log end that each one names.
+//  2. It waits until every assigned replica has fetched, or until the time is over.
+//  3. If no log is better than its own, it leads, usually without a write. Otherwise it resigns and makes the best logs
+//     the ISR, from which the controller elects.
 
 // joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
 const joinRetryTicks = 10
@@ -29,8 +33,8 @@ type candidate struct {
 	member *member // nil for this replica
 }
 
-// abandoned reports whether the whole ISR is suspect. Only an unclean election ends that, also if the controller is of
-// an earlier release and does not say so.
+// abandoned reports whether the whole ISR is suspect. Only an unclean election ends that state. So its end reveals such
+// an election, which a controller of an earlier release does not announce.
 func abandoned(s zklayout.PartitionState) bool {
 	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Suspect, b) })
 }
@@ -47,6 +51,7 @@ func (r *Replica) elected() {
 		r.lead(false)
 		return
 	}
+
 	r.step(Role{Kind: Comparing, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch})
 	r.trust.electedAt = r.now
 	r.forgetMembers()
@@ -70,15 +75,17 @@ func (r *Replica) review() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
+	lacksRecords := r.Lost() > 0 || (comparing && r.committed() > r.end)
 	switch {
-	case len(r.state.ISR) > 1 && (r.Lost() > 0 || (comparing && r.committed() > r.end)):
+	case len(r.state.ISR) > 1 && lacksRecords:
 		r.resign()
 	case comparing && !slices.ContainsFunc(r.members, r.awaited):
 		r.decide()
 	}
 }
 
-// committed returns an offset that a complete log reaches, by the evidence that an unverified replica has.
+// committed returns the offset up to which an unverified replica knows that records were committed. It is 0 for a
+// verified replica.
 func (r *Replica) committed() int64 {
 	if r.trust.verified {
 		return 0
@@ -86,9 +93,9 @@ func (r *Replica) committed() int64 {
 	return max(r.trust.lost, r.leaderHW)
 }
 
-// awaited reports whether the comparison still waits for a replica. The time for a broker that is down runs from this
-// broker's start, so that it passes once. The time for a live broker runs from the election; if that broker has been
-// overruled already, only an unclean election waits for it again.
+// awaited reports whether the comparison still waits for a replica. The wait for a broker that is down counts from this
+// broker's start, so later elections do not repeat it. The wait for a live broker counts from the election. Only an
+// unclean election waits for a live broker that has been overruled before.
 func (r *Replica) awaited(m member) bool {
 	switch {
 	case m.reported || slices.Contains(r.state.Offline, m.broker):
@@ -103,7 +110,7 @@ func (r *Replica) awaited(m member) bool {
 	return r.expected(m.broker)
 }
 
-// expected reports whether a broker is live, and its time is not over.
+// expected reports whether a broker is live, and the wait for it is not over.
 func (r *Replica) expected(broker int32) bool {
 	return r.now-r.trust.electedAt <= r.cfg.CompareTicks && r.cfg.Live != nil && r.cfg.Live(broker)
 }
@@ -143,7 +150,8 @@ func (r *Replica) candidates() (all []candidate, absent []int32) {
 	return all, absent
 }
 
-// rank returns the position for which a log counts.
+// rank returns the position with which a log takes part in a comparison. It leaves out records that are known not to
+// count.
 func (r *Replica) rank(broker int32, log Position) Position {
 	tail := r.state.Inherited
 	switch {
@@ -171,8 +179,8 @@ func bestOf(all []candidate) []candidate {
 	})
 }
 
-// yield ends the epoch, and makes those of the best candidates the ISR that are in it already; if none is, one joins. A
-// replica that is absent, or whose records may differ from theirs, is overruled.
+// yield ends the epoch, and reduces the ISR to the best candidates. If none of them is in the ISR, one of them joins
+// it. A replica that is absent, or whose records may differ from theirs, is listed as overruled.
 func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
 	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
@@ -184,26 +192,30 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 			s.ISR = append(s.ISR, c.broker)
 		}
 	}
+
 	var joins []Join
 	if len(s.ISR) == 0 {
 		i := slices.IndexFunc(best, func(c candidate) bool {
 			return c.member.barred != c.member.incarnation || r.now-c.member.barredAt >= joinRetryTicks
 		})
 		if i < 0 {
-			r.miss(best)
+			r.awaitBest(best)
 			return
 		}
 		s.ISR, joins = []int32{best[i].broker}, []Join{{best[i].broker, best[i].member.incarnation}}
 	}
+
 	if reason == Abandon {
 		s.Suspect = slices.Clone(s.ISR)
 	}
 	if s.Pending == zklayout.PendingRecords {
 		s.Pending = ""
 	}
+
 	s.Overruled = append(s.Overruled, r.unheard(absent)...)
 	for _, c := range all {
-		if (c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch) || (c.broker == r.cfg.Broker && s.Pending != "") {
+		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch
+		if otherEpoch || (c.broker == r.cfg.Broker && s.Pending != "") {
 			s.Overruled = append(s.Overruled, c.broker)
 		}
 		deleted := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End
@@ -211,6 +223,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 			s.LogStart = max(s.LogStart, c.start)
 		}
 	}
+
 	slices.Sort(s.Overruled)
 	s.Overruled = slices.DeleteFunc(slices.Compact(s.Overruled), func(b int32) bool { return slices.Contains(s.ISR, b) })
 	r.propose(s, reason, joins...)
@@ -225,9 +238,9 @@ func (r *Replica) sameHistory(c, best candidate) bool {
 	return r.state.Pending != zklayout.PendingUnclean && !slices.Contains(r.state.Overruled, c.broker)
 }
 
-// miss follows up on better logs whose brokers have gone again. This replica now has evidence of a loss, and waits for
-// them, unless the election is an unclean one.
-func (r *Replica) miss(best []candidate) {
+// awaitBest handles better logs whose brokers have gone again. This replica now has evidence of a loss, and waits for
+// them, unless the election is unclean.
+func (r *Replica) awaitBest(best []candidate) {
 	if r.state.Pending != zklayout.PendingUnclean {
 		r.setPending(zklayout.PendingRecords, Await)
 		return

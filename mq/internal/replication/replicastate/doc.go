@@ -1,6 +1,6 @@
-// Package replicastate is one partition's replica on one broker: its role, its log end, its high watermark and, while
-// it leads, the in-sync replicas. It is a state machine without I/O: a shell calls it under the partition's lock,
-// carries out what [Replica.Ready] says, and reports back.
+// Package replicastate is the state machine of one partition's replica on one broker: its role, its log end, its high
+// watermark and, while it leads, the in-sync replicas. It does no I/O. Its caller, the shell, calls it under the
+// partition's lock, carries out what [Replica.Ready] says, and reports back.
 //
 // # Roles
 //
@@ -10,14 +10,16 @@
 //
 // # Trust in the log
 //
-// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). Until it has caught up
-// with a leader, an election makes its replica Comparing: the fetches of the others say where their logs end, and the
-// replica with the best log leads. So does an unclean election. compare.go has the rules, trust.go the evidence.
+// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). If its replica is elected
+// before it has caught up with a leader, it takes the role Comparing, as it also does after an unclean election. The
+// other replicas' fetches say where their logs end, and the replica with the best log leads. compare.go has the rules,
+// and trust.go the evidence.
 //
 // # Sick brokers and lapsed sessions
 //
-// A leader drops sick followers at once, keeps its ISR whole while it is sick itself, and refuses clients while it may
-// have been replaced (R18). Such a suspension is no role: it ends when the followers fetch again. See resign.go.
+// A leader drops sick followers at once, and drops no follower while it is sick itself. While it may have been
+// replaced, it is suspended, and refuses clients (R18). A suspension does not change the role, and ends when the
+// followers fetch again. See resign.go.
 //
 // # Damaged logs
 //
@@ -46,19 +48,17 @@
 //
 // # The ISR
 //
-// The leader changes it by [Ready.Write]: a conditional write, carried out by the shell as one multi ([StateOps]). A
-// lost response or a refusal is followed by [Ready.Read]: the shell syncs with ZooKeeper, reads the znode and calls
-// SetState, then ReadDone. Until a version above the one written at is seen, a proposed ISR keeps counting, since the
-// write may take effect later than the read; the replica then writes the state as it is, to settle the matter.
+// The leader changes the ISR with a conditional write of the partition's state ([Ready.Write]), which the shell carries
+// out as one multi ([StateOps]). isr.go has the steps.
 //
 // A Replica is not safe for concurrent use. It allocates nothing for appends, fetches and acknowledgements.
 //
 // # Comparisons in the partition's state
 //
-// The elected replica compares logs, not the controller as in KIP-966: followers' fetches name their last epoch and end
-// in every release, so a start with all replicas costs no request and no write. Any other outcome is a write that names
-// the best logs as the ISR. A replica that only overrules absent ones begins the next epoch itself, since a controller
-// of an earlier release would drop these fields when it elects:
+// The elected replica compares the logs, whereas in KIP-966 the controller does. Followers' fetches name their last
+// epoch and end in every release, so a start with all replicas costs no request and no write. Any other outcome is a
+// write that names the best logs as the ISR. A replica that only overrules absent ones begins the next epoch itself,
+// because a controller of an earlier release would drop these fields of the state in an election:
 //
 //   - overruled lists the replicas that may have acknowledged records which the leader lacks. A follower's own high
 //     watermark cannot tell, since it lags and is saved late.

@@ -14,9 +14,8 @@ type EpochList struct {
 	End    int64        // log end offset
 }
 
-// Assign notes that epoch begins at start; a no-op if it is the newest. Epochs before it that held nothing (K7:
-// elections with no data between) go, later ones too: a replica may have led in one, appended nothing, and now follow a
-// leader whose records of an earlier epoch go on here.
+// Assign records that an epoch begins at start, unless it is the latest already. It first drops the epochs without
+// records (K7), even higher ones: a replica may have led without appending, and now copies records of an earlier epoch.
 func (l *EpochList) Assign(epoch int32, start int64) {
 	l.Starts = slices.DeleteFunc(l.Starts, func(e EpochStart) bool { return e.Start >= start })
 	if l.LatestEpoch() != epoch {

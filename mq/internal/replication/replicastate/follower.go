@@ -7,13 +7,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A follower may hold records that its new leader never got. Invariant: it appends only after the leader has confirmed
+// that its log is a prefix of the leader's.
+//
+//  1. NextFetch names the log end and the epoch of the last record.
+//  2. If the leader reports a divergence, HandleFetch orders a truncation, and the next fetch compares again.
+//  3. Otherwise HandleFetch orders an append. The next fetch, after the sync, acknowledges the records.
+
+// idleFollower reports whether the replica follows, and its log is not being changed.
+func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.busy == idle }
+
 // Retire prepares for shutdown: once out of the ISR the replica stops fetching, so the leader does not add it back.
 func (r *Replica) Retire() { r.retiring = true }
 
 // NextFetch returns the follower's next fetch. It returns false if there is no leader, the log is being changed, the
 // broker is not registered, or records are unsynced (on durable topics the fetch offset is the synced end).
 func (r *Replica) NextFetch() (FetchRequest, bool) {
-	if r.role.Kind != Follower || r.busy != idle || r.position() < r.end || r.cfg.Incarnation < 0 {
+	if !r.idleFollower() || r.position() < r.end || r.cfg.Incarnation < 0 {
 		return FetchRequest{}, false
 	}
 	if r.awaitsRepair() || (r.retiring && !slices.Contains(r.state.ISR, r.cfg.Broker)) {
@@ -30,6 +40,7 @@ func (r *Replica) lastEpoch() int32 {
 	if r.start == r.end {
 		return -1
 	}
+
 	epoch := r.epochs.LatestEpoch()
 	for epoch > 0 {
 		before, end := r.epochs.EndOffsetFor(epoch - 1)
@@ -44,9 +55,13 @@ func (r *Replica) lastEpoch() int32 {
 // HandleFetch handles a fetch response, unless it is stale; records says whether it carried any. After Append, Truncate
 // or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
 func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
-	if r.role.Kind != Follower || r.busy != idle || a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
+	if !r.idleFollower() {
 		return Action{}
 	}
+	if a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
+		return Action{}
+	}
+
 	switch a.Code {
 	case kerr.None:
 	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
@@ -63,6 +78,7 @@ func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	if a.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
 		return r.reset(a.LogStart, a.Erased)
 	}
+
 	r.trust.follow(a.LogEnd)
 	r.trust.reached(r.end)
 	if records {
@@ -73,8 +89,9 @@ func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	return Action{}
 }
 
-// outOfRange resets the log to the leader's start. An empty log beyond the leader's end moves to that end. A log with
-// records is compared by epoch, so it waits: the leader briefly lags its own log.
+// outOfRange resets a log that ends below the leader's start, or that is empty and lies beyond the leader's end. Any
+// other log waits for the next fetch: the leader compares it by epoch, and the end that the leader reports may briefly
+// lag behind its log.
 func (r *Replica) outOfRange(a FetchResponse) Action {
 	switch {
 	case r.end < a.LogStart:
@@ -96,6 +113,7 @@ func (r *Replica) truncate(a FetchResponse) Action {
 	if a.DivergingEnd <= a.LogStart {
 		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}
+
 	target := r.start
 	if epoch, end := r.epochs.EndOffsetFor(a.DivergingEpoch); epoch >= 0 {
 		target = min(end, a.DivergingEnd, r.end)
@@ -107,7 +125,8 @@ func (r *Replica) truncate(a FetchResponse) Action {
 	return r.preserving(Action{Kind: Truncate, Offset: target}, target)
 }
 
-// preserving sets aside the records from an offset on if they may be acknowledged. An in-sync leader has all of those.
+// preserving makes an action set aside the records from an offset on, if they may have been acknowledged. That never
+// happens with a leader that was in sync.
 func (r *Replica) preserving(action Action, from int64) Action {
 	from = max(from, r.start)
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {

@@ -6,7 +6,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// isrWrite is the leader's change of the ISR at the version of the state that counts.
+// A write of the ISR may take effect although its response is lost, and even after a later read. Invariant: every
+// broker of a proposed ISR counts for the high watermark until that write can no longer take effect (R10).
+//
+//  1. propose hands the shell a write that is conditional on the state's version.
+//  2. After a refusal or a lost response, the shell syncs with ZooKeeper, and reads the state.
+//  3. A newer version settles all earlier writes. If the version is unchanged and an outcome is unknown, the replica
+//     writes the state as it is, which raises the version.
+
+// isrWrite tracks the replica's writes at the current version of the partition's state.
 type isrWrite struct {
 	last     uint64 // id of the newest write
 	inFlight bool
@@ -15,7 +23,7 @@ type isrWrite struct {
 	// proposed is every broker in an ISR written at the present version whose write may take effect. It counts for the
 	// high watermark until a newer version is seen.
 	proposed []int32
-	// unknown: some write at the present version may take effect yet. A write at the same version settles it.
+	// unknown says that some write at the current version may still take effect.
 	unknown  bool
 	refused  bool // the last write was refused, and the read that follows is not done yet
 	wantRead bool
@@ -28,9 +36,10 @@ func (w *isrWrite) settle() {
 	w.proposed = w.proposed[:0]
 }
 
-// free reports whether a change of the ISR may be proposed: nothing is under way that the state seen does not show.
+// free reports whether a change of the ISR may be proposed, because no write or read is outstanding.
 func (w *isrWrite) free() bool {
-	return !w.inFlight && !w.unknown && !w.refused && !w.wantRead && !w.reading
+	writing := w.inFlight || w.unknown || w.refused
+	return !writing && !w.wantRead && !w.reading
 }
 
 // propose makes s the state to write at the present version.
@@ -52,38 +61,43 @@ func (r *Replica) shrink() {
 	if !r.isr.free() || r.handsOver() {
 		return
 	}
+
 	var out []int32
 	lagTicks := r.lagTicks()
 	for i := range r.members {
 		m := &r.members[i]
 		lags, lost := m.end < r.end && r.now-m.caughtUp > lagTicks, m.end >= 0 && m.end < r.hw
-		if (lags || lost || r.Excludes(m.broker)) && slices.Contains(r.state.ISR, m.broker) {
+		unfit := lags || lost || r.Excludes(m.broker)
+		if unfit && slices.Contains(r.state.ISR, m.broker) {
 			out = append(out, m.broker)
 		}
 	}
 	if out == nil {
 		return
 	}
+
 	s := r.state.Clone()
 	s.ISR = slices.DeleteFunc(s.ISR, func(b int32) bool { return slices.Contains(out, b) })
 	s.Suspect = slices.DeleteFunc(s.Suspect, func(b int32) bool { return slices.Contains(out, b) })
 	r.propose(s, Shrink)
 }
 
-// expand proposes an ISR with m, if it has what any consumer may have read and has reached this leader's epoch (K5).
+// expand proposes an ISR with m, if m has reached both the high watermark and the start of this leader's epoch (K5).
 func (r *Replica) expand(m *member) {
-	if !r.isr.free() || slices.Contains(r.state.ISR, m.broker) || m.incarnation < 0 || r.Excludes(m.broker) {
+	candidate := m.incarnation >= 0 && !slices.Contains(r.state.ISR, m.broker)
+	if !r.isr.free() || !candidate || r.Excludes(m.broker) {
 		return
 	}
-	if m.barred == m.incarnation && r.now-m.barredAt < r.cfg.LagTicks { // tried again later: ZooKeeper may have been busy only
+	if m.barred == m.incarnation && r.now-m.barredAt < r.cfg.LagTicks { // ZooKeeper may only have been busy, so it is tried again later
 		return
 	}
-	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may be one of the log that it has set aside since
+	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may describe the log that it has set aside since
 		return
 	}
 	if m.end < max(r.hw, r.role.EpochStart) {
 		return
 	}
+
 	s := r.state.Clone()
 	s.ISR = append(s.ISR, m.broker)
 	s.Overruled = slices.DeleteFunc(s.Overruled, func(b int32) bool { return b == m.broker || r.unassigned(b) })
@@ -91,7 +105,7 @@ func (r *Replica) expand(m *member) {
 	r.propose(s, Expand, Join{m.broker, m.incarnation})
 }
 
-// resign leaves the ISR on behalf of a log that has failed or lost records, if others are in it; alone, nobody could
+// resign takes a replica whose log has failed or lost records out of the ISR. The last member stays, since nobody could
 // take over.
 func (r *Replica) resign() {
 	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.free() {
@@ -118,8 +132,8 @@ func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
 	}
 }
 
-// ReadDone reports that a Ready.Read was answered (SetState or StateGone came before) or, if not ok, that it failed:
-// then another one follows, and the shell paces them.
+// ReadDone ends a Ready.Read. If ok, the shell has called SetState or StateGone before. Otherwise the replica asks for
+// another read, so the shell should pause before it reports a failure.
 func (r *Replica) ReadDone(ok bool) {
 	w := &r.isr
 	w.reading = false
@@ -131,7 +145,8 @@ func (r *Replica) ReadDone(ok bool) {
 		r.resume()
 		return
 	}
-	// The version is still the one written at.
+
+	// The state still has the version on which the write was conditional.
 	if w.refused {
 		w.refused = false
 		for _, j := range w.write.Joins {
@@ -150,7 +165,7 @@ func (r *Replica) ReadDone(ok bool) {
 	r.resume()
 }
 
-// resume goes on after a read: what the write under way held up.
+// resume continues the work that the outstanding write or read has held up.
 func (r *Replica) resume() {
 	switch r.role.Kind {
 	case Leader:

@@ -6,6 +6,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// An acknowledged record must survive the election of any member of the ISR. Invariant: the high watermark advances
+// only to an offset that all members have synced (R10).
+//
+//  1. After an append, WaitAll queues the producer.
+//  2. Each follower's fetch tells Fetch how far that follower has synced.
+//  3. advance raises the high watermark to the lowest such offset, and releases the producers below it.
+
 // member is another replica of the partition, as the leader sees it.
 type member struct {
 	broker      int32
@@ -63,10 +70,11 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	}
 }
 
-// WaitReplicated is WaitAll for a broker's own state, whose outcome it must know. Only the high watermark or a role
-// change releases it: when the ISR becomes too small, the records stay in the log.
+// WaitReplicated is like WaitAll, for a coordinator that must know the outcome of its write. It keeps waiting when the
+// ISR becomes too small, because the records stay in the log and may yet be committed.
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
-	if r.role.Kind == Leader && r.role.Epoch == epoch && end > r.hw && !r.suspension.active {
+	serves := r.role.Kind == Leader && r.role.Epoch == epoch && !r.suspension.active
+	if serves && end > r.hw {
 		r.all.push(end, token, true)
 		return
 	}
@@ -133,6 +141,7 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	if a.Code != kerr.None {
 		return a
 	}
+
 	a.LogStart, a.LogEnd = r.start, r.end
 	if epoch, end, differs := r.diverges(req); differs {
 		a.DivergingEpoch, a.DivergingEnd = epoch, end
@@ -141,10 +150,11 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	} else {
 		r.fetched(req)
 	}
+
 	r.fetches++
 	m := r.member(req.Replica)
 	m.fetchedAt, m.fetchNumber = r.now, r.fetches
-	r.reconsider()
+	r.updateSuspension()
 	a.HighWatermark = r.hw
 	return a
 }
@@ -199,6 +209,7 @@ func (r *Replica) fetched(req FetchRequest) {
 		fresh.incarnation, fresh.caughtUp, fresh.barred, fresh.barredAt = req.Incarnation, m.caughtUp, m.barred, m.barredAt
 		*m = fresh
 	}
+
 	m.end, m.start = req.Offset, req.LogStart
 	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
 	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
@@ -209,6 +220,7 @@ func (r *Replica) fetched(req FetchRequest) {
 	if req.Offset >= r.end {
 		m.caughtUp = r.now
 	}
+
 	r.advance()
 	r.expand(m)
 }
@@ -229,6 +241,7 @@ func (r *Replica) advance() {
 	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.isr.proposed, r.unassigned) {
 		return
 	}
+
 	hw := r.position()
 	for i := range r.members {
 		m := &r.members[i]
@@ -236,6 +249,7 @@ func (r *Replica) advance() {
 			hw = min(hw, m.end)
 		}
 	}
+
 	if hw > r.hw && r.mayCommit(hw) {
 		r.raise(hw)
 		for w, ok := r.all.pop(r.hw); ok; w, ok = r.all.pop(r.hw) {
@@ -264,7 +278,7 @@ func (r *Replica) releaseAll(code kerr.Code) {
 	r.release(&r.one, code, true)
 }
 
-// release completes a queue's waiters with a code; patient waiters only if patient is set.
+// release completes a queue's waiters with a code. It includes those of WaitReplicated only if patient is set.
 func (r *Replica) release(q *waiters, code kerr.Code, patient bool) {
 	stay := 0
 	for _, w := range q.list[q.head:] {
@@ -287,7 +301,7 @@ type waiters struct {
 type waiter struct {
 	end     int64
 	token   uint64
-	patient bool
+	patient bool // it keeps waiting when the ISR becomes too small
 }
 
 func (q *waiters) push(end int64, token uint64, patient bool) {
@@ -311,12 +325,14 @@ func (q *waiters) pop(reached int64) (waiter, bool) {
 	return w, true
 }
 
-// ReadReplica chooses, on the leader, a follower from which a consumer can read at offset (KIP-392): of those that near
-// accepts, that are in sync and whose logs reach there, the one that has most.
+// ReadReplica chooses a follower from which a consumer can read at offset (KIP-392). The follower must be in sync, have
+// that offset, and be accepted by near. Of several, it returns the one with the longest log.
 func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broker int32, ok bool) {
 	end := offset - 1
 	for i := range r.members {
-		if m := &r.members[i]; m.start <= offset && m.end > end && slices.Contains(r.state.ISR, m.broker) && near(m.broker) {
+		m := &r.members[i]
+		better := m.start <= offset && m.end > end
+		if better && slices.Contains(r.state.ISR, m.broker) && near(m.broker) {
 			broker, end, ok = m.broker, m.end, true
 		}
 	}

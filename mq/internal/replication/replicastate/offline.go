@@ -19,7 +19,8 @@ func Offline(s zklayout.PartitionState, broker int32, suspect bool) (zklayout.Pa
 	return n, !n.Equal(s)
 }
 
-// Online returns the state in which a broker's replica is no longer offline. False: the state need not change.
+// Online returns the state in which a broker's replica is no longer offline. It returns false if the state need not
+// change.
 func Online(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	n := s.Clone()
 	n.Offline = slices.DeleteFunc(n.Offline, func(b int32) bool { return b == broker })

@@ -6,16 +6,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Rejoining is how a broker comes (back) into the cluster (R9), in three steps, each on top of what ZooKeeper holds:
+// A broker that starts may have lost data, while a leader is about to admit its former incarnation to an ISR.
+// Invariant: when it registers, it cannot be elected for any partition whose data it distrusts (R9). Each step is a
+// conditional write:
 //
-//  1. FenceOps bumps the incarnation: from here on no leader lets the former one into an ISR.
-//  2. Leave, for every partition with a replica here whose data is not to be trusted (the directory's id is not among
-//     those of the former incarnation, or the machine went down and the topic relaxes flush): a conditional write each.
-//  3. RegisterOps registers, bumps the incarnation again and writes the directories of now. Its new version is the
-//     incarnation.
+//  1. FenceOps raises the incarnation. From then on no leader can admit the former one to an ISR.
+//  2. Leave takes the broker out of each ISR whose data it distrusts: the directory was not registered by the former
+//     incarnation, or the machine went down and the topic relaxes flush.
+//  3. RegisterOps registers the broker with its present directories, and raises the incarnation again. The znode's new
+//     version is the incarnation.
 //
-// A crash in between starts over, since only step 3 replaces the directories. A start after the machine went down must
-// stay one until step 2 is done.
+// After a crash in between, the broker starts over, since only step 3 replaces the directories. It must keep the
+// evidence that the machine went down until step 2 is done.
 
 // FenceOps returns the multi of step 1. version is the data version of the incarnation znode, -1 if it does not exist.
 func FenceOps(broker int32, former zklayout.Incarnation, version int32) []zklayout.Op {
@@ -36,13 +38,14 @@ func RegisterOps(broker int32, reg *zklayout.Broker, now zklayout.Incarnation, v
 	}
 }
 
-// Leave returns the state without a broker whose data is not to be trusted: out of the ISR if others are in it, else
-// still in it but suspect, so that nobody elects it. It no longer leads. False: the state need not change.
+// Leave returns the state in which a broker with untrusted data neither leads nor can be elected. The broker leaves the
+// ISR, or becomes suspect if it is the only member. Leave returns false if the state need not change.
 func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	in := slices.Contains(s.ISR, broker)
 	if !in && s.Leader != broker {
 		return s, false
 	}
+
 	n := s.Clone()
 	if n.Leader == broker {
 		n.Leader, n.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
@@ -71,8 +74,8 @@ func StateOps(topic string, id zklayout.ID, partition int32, s zklayout.Partitio
 }
 
 // AssignmentCheck returns the operation that a write adds if its reason ChoosesISR. replicas is the partition's
-// assignment at this version of the topic's znode. False: a member of isr is not assigned, and may have deleted its
-// log.
+// assignment at this version of the topic's znode. It returns false if a member of isr is not assigned, and may have
+// deleted its log.
 func AssignmentCheck(topic string, replicas []int32, version int32, isr []int32) (zklayout.Op, bool) {
 	assigned := !slices.ContainsFunc(isr, func(b int32) bool { return !slices.Contains(replicas, b) })
 	return zklayout.Check(zklayout.TopicPath(topic), version), assigned

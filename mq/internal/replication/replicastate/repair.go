@@ -6,19 +6,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A replica whose files are damaged is copied anew (R19). Its broker takes these steps, each by a conditional write of
-// the partition's state, on top of what ZooKeeper holds:
+// A replica whose files are damaged is copied anew (R19). Invariant: it sets its files aside only while it is outside
+// the ISR, and another replica serves the partition. Its broker takes these steps, each by a conditional write of the
+// partition's state:
 //
 //  1. ListDamaged enters the replica in the state's list of damaged ones, and takes it out of the ISR unless it is the
 //     last member. No leader admits a listed replica, so a fetch of the old log that arrives late does no harm.
 //  2. BeginRepair takes the turn. Only then does the broker set the files aside, and follow with an empty log.
 //  3. EndRepair removes the entry, once the new log has caught up and was read back. The leader then admits it.
 //
-// The list is the queue of repairs. A broker of an earlier release drops it when it writes the state; the owner enters
-// itself again, and the evidence of a loss (trust.go) keeps an incomplete copy from leading.
+// The list is the queue of repairs. A broker of an earlier release drops it when it writes the state. The damaged
+// replica's broker then adds itself again, and the evidence of a loss (trust.go) keeps an incomplete copy from leading.
 
-// ListDamaged returns the state of step 1. False: the state need not change. The last member of the ISR stays, and
-// keeps leading: no other replica is known to have all that was committed.
+// ListDamaged returns the state of step 1. It returns false if the state need not change. The last member of the ISR
+// stays, and keeps leading: no other replica is known to have all that was committed.
 func ListDamaged(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	n := s.Clone()
 	if len(s.ISR) > 1 && slices.Contains(s.ISR, broker) {
@@ -39,9 +40,9 @@ func HasTurn(s zklayout.PartitionState, broker int32, repairs func(broker int32)
 }
 
 // BeginRepair returns the state of step 2, in which the broker heads the queue: a broker that was skipped must not take
-// the turn away when it returns. False: the broker may not set its files aside, since it is not its turn or no other
-// replica serves the partition. The broker writes the state even if it is unchanged: the new version fences a write of
-// step 3 that is still under way from its previous repair.
+// the turn away when it returns. It returns false if the broker may not set its files aside, since it is not its turn
+// or no other replica serves the partition. The broker writes the state even if it is unchanged: the new version fences
+// a write of step 3 that is still under way from its previous repair.
 func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker int32) bool) (zklayout.PartitionState, bool) {
 	if s.Leader == zklayout.NoLeader || s.Pending != "" || !HasTurn(s, broker, repairs) {
 		return s, false
@@ -52,7 +53,7 @@ func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker in
 }
 
 // PassTurn moves a broker whose repair is stuck to the end of the queue. The next replica may have the records that
-// this one and the leader both lack. False: the state need not change.
+// this one and the leader both lack. It returns false if the state need not change.
 func PassTurn(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	n, listed := EndRepair(s, broker)
 	if listed {
@@ -61,7 +62,7 @@ func PassTurn(s zklayout.PartitionState, broker int32) (zklayout.PartitionState,
 	return n, !n.Equal(s)
 }
 
-// EndRepair returns the state of step 3. False: the state need not change.
+// EndRepair returns the state of step 3. It returns false if the state need not change.
 func EndRepair(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	n := s.Clone()
 	n.Damaged = slices.DeleteFunc(n.Damaged, func(b int32) bool { return b == broker })

@@ -57,7 +57,7 @@ type Replica struct {
 	readyWrite StateWrite
 }
 
-// New returns a waiting replica with this log. Feed it SetState.
+// New returns a replica with this log. It waits until SetState gives it a role.
 func New(cfg Config, log Log, epochs Epochs) *Replica {
 	invariant.Check(log.Start <= log.End && log.Synced <= log.End, "replica: log %+v", log)
 	r := &Replica{
@@ -92,12 +92,14 @@ func (r *Replica) Configure(cfg Config) {
 		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
 		cfg.Fitness, cfg.DiagnosisTicks, cfg.FetchTicks = r.cfg.Fitness, r.cfg.DiagnosisTicks, r.cfg.FetchTicks
 	}
+
 	cfg.MinInsync = max(cfg.MinInsync, 1)
 	if cfg.LagTicks <= 0 {
 		cfg.LagTicks = 30
 	}
 	cfg.Replicas = append(make([]int32, 0, len(cfg.Replicas)), cfg.Replicas...)
 	r.cfg = cfg
+
 	old := r.members
 	r.members = make([]member, 0, len(cfg.Replicas))
 	for _, b := range cfg.Replicas {
@@ -111,6 +113,7 @@ func (r *Replica) Configure(cfg Config) {
 		}
 		r.members = append(r.members, m)
 	}
+
 	if r.role.Kind == Leader {
 		r.checkMinInsync()
 		r.advance()
@@ -141,9 +144,11 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 		r.resign()
 		return
 	}
+
 	me := s.Leader == r.cfg.Broker
+	thisIncarnation := s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0
 	switch {
-	case me && s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0 && slices.Contains(s.ISR, r.cfg.Broker):
+	case me && thisIncarnation && slices.Contains(s.ISR, r.cfg.Broker):
 		if (r.role.Kind != Leader && r.role.Kind != Comparing) || r.role.Epoch != s.LeaderEpoch {
 			r.elected()
 		}
@@ -154,7 +159,8 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	default:
 		r.step(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: s.LeaderEpoch})
 	}
-	r.reconsider()
+
+	r.updateSuspension()
 	r.review()
 }
 
@@ -222,7 +228,7 @@ func (r *Replica) At(now int) {
 	r.now = now
 	if r.role.Kind == Leader {
 		r.shrink()
-		r.reconsider()
+		r.updateSuspension()
 	} else if r.role.Kind == Comparing {
 		r.review()
 	}
@@ -241,7 +247,7 @@ func (r *Replica) Behind() bool {
 	return false
 }
 
-// Ready returns what the shell has to carry out; false: nothing.
+// Ready returns what the shell has to carry out, or false if there is nothing.
 func (r *Replica) Ready() (Ready, bool) {
 	var rd Ready
 	if r.roleMoved {
@@ -257,13 +263,16 @@ func (r *Replica) Ready() (Ready, bool) {
 		r.isr.wantRead, r.isr.reading = false, true
 		rd.Read = true
 	}
+
 	if len(r.acks) > 0 {
 		r.acks, r.given = r.given[:0], r.acks
 		rd.Acks = r.given
 	}
 	rd.HighWatermarkMoved, r.hwMoved = r.hwMoved, false
 	rd.SuspensionMoved, r.suspension.moved = r.suspension.moved, false
-	return rd, rd.Role != nil || rd.Write != nil || rd.Read || len(rd.Acks) > 0 || rd.HighWatermarkMoved || rd.SuspensionMoved
+	needsZooKeeper := rd.Write != nil || rd.Read
+	changed := rd.Role != nil || rd.HighWatermarkMoved || rd.SuspensionMoved
+	return rd, needsZooKeeper || changed || len(rd.Acks) > 0
 }
 
 // EndAppend records the new log end. It is ignored if a concurrent sync or read has found the log failed.
@@ -274,6 +283,7 @@ func (r *Replica) EndAppend(end int64) {
 	if r.busy != appending || end < r.end {
 		invariant.Check(false, "replica: append ends at %d, log at %d, change %d", end, r.end, r.busy)
 	}
+
 	if r.role.Kind == Follower {
 		r.end = end
 		r.raise(min(r.leaderHW, r.end))
@@ -317,7 +327,7 @@ func (r *Replica) Fail() {
 	}
 	r.releaseAll(kerr.KafkaStorageError)
 	r.role, r.roleMoved = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}, true
-	r.reconsider()
+	r.updateSuspension()
 	r.endChange()
 	r.resign()
 }

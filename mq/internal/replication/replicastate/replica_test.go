@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// pair is a leader and a follower of broker 1's and 2's, with logs that are nothing but their ends.
+// pair is a leader on broker 1 and a follower on broker 2. Their logs consist only of their end offsets.
 type pair struct {
 	lead, follow *Replica
 	l, f         EpochList
@@ -345,7 +345,7 @@ func BenchmarkProduceAndFetch(b *testing.B) {
 	}
 }
 
-// The leader's log lacks a tombstone that the follower has not seen: what it deleted must not stay.
+// The leader has removed a tombstone that the follower has not seen. The follower must not keep the deleted value.
 func TestFollowerMissesATombstone(t *testing.T) {
 	p := newPair(t)
 	p.produce(5, 1)
@@ -381,7 +381,7 @@ func TestFailDuringAChangeOfTheLog(t *testing.T) {
 	require.Equal(t, Failed, p.follow.Role().Kind)
 }
 
-// ZooKeeper may refuse a write for reasons that pass, such as being busy: the member is let in later.
+// ZooKeeper may refuse a write for a temporary reason, such as being busy. The member is then admitted later.
 func TestRefusedMemberIsTriedAgain(t *testing.T) {
 	p := newPair(t)
 	p.lead.SetState(state(1, 0, 1), 1)
@@ -406,8 +406,8 @@ func TestRefusedMemberIsTriedAgain(t *testing.T) {
 	require.NotZero(t, joins())
 }
 
-// A leader that hears of an in-sync replica before it hears of its assignment acknowledges nothing without it: it may
-// be elected.
+// A leader may learn that a replica is in sync before it learns that the replica is assigned. It must acknowledge
+// nothing without that replica, which can be elected.
 func TestUnassignedMemberHoldsTheHighWatermark(t *testing.T) {
 	p := newPair(t)
 	p.lead.SetState(state(1, 0, 1, 2, 3), 1)

@@ -7,11 +7,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Leadership follows the ability to serve (R18). A leader's part in that has two halves.
+// A broker can be registered and yet unable to serve, so leadership follows the ability to serve (R18). A leader has
+// two duties in that.
 //
-// Sick brokers. The controller moves leadership away from them. A sick leader keeps its ISR whole until then, or it
-// would drop its own successors. A healthy leader drops sick followers at once, and keeps them out, as long as enough
-// healthy members are left for acks=all.
+// Sick brokers. The controller moves leadership away from them. Until then a sick leader keeps all members of its ISR,
+// or it would drop its own successors. A healthy leader drops sick followers at once, and keeps them out, as long as
+// enough healthy members are left for acks=all.
 //
 // Suspension. A leader that may have been replaced sends clients elsewhere, though its role has not changed: its
 // broker's session has lapsed and a member of the ISR has stopped fetching, or it has heard of a later epoch that a
@@ -23,21 +24,21 @@ type Fitness struct {
 	Follows bool // it is able to copy from this broker
 }
 
-// Outlook is what a broker knows about the health of all brokers.
-type Outlook struct {
-	Broker     int32
-	Diagnosis  *zklayout.Diagnosis
-	Unreported bool // its own disk has stalled, and its report of that is on its way
-	Sparing    bool // see Patience
+// HealthView is what a broker knows about the health of all brokers.
+type HealthView struct {
+	Broker      int32
+	Diagnosis   *zklayout.Diagnosis
+	Unreported  bool // its own disk has stalled, and its report of that is on its way
+	SharedStall bool // see SharedStallDetector
 }
 
 // Fitness judges a broker's replica of a partition.
-func (o Outlook) Fitness(broker int32, topic zklayout.ID, partition int32) Fitness {
+func (o HealthView) Fitness(broker int32, topic zklayout.ID, partition int32) Fitness {
 	d := o.Diagnosis
 	// If all disks stall, the followers' reports may arrive before the leader's. It must not drop them meanwhile.
 	leads := d.Leads(broker, topic, partition) && (broker != o.Broker || !o.Unreported)
-	spared := o.Sparing && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
-	return Fitness{Leads: leads, Follows: spared || d.Follows(broker, o.Broker, topic, partition)}
+	inGrace := o.SharedStall && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
+	return Fitness{Leads: leads, Follows: inGrace || d.Follows(broker, o.Broker, topic, partition)}
 }
 
 // suspension is what decides whether a replica serves clients.
@@ -70,6 +71,7 @@ func (r *Replica) Excludes(follower int32) bool {
 	if r.fitness(follower).Follows || !r.fitness(r.cfg.Broker).Leads {
 		return false
 	}
+
 	healthy := 0
 	for _, b := range r.state.ISR {
 		if r.fitness(b).Follows {
@@ -96,13 +98,13 @@ func (r *Replica) lagTicks() int {
 // not.
 func (r *Replica) Lapse(ticks int, stalled bool) {
 	r.suspension.lapsed, r.suspension.stalled, r.suspension.lostAt = true, stalled, r.now-ticks
-	r.reconsider()
+	r.updateSuspension()
 }
 
 // Renew records that the broker is registered, in a session that the ensemble has confirmed.
 func (r *Replica) Renew() {
 	r.suspension.lapsed = false
-	r.reconsider()
+	r.updateSuspension()
 }
 
 // Foresee shows the replica a state that the shell cannot apply yet, because the log is locked by a disk that hangs.
@@ -111,7 +113,7 @@ func (r *Replica) Foresee(s zklayout.PartitionState, version int32) {
 	if !slices.Contains(s.ISR, r.cfg.Broker) {
 		r.suspension.dropped = max(r.suspension.dropped, version)
 	}
-	r.reconsider()
+	r.updateSuspension()
 }
 
 // Suspended reports whether the replica leads, but refuses clients.
@@ -122,11 +124,15 @@ func (r *Replica) current() bool {
 	return !r.suspension.lapsed && r.suspension.foreseen <= r.role.Epoch && r.suspension.dropped <= r.version
 }
 
-// reconsider suspends or resumes a leader. Only a member of the ISR can have been elected since, and that one fetches
-// no longer.
-func (r *Replica) reconsider() {
+// updateSuspension suspends or resumes a leader. Only a member of the ISR can have replaced it, and that member would
+// have stopped fetching.
+func (r *Replica) updateSuspension() {
 	s := &r.suspension
-	active := r.role.Kind == Leader && (s.foreseen > r.role.Epoch || (s.lapsed && slices.ContainsFunc(r.members, r.deserted)))
+	active := false
+	if r.role.Kind == Leader {
+		replaced := s.foreseen > r.role.Epoch
+		active = replaced || (s.lapsed && slices.ContainsFunc(r.members, r.stoppedFetching))
+	}
 	if active == s.active {
 		return
 	}
@@ -150,62 +156,11 @@ func (r *Replica) electable(m member) bool {
 	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker)
 }
 
-// deserted reports whether a member of the ISR has stopped fetching, or is about to.
-func (r *Replica) deserted(m member) bool {
+// stoppedFetching reports whether a member of the ISR has stopped fetching, or is about to.
+func (r *Replica) stoppedFetching(m member) bool {
 	silent := r.now-max(m.fetchedAt, r.suspension.lostAt) > r.cfg.FetchTicks
-	return r.electable(m) && (silent || (r.suspension.stalled && r.fitness(m.broker).Leads))
-}
-
-// Damper delays the end of a fault that keeps coming back, so that a broker which recovers whenever it is idle does not
-// get its work back every few seconds. The zero value is healthy. Times are in ticks.
-type Damper struct {
-	sick    bool
-	changed int // when the fault was last seen while sick, or ended while healthy
-	hold    int // how long the fault must stay away
-}
-
-// The bounds of Damper.hold, and how long a broker must stay healthy for its next fault to count as a first one.
-const (
-	holdTicksMin, holdTicksMax = 5, 600
-	relapseTicks               = 300
-)
-
-// Observe takes whether the fault is present now, and returns whether the broker is to report it.
-func (d *Damper) Observe(now int, faulty bool) bool {
-	switch {
-	case faulty && !d.sick && d.hold > 0 && now-d.changed < max(relapseTicks, 2*d.hold):
-		d.sick, d.changed, d.hold = true, now, min(2*d.hold, holdTicksMax)
-	case faulty && !d.sick:
-		d.sick, d.changed, d.hold = true, now, holdTicksMin
-	case faulty:
-		d.changed = now
-	case d.sick && now-d.changed >= d.hold:
-		d.sick, d.changed = false, now
+	if !r.electable(m) {
+		return false
 	}
-	return d.sick
-}
-
-// spareTicks is how long a broker whose own disk was slow lets the others recover from a stall.
-const spareTicks = 30
-
-// Patience decides whether the stalls of other brokers are probably this one's too, as on a shared disk. Such a stall
-// ends for one broker after the other, and the first must not take over all partitions from the rest. It has a limit,
-// or a disk that is always slow would keep its broker from relieving one that hangs.
-type Patience struct {
-	left   int // ticks until the broker's own disk was last slow too long ago
-	spared int // ticks in which other brokers have reported a stall, and this one has had none
-}
-
-// Tick takes whether the broker's own disk is slow, whether it has stalled, and whether another broker reports a stall.
-// It returns whether stalled brokers are to keep what they have.
-func (p *Patience) Tick(slow, stalled, others bool) (sparing bool) {
-	p.left = max(p.left-1, 0)
-	if slow || stalled {
-		p.left = spareTicks
-	}
-	p.spared++
-	if stalled || !others {
-		p.spared = 0
-	}
-	return p.left > 0 && p.spared < spareTicks
+	return silent || (r.suspension.stalled && r.fitness(m.broker).Leads)
 }

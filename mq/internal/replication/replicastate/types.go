@@ -17,10 +17,10 @@ type Epochs interface {
 	EndOffsetFor(asked int32) (epoch int32, end int64)
 }
 
-// Config of a replica. Replicas, MinInsync, Durable and LagTicks can change: Replica.Configure.
+// Config is a replica's configuration. Replica.Configure can change Replicas, MinInsync, Durable and LagTicks.
 type Config struct {
 	Broker      int32   // this broker
-	Incarnation int64   // its incarnation; a state elects this one or another
+	Incarnation int64   // its incarnation; the replica leads only if the state names this one
 	Replicas    []int32 // the assignment
 	MinInsync   int     // min.insync.replicas; 0: 1. The high watermark needs at most as many as there are replicas
 	Durable     bool    // fsync before acknowledging; false on a topic that relaxes flush
@@ -70,7 +70,7 @@ type Role struct {
 	Kind       Kind
 	Leader     int32 // zklayout.NoLeader if there is none
 	Epoch      int32 // leader epoch; -1 before the first state
-	EpochStart int64 // a Leader's log end when it took over: its log assigns Epoch to it before anything else is done (K7)
+	EpochStart int64 // a Leader's log end when it took over; the log must begin Epoch there before any other change (K7)
 	LogStart   int64 // if not 0, a Leader's log deletes the records below it, as other replicas have done
 }
 
@@ -92,7 +92,7 @@ type FetchResponse struct {
 	LeaderEpoch    int32 // the request's; the follower drops a response to an earlier one
 	Offset         int64 // the request's, likewise
 	LastEpoch      int32 // the request's, likewise
-	DivergingEpoch int32 // >= 0: the logs differ; the leader's largest epoch <= the one asked, and its end
+	DivergingEpoch int32 // -1 unless the logs differ; then the leader's largest epoch <= LastEpoch, which ends at DivergingEnd
 	DivergingEnd   int64
 	HighWatermark  int64
 	LogStart       int64
@@ -105,7 +105,7 @@ type FetchResponse struct {
 // ActionKind is the kind of an Action.
 type ActionKind uint8
 
-// The actions. Ignore ends at once; every other is followed by the call named.
+// The actions. After Append, Truncate and Reset the shell must make the call that is named.
 const (
 	Ignore   ActionKind = iota // nothing; the next fetch may follow
 	Append                     // append the records, which begin at Action.Offset; then EndAppend

@@ -26,7 +26,7 @@ type watchdog struct {
 	ticks       int
 	faulty      int  // ticks of the disk's fault
 	sluggish    bool // the disk is always slow, though it works
-	patience    replicastate.Patience
+	patience    replicastate.SharedStallDetector
 	sparing     bool
 	damper      replicastate.Damper
 	reported    zklayout.DiskFault
@@ -56,7 +56,7 @@ func (b *broker) diagnose() {
 func (b *broker) fitness(n int32) func(int32) replicastate.Fitness {
 	return func(id int32) replicastate.Fitness {
 		unreported := b.reported == zklayout.DiskStalled && b.diagnosis.Disk(b.id) == "" && !slices.ContainsFunc(b.c.brokers, b.knowsReleased)
-		return replicastate.Outlook{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, Sparing: b.sparing}.Fitness(id, b.topicID, n)
+		return replicastate.HealthView{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, SharedStall: b.sparing}.Fitness(id, b.topicID, n)
 	}
 }
 

@@ -1,9 +1,9 @@
 // Package bulkio creates, recovers and closes thousands of partitions at a time.
 //
-// Each of these steps is a chain of syncs of small files and directories, some ten for a partition's first record. One
-// after the other they take milliseconds a partition. A [Group] walks many such chains side by side, and an [FS] gives
-// all that wait at the same moment one sync of the file system. The order within a chain stays as it is, and so does
-// every argument about crashes.
+// Each of these steps is a chain of syncs of small files and directories, about ten for a partition's first record.
+// Done one after the other, they take milliseconds for each partition. A [Group] runs many such chains concurrently,
+// and an [FS] replaces the syncs that wait at the same moment with one sync of the file system. The order within each
+// chain stays the same, so crash safety is not affected.
 //
 // One such sync covers all that the last process has left. So a start, which changes nothing while it recovers its
 // logs, needs only the first.

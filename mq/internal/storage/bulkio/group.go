@@ -22,8 +22,8 @@ type workers struct {
 	wg   sync.WaitGroup
 }
 
-// Expect says that Go is about to be called up to n times. If those are many, the first functions run concurrently too:
-// alone, each of their syncs would wait for a round of its own.
+// Expect announces up to n calls of Go. If n is large, even the first functions run concurrently. Run inline, each of
+// their syncs would wait for a round of its own.
 func (g *Group) Expect(n int) {
 	if n > inline {
 		g.calls += inline
@@ -37,6 +37,7 @@ func (g *Group) Go(fn func()) {
 		fn()
 		return
 	}
+
 	if g.workers == nil {
 		g.workers = &workers{work: make(chan func()), left: descriptors.Burst()}
 	}
@@ -46,6 +47,7 @@ func (g *Group) Go(fn func()) {
 		return
 	default:
 	}
+
 	if w.left > 0 {
 		w.left--
 		w.wg.Go(func() {

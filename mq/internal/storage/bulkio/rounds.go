@@ -6,16 +6,23 @@ import (
 	"time"
 )
 
+// One sync of the file system is cheaper than hundreds of syncs of small files, but it also writes other programs'
+// data. Invariant: a round counts only for the changes that ended before it began.
+//
+//  1. While few callers sync, each syncs its own file.
+//  2. Further callers join the next round. The first of them leads it, and waits briefly for more.
+//  3. If enough have joined, the leader syncs the file system. Otherwise, or if that fails, each syncs its own file.
+
 const (
 	// aloneMax is how many callers sync their own files at a time. Each takes a thread.
 	aloneMax = 8
-	// roundMin is from how many callers on a sync of the file system is worth what else it writes.
+	// roundMin is the least number of callers for which a sync of the whole file system pays off.
 	roundMin = 16
 	// A round begins when no caller has come for gatherStep, and after gatherSteps of them at the latest.
 	gatherStep  = time.Millisecond
 	gatherSteps = 20
-	// A round that takes longer than slowEach for each of its callers has mostly written other files. There is no other
-	// for as long as it took.
+	// A round that takes longer than slowEach for each of its callers has mostly written other files. Rounds then pause
+	// for as long as that one took.
 	slowEach = 5 * time.Millisecond
 )
 
@@ -32,7 +39,7 @@ type rounds struct {
 		sync.Mutex
 		next   *round // has not begun
 		failed bool
-		rest   time.Time // no round before
+		rest   time.Time // no round begins before this time
 	}
 }
 
@@ -53,14 +60,17 @@ func newRounds(all func() error) *rounds {
 // changed must be called at the end of every change to a file or a directory, also of one that has failed.
 func (r *rounds) changed() { r.changes.Add(1) }
 
-// sync makes a file durable: by own, or with others if many wait and covered says that the file is on this file system.
-// Then it has nothing to wait for if nothing has changed since a round began, as when a start recovers its logs.
+// sync makes a file durable. If many callers wait and covered says that the file is on this file system, it joins a
+// round; otherwise it calls own. It returns at once for a covered file if nothing has changed since the last round
+// began, as when a start recovers its logs.
 func (r *rounds) sync(own func() error, covered func() bool) error {
 	settled := r.changes.Load() <= r.durable.Load()
-	crowded := len(r.turn) > 0 || len(r.alone) == aloneMax
-	if (settled || crowded) && covered() && (settled || r.join(1)) {
+	busy := len(r.turn) > 0 || len(r.alone) == aloneMax
+	mayShare := (settled || busy) && covered()
+	if mayShare && (settled || r.join(1)) {
 		return nil
 	}
+
 	r.alone <- struct{}{}
 	defer func() { <-r.alone }()
 	return own()
@@ -73,6 +83,7 @@ func (r *rounds) join(syncs int) bool {
 		r.mu.Unlock()
 		return false
 	}
+
 	first := r.mu.next == nil
 	if first {
 		r.mu.next = &round{done: make(chan struct{})}
@@ -80,6 +91,7 @@ func (r *rounds) join(syncs int) bool {
 	next := r.mu.next
 	next.callers += syncs
 	r.mu.Unlock()
+
 	if first {
 		r.lead(next)
 	}
@@ -87,8 +99,8 @@ func (r *rounds) join(syncs int) bool {
 	return next.synced
 }
 
-// lead carries a round out. A failure names no file and is told once only, so that later rounds would prove nothing:
-// from then on every caller syncs its own file, and learns of that file's failure.
+// lead carries out a round. The kernel reports a failure only once and names no file, so later rounds would prove
+// nothing. After a failure every caller therefore syncs its own file, and learns whether that file has failed.
 func (r *rounds) lead(next *round) {
 	defer close(next.done)
 	r.turn <- struct{}{}
@@ -96,12 +108,14 @@ func (r *rounds) lead(next *round) {
 	if !r.gather(next) {
 		return
 	}
+
 	begin, changes := time.Now(), r.changes.Load()
 	if next.synced = r.all() == nil; next.synced {
 		r.durable.Store(changes)
 	} else {
 		r.changed() // the failure may be that of an earlier write
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.failed = !next.synced

@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// What statfs calls the file systems on which syncfs is known to do what an fsync of every file does. FUSE, for one,
-// may ignore it.
+// These are the statfs types of the file systems on which syncfs is known to equal an fsync of every file. FUSE, for
+// example, may ignore syncfs.
 const (
 	magicExt4 = 0xEF53
 	magicXFS  = 0x58465342
@@ -28,12 +28,14 @@ type volume struct {
 func (v *volume) open(dir string) func() error {
 	var kind syscall.Statfs_t
 	var st syscall.Stat_t
-	if sysSyncfs == 0 || !reportsFailures() || syscall.Statfs(dir, &kind) != nil || syscall.Stat(dir, &st) != nil {
+	usable := sysSyncfs != 0 && reportsFailures()
+	if !usable || syscall.Statfs(dir, &kind) != nil || syscall.Stat(dir, &st) != nil {
 		return nil
 	}
 	if kind.Type != magicExt4 && kind.Type != magicXFS {
 		return nil
 	}
+
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil
@@ -42,7 +44,8 @@ func (v *volume) open(dir string) func() error {
 	return v.sync
 }
 
-// reportsFailures says whether the kernel's syncfs does, which it has for data since 5.8 and for all else since 5.17.
+// reportsFailures reports whether the kernel's syncfs returns write errors. It does so for data since Linux 5.8, and
+// for metadata since 5.17.
 func reportsFailures() bool {
 	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	var major, minor int
@@ -58,7 +61,8 @@ func (v *volume) sync() error {
 	return v.dir.Sync()
 }
 
-// holds says of the result of a stat whether the file is on the volume: an operator may have mounted another below it.
+// holds takes the result of a stat, and reports whether the file is on the volume. An operator may have mounted another
+// volume below it.
 func (v *volume) holds(info fs.FileInfo, err error) bool {
 	return err == nil && v.dir != nil && uint64(info.Sys().(*syscall.Stat_t).Dev) == v.device
 }

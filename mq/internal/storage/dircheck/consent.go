@@ -14,8 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// This file finds what keeps a broker from serving although its logs are whole: its identity and the ensemble's
-// znodes disagree with them. Only a start can write znodes, so the repair leaves it a logdir.Consent.
+// A broker with intact logs may still be unable to serve, because its identity or the ensemble's znodes disagree with
+// those logs. This file finds such cases. Only a starting broker can write znodes, so the repair leaves it a
+// logdir.Consent.
 
 // refuseMode returns an error if the process cannot be repaired in this mode.
 func (p process) refuseMode(mode Mode) error {
@@ -82,9 +83,11 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key]
 			salvaged := r.own[key] != nil && len(r.own[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
-			if !slices.Equal(state.ISR, []int32{broker}) || (registered && !isSuspect) || salvaged {
+			trusted := registered && !isSuspect
+			if !slices.Equal(state.ISR, []int32{broker}) || trusted || salvaged {
 				continue // in the last case the salvage reports the loss, and its mark lets the partition serve
 			}
+
 			index := strconv.Itoa(int(i))
 			unserved = append(unserved, index)
 			switch {
@@ -94,6 +97,7 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 				suspect = append(suspect, index)
 			}
 		}
+
 		if len(unserved) > 0 {
 			r.allow(&r.consent.Trust, false, partitionsLabel(name, unserved)+": the cluster does not trust the last replica in sync")
 		}

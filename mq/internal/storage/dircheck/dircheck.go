@@ -1,5 +1,5 @@
 // Package dircheck reads a stopped broker's data directory and reports damage. Check changes nothing. Repair
-// also names the records that are lost, and on request keeps all that is whole.
+// also names the records that are lost, and on request keeps all that is intact.
 package dircheck
 
 import (
@@ -60,6 +60,7 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		checked(path, "", err)
 		return true
 	}
+
 	c := &checker{ctx: ctx, root: scope, scope: scope, checked: func(name, summary string, err error) {
 		rel, _ := filepath.Rel(scope, name) // both are absolute
 		given := filepath.Join(path, rel)
@@ -74,12 +75,14 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 	if !c.asked(c.root) && !c.touches(filepath.Join(c.root, topicsDir)) && !c.touches(filepath.Join(c.root, setAsideDir)) {
 		return false
 	}
+
 	if lock, err := vfs.LockShared(vfs.OS, filepath.Join(c.root, lockFile)); err == nil {
 		defer lock.Close()
 	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
 		checked(c.scope, "", fmt.Errorf("the broker must not run: %w", err))
 		return true
 	}
+
 	c.json(identityFile, true)
 	c.json(stagesFile, false)
 	c.partitions(c.watermarks())
@@ -98,7 +101,7 @@ func within(dir, path string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// asked says whether a path is to be checked; touches, whether it or a path below it is.
+// asked reports whether a path lies within the scope. touches also accepts the directories above the scope.
 func (c *checker) asked(path string) bool   { return c.ctx.Err() == nil && within(c.scope, path) }
 func (c *checker) touches(path string) bool { return c.asked(path) || within(path, c.scope) }
 
@@ -143,7 +146,7 @@ func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
 		return vfs.OS, func() error { return nil }
 	}
 	packed := packfs.Open(packfs.Config{Disk: vfs.OS, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
-	if c.asked(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // else one partition is asked for, which is not in there
+	if c.asked(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // otherwise the scope is one unpacked partition
 		if report, err := wal.Check(vfs.OS, dir); err != nil {
 			c.checked(dir, "", err)
 		} else {
@@ -161,6 +164,7 @@ func (c *checker) partitions(watermarks map[string]int64) {
 	if !c.touches(topics) {
 		return
 	}
+
 	disk, done := c.journal(topics)
 	defer done()
 	for _, topic := range c.list(disk, topics, func(name string) bool { _, err := zklayout.ParseID(name); return err == nil }) {
@@ -171,6 +175,7 @@ func (c *checker) partitions(watermarks map[string]int64) {
 			}
 		}
 	}
+
 	if !exists(filepath.Join(c.root, cleanFile)) { // the watermarks may be older than a deletion
 		return
 	}
@@ -187,7 +192,7 @@ func isPartition(disk vfs.FS, dir string) bool {
 	return err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log")
 }
 
-// list returns the paths in a directory that have such a name and concern the check.
+// list returns the paths in a directory whose names named accepts, and that touch the scope.
 func (c *checker) list(disk vfs.FS, dir string, named func(string) bool) (paths []string) {
 	names, err := disk.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -213,7 +218,7 @@ func (c *checker) setAside() {
 	}
 }
 
-// checkBatches returns how many batches of a file are whole, up to the first that is not.
+// checkBatches returns how many batches of a file are intact, up to the first that is not.
 func checkBatches(disk vfs.FS, name string) (n int, _ error) {
 	f, err := disk.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
@@ -224,6 +229,7 @@ func checkBatches(disk vfs.FS, name string) (n int, _ error) {
 	if err != nil {
 		return 0, err
 	}
+
 	r := bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 64<<10)
 	var b []byte
 	for at, next := int64(0), int64(0); at < size; at, n = at+int64(len(b)), n+1 {

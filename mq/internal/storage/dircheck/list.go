@@ -33,6 +33,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
 		return nil, fmt.Errorf("%s: the broker must not run: %w", dir, err)
 	}
+
 	names, topics, logs := logdir.TopicNames(disk, dir), filepath.Join(dir, topicsDir), disk
 	if _, err := disk.ReadDir(filepath.Join(topics, packfs.JournalDir)); err == nil {
 		packed := packfs.Open(packfs.Config{Disk: disk, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
@@ -42,6 +43,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 		}
 		logs = packed
 	}
+
 	ids, err := logs.ReadDir(topics)
 	if err != nil {
 		return nil, err
@@ -69,6 +71,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 			all = append(all, r)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b Replica) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(filepath.Dir(a.Path), filepath.Dir(b.Path)), cmp.Compare(a.Partition, b.Partition))
 	})

@@ -24,7 +24,7 @@ const (
 	RecoverTopics
 )
 
-// The names of the directories of brokers and servers begin so, and end in their ids.
+// The directory of a broker or a server is named by one of these prefixes and its id.
 const brokerPrefix, serverPrefix = "mq-", "zk-"
 
 // process is the directory of a cluster or a node, on the operating system's disk.
@@ -54,6 +54,7 @@ func findProcess(root string) (p process) {
 			}
 		}
 	}
+
 	for _, name := range logdir.Members(vfs.OS, root) {
 		path := filepath.Join(root, filepath.Base(name))
 		if _, ok := memberID(serverPrefix, path); ok {
@@ -65,7 +66,7 @@ func findProcess(root string) (p process) {
 	return p
 }
 
-// absolute returns the absolute form of a path, or the path itself without a working directory.
+// absolute returns the absolute form of a path, or the path itself if the working directory is unknown.
 func absolute(path string) string {
 	full, _ := filepath.Abs(path)
 	return cmp.Or(full, path)
@@ -94,6 +95,7 @@ func RepairAll(ctx context.Context, dir string, mode Mode) (all Report, _ error)
 	if err := p.refuseMode(mode); err != nil {
 		return all, err
 	}
+
 	for _, server := range p.servers {
 		report, err := p.repairServer(server, mode)
 		all.add(report)
@@ -101,6 +103,7 @@ func RepairAll(ctx context.Context, dir string, mode Mode) (all Report, _ error)
 			return all, err
 		}
 	}
+
 	for _, broker := range p.brokers {
 		report, err := repairBroker(ctx, vfs.OS, broker, mode, p)
 		all.add(report)
@@ -118,7 +121,7 @@ func (r *Report) add(other Report) {
 	r.Aside = cmp.Or(r.Aside, other.Aside)
 }
 
-// mayHaveLogDir reports whether a server's damage may be only that its log is in a dataLogDir.
+// mayHaveLogDir reports whether a server may only seem damaged, because its log is in a separate dataLogDir.
 func (p process) mayHaveLogDir(server string, found zk.DataDirRepair) bool {
 	return len(found.Damage) > 0 && !p.listed && !exists(filepath.Join(server, "log"))
 }

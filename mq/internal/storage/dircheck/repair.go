@@ -53,7 +53,7 @@ type repair struct {
 	discard      []string // damaged files that the broker can do without, relative to root
 }
 
-// Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is whole.
+// Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is intact.
 func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (Report, error) {
 	mode := Plan
 	if apply {
@@ -68,6 +68,7 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	if err := p.refuseMode(mode); err != nil {
 		return Report{}, err
 	}
+
 	names, err := disk.ReadDir(dir)
 	expected := p.listed && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
 	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
@@ -91,6 +92,7 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 		defer func() { err = errors.Join(err, give()) }()
 		takeLock = vfs.Lock
 	}
+
 	if lock, err := takeLock(disk, r.path(lockFile)); err == nil {
 		defer lock.Close()
 	} else if errors.Is(err, vfs.ErrLocked) {
@@ -98,6 +100,7 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
 		return Report{}, err
 	}
+
 	r.clean, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
 	r.given = logdir.ReadConsent(disk, dir)
 	r.consent = r.given
@@ -137,6 +140,7 @@ func (r *repair) plan() error {
 	if err != nil {
 		return err
 	}
+
 	for _, key := range slices.SortedFunc(maps.Keys(found), logdir.Key.Compare) {
 		cfg := found[key]
 		cfg.Dir, cfg.TopicID, cfg.Replicated = r.path(topicsDir, partitionName(key)), key.Topic, r.watermarks[key]
@@ -172,9 +176,11 @@ func (r *repair) planOwnFiles() error {
 	for _, o := range offsets {
 		r.watermarks[logdir.Key{Topic: o.TopicID, Index: o.Partition}] = o.Offset
 	}
+
 	for _, err := range logdir.CheckOwnFiles(r.disk, r.root) {
 		r.Left = append(r.Left, fmt.Sprintf("%v; only the broker can mend this file, with the cluster's help: start it", err))
 	}
+
 	names, err := r.disk.ReadDir(r.path(setAsideDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -224,6 +230,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 			}
 		}
 	}
+
 	if slices.Contains(topics, packfs.JournalDir) {
 		if r.journal, err = packfs.Salvage(packfs.Config{Disk: r.disk, Root: r.path(topicsDir), MarkerFile: partition.MarkerFile}); err != nil {
 			return nil, err
@@ -235,9 +242,12 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 			}
 		}
 	}
+
 	gaps := r.journal != nil && r.journal.Incomplete
 	for key, watermark := range r.watermarks {
-		if _, ok := found[key]; !ok && watermark > 0 && !replaced[key] && (!r.mayHaveMoved || gaps) {
+		_, present := found[key]
+		missing := !present && watermark > 0 && !replaced[key]
+		if missing && (!r.mayHaveMoved || gaps) {
 			found[key] = partition.SalvageConfig{FS: r.disk, SuspectTail: !r.clean}
 		}
 	}
@@ -281,8 +291,9 @@ var consequences = map[string]string{
 	"__transaction_state": "the coordinator may have forgotten open transactions; vivarium transactions find-hanging lists them, and abort ends them",
 }
 
-// apply writes the report first, so that a kill cannot keep the losses from being named. The journal comes after the
-// partitions that only its damage shows to be missing.
+// apply carries out the plan. It writes the report first, so that the losses are on record even after a kill. It
+// repairs the journal after the partitions on the disk, because the journal's damage may be the only evidence that one
+// of them is missing.
 func (r *repair) apply() error {
 	r.Aside = r.path(setAsideDir, "repair-"+time.Now().UTC().Format("20060102-150405.000000"))
 	if err := vfs.MakeDir(r.disk, r.Aside); err != nil {
@@ -292,11 +303,13 @@ func (r *repair) apply() error {
 	if err := vfs.WriteFile(r.disk, filepath.Join(r.Aside, reportFile), []byte(report)); err != nil {
 		return err
 	}
+
 	for _, key := range slices.SortedFunc(maps.Keys(r.own), logdir.Key.Compare) {
 		if err := errors.Join(r.own[key].Apply(r.aside(partitionName(key))), r.ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", r.label(key), err)
 		}
 	}
+
 	for _, s := range r.packed {
 		if err := s.Apply(nil); err != nil { // in memory; the journal's files are the originals
 			return err
@@ -307,6 +320,7 @@ func (r *repair) apply() error {
 			return err
 		}
 	}
+
 	for _, name := range r.discard {
 		if err := vfs.Rename(r.disk, r.path(name), r.aside("")(name)); err != nil {
 			return err

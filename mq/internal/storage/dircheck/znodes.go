@@ -98,6 +98,7 @@ func (p process) readZnodes(clusterID string) *znodes {
 		}
 		chroots[path[:at]].add(path[at:], data)
 	})
+
 	for _, z := range chroots {
 		if len(chroots) == 1 || (clusterID != "" && z.clusterID == clusterID) {
 			return z

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// bulkBytes is from how many unsynced bytes on a sync may take long on a healthy disk.
+// bulkBytes is the amount of unsynced data above which a sync may take long even on a healthy disk.
 const bulkBytes = 32 << 20
 
 // calls finds out for how long calls have been outstanding, without reading a clock for each. A call counts itself in
@@ -32,8 +32,8 @@ func (c *calls) begin() *atomic.Int32 {
 
 func end(n *atomic.Int32) { n.Add(-1) }
 
-// tick returns for how many ticks some call has been outstanding at least. A process that is paused does not tick, and
-// so does not take the pause for a slow call.
+// tick returns a lower bound of the age of the oldest outstanding call, in ticks. A paused process does not tick, and
+// so does not mistake the pause for a slow call.
 func (c *calls) tick() int {
 	c.age++
 	if c.open[(c.round.Load()+1)%2].Load() == 0 {
@@ -54,7 +54,7 @@ type watchedDisk struct {
 	shared bool
 }
 
-// kind returns where the calls about a name count, unless they concern many bytes.
+// kind returns the counter for the calls that concern a name. Calls that move many bytes count as other regardless.
 func (d watchedDisk) kind(name string) *calls {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)

@@ -16,7 +16,8 @@ const (
 	consentBytesMax = 1 << 10
 )
 
-// Consent is what a person has allowed the next start by running a repair, which cannot write to the ensemble itself.
+// Consent is what an operator has allowed the next start to do, by running a repair. The repair itself cannot write to
+// the ensemble.
 type Consent struct {
 	// Trust says that the directory is this broker's, and that replicas without another copy in sync serve as they are.
 	Trust bool `json:"trust,omitempty"`
@@ -67,14 +68,15 @@ func (d *Dir) EndConsent() error {
 	return nil
 }
 
-// changeCluster moves the directories to the cluster id, if one of them has the consent to leave its cluster. That one
-// goes last, so that the start after a crash still knows which cluster is left.
+// changeCluster gives the directories a new cluster id, if one of them has the consent for that. That directory is
+// changed last, so that a start after a crash still knows the former id.
 func (set *Set) changeCluster(id string) error {
 	dirs := set.Online()
 	i := slices.IndexFunc(dirs, func(d *Dir) bool { return d.consent.NewCluster && d.id.Cluster != id })
 	if i < 0 {
 		return nil
 	}
+
 	dirs[i], dirs[len(dirs)-1] = dirs[len(dirs)-1], dirs[i]
 	former := dirs[len(dirs)-1].id.Cluster
 	for _, d := range dirs {

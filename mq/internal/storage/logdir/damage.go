@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
@@ -26,7 +27,7 @@ const damagedSuffix = ".damaged"
 // KeptInfix stands between a partition's index and a time in the name of damaged files that have outlived their repair.
 const KeptInfix = ".kept-"
 
-// RepairAdvice returns the command that lists the directory's damage, and keeps what is whole.
+// RepairAdvice returns the command that lists the directory's damage, and keeps what is intact.
 func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
 
 // DamagedDir returns the path at which a replica's damaged files are set aside.
@@ -48,12 +49,13 @@ func (d *Dir) noteSetAside(key Key, has bool) {
 	}
 }
 
-// OpenDamaged returns what is whole in a replica's files that are set aside, or in the damaged journal if the replica
-// had no files of its own.
-func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
+// OpenDamaged returns a reader of a replica's files that are set aside. If the replica had no files of its own, it
+// reads them from the damaged journal.
+func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 	if !d.damagedInJournal(key) {
-		return partition.OpenRemnant(d.disk, d.DamagedDir(key)), nil
+		return damagedlog.Open(d.disk, d.DamagedDir(key)), nil
 	}
+
 	d.salvaging <- struct{}{}
 	defer func() { <-d.salvaging }()
 	if d.salvaged == nil {
@@ -68,7 +70,7 @@ func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
 			return nil, err
 		}
 	}
-	return partition.OpenRemnant(d.salvaged, d.PartitionDir(key)), nil
+	return damagedlog.Open(d.salvaged, d.PartitionDir(key)), nil
 }
 
 func (d *Dir) damagedInJournal(key Key) bool {
@@ -76,9 +78,10 @@ func (d *Dir) damagedInJournal(key Key) bool {
 	return d.JournalDamaged() && !slices.Contains(names, partition.LogDir)
 }
 
-// KeepDamaged gives the files that are set aside a name under which they stay until their topic is deleted, and returns
-// it. If they are in the damaged journal, which does not stay, it copies a tail of old there. It closes old.
-func (d *Dir) KeepDamaged(key Key, old *partition.Remnant, tail setaside.Tail) (string, error) {
+// KeepDamaged renames the files that are set aside, so that they stay until their topic is deleted, and returns the new
+// path. If they are in the damaged journal, which will be deleted, it copies the tail from old to that path. It closes
+// old.
+func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (string, error) {
 	from, to := d.DamagedDir(key), d.PartitionDir(key)+KeptInfix+strconv.FormatInt(time.Now().UnixMilli(), 10)
 	if d.damagedInJournal(key) {
 		if _, err := setaside.New(d.disk, from, math.MaxInt64, 0).Save(old, tail, time.Now()); err != nil {
@@ -86,7 +89,7 @@ func (d *Dir) KeepDamaged(key Key, old *partition.Remnant, tail setaside.Tail) (
 		}
 	}
 	old.Close()
-	if err := d.disk.Rename(from, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // or only the sync has failed before
+	if err := d.disk.Rename(from, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // an earlier attempt may have renamed it, and failed to sync
 		return "", err
 	}
 	return to, vfs.SyncDir(d.disk, path.Dir(to))
@@ -135,8 +138,8 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 	return total
 }
 
-// SetAside moves the files of a closed replica out of the way, and leaves it empty. After a crash the replica has its
-// old files, or none or the new ones beside a directory that is set aside.
+// SetAside moves the files of a closed replica out of the way, and leaves the replica empty. After a crash, either the
+// old files are still in place, or the set-aside directory exists and marks the replica as a new copy.
 //
 // Only a replica's first files are kept. If the new copy turns out to be damaged as well, it is deleted: it holds only
 // what the leader has sent, and a disk that damages every copy would otherwise fill up with them.
@@ -147,6 +150,7 @@ func (d *Dir) SetAside(key Key) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
+
 	if packed := d.pack.Find(from); packed != nil && packed.Unpack() != nil { // it lacks its marker file
 		err = partition.Remove(d.fs, from)
 	}
@@ -164,6 +168,7 @@ func (d *Dir) SetAside(key Key) error {
 	if err != nil {
 		return err
 	}
+
 	d.noteSetAside(key, true)
 	return partition.Create(d.LogConfig(key))
 }
@@ -205,6 +210,7 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	d.salvaging <- struct{}{}
 	d.salvaged = nil
 	<-d.salvaging
+
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	maps.DeleteFunc(set.mu.refused, func(key Key, why error) bool { // replicas that were reassigned meanwhile
@@ -213,7 +219,8 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	return nil
 }
 
-// Place returns the directory that a replica lives in, or nil. Unlike Home, it does not ask whether it can be used.
+// Place returns the directory that a replica lives in, or nil. Unlike Home, it also returns a directory that is
+// offline.
 func (set *Set) Place(key Key) *Dir {
 	set.mu.Lock()
 	defer set.mu.Unlock()

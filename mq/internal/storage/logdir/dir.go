@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -45,9 +44,6 @@ const (
 	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
 )
 
-// bootBytesMax bounds the files boot and mount when they are read.
-const bootBytesMax = 1 << 10
-
 // Dir is one of a broker's data directories.
 type Dir struct {
 	fs    vfs.FS
@@ -62,21 +58,21 @@ type Dir struct {
 	lostID atomic.Pointer[lostIdentity]
 	disk   vfs.FS // fs without the packed partitions
 	// clean says that the broker ended gracefully last time.
-	clean    bool
-	survived bool
-	lockID   string // see mountid.File; empty unless the disk is the operating system's
-	mount    string // see mountid.ID
-	noted    bool   // the files boot and mount are up to date
-	aside    *setaside.Store
-	flusher  *wal.Flusher
-	unshared vfs.FS      // fs without shared, for test writes
-	shared   *bulkio.FS  // the layer below fs, on the operating system's disk
-	pack     *packfs.FS  // the same as fs; nil if partitions are never packed
-	packs    atomic.Bool // the identity file has packedVersion
-	crowded  func() bool // reports whether new partitions are to be packed
-	relaxed  relaxedTopics
-	stages   stages
-	reserve  *dirReserve
+	clean      bool
+	survived   bool
+	lockID     string // see mountid.File; empty unless the disk is the operating system's
+	mount      string // see mountid.ID
+	noted      bool   // the files boot and mount are up to date
+	aside      *setaside.Store
+	flusher    *wal.Flusher
+	unshared   vfs.FS      // fs without shared, for test writes
+	shared     *bulkio.FS  // the layer below fs, on the operating system's disk
+	pack       *packfs.FS  // the same as fs; nil if partitions are never packed
+	packs      atomic.Bool // the identity file has packedVersion
+	shouldPack func() bool // reports whether new partitions are to be packed
+	relaxed    relaxedTopics
+	stages     stages
+	reserve    *dirReserve
 	// As of the start: the saved high watermarks and names, a repair's consent, and the replicas that had files.
 	watermarks map[Key]int64
 	names      map[zklayout.ID]string
@@ -91,7 +87,7 @@ type Dir struct {
 		setAside   map[Key]bool // the replicas whose damaged files are set aside
 	}
 	savedNames string // the content of namesFile; guarded by saving
-	// salvaged is what is whole in a damaged journal, once a repair has asked for it. salvaging guards it.
+	// salvaged is what is intact in a damaged journal, once a repair has asked for it. salvaging guards it.
 	salvaged  *vfs.Mem
 	salvaging chan struct{}
 	// failed says that a write or sync has failed, and the file boot has been removed.
@@ -133,14 +129,15 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	return d
 }
 
-// open locks the directory and reads its identity and contents. An empty directory becomes this broker's under the id
-// fresh, unless that is zero.
+// open locks the directory and reads its identity and contents. An empty directory becomes this broker's, with fresh as
+// its id. If fresh is zero, an empty directory is an error.
 func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 		}
 	}()
+
 	d.log = cfg.Logger
 	if err := cmp.Or(refuseUnfinished(d.fs, d.dir), d.makeDir(cfg.Logger)); err != nil {
 		return err
@@ -148,6 +145,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
 		return err
 	}
+
 	if err := d.prepare(cfg, fresh); err != nil {
 		_ = d.release()
 		return err
@@ -161,85 +159,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	return err
 }
 
-// listReplicas finds the replicas that have files here.
-func (d *Dir) listReplicas() error {
-	names, err := d.fs.ReadDir(d.name(topicsDir))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	for _, name := range names {
-		id, err := zklayout.ParseID(name)
-		if err != nil {
-			continue
-		}
-		keys, damaged, err := d.listTopic(id)
-		if err != nil {
-			d.unlisted[id] = err
-		}
-		for _, key := range keys {
-			d.found[key] = true
-		}
-		for _, key := range damaged {
-			d.noteSetAside(key, true)
-		}
-	}
-	if err := d.assumeRelaxed(); err != nil {
-		return err
-	}
-	return d.loadStages()
-}
-
-// hides returns the error that may have kept a replica from being found here, or nil.
-func (d *Dir) hides(key Key) error {
-	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
-}
-
-// PartitionsOf lists the partitions of a topic that have files here, be they only set aside.
-func (d *Dir) PartitionsOf(topic zklayout.ID) ([]Key, error) {
-	keys, _, err := d.listTopic(topic)
-	return keys, err
-}
-
-// listTopic returns the partitions of a topic that have files here, and those of them with files set aside.
-func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
-	names, err := d.fs.ReadDir(d.name(topicsDir, topic.String()))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, err
-	}
-	for _, name := range names {
-		number, aside := strings.CutSuffix(name, damagedSuffix)
-		if i, err := strconv.ParseUint(number, 10, 31); err == nil {
-			key := Key{Topic: topic, Index: int32(i)}
-			keys = append(keys, key)
-			if aside {
-				damaged = append(damaged, key)
-			}
-		}
-	}
-	return slices.Compact(keys), damaged, nil
-}
-
-// RemoveTopic deletes a topic's files without opening them, since they may be damaged.
-func (d *Dir) RemoveTopic(topic zklayout.ID) error {
-	if err := errors.Join(d.aside.DeleteTopic(topic), d.removeKept(topic)); err != nil {
-		return err
-	}
-	keys, err := d.PartitionsOf(topic)
-	for i := 0; i < len(keys) && err == nil; i++ {
-		err = d.RemovePartition(keys[i])
-	}
-	if err != nil {
-		return err
-	}
-	if err := d.fs.Remove(d.name(topicsDir, topic.String())); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	return vfs.SyncDir(d.fs, d.name(topicsDir)) // before the deletion is confirmed, which is asked for only once
-}
-
-// prepare reads the locked directory, and makes what all partitions share.
+// prepare reads the locked directory, and sets up the file system layers and the flusher that its partitions share.
 func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
@@ -247,12 +167,14 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	if plain == vfs.OS {
 		d.mount, d.lockID = mountid.ID(d.dir), mountid.File(d.name(lockFile))
 	}
+
 	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))
 	d.unshared = d.fs
 	if err := d.load(cfg.BrokerID, fresh); err != nil {
 		return err
 	}
+
 	d.flusher = wal.NewFlusher(0)
 	if plain == vfs.OS {
 		if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
@@ -275,6 +197,7 @@ func (d *Dir) makeDir(log *slog.Logger) error {
 	if err != nil || slices.Contains(names, identityFile) {
 		return cmp.Or(refused, err)
 	}
+
 	if refused != nil {
 		st, err := os.Stat(d.dir)
 		if err != nil || st.Mode()&0o002 == 0 {
@@ -299,6 +222,7 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	if err != nil {
 		return err
 	}
+
 	d.names, d.consent = TopicNames(d.fs, d.dir), ReadConsent(d.fs, d.dir)
 	d.clean = isNew // a new directory has lost nothing
 	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
@@ -306,16 +230,13 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// A missing or unreadable file counts as another boot.
-	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
-	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
-	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
-	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs) && (unnamed || (err == nil && string(mounted) == d.mount))
-	d.noted = d.survived && string(mounted) == d.mount
+
+	d.loadBoot()
 	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
 	if err := d.relaxed.load(d.clean); err != nil {
 		return err
 	}
+
 	offsets, err := partition.LoadOffsets(d.fs, d.name(offsetsFile))
 	if err != nil && !partition.IsDamage(err) { // replicas learn their high watermarks again if the file is corrupt
 		return fmt.Errorf("%s: %w", offsetsFile, err)
@@ -324,70 +245,6 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 		d.watermarks[Key{Topic: o.TopicID, Index: o.Partition}] = o.Offset
 	}
 	return nil
-}
-
-// NoteBoot records durably the boot during which partitions are written from now on. It must come before their first
-// record, and after the broker has left the ISRs that it has to leave because of the last boot: until then, a new start
-// must find the old boot.
-func (d *Dir) NoteBoot() error {
-	boot := vfs.Boot(d.fs)
-	switch {
-	case d.noted:
-		return nil
-	case boot == "":
-		return d.forgetBoot()
-	}
-	if err := d.noteMount(); err != nil {
-		return err
-	}
-	if err := vfs.WriteFile(d.fs, d.name(bootFile), []byte(boot)); err != nil {
-		return err
-	}
-	if d.failed.Load() {
-		return d.forgetBoot()
-	}
-	return nil
-}
-
-func (d *Dir) noteMount() error {
-	if d.mount != "" {
-		return vfs.WriteFile(d.fs, d.name(mountFile), []byte(d.mount))
-	}
-	if err := d.fs.Remove(d.name(mountFile)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-// Distrust records that a write or sync has failed. The system may still show the data that it could not write, and
-// drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
-func (d *Dir) Distrust() error {
-	d.ProbeSoon()
-	if d.failed.Swap(true) {
-		return nil
-	}
-	return d.forgetBoot()
-}
-
-// forgetBoot removes the file boot. The removal need not be durable: after a power failure the boot differs anyway.
-func (d *Dir) forgetBoot() error {
-	if err := d.fs.Remove(d.name(bootFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-// joinCluster checks that the directory belongs to this cluster, or makes it so (R12).
-func (d *Dir) joinCluster(id string) error {
-	switch d.id.Cluster {
-	case id:
-		return nil
-	case "":
-		d.id.Cluster = id
-		return d.saveIdentity()
-	}
-	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot? "+
-		"If the ensemble in the same process has lost its files, run %s", d.dir, d.id.Cluster, id, d.RepairAdvice())
 }
 
 // PartitionDir returns the path of a partition's directory.
@@ -432,21 +289,6 @@ func (d *Dir) Refuses(topic string) bool {
 // Full reports whether the disk has run out of space and has not yet got enough back.
 func (d *Dir) Full() bool { return d.reserve != nil && d.reserve.full.Load() }
 
-// is reports whether this is the given registered directory, and among whether it is one of several.
-func (d *Dir) is(other zklayout.Directory) bool { return other.ID == d.id.Directory }
-
-func (d *Dir) among(all []zklayout.Directory) bool { return slices.ContainsFunc(all, d.is) }
-
-// findIdentity reads the identity file of a data directory that has not been opened.
-func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
-	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
-		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-	}
-	return name, data, err
-}
-
 // Path returns the directory's path in its file system.
 func (d *Dir) Path() string { return d.dir }
 
@@ -462,82 +304,8 @@ func (d *Dir) Size() (total, usable int64) {
 	return total, usable
 }
 
-// Survived reports whether all that the last process wrote is there, synced or not: since then the machine has not
-// gone down, and the disk has neither failed nor been mounted anew.
-func (d *Dir) Survived() bool { return d.survived }
-
 // Aside returns the store of the records that replicas in this directory have set aside.
 func (d *Dir) Aside() *setaside.Store { return d.aside }
 
 // Found reports whether the directory had files of the replica when it was opened.
 func (d *Dir) Found(key Key) bool { return d.found[key] }
-
-// SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
-func (d *Dir) SavedWatermark(key Key) int64 {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	if hw, ok := d.kept.watermarks[key]; ok {
-		return hw
-	}
-	return d.watermarks[key]
-}
-
-// KeepWatermark sets what SavedWatermark returns, for a replica that is closed to be opened again.
-func (d *Dir) KeepWatermark(key Key, hw int64) {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	d.kept.watermarks[key] = hw
-}
-
-// SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run
-// under the lock of the file, so that an older list never replaces a newer one.
-func (d *Dir) SaveWatermarks(collect func() []partition.Offset, saved func()) error {
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
-	offsets := collect()
-	slices.SortFunc(offsets, func(a, b partition.Offset) int {
-		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
-	})
-	if err := partition.SaveOffsets(d.fs, d.name(offsetsFile), offsets); err != nil {
-		d.ProbeSoon()
-		return err
-	}
-	saved()
-	return nil
-}
-
-// RemoveTopicIfEmpty removes a topic's folder unless a partition is left in it.
-func (d *Dir) RemoveTopicIfEmpty(topic zklayout.ID) {
-	_ = d.fs.Remove(d.name(topicsDir, topic.String()))
-}
-
-// Used reports whether a broker has used the directory.
-func Used(disk vfs.FS, dir string) (bool, error) {
-	if err := refuseUnfinished(disk, dir); err != nil {
-		return false, err
-	}
-	_, _, err := findIdentity(disk, dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// BrokerID returns the id of the broker that has used the configured directories, without opening them.
-func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
-	disk, dirs := cfg.Storage()
-	for _, dir := range dirs {
-		name, data, err := findIdentity(disk, dir)
-		if err == nil {
-			var owner identity
-			if owner, err = decodeOwner(data); err == nil {
-				return owner.Broker, true, nil
-			}
-			err = fmt.Errorf("%s: %w", name, err)
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			unread = errors.Join(unread, err)
-		}
-	}
-	return 0, false, unread
-}

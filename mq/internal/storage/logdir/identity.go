@@ -7,13 +7,23 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"path"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
+
+// A path may lead to another broker's directory, to an empty mount point, or to a replaced disk. The identity file
+// tells these apart. Invariant: a broker uses only directories that name it and its cluster (R12).
+//
+//  1. loadIdentity checks the broker's id, or claims an empty directory under a new random id.
+//  2. joinCluster checks or adds the cluster's id, once the broker has a session.
+//  3. MendIdentities replaces a damaged file, if the broker's last registration shows that this is safe.
+//  4. CheckIdentity reads the file again while the broker runs.
 
 // identityBytesMax bounds the identity file when it is read.
 const identityBytesMax = 64 << 10
@@ -64,16 +74,18 @@ type lostIdentity struct {
 	text  []byte
 }
 
-// loadIdentity reads the identity file. A directory without one takes the identity fresh, and reports that it is new.
-// One whose file is damaged takes it in memory only, until MendIdentities has asked the cluster.
+// loadIdentity reads the identity file. If there is none, it stores fresh as the identity, and reports that the
+// directory is new. If the file is damaged, it uses fresh in memory only, until MendIdentities has asked the cluster.
 func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
 	if err == nil {
 		d.id, err = decodeIdentity(data)
 	}
-	if _, none := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir)); err != nil && none == nil {
+	_, journalErr := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
+	if err != nil && journalErr == nil {
 		fresh.Version = packedVersion
 	}
+
 	switch {
 	case err != nil && fresh.Directory.IsZero():
 		return false, err
@@ -114,8 +126,9 @@ func (d *Dir) writeIdentity() error {
 // MendIdentities replaces the identity files that the start found damaged, as far as the cluster can tell that this is
 // safe. former are the directories of the broker's last registration.
 //
-// A directory whose file still shows the random id of one of them is that one. Any other becomes a new directory, whose
-// contents are not trusted, unless needed names a partition that no other broker has in sync. That takes a Consent.
+// If the damaged file still contains the id of a registered directory, the directory keeps that id. Otherwise it
+// becomes a new directory, whose contents are not trusted. That needs a Consent if no registered directory is absent,
+// or if needed names a partition that no other broker has in sync.
 func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string) error {
 	for _, d := range set.Online() {
 		lost := d.lostID.Load()
@@ -125,21 +138,23 @@ func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string
 			}
 			continue
 		}
+
 		absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
 		known := slices.IndexFunc(absent, func(f zklayout.Directory) bool { return bytes.Contains(lost.text, []byte(f.ID.String())) })
-		outcome, doubt := "the directory counts as a new one, and its replicas catch up", ""
+		outcome, obstacle := "the directory counts as a new one, and its replicas catch up", ""
 		switch {
 		case known >= 0:
 			d.id.Directory, outcome = absent[known].ID, "the cluster knows the directory by its id"
 		case d.consent.Trust:
 			outcome = "a repair has vouched for the directory"
 		case len(absent) == 0:
-			doubt = "this cluster misses no directory of this broker"
+			obstacle = "this cluster misses no directory of this broker"
 		case needed() != "":
-			doubt = "no other broker has " + needed() + " in sync"
+			obstacle = "no other broker has " + needed() + " in sync"
 		}
-		if doubt != "" {
-			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, doubt, d.RepairAdvice())
+
+		if obstacle != "" {
+			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, obstacle, d.RepairAdvice())
 			if len(set.Online()) == 1 {
 				return err
 			}
@@ -147,6 +162,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string
 			d.log.Error(OfflineMessage, "err", err)
 			continue
 		}
+
 		if err := d.writeIdentity(); err != nil {
 			return err
 		}
@@ -162,6 +178,7 @@ func (d *Dir) CheckIdentity() error {
 	if d.lostID.Load() != nil {
 		return nil
 	}
+
 	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
 	var now identity
 	if err == nil {
@@ -173,6 +190,7 @@ func (d *Dir) CheckIdentity() error {
 	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrIdentityDamaged):
 		return err
 	}
+
 	if names, _ := d.fs.ReadDir(d.dir); !slices.Contains(names, lockFile) || !slices.Contains(names, topicsDir) {
 		return ErrVanished
 	}
@@ -180,4 +198,64 @@ func (d *Dir) CheckIdentity() error {
 	defer func() { <-d.saving }()
 	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", err)
 	return d.writeIdentity()
+}
+
+// joinCluster checks that the directory belongs to this cluster, or makes it so (R12).
+func (d *Dir) joinCluster(id string) error {
+	switch d.id.Cluster {
+	case id:
+		return nil
+	case "":
+		d.id.Cluster = id
+		return d.saveIdentity()
+	}
+	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot? "+
+		"If the ensemble in the same process has lost its files, run %s", d.dir, d.id.Cluster, id, d.RepairAdvice())
+}
+
+// is reports whether d is the given registered directory.
+func (d *Dir) is(other zklayout.Directory) bool { return other.ID == d.id.Directory }
+
+// among reports whether d is one of the registered directories.
+func (d *Dir) among(all []zklayout.Directory) bool { return slices.ContainsFunc(all, d.is) }
+
+// findIdentity reads the identity file of a data directory that has not been opened.
+func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
+	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
+		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return name, data, err
+}
+
+// Used reports whether a broker has used the directory.
+func Used(disk vfs.FS, dir string) (bool, error) {
+	if err := refuseUnfinished(disk, dir); err != nil {
+		return false, err
+	}
+	_, _, err := findIdentity(disk, dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// BrokerID returns the id of the broker that has used the configured directories, without opening them.
+func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
+	disk, dirs := cfg.Storage()
+	for _, dir := range dirs {
+		name, data, err := findIdentity(disk, dir)
+		if err == nil {
+			var owner identity
+			if owner, err = decodeOwner(data); err == nil {
+				return owner.Broker, true, nil
+			}
+			err = fmt.Errorf("%s: %w", name, err)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			unread = errors.Join(unread, err)
+		}
+	}
+	return 0, false, unread
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// membersFile lies in the directory of a process that has all brokers and servers of its cluster, and has a line for
-// the directory of each. It lets a repair notice that one is gone.
+// membersFile lists the directories of a cluster's brokers and servers, one on each line, if they all belong to one
+// process. It lets a repair notice that one of them is gone.
 const (
 	membersFile     = "members"
 	membersBytesMax = 1 << 20

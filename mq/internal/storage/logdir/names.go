@@ -25,6 +25,7 @@ func (d *Dir) SaveTopicNames(names map[zklayout.ID]string) {
 	}
 	slices.Sort(lines)
 	text := strings.Join(lines, "")
+
 	d.saving <- struct{}{}
 	defer func() { <-d.saving }()
 	if text != d.savedNames && vfs.WriteFile(d.fs, d.name(namesFile), []byte(text)) == nil {
@@ -35,7 +36,7 @@ func (d *Dir) SaveTopicNames(names map[zklayout.ID]string) {
 // TopicNames returns the names that a broker has saved in a data directory, as far as they are readable.
 func TopicNames(disk vfs.FS, dir string) map[zklayout.ID]string {
 	names := map[zklayout.ID]string{}
-	data, _ := vfs.ReadFile(disk, path.Join(dir, namesFile), namesBytesMax) // the ids serve without it
+	data, _ := vfs.ReadFile(disk, path.Join(dir, namesFile), namesBytesMax) // without the file, topics are shown by id
 	for line := range strings.Lines(string(data)) {
 		if words := strings.Fields(line); len(words) == 2 {
 			if id, err := zklayout.ParseID(words[0]); err == nil {

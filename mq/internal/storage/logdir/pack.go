@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// packedVersion is the version of a data directory with packed partitions, which earlier releases would take for empty
-// ones. Those releases ignore the version's value, but refuse a version that is not an integer.
+// packedVersion is the version of a data directory with packed partitions. Earlier releases would see those partitions
+// as empty, and must not start. They ignore the version's value, but refuse one that is not an integer.
 const packedVersion = 1.1
 
 // openPack layers the packed partitions over the disk.
@@ -20,9 +20,10 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.LogPackMinReplicas > 0 {
 		return
 	}
+
 	d.pack = packfs.Open(packfs.Config{
 		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size, SyncAll: d.syncAll,
-		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
+		Wanted: func() bool { return size > 0 && d.shouldPack() && d.markPacked() },
 	})
 	d.fs = d.pack
 	err := d.pack.Err()
@@ -79,8 +80,8 @@ func (b belowTopics) SyncDir(name string) error {
 }
 
 // PackWhen sets the condition under which new partitions are packed. It must be called before a log is opened.
-func (set *Set) PackWhen(crowded func() bool) {
+func (set *Set) PackWhen(shouldPack func() bool) {
 	for _, d := range set.All() {
-		d.crowded = crowded
+		d.shouldPack = shouldPack
 	}
 }

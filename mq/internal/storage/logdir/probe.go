@@ -30,8 +30,8 @@ func (d *Dir) ProbeSoon() {
 	d.condition.suspect.Store(true)
 }
 
-// Watch takes the directory offline when it fails, and returns the reason; nil when ctx ends. A lack of space or of
-// descriptors passes, and is no failure.
+// Watch takes the directory offline when it fails, and returns the reason, or nil when ctx ends. A lack of space or of
+// descriptors is temporary, and does not count as a failure.
 func (d *Dir) Watch(ctx context.Context) error {
 	for tick := time.Tick(ProbePeriod); ; {
 		var err error
@@ -45,6 +45,7 @@ func (d *Dir) Watch(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
+
 		if failure := d.Failure(); failure != nil { // see Vanished
 			return failure
 		}
@@ -82,10 +83,10 @@ func (d *Dir) Vanished() bool {
 	return true
 }
 
-// Revive reports whether the directory is online and takes a durable write. If so, it lets a journal go on that has
-// failed.
+// Revive reports whether the directory is online and takes a durable write. If so, it also reopens a failed journal.
 func (d *Dir) Revive() bool {
-	return d.Failure() == nil && d.Condition() == "" && d.probe() == nil && d.pack.Revive() == nil
+	healthy := d.Failure() == nil && d.Condition() == ""
+	return healthy && d.probe() == nil && d.pack.Revive() == nil
 }
 
 // probe tries a durable write.

@@ -67,6 +67,7 @@ func (r *relaxedTopics) load(clean bool) error {
 	if clean {
 		return r.remove()
 	}
+
 	data, err := vfs.ReadFile(r.fs, r.name, relaxedBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -76,6 +77,7 @@ func (r *relaxedTopics) load(clean bool) error {
 	} else if err != nil {
 		return err
 	}
+
 	var ids []zklayout.ID
 	for line := range strings.Lines(string(data)) {
 		id, err := zklayout.ParseID(strings.TrimSuffix(line, "\n"))

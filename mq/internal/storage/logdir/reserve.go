@@ -19,8 +19,8 @@ import (
 const (
 	// ReserveBytes is how much of the disk a directory holds back.
 	ReserveBytes = 8 << 20
-	// A disk stops being full when the reserve is whole and spareBytes more are free, at two checks in a row. They are
-	// spacePeriod apart, in which a server of the ensemble on the same disk takes what its own reserve lacks.
+	// A disk stops being full when the reserve is refilled and spareBytes more are free, at two checks in a row. The
+	// checks are spacePeriod apart, which lets a ZooKeeper server on the same disk refill its own reserve first.
 	spareBytes  = 1 << 20
 	spacePeriod = 500 * time.Millisecond
 )
@@ -75,6 +75,7 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 			}
 			r.Shrink(ReserveBytes)
 		}
+
 		r.full.Store(false)
 		r.log.Info("the disk has room again")
 	}
@@ -83,8 +84,8 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 // guard returns a view of the reserve's disk whose operations draw on it.
 func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, keptFrom) }
 
-// keptFrom is the reserve's policy. Small writes to segments may use half of it. Commits and markers are small, so
-// groups can keep reading from a full disk.
+// keptFrom returns how much of the reserve a write must leave. Small writes to segments may use half of it. Offset
+// commits and markers are small, so groups can keep reading from a full disk.
 func keptFrom(name string, bytes int) int64 {
 	switch {
 	case bytes == 0 || !reserve.IsSegment(name):

@@ -38,6 +38,7 @@ func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, er
 	if names, err := disk.ReadDir(dir); err != nil || len(names) > 0 {
 		return nil, errors.Join(err, fmt.Errorf("%s is not empty", dir))
 	}
+
 	mark, err := disk.OpenFile(d.name(restoringFile), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return nil, err

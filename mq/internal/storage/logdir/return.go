@@ -12,8 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A Dir that has gone offline stays so. When its disk works again, a new Dir takes its place in the Set, opened as a
-// start would. The broker's registration stays as it is, so only a directory that it lists can return.
+// A Dir that has gone offline stays offline. When its disk works again, a new Dir takes its place in the Set.
+// Invariant: only a directory that the broker's registration lists can return, since that registration does not change.
+//
+//  1. Fence and Retire end all use of the old Dir.
+//  2. Reopen checks the identity at the path, and opens the directory as a start would.
+//  3. The caller takes the replicas that Judge distrusts out of their ISRs, and calls Commit.
 
 // ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
 var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
@@ -50,16 +54,18 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	if !old.condition.idle() {
 		return nil, errBusy
 	}
+
 	disk, _ := set.cfg.Storage()
 	d := newDir(disk, old.configured)
 	id, err := set.recognize(old, disk)
 	if err != nil {
 		return nil, err
 	}
-	d.crowded = old.crowded
+	d.shouldPack = old.shouldPack
 	if err := d.open(set.cfg, zklayout.ID{}); err != nil {
 		return nil, err
 	}
+
 	r := &Return{Dir: d, set: set, old: old}
 	switch {
 	case d.id.Directory != id:
@@ -79,8 +85,8 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	return r, nil
 }
 
-// recognize returns the id of the directory at an offline one's path, if that is the missing one and takes a write. It
-// writes to no other.
+// recognize returns the id of the directory that is now at old's path. It fails unless that is the missing directory
+// and takes a write. It never writes to any other directory.
 func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	name, data, err := findIdentity(disk, old.configured)
 	var id identity
@@ -92,21 +98,25 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	if err != nil {
 		return zklayout.ID{}, err
 	}
+
 	same := func(d zklayout.Directory) bool { return d.ID == id.Directory }
 	set.mu.Lock()
 	owner := slices.IndexFunc(set.All(), func(d *Dir) bool { return d.scanned && d.id.Directory == id.Directory })
-	known := slices.ContainsFunc(set.mu.registered, same) && ((owner < 0 && !old.scanned) || (owner >= 0 && set.All()[owner] == old))
+	offlineSinceStart := owner < 0 && !old.scanned
+	sameAsBefore := owner >= 0 && set.All()[owner] == old
+	known := slices.ContainsFunc(set.mu.registered, same) && (offlineSinceStart || sameAsBefore)
 	set.mu.Unlock()
 	if !known {
 		return zklayout.ID{}, ErrUnknown
 	}
+
 	if err := vfs.WriteFile(disk, path.Join(path.Dir(name), probeFile), []byte("probe\n")); err != nil && !vfs.Exhausted(err) {
 		return zklayout.ID{}, err
 	}
 	return id.Directory, nil
 }
 
-// compare holds the directory against the registration, and against what this process knows of it.
+// compare decides how far the directory is trusted, from the registration and from what this process knows of it.
 func (r *Return) compare() {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
@@ -118,7 +128,8 @@ func (r *Return) compare() {
 	r.trusted = !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(self) })
 	r.absent = len(absent) > 0
 	r.waiting = r.absent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
-	if r.old.scanned { // the disk may have dropped writes, and the note of that too
+
+	if r.old.scanned { // the disk may have lost writes, including the removal of the file boot
 		d.survived, d.noted = false, false
 	}
 	r.old.kept.Lock()
@@ -126,7 +137,8 @@ func (r *Return) compare() {
 	maps.Copy(d.kept.watermarks, r.old.kept.watermarks) // the evidence against an older copy (R17)
 }
 
-// Judge is Scan.Judge for the replicas that come back with the directory. It says nothing against any other.
+// Judge is like Scan.Judge, for the replicas that come back with the directory. For any other replica it reports no
+// loss.
 func (r *Return) Judge(key Key) (found *Dir, missing string) {
 	r.set.mu.Lock()
 	defer r.set.mu.Unlock()
@@ -144,7 +156,9 @@ func (r *Return) judgeLocked(key Key) (takes bool, missing string) {
 	if !own && !errors.Is(set.mu.refused[key], ErrOffline) {
 		return false, ""
 	}
+
 	_, named := d.watermarks[key]
+	knownEmpty := named && r.trusted
 	written := func(o *Dir) bool { return o.scanned && !own && o.watermarks[key] > 0 }
 	moved := func(o *Dir) bool { return o.Staged()[key] == StageReady }
 	switch {
@@ -154,7 +168,7 @@ func (r *Return) judgeLocked(key Key) (takes bool, missing string) {
 		return true, ""
 	case !own && (moved(d) || slices.ContainsFunc(set.Online(), moved)): // only a start adopts the copy of a move
 		return false, ""
-	case !own && r.waiting && !(named && r.trusted):
+	case !own && r.waiting && !knownEmpty:
 		return false, ""
 	case d.JournalDamaged():
 		return true, ""
@@ -187,6 +201,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
 			set.mu.refused[key] = d.pack.Err()
 		}
 	}
+
 	for key := range d.found {
 		switch home := set.mu.homes[key]; {
 		case r.old.deleted[key.Topic]:
@@ -196,6 +211,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
 			twice = errors.Join(twice, fmt.Errorf("%s is in use, and %s is not", home.PartitionDir(key), d.PartitionDir(key)))
 		}
 	}
+
 	delete(set.mu.load, r.old)
 	set.mu.registered = slices.Clone(set.mu.registered)
 	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0

@@ -9,6 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// Directories may be added, removed, replaced or offline between two starts, and a replica may have been copied to
+// another one meanwhile. Invariant: a replica's files are trusted only if no absent directory can hold a newer copy.
+//
+//  1. Set.Scan sorts the online directories into trusted, outdated and new ones, and finishes interrupted moves.
+//  2. Judge says for each assigned replica what it may have lost, or that it waits for an offline directory.
+
 // Scan compares what a starting broker finds in its directories with its last registration (R9).
 //
 // A replica has no files before its first record, so one that is found nowhere is either empty or in an absent
@@ -34,7 +40,9 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	for _, d := range s.online {
 		absent, now = slices.DeleteFunc(absent, d.is), append(now, zklayout.Directory{ID: d.id.Directory})
 	}
-	s.absent, s.waiting = len(absent) > 0 || len(former) == 0, len(absent) > 0 && len(s.online) < len(set.All())
+
+	s.absent = len(absent) > 0 || len(former) == 0
+	s.waiting = len(absent) > 0 && len(s.online) < len(set.All())
 	for _, d := range s.online {
 		if i := slices.IndexFunc(former, d.is); i < 0 {
 			s.fresh = append(s.fresh, d)
@@ -42,6 +50,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 			s.trusted = append(s.trusted, d)
 		}
 	}
+
 	s.settleLostStages()
 	if s.waiting {
 		for _, a := range absent {
@@ -50,6 +59,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	} else {
 		s.adoptReady()
 	}
+
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	set.mu.registered = now
@@ -124,7 +134,7 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	for _, d := range s.online {
 		if err := d.hides(key); err != nil {
 			if _, named := d.watermarks[key]; d.JournalDamaged() && s.waiting && !named {
-				err = ErrOffline // it may be there, and a new copy here would make two
+				err = ErrOffline // the replica may be in the offline directory, and a new copy here would make two
 			} else if d.JournalDamaged() {
 				set.setHomeLocked(key, d) // where its new copy goes
 			}
@@ -132,6 +142,7 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 			return ""
 		}
 	}
+
 	var empty []*Dir
 	written := false
 	for _, d := range s.trusted {
@@ -141,6 +152,7 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 			empty = append(empty, d)
 		}
 	}
+
 	homes := s.fresh // a replacement disk takes the replicas of the old one
 	switch {
 	case len(empty) > 0 && !written:

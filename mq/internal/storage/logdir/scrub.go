@@ -14,7 +14,8 @@ const scrubFile = "scrub"
 
 const mendedMessage = "a damaged file of a data directory is written anew"
 
-// ScrubPosition returns the replica and the offset that an unfinished scrub pass had reached. False: none is known.
+// ScrubPosition returns the replica and the offset that an unfinished scrub pass had reached. It returns false if none
+// is known.
 func (d *Dir) ScrubPosition() (key Key, offset int64, ok bool) {
 	saved, _ := partition.LoadOffsets(d.fs, d.name(scrubFile)) // without the file, the pass begins anew
 	if len(saved) != 1 {
@@ -49,13 +50,16 @@ func (d *Dir) MendFiles() (saveWatermarks bool, err error) {
 	return saveWatermarks, errors.Join(d.mendRelaxed(), d.mendStages())
 }
 
-// mendFile makes a file hold want. A missing file is as good as one that holds empty.
+// mendFile rewrites a file unless it holds want. A missing file counts as if it held the bytes in empty.
 func (d *Dir) mendFile(base string, want, empty []byte) error {
 	has, err := vfs.ReadFile(d.fs, d.name(base), stagesBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		has, err = empty, nil
 	}
-	if (err == nil && bytes.Equal(has, want)) || (err != nil && !partition.IsDamage(err)) {
+	if err == nil && bytes.Equal(has, want) {
+		return nil
+	}
+	if err != nil && !partition.IsDamage(err) {
 		return err
 	}
 	d.log.Warn(mendedMessage, "file", d.name(base))

@@ -52,6 +52,7 @@ type Set struct {
 func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 	set := &Set{cfg: cfg}
 	set.mu.homes, set.mu.load, set.mu.refused = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
+
 	disk, dirs := cfg.Storage()
 	var all, used, empty []*Dir
 	for _, dir := range dirs {
@@ -64,6 +65,7 @@ func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 		}
 	}
 	set.all.Store(&all)
+
 	var failures []error
 	for _, d := range slices.Concat(used, empty) { // a start under a wrong id must not claim the empty ones
 		err := d.open(cfg, zklayout.NewID(rng))
@@ -77,6 +79,7 @@ func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), set.Close(false))
 		}
 	}
+
 	if len(failures) == len(dirs) {
 		return nil, errors.Join(failures...)
 	}
@@ -259,9 +262,10 @@ func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
 }
 
-// Lock returns a name for the locks that the broker holds. While it does, no process with the same name lives, whereas
-// one on a copy of the directories has another. The name covers all directories, since a live broker unlocks one that
-// has failed. It is empty while one is offline, and where the system does not tell.
+// Lock returns a name for the directory locks that the broker holds. An earlier process with the same name must be
+// dead, whereas a process on a copy of the directories has another name. The name covers all directories, since a live
+// broker unlocks one that has failed. It is empty while a directory is offline, and on systems that do not identify
+// files and boots.
 func (set *Set) Lock() string {
 	var locks []string
 	for _, d := range set.All() {
@@ -270,6 +274,7 @@ func (set *Set) Lock() string {
 		}
 		locks = append(locks, fmt.Sprintln(vfs.Boot(d.fs), d.lockID, d.id.Directory))
 	}
+
 	slices.Sort(locks)
 	sum := sha256.Sum256([]byte(strings.Join(locks, "")))
 	return hex.EncodeToString(sum[:16])

@@ -21,7 +21,8 @@ const (
 	stagesBytesMax = 64 << 20
 )
 
-// Stage is what a partition's files in one data directory are. A move has these steps, each durable before the next:
+// Stage is the role of a partition's files in one data directory. Invariant: at most one directory has them as current.
+// A move has these steps, each durable before the next:
 //
 //	source    target
 //	current   future    the copy grows
@@ -68,6 +69,7 @@ func (d *Dir) loadStages() error {
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w", stagesFile, err)
 	}
+
 	for _, e := range entries {
 		key := Key{Topic: e.Topic, Index: e.Partition}
 		all[key] = e.Stage
@@ -85,7 +87,8 @@ func decodeStages(data []byte) (entries []stageJSON, err error) {
 		return nil, fmt.Errorf("%w: %v", partition.ErrCorrupt, err)
 	}
 	for _, e := range entries {
-		if e.Topic.IsZero() || (e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete) {
+		knownStage := e.Stage == StageFuture || e.Stage == StageReady || e.Stage == StageObsolete
+		if e.Topic.IsZero() || !knownStage {
 			return nil, fmt.Errorf("%w: the stage %q of topic %s", partition.ErrCorrupt, e.Stage, e.Topic)
 		}
 	}
@@ -150,24 +153,4 @@ func (d *Dir) Unstage(key Key) error {
 		}
 	}
 	return d.writeStage(key, StageCurrent)
-}
-
-// RemovePartition deletes a partition's files, if there are any, and those that are set aside.
-func (d *Dir) RemovePartition(key Key) error {
-	if err := d.removeFiles(key); err != nil {
-		return err
-	}
-	return d.RemoveDamaged(key)
-}
-
-// removeFiles deletes a partition's directory. What a damaged journal has of it goes with the journal.
-func (d *Dir) removeFiles(key Key) error {
-	fsys := d.fs
-	if d.JournalDamaged() {
-		fsys = d.disk
-	}
-	if err := partition.Remove(fsys, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }

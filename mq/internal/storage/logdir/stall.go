@@ -15,9 +15,9 @@ const (
 
 // condition finds out whether a directory stalls or fails.
 //
-// It stalls when a vital call has been outstanding for the limit. Another slow call only causes a test write, whose own
-// calls are vital. The stall ends with a test write during which no call took half the limit, so a disk that is slow
-// does not recover merely because it has lost its work.
+// A directory stalls when a vital call has been outstanding for the limit. Any other slow call only causes a test
+// write, whose own calls are vital. The stall ends with a test write during which no call took half the limit. So a
+// slow disk does not count as recovered merely because its partitions have moved away.
 type condition struct {
 	root         string // the directory's path, with slashes and one at the end
 	vital, other calls
@@ -45,9 +45,9 @@ func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 	return watchedDisk{disk: disk, condition: c, shared: true}
 }
 
-// Tick advances the directory's clock. limit is after how many ticks a call counts as hung. If Tick returns true, the
-// caller must call Test on another goroutine. Tick never waits for the disk, and is for one goroutine. An
-// offline directory is not tested, but needs its ticks for Hung.
+// Tick advances the directory's clock. A call counts as hung after limit ticks. If Tick returns true, the caller must
+// call Test on another goroutine. Tick never waits for the disk, and only one goroutine may call it. An offline
+// directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
 	age, otherAge, slow := c.vital.tick(), c.other.tick(), (limit+1)/2
@@ -58,14 +58,18 @@ func (d *Dir) Tick(limit int) (test bool) {
 	if age >= limit {
 		c.stalled.Store(true)
 	}
+
 	if c.testing.Load() || d.Failure() != nil {
 		return false
 	}
+
 	if c.calm {
 		c.stalled.Store(false)
 	}
-	urgent := c.stalled.Load() || c.failing.Load() || c.suspect.Load() || otherAge >= slow
-	if (urgent && c.sinceTest >= testTicks) || (c.wanted.Load() && c.sinceTest >= idleTestTicks) {
+	faulty := c.stalled.Load() || c.failing.Load()
+	urgent := faulty || c.suspect.Load() || otherAge >= slow
+	idleTestDue := c.wanted.Load() && c.sinceTest >= idleTestTicks
+	if idleTestDue || (urgent && c.sinceTest >= testTicks) {
 		c.suspect.Store(false)
 		c.wanted.Store(false)
 		c.testing.Store(true)
@@ -81,7 +85,7 @@ func (d *Dir) Test() {
 	d.condition.testing.Store(false)
 }
 
-// TestSoon has the directory tested within some seconds. Without it, a disk that nobody uses can hang unnoticed.
+// TestSoon requests a test write within a few seconds. Without it, a disk that nobody uses can hang unnoticed.
 func (d *Dir) TestSoon() { d.condition.wanted.Store(true) }
 
 // Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.

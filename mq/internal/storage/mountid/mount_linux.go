@@ -19,6 +19,7 @@ func ID(dir string) string {
 	if syscall.Stat(dir, &st) != nil {
 		return ""
 	}
+
 	dev := uint64(st.Dev)
 	device := fmt.Sprintf("%d:%d", dev>>8&0xfff|dev>>32&0xfffff000, dev&0xff|dev>>12&0xffffff00)
 	entries := []string{"/sys/class/bdi/" + device}
@@ -27,6 +28,7 @@ func ID(dir string) string {
 			entries = append(entries, filepath.Join("/sys/fs", kind, filepath.Base(target)))
 		}
 	}
+
 	var id strings.Builder
 	for _, entry := range entries {
 		if syscall.Stat(entry, &st) == nil {

@@ -28,7 +28,7 @@ func record(key int) wal.Record {
 	return wal.Record{Key: uint64(key), Payload: bytes.Repeat([]byte{byte(key + 1)}, 40)}
 }
 
-// count returns how many records a log has, which must be the first of all.
+// count returns how many records a log has. They must be a prefix of those that were written.
 func count(l *wal.Log) (int, error) {
 	r := l.NewReader(0)
 	defer r.Close()
@@ -51,10 +51,10 @@ func stored(t *testing.T, f *FS, dir string) int {
 	return n
 }
 
-// removed stands for a number of records: the directory is gone.
+// removed takes the place of a number of records for a directory that is gone.
 const removed = -1
 
-// story writes, unpacks and removes logs, and keeps what it was promised. It goes on after errors.
+// story writes, unpacks and removes logs, and records what was reported as durable. It goes on after errors.
 type story struct {
 	f        *FS
 	mu       sync.Mutex
@@ -124,7 +124,7 @@ func (s *story) run(disk vfs.FS, names vfs.NameSync) {
 	s.write("root/t/1", 2, -1)
 }
 
-// holds checks the promises on a disk, and that it goes on from there.
+// holds checks that a disk has all that was reported as durable, and can still be used.
 func holds(t *testing.T, disk *vfs.Mem, promised map[string]int, rng *rand.Rand, rounds int) {
 	s := &story{f: open(disk), promised: maps.Clone(promised)}
 	defer s.f.Close()
@@ -251,7 +251,7 @@ func TestErrorWalk(t *testing.T) {
 }
 
 // A log refuses appends while the journal's disk is full, and accepts them again afterwards.
-func TestRoomComesBack(t *testing.T) {
+func TestAppendsResumeAfterAFullDisk(t *testing.T) {
 	var full atomic.Bool
 	f := open(vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 		if op.Kind == vfs.OpWrite && full.Load() {

@@ -26,7 +26,8 @@ func IsDamage(err error) bool {
 		return false
 	}
 	op, ok := errors.AsType[*fs.PathError](err)
-	return errors.Is(err, wal.ErrCorrupt) || (ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO))
+	unreadable := ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO)
+	return unreadable || errors.Is(err, wal.ErrCorrupt)
 }
 
 // JournalError says why the journal cannot be read. It does not wrap its cause: a missing file of the journal must not
@@ -44,6 +45,7 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	if f == nil || f.Err() != nil {
 		return nil, nil
 	}
+
 	j := &f.journal
 	for key, last := uint64(0), j.last.Load(); err == nil; {
 		var read int64
@@ -54,6 +56,7 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 			err = budget.Pace(int(read))
 		}
 	}
+
 	switch {
 	case errors.Is(err, io.EOF):
 		return nil, nil
@@ -77,6 +80,7 @@ func (f *FS) Discard() error {
 			return err
 		}
 	}
+
 	log, err := f.openJournal()
 	if err == nil {
 		f.journal.log.Store(log)
@@ -85,9 +89,8 @@ func (f *FS) Discard() error {
 	return err
 }
 
-// Revive lets a journal go on whose write or sync has failed. It opens the journal anew and appends every directory as
-// a whole, since the failure may have lost records that memory still has. It does nothing to a journal that works. f
-// may be nil.
+// Revive reopens a journal whose write or sync has failed. It appends a snapshot of every directory, since the failure
+// may have lost records that memory still has. It does nothing to a journal that works. f may be nil.
 func (f *FS) Revive() error {
 	if f == nil || f.Err() != nil || f.journal.log.Load().Sync() == nil {
 		return nil
@@ -96,41 +99,45 @@ func (f *FS) Revive() error {
 		return errors.New("the journal is being rewritten")
 	}
 	defer f.trimming.Store(false)
+
 	f.mu.Lock()
 	dirs := slices.Collect(maps.Values(f.mu.dirs))
 	f.mu.Unlock()
-	for _, d := range dirs { // every other caller takes one turn at a time
-		d.turn.take()
-		defer d.turn.end()
+	for _, d := range dirs { // this cannot deadlock, since all other callers lock one directory at a time
+		d.ioMu.lock()
+		defer d.ioMu.unlock()
 	}
+
 	j := &f.journal
-	j.turn.take()
-	defer j.turn.end()
+	j.ioMu.lock()
+	defer j.ioMu.unlock()
 	_ = j.log.Load().Close() // it repeats the failure
 	log, err := f.openJournal()
 	if err != nil {
 		return err
 	}
+
 	first := max(j.last.Load()+1, log.Next())
-	last, err := f.restateAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.gone.Load() }))
+	last, err := f.snapshotAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.gone.Load() }))
 	if err != nil {
 		return errors.Join(err, log.Close())
 	}
-	j.log.Store(log) // only now: a sync of the new log vouches for all earlier records
+
+	j.log.Store(log) // not earlier, because a sync of the new log counts for all earlier records
 	j.last.Store(last)
 	j.size.Store(log.Size())
 	return nil
 }
 
-// restateAll makes the directories the only content of a log, durably, from a key on. It returns the last key. The
-// caller has all turns.
-func (f *FS) restateAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, err error) {
+// snapshotAll durably replaces a log's content with snapshots of the directories, from a key on. It returns the last
+// key. The caller holds every ioMu.
+func (f *FS) snapshotAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, err error) {
 	if err = log.Roll(); err == nil {
 		err = log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: drop})})
 	}
 	for last = first; err == nil && len(dirs) > 0; dirs = dirs[1:] {
 		last++
-		err = log.Append(wal.Record{Key: last, Payload: appendRecord(nil, dirs[0].name, dirs[0].tree.whole()...)})
+		err = log.Append(wal.Record{Key: last, Payload: appendRecord(nil, dirs[0].name, dirs[0].tree.snapshot()...)})
 		f.mu.Lock()
 		dirs[0].first = first
 		f.mu.Unlock()

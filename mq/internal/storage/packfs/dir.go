@@ -15,14 +15,14 @@ type Dir struct {
 	last  atomic.Uint64 // the key of its newest record
 	gone  atomic.Bool   // unpacked or removed
 
-	turn turn
-	// remains says that the disk may hold a copy, from an Unpack that failed. It goes before the next change, which it
-	// would undo after a crash.
-	remains bool
+	ioMu ioMutex
+	// staleCopy says that the disk may hold a copy from a failed Unpack. That copy is removed before the next change,
+	// because after a crash it could override the journal.
+	staleCopy bool
 
-	// Changed with both turn and FS.mu.
+	// Writers of these fields hold both ioMu and FS.mu.
 	tree  tree
-	first uint64 // the key of the record that has it whole
+	first uint64 // the key of its newest snapshot, from which a replay can rebuild it
 
 	open []*file // guarded by FS.mu
 }
@@ -35,16 +35,18 @@ func (f *FS) Find(name string) *Dir {
 	return f.locate(name).dir
 }
 
-// Add creates a packed directory to which size bytes are about to be written. It returns nil, and leaves the directory
-// to the caller, if that is on the disk already or should be. One caller at a time for each name; f may be nil.
+// Add creates a packed directory to which size bytes are about to be written. It returns nil if the directory is on the
+// disk already, or belongs there; the caller then creates it. Calls for the same name must not overlap. f may be nil.
 func (f *FS) Add(name string, size int) (*Dir, error) {
 	if f == nil || f.Err() != nil {
 		return nil, nil
 	}
 	at := f.locate(name)
-	if at.dir != nil || at.depth != 2 || !f.fits(0, size) || !f.cfg.Wanted() {
+	isNewDir := at.dir == nil && at.depth == 2
+	if !isNewDir || !f.fits(0, size) || !f.cfg.Wanted() {
 		return at.dir, nil
 	}
+
 	if _, err := f.disk.ReadDir(name); !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -53,11 +55,12 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 			return nil, err
 		}
 	}
+
 	f.mu.Lock()
 	d := f.insertLocked(at.name)
-	d.turn.take() // it is free: no other goroutine knows d
+	d.ioMu.lock() // it is free: no other goroutine knows d
 	f.mu.Unlock()
-	defer d.turn.end()
+	defer d.ioMu.unlock()
 	if err := d.change(change{kind: begin}); err != nil {
 		d.apply(0, change{kind: drop})
 		return nil, err
@@ -71,11 +74,12 @@ func (f *FS) fits(has int64, more int) bool {
 
 // Outgrows reports whether the directory is to be unpacked before it takes size bytes more. d may be nil.
 func (d *Dir) Outgrows(size int) bool {
-	return d != nil && size > 0 && !d.gone.Load() && !d.fs.fits(d.bytes.Load(), size)
+	packed := d != nil && !d.gone.Load()
+	return packed && size > 0 && !d.fs.fits(d.bytes.Load(), size)
 }
 
 func (f *FS) insertLocked(name string) *Dir {
-	d := &Dir{fs: f, name: name, turn: make(turn, 1)}
+	d := &Dir{fs: f, name: name, ioMu: make(ioMutex, 1)}
 	f.mu.dirs[name] = d
 	f.parentLocked(path.Dir(name)).packed[path.Base(name)] = struct{}{}
 	return d
@@ -83,31 +87,31 @@ func (f *FS) insertLocked(name string) *Dir {
 
 func (d *Dir) path(name string) string { return d.fs.path(d.name, name) }
 
-// enter takes the turn and reports true, unless the directory is not packed.
+// enter locks ioMu and returns true, unless the directory is not packed. d may be nil.
 func (d *Dir) enter() bool {
 	if d == nil {
 		return false
 	}
-	d.turn.take()
+	d.ioMu.lock()
 	if d.gone.Load() {
-		d.turn.end()
+		d.ioMu.unlock()
 		return false
 	}
 	return true
 }
 
-// leave ends the turn.
+// leave unlocks ioMu, and trims the journal if that is due.
 func (d *Dir) leave() {
-	d.turn.end()
+	d.ioMu.unlock()
 	d.fs.trim()
 }
 
-// change makes a change, first in the journal. The caller has the turn.
+// change makes a change, first in the journal. The caller holds ioMu.
 func (d *Dir) change(c change) error {
 	if err := d.tree.check(c); err != nil {
 		return err
 	}
-	if err := d.removeRemains(); err != nil {
+	if err := d.removeStaleCopy(); err != nil {
 		return err
 	}
 	key, err := d.fs.journal.append(d.name, c)
@@ -125,6 +129,7 @@ func (d *Dir) apply(key uint64, c change) {
 	if d.tree.discards(c) {
 		f.stale.Store(true)
 	}
+
 	d.tree.apply(c)
 	d.last.Store(key)
 	size := d.tree.bytes()
@@ -143,9 +148,9 @@ func (d *Dir) apply(key uint64, c change) {
 	f.bytes.Add(size - d.bytes.Swap(size))
 }
 
-// restate appends the directory as a whole. The caller has the turn.
-func (d *Dir) restate() error {
-	key, err := d.fs.journal.append(d.name, d.tree.whole()...)
+// appendSnapshot appends the directory's whole content to the journal. The caller holds ioMu.
+func (d *Dir) appendSnapshot() error {
+	key, err := d.fs.journal.append(d.name, d.tree.snapshot()...)
 	if err == nil {
 		d.fs.mu.Lock()
 		d.first = key

@@ -7,9 +7,9 @@
 //
 // # A directory's life
 //
-// Directories lie two levels below the root, as in topic/partition. [FS.Add] creates a packed one; all other names are
-// the disk's. When it outgrows its place, the caller has [Dir.Unpack] write it to the disk, where it stays. Open files
-// follow.
+// Directories lie two levels below the root, as in topic/partition. [FS.Add] creates a packed one; all other names lead
+// to the disk. When a directory grows too large, the caller moves it to the disk for good with [Dir.Unpack]. Its open
+// files keep working.
 //
 // Unpack writes the commit marker file after all others are durable. A directory on the disk that has it overrides the
 // journal; one without it is left from a failed attempt. So damage to the journal cannot lose an unpacked directory.
@@ -27,8 +27,8 @@
 // When the journal is twice as large as its directories, each is appended anew as a whole, and older segments are
 // deleted. So the journal may begin with changes to directories that it has yet to introduce, and Open skips those.
 //
-// The journal keeps data that was removed, cut off, overwritten or unpacked until then. [FS.Erase] does the same
-// rewrite on request, into segments of its own, so that none of it is left.
+// Until that rewrite, the journal keeps data that was removed, cut off, overwritten or unpacked. [FS.Erase] does the
+// same rewrite on request, into new segments, so that none of that data is left.
 //
 // # Damage
 //
@@ -37,6 +37,7 @@
 //
 // # Locks
 //
-// Dir.turn, then journal.turn; both are held across I/O. FS.mu is a leaf. Closing a file takes no turn: package wal
-// does that from within any call that is short of descriptors, those of the journal and of Unpack included.
+// Dir.ioMu is taken before journal.ioMu; both are held across I/O. No lock is taken while FS.mu is held. Closing a file
+// takes no ioMu, because package wal closes files from within any call that is short of descriptors, including those of
+// the journal and of Unpack.
 package packfs

@@ -4,9 +4,9 @@ import "cmp"
 
 // Budget bounds the work of an erasure. An error from either method ends it.
 type Budget interface {
-	// Reserve is asked before about this many bytes are written.
+	// Reserve is called before about this many bytes are written.
 	Reserve(bytes int64) error
-	// Pace is told of the bytes handled since the last call, and may block.
+	// Pace is called with the bytes handled since the last call, and may block.
 	Pace(bytes int) error
 }
 
@@ -58,8 +58,8 @@ func (f *FS) renew(budget Budget) error {
 // roll begins a segment, and returns its first key. It writes a record without effect there, because a log never
 // deletes its last segment, and there may be no directory to append.
 func (j *journal) roll() (uint64, error) {
-	j.turn.take()
-	defer j.turn.end()
+	j.ioMu.lock()
+	defer j.ioMu.unlock()
 	err := j.log.Load().Roll()
 	if err == nil {
 		err = j.write(noDir, change{kind: drop})

@@ -17,10 +17,10 @@ type file struct {
 	dir    *Dir
 	node   *node
 	access int                      // O_RDONLY or O_RDWR
-	onDisk atomic.Pointer[vfs.File] // set by Unpack, with Dir.turn and FS.mu
+	onDisk atomic.Pointer[vfs.File] // set by Unpack, with Dir.ioMu and FS.mu
 }
 
-// openFile is FS.OpenFile. The caller has the turn.
+// openFile is FS.OpenFile. The caller holds ioMu.
 func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	var err error
 	switch n := d.tree.find(name); {
@@ -34,6 +34,7 @@ func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	h := &file{dir: d, node: d.tree.find(name), access: flag & os.O_RDWR}
 	d.fs.mu.Lock()
 	defer d.fs.mu.Unlock()
@@ -68,12 +69,14 @@ func (h *file) change(c change) (vfs.File, error) {
 	if f := h.unpacked(); f != nil {
 		return f, nil
 	}
+
 	d, n := h.dir, h.node
-	d.turn.take()
+	d.ioMu.lock()
 	defer d.leave()
 	if f := h.unpacked(); f != nil {
 		return f, nil
 	}
+
 	if c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data) {
 		c = change{kind: truncate, offset: max(n.size, c.offset+int64(len(c.data)))}
 	}
@@ -82,12 +85,15 @@ func (h *file) change(c change) (vfs.File, error) {
 	case h.access == os.O_RDONLY:
 		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
 	case n.name != "":
-		// A log cuts its zeros off when it takes an append back, which must work on a full disk. A crash may bring them
-		// back.
-		if err := d.change(c); !vfs.Exhausted(err) || c.kind != truncate || c.offset < int64(len(n.data)) || c.offset > n.size {
+		// A log cuts off its preallocated zeros when it undoes an append, which must work on a full disk. That change
+		// is then made in memory only, and a crash may bring the zeros back.
+		err := d.change(c)
+		cutsZeros := c.kind == truncate && c.offset >= int64(len(n.data)) && c.offset <= n.size
+		if !vfs.Exhausted(err) || !cutsZeros {
 			return nil, err
 		}
 	}
+
 	d.fs.mu.Lock()
 	defer d.fs.mu.Unlock()
 	n.apply(c)

@@ -53,6 +53,7 @@ func (f *FS) locate(name string) place {
 	case !ok || below[0] != '/':
 		return place{depth: -1}
 	}
+
 	at := place{name: below[1:], depth: strings.Count(below, "/"), inside: "."}
 	dir := at.name
 	if at.depth > 2 {
@@ -60,6 +61,7 @@ func (f *FS) locate(name string) place {
 		_, at.inside, _ = strings.Cut(rest, "/")
 		dir = dir[:len(dir)-len(at.inside)-1]
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at.dir = f.mu.dirs[dir]
@@ -77,7 +79,8 @@ func pathError(op, name string, err error) error {
 
 // explainMissing returns the journal's read error, if any, in place of a missing directory or marker file.
 func (f *FS) explainMissing(at place, err error) error {
-	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
+	decidesExistence := at.depth == 2 || at.inside == f.cfg.MarkerFile
+	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && decidesExistence {
 		return failed
 	}
 	return err
@@ -109,7 +112,7 @@ func (f *FS) Rename(oldName, newName string) error {
 		}
 		return pathError("rename", oldName, from.dir.change(change{kind: rename, name: from.inside, data: []byte(to.inside)}))
 	}
-	if err := f.letGo(from); err != nil {
+	if err := f.beforeRemoval(from); err != nil {
 		return err
 	}
 	defer f.changed(from)
@@ -129,19 +132,20 @@ func (f *FS) Remove(name string) error {
 		}
 		return pathError("remove", name, d.change(change{kind: drop}))
 	}
+
 	if at.depth == 1 && len(f.packedIn(at.name, 1)) > 0 {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
-	if err := f.letGo(at); err != nil {
+	if err := f.beforeRemoval(at); err != nil {
 		return err
 	}
 	defer f.changed(at)
 	return f.disk.Remove(name)
 }
 
-// letGo precedes a removal on the disk. Without its parent or marker file, a directory whose drop is not durable would
-// come back.
-func (f *FS) letGo(at place) error {
+// beforeRemoval syncs the journal before a parent or a marker file is removed from the disk. Otherwise a crash could
+// bring back a packed directory whose drop was not durable yet.
+func (f *FS) beforeRemoval(at place) error {
 	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
 		return f.journal.settle()
 	}
@@ -158,6 +162,7 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 		}
 		return d.tree.list(at.inside), nil
 	}
+
 	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
 	names, err := f.disk.ReadDir(name)
 	if f.cfg.ReadOnly && len(packed) > 0 && errors.Is(err, fs.ErrNotExist) { // a parent that Open would have created
@@ -166,6 +171,7 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 	if err != nil {
 		return nil, f.explainMissing(at, err)
 	}
+
 	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == JournalDir })
 	slices.Sort(names)
 	return slices.Compact(names), nil

@@ -12,11 +12,11 @@ import (
 // recordBytes is about what package wal adds to a record.
 const recordBytes = 28
 
-// turn is a lock that may be held across I/O, also under testing/synctest.
-type turn chan struct{}
+// ioMutex is a lock that may be held across I/O, even under testing/synctest.
+type ioMutex chan struct{}
 
-func (t turn) take() { t <- struct{}{} }
-func (t turn) end()  { <-t }
+func (m ioMutex) lock()   { m <- struct{}{} }
+func (m ioMutex) unlock() { <-m }
 
 // journal appends records and syncs them. Keys begin at 1.
 type journal struct {
@@ -24,18 +24,18 @@ type journal struct {
 	last, synced atomic.Uint64
 	size         atomic.Int64
 
-	turn turn
+	ioMu ioMutex
 	buf  []byte
-	// owed are unpacked directories that the journal has yet to drop. That precedes its next record, which may create
-	// one of them anew.
-	owed []string
+	// pendingDrops are unpacked directories whose drop has yet to be written. That must precede the next record, which
+	// may create one of them anew.
+	pendingDrops []string
 }
 
 // append returns the key of a new record. The record outlives the process, as a write to a file does.
 func (j *journal) append(dir string, changes ...change) (uint64, error) {
-	j.turn.take()
-	defer j.turn.end()
-	err := j.pay()
+	j.ioMu.lock()
+	defer j.ioMu.unlock()
+	err := j.writeDrops()
 	if err == nil {
 		err = j.write(dir, changes...)
 	}
@@ -55,9 +55,9 @@ func (j *journal) write(dir string, changes ...change) error {
 	return nil
 }
 
-func (j *journal) pay() error {
-	for ; len(j.owed) > 0; j.owed = j.owed[1:] {
-		if err := j.write(j.owed[0], change{kind: drop}); err != nil {
+func (j *journal) writeDrops() error {
+	for ; len(j.pendingDrops) > 0; j.pendingDrops = j.pendingDrops[1:] {
+		if err := j.write(j.pendingDrops[0], change{kind: drop}); err != nil {
 			return err
 		}
 	}
@@ -66,17 +66,17 @@ func (j *journal) pay() error {
 
 // forget drops an unpacked directory, now or before the next record.
 func (j *journal) forget(dir string) {
-	j.turn.take()
-	defer j.turn.end()
-	j.owed = append(j.owed, dir)
-	_ = j.pay() // the next record reports it
+	j.ioMu.lock()
+	defer j.ioMu.unlock()
+	j.pendingDrops = append(j.pendingDrops, dir)
+	_ = j.writeDrops() // the next record reports it
 }
 
-// settle makes everything durable, the drops that are owed too.
+// settle writes the pending drops, and syncs the journal.
 func (j *journal) settle() error {
-	j.turn.take()
-	err := j.pay()
-	j.turn.end()
+	j.ioMu.lock()
+	err := j.writeDrops()
+	j.ioMu.unlock()
 	return cmp.Or(err, j.sync(j.last.Load()))
 }
 
@@ -98,8 +98,8 @@ func raise(v *atomic.Uint64, to uint64) {
 	}
 }
 
-// trim keeps the journal in proportion to its directories. The caller has no turn. On a full disk it frees the segments
-// that it can, the oldest directories being first, and tries again a segment later.
+// trim keeps the journal's size in proportion to its directories. The caller holds no ioMu. On a full disk it frees as
+// many segments as it can, by rewriting the oldest directories first, and tries again a segment later.
 func (f *FS) trim() {
 	j := &f.journal
 	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.trimAgain.Load()) || f.trimming.Swap(true) {
@@ -116,19 +116,21 @@ func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
 	f.mu.Lock()
 	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.first, b.first) })
 	f.mu.Unlock()
+
 	for _, d := range dirs {
-		d.turn.take()
+		d.ioMu.lock()
 		if !d.gone.Load() && err == nil {
-			err = d.restate()
+			err = d.appendSnapshot()
 		}
 		if !d.gone.Load() && err != nil {
 			keep, again = min(keep, d.first), j.size.Load()+f.cfg.SegmentBytes
 		}
-		d.turn.end()
+		d.ioMu.unlock()
 		if err == nil {
 			err = pace(int(d.bytes.Load()))
 		}
 	}
+
 	failed := j.log.Load().Sync()
 	if failed == nil {
 		failed = j.log.Load().TruncateBefore(keep)

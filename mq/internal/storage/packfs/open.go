@@ -27,10 +27,10 @@ type Config struct {
 	Logger     *slog.Logger
 	// Wanted is asked before a directory is added.
 	Wanted func() bool
-	// SyncAll may replace so many syncs in and above a directory of Disk by one of its whole file system. It reports
-	// whether it has. nil: it never does.
+	// SyncAll may sync the whole file system, in place of the given number of syncs in and above a directory of Disk.
+	// It reports whether it has done so. It may be nil.
 	SyncAll func(dir string, syncs int) bool
-	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
+	// DirBytes bounds one packed directory, by default to 64 KiB. TotalBytes bounds all of them, by default to 32 MiB.
 	DirBytes, TotalBytes int64
 	// SegmentBytes is the journal's segment size; 0: 2 MiB.
 	SegmentBytes int64
@@ -44,8 +44,9 @@ func Open(cfg Config) *FS {
 	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
 	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
 	f.flusher.SetOpenFilesMax(2)
-	f.journal.turn = make(turn, 1)
+	f.journal.ioMu = make(ioMutex, 1)
 	f.mu.dirs, f.mu.parents = map[string]*Dir{}, map[string]*parent{}
+
 	err := f.replay()
 	if err == nil {
 		err = f.compare()
@@ -66,7 +67,7 @@ func (f *FS) giveUp(cause error) {
 	if f.journal.log.Load() != nil {
 		_ = f.journal.log.Load().Close() // nothing depends on it
 	}
-	f.journal = journal{turn: f.journal.turn}
+	f.journal = journal{ioMu: f.journal.ioMu}
 }
 
 // Err returns why the journal could not be read. f may be nil.
@@ -101,12 +102,14 @@ func (f *FS) replay() error {
 	if err != nil {
 		return err
 	}
+
 	j.log.Store(log)
 	first, _ := j.log.Load().First()
 	last, _ := j.log.Load().Last()
 	j.last.Store(last)
 	j.synced.Store(last)
 	j.size.Store(j.log.Load().Size())
+
 	r := j.log.Load().NewReader(first)
 	defer r.Close()
 	for {
@@ -175,9 +178,10 @@ func (d *Dir) compare() error {
 	f := d.fs
 	names, err := f.disk.ReadDir(d.path("."))
 	if err != nil || !slices.Contains(names, f.cfg.MarkerFile) {
-		d.remains = true
+		d.staleCopy = true
 		return err
 	}
+
 	if !f.cfg.ReadOnly {
 		if err := vfs.SyncName(f.disk, d.path(f.cfg.MarkerFile)); err != nil {
 			return err

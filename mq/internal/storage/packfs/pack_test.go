@@ -47,7 +47,7 @@ func dump(t *testing.T, disk vfs.FS, name string) string {
 	return text.String()
 }
 
-// user does what a seed says to a file system, and tells what came of it.
+// user applies the random operations of a seed to a file system, and records their results.
 type user struct {
 	disk  vfs.FS
 	rng   *rand.Rand
@@ -112,7 +112,7 @@ func TestAsADisk(t *testing.T) {
 }
 
 // Logs are written, read and unpacked side by side, while the journal is trimmed.
-func TestSideBySide(t *testing.T) {
+func TestConcurrentUse(t *testing.T) {
 	disk := vfs.NewMem()
 	f := open(disk)
 	defer f.Close()
@@ -179,7 +179,8 @@ func TestBounds(t *testing.T) {
 	require.True(t, f.Find("root/t/0").Outgrows(300), "all together are at their bound")
 }
 
-// With a damaged journal, unpacked directories open, and no other passes for one that was never written.
+// With a damaged journal, unpacked directories still open. Any other directory fails, and does not look as if it had
+// never been written.
 func TestDamagedJournal(t *testing.T) {
 	for name, damage := range map[string]func(disk vfs.FS, segment string) error{
 		"a segment is missing": vfs.FS.Remove,
@@ -225,7 +226,7 @@ func TestFormat(t *testing.T) {
 	require.ErrorContains(t, f.redo(wal.Record{Payload: appendRecord(nil, "../0", change{kind: begin})}), "malformed")
 }
 
-// Whatever a record makes of a directory, the record of that as a whole makes too.
+// The snapshot of a directory rebuilds the same directory, whatever record has made it.
 func FuzzRecord(f *testing.F) {
 	f.Add([]byte(golden))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -234,9 +235,9 @@ func FuzzRecord(f *testing.F) {
 			return
 		}
 		for name, d := range first.mu.dirs {
-			whole := appendRecord(nil, name, d.tree.whole()...)
+			whole := appendRecord(nil, name, d.tree.snapshot()...)
 			require.NoError(t, second.redo(wal.Record{Payload: whole}))
-			require.True(t, bytes.Equal(whole, appendRecord(nil, name, second.mu.dirs[name].tree.whole()...)))
+			require.True(t, bytes.Equal(whole, appendRecord(nil, name, second.mu.dirs[name].tree.snapshot()...)))
 		}
 	})
 }

@@ -9,8 +9,8 @@ import (
 type parent struct {
 	packed map[string]struct{} // guarded by FS.mu
 	last   atomic.Uint64       // the key of the record that changed packed last
-	// changes counts those of its names on the disk, and synced the durable ones: every new directory syncs all above
-	// it.
+	// changes counts the changes of its entries on the disk, and synced those that are durable. Every new directory
+	// syncs all its ancestors, and the counts let syncParent skip the needless syncs.
 	changes, synced atomic.Uint64
 }
 
@@ -18,7 +18,7 @@ func (f *FS) parentLocked(name string) *parent {
 	p := f.mu.parents[name]
 	if p == nil {
 		p = &parent{packed: map[string]struct{}{}}
-		p.changes.Store(1) // by the last process
+		p.changes.Store(1) // the last process may have left an unsynced change
 		f.mu.parents[name] = p
 	}
 	return p

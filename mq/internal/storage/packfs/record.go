@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// kind is what a change does. The numbers are in journals.
+// kind is what a change does. Journals store these numbers.
 type kind byte
 
 const (
@@ -83,7 +83,9 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 		}
 		f.rest = f.rest[1:]
 		c.name, c.offset, c.data = string(f.text()), int64(f.number()), f.text()
-		f.bad = f.bad || (c.kind > drop && !fs.ValidPath(c.name)) || (c.kind == rename && !fs.ValidPath(string(c.data)))
+		badName := c.kind > drop && !fs.ValidPath(c.name)
+		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))
+		f.bad = f.bad || badName || badTarget
 		changes = append(changes, c)
 	}
 	if f.bad || !fs.ValidPath(dir) || strings.Count(dir, "/") != 1 {

@@ -18,7 +18,7 @@ import (
 // Salvaged is what a journal still holds of its directories, however damaged it is.
 type Salvaged struct {
 	// Files has each directory under the path that an FS gives it. Its files are as the journal has them: their own
-	// checksums tell which parts are whole. The caller may change them before Commit.
+	// checksums tell which parts are intact. The caller may change them before Commit.
 	Files *vfs.Mem
 	// Dirs are the directories, by name. Those that have been unpacked are left out.
 	Dirs []SalvagedDir
@@ -55,6 +55,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 			t.Suspect, t.SuspectTail = true, true
 		}
 	}
+
 	found, err := wal.Salvage(cfg.Disk, s.path(JournalDir), func(rec wal.Record) error {
 		name, changes, err := parseRecord(rec.Payload, nil)
 		if err != nil {
@@ -73,6 +74,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.next = found.Next
 	if found.Guessed {
 		gap()
@@ -82,8 +84,9 @@ func Salvage(cfg Config) (*Salvaged, error) {
 			s.Damage = append(s.Damage, fmt.Sprintf("%s: at position %d: %s", s.path(JournalDir, f.File), f.Offset, f.Text))
 		}
 	}
+
 	torn := !slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
-	if (torn && s.Incomplete) || (torn && slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect)) {
+	if torn && (s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect)) {
 		return s, s.takeAsOpened()
 	}
 	for _, name := range slices.Sorted(maps.Keys(trees)) {
@@ -100,7 +103,7 @@ func (s *Salvaged) path(names ...string) string {
 	return filepath.Join(s.cfg.Root, path.Join(names...))
 }
 
-// takeAsOpened takes the directories of a journal whose tail a crash has torn as a broker would: without that tail.
+// takeAsOpened reads a journal with a torn tail as a broker would, which ignores that tail.
 func (s *Salvaged) takeAsOpened() error {
 	cfg := s.cfg
 	cfg.ReadOnly, s.Incomplete = true, false
@@ -112,8 +115,8 @@ func (s *Salvaged) takeAsOpened() error {
 	return errors.Join(err, f.Close())
 }
 
-// parseDamaged returns the changes of a record with one wrong byte. Names and offsets are the corrected ones. The data
-// that it writes stays as it was found, so that no guess is taken for a file's content.
+// parseDamaged returns the changes of a record with one wrong byte. It uses the corrected names and offsets, but the
+// data as it was found, so that a guess never becomes a file's content.
 func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
 	dir, changes, err := parseRecord(l.Likely, nil)
 	if err != nil {
@@ -140,6 +143,7 @@ func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []c
 			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, Suspect: c.kind != begin, SuspectTail: c.kind != begin}}
 			trees[name] = t
 		}
+
 		var steps []change
 		if t.Suspect && c.kind != begin {
 			steps = []change{{kind: mkdir, name: path.Dir(c.name)}}
@@ -155,8 +159,10 @@ func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []c
 				t.apply(step)
 			}
 		}
+
 		t.Suspect = t.Suspect || damaged
-		t.SuspectTail = t.SuspectTail && !(c.kind == write && strings.HasSuffix(c.name, ".seg") && len(c.data) > 0)
+		writesSegment := c.kind == write && strings.HasSuffix(c.name, ".seg") && len(c.data) > 0
+		t.SuspectTail = t.SuspectTail && !writesSegment
 	}
 }
 
@@ -187,7 +193,7 @@ func (s *Salvaged) Commit(aside func(name string) string) error {
 		if err != nil {
 			return err
 		}
-		cfg.Put = append(cfg.Put, wal.Record{Key: max(s.next, 1) + uint64(i), Payload: appendRecord(nil, d.Name, t.whole()...)})
+		cfg.Put = append(cfg.Put, wal.Record{Key: max(s.next, 1) + uint64(i), Payload: appendRecord(nil, d.Name, t.snapshot()...)})
 	}
 	if len(cfg.Put) == 0 { // an FS takes its next key from the last record
 		cfg.Put = []wal.Record{{Key: max(s.next, 1), Payload: appendRecord(nil, "no/directory")}}

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// nodeBytes is what a node is taken to cost beside its data, in memory and in the journal.
+// nodeBytes is the estimated overhead of a node, in memory and in the journal.
 const nodeBytes = 64
 
 // node is a file or subdirectory.
@@ -15,7 +15,7 @@ type node struct {
 	name  string // empty once it is removed
 	isDir bool
 	size  int64
-	data  []byte // zeros follow up to size: those that a log writes ahead take no room
+	data  []byte // implicit zeros follow up to size, so a log's preallocation takes no space
 }
 
 // tree is the content of a packed directory. A subdirectory comes before the nodes in it.
@@ -118,8 +118,8 @@ func (n *node) apply(c change) {
 	n.size = max(n.size, int64(len(n.data)))
 }
 
-// whole returns the changes that make the tree from nothing.
-func (t tree) whole() []change {
+// snapshot returns the changes that build the tree from nothing.
+func (t tree) snapshot() []change {
 	changes := []change{{kind: begin}}
 	for _, n := range t {
 		if n.isDir {

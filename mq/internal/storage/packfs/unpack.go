@@ -11,6 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A directory moves from the journal to the disk while its files are open. Invariant: a directory on the disk that has
+// the marker file is complete, and overrides the journal.
+//
+//  1. Unpack syncs the journal, and removes what an earlier attempt has left.
+//  2. It writes and syncs all files, and then renames the marker file into place.
+//  3. It switches the open files to their copies, and drops the directory from the journal.
+
 // markerTempName is the marker file's name while it is written.
 const markerTempName = "unpacking"
 
@@ -20,17 +27,20 @@ func (d *Dir) Unpack() error {
 		return nil
 	}
 	defer d.leave()
+
 	// Else a crash could leave half a copy of a directory that the journal does not know.
 	if err := d.sync(); err != nil {
 		return err
 	}
-	if err := d.removeRemains(); err != nil {
+	if err := d.removeStaleCopy(); err != nil {
 		return err
 	}
-	d.remains = true
+
+	d.staleCopy = true
 	if err := d.copy(); err != nil {
 		return err
 	}
+
 	if err := d.redirect(); err != nil {
 		return err
 	}
@@ -46,6 +56,7 @@ func (d *Dir) copy() error {
 	if marker == nil {
 		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
 	}
+
 	pending := unsynced{disk: f.disk, dirs: []string{filepath.Dir(d.path(".")), d.path(".")}}
 	err := f.disk.MkdirAll(d.path("."), 0o700)
 	for _, n := range d.tree {
@@ -60,6 +71,7 @@ func (d *Dir) copy() error {
 			err = pending.write(n, d.path(n.name))
 		}
 	}
+
 	if err == nil {
 		err = vfs.SyncDir(f, f.root)
 	}
@@ -90,6 +102,7 @@ func (u *unsynced) write(n *node, name string) error {
 			return err
 		}
 	}
+
 	f, err := u.disk.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -138,6 +151,7 @@ func (d *Dir) redirect() error {
 	f.mu.Lock()
 	open := slices.Clone(d.open)
 	f.mu.Unlock()
+
 	copies := map[*file]vfs.File{}
 	defer func() {
 		for _, unused := range copies {
@@ -154,6 +168,7 @@ func (d *Dir) redirect() error {
 		}
 		copies[h] = onDisk
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, h := range d.open { // some may have been closed meanwhile
@@ -166,9 +181,9 @@ func (d *Dir) redirect() error {
 	return nil
 }
 
-// removeRemains removes what a failed Unpack has left, durably. The marker file goes first.
-func (d *Dir) removeRemains() error {
-	if !d.remains {
+// removeStaleCopy removes what a failed Unpack has left, durably. The marker file goes first.
+func (d *Dir) removeStaleCopy() error {
+	if !d.staleCopy {
 		return nil
 	}
 	disk, dir := d.fs.disk, d.path(".")
@@ -182,7 +197,7 @@ func (d *Dir) removeRemains() error {
 			return err
 		}
 	}
-	d.remains = false
+	d.staleCopy = false
 	return nil
 }
 

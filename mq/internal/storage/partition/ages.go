@@ -7,18 +7,23 @@ import (
 	"io/fs"
 	"math"
 	"slices"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
+
+// Retention and the expiry of producers need to know when batches were appended, but the batches' timestamps come from
+// the producers and may be anything. The ages file adds what the broker's clock has said. Invariant: if the file is
+// lost, records and producers only stay longer.
 
 const (
 	agesFile  = "ages"
 	agesMagic = "VVPA"
 
 	// aheadSlack is how many milliseconds a timestamp may be ahead of the clock before the batch counts as dated in the
-	// future. It saves the ages file where clocks differ a little.
+	// future. It avoids writing the ages file where clocks differ only a little.
 	aheadSlack = 1000
-	// stampsPerExpiry is into how many steps the producers' expiration time is divided; each may cost one write.
+	// stampsPerExpiry is the number of stamps within the producers' expiration time. Each may cost one write.
 	stampsPerExpiry = 32
 	// stampsMax keeps the file below smallFileMax. Dropping a stamp only makes producers stay longer.
 	stampsMax = 128
@@ -27,8 +32,8 @@ const (
 // ages is the content of the ages file: what neither the batches nor the wal say about the times of appends. A log
 // without the file has noAges. Earlier releases ignore the file.
 type ages struct {
-	// clampFrom is the offset from which retention takes no batch for newer than its append. Batches below it that are
-	// dated in the future were stored by an earlier release, which kept them until their date.
+	// clampFrom is the offset from which retention limits a batch's timestamp to the time of its append. Future-dated
+	// batches below it were stored by an earlier release, which kept them until their date.
 	clampFrom int64
 	stamps    []stamp // ascending in both fields
 }
@@ -79,51 +84,69 @@ func readAges(fsys vfs.FS, name string) (*ages, error) {
 	return decodeAges(b)
 }
 
-// loadAges returns the ages, which the caller must not modify. It reads the file at the first call, so that a start
-// does not. The caller holds upkeep or change.
-func (p *Partition) loadAges() (*ages, error) {
-	if a := p.ages.Load(); a != nil {
+// ageStore reads and writes the ages file. Its callers hold upkeepMu or changeMu, which exclude a move.
+type ageStore struct {
+	dir     *directory
+	writeMu ioMutex
+	cached  atomic.Pointer[ages] // nil until needed
+}
+
+// load returns the ages, which the caller must not modify. It reads the file at the first call, so that a start does
+// not have to.
+func (store *ageStore) load() (*ages, error) {
+	if a := store.cached.Load(); a != nil {
 		return a, nil
 	}
+
 	a, err := noAges(), error(nil)
-	if !p.lacks(agesFile) {
-		a, err = readAges(p.cfg.FS, p.path(agesFile))
+	if !store.dir.lacks(agesFile) {
+		a, err = readAges(store.dir.cfg.FS, store.dir.path(agesFile))
 	}
 	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
-		p.cfg.Logger.Warn("a partition's ages file is ignored", "dir", p.cfg.Dir, "err", err)
+		store.dir.cfg.Logger.Warn("a partition's ages file is ignored", "dir", store.dir.cfg.Dir, "err", err)
 		a, err = noAges(), nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	p.ages.CompareAndSwap(nil, a)
-	return p.ages.Load(), nil
+	store.cached.CompareAndSwap(nil, a)
+	return store.cached.Load(), nil
 }
 
-// changeAges applies change to a copy of the ages, and stores the result durably if it differs. The caller holds upkeep
-// or change.
-func (p *Partition) changeAges(change func(*ages)) error {
-	p.aging.lock()
-	defer p.aging.unlock()
-	was, err := p.loadAges()
+// update applies change to a copy of the ages, and stores the result durably if it differs.
+func (store *ageStore) update(change func(*ages)) error {
+	store.writeMu.lock()
+	defer store.writeMu.unlock()
+	was, err := store.load()
 	if err != nil {
 		return err
 	}
+
 	a := &ages{was.clampFrom, slices.Clone(was.stamps)}
 	change(a)
 	if a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) {
 		return nil
 	}
-	if err := vfs.WriteFile(p.cfg.FS, p.path(agesFile), a.encode()); err != nil {
+	if err := vfs.WriteFile(store.dir.cfg.FS, store.dir.path(agesFile), a.encode()); err != nil {
 		return err
 	}
-	p.ages.Store(a)
+	store.cached.Store(a)
 	return nil
 }
 
-// cutAges takes back what the stamps say about offsets from end on, before other batches get those offsets.
-func (p *Partition) cutAges(end int64) error {
-	return p.changeAges(func(a *ages) {
+// rewrite replaces a damaged file with the ages in memory. It removes the file if that was never read.
+func (store *ageStore) rewrite() error {
+	store.writeMu.lock()
+	defer store.writeMu.unlock()
+	if a := store.cached.Load(); a != nil {
+		return vfs.WriteFile(store.dir.cfg.FS, store.dir.path(agesFile), a.encode())
+	}
+	return removeFile(store.dir.cfg.FS, store.dir.path(agesFile))
+}
+
+// truncate removes what the stamps say about the offsets from end on, before other batches get those offsets.
+func (store *ageStore) truncate(end int64) error {
+	return store.update(func(a *ages) {
 		i := slices.IndexFunc(a.stamps, func(s stamp) bool { return s.end >= end })
 		if end == 0 {
 			a.stamps = nil
@@ -134,7 +157,7 @@ func (p *Partition) cutAges(end int64) error {
 }
 
 // clampFuture lowers ages.clampFrom to the first of p.headers that is dated in the future, before that is appended.
-// The caller holds change.
+// The caller holds changeMu.
 func (p *Partition) clampFuture() error {
 	present := p.cfg.Clock.Now() + aheadSlack
 	for i := range p.headers {
@@ -142,10 +165,10 @@ func (p *Partition) clampFuture() error {
 		if h.MaxTimestamp <= present {
 			continue
 		}
-		if a := p.ages.Load(); a != nil && a.clampFrom <= h.BaseOffset {
+		if a := p.ages.cached.Load(); a != nil && a.clampFrom <= h.BaseOffset {
 			return nil
 		}
-		return p.changeAges(func(a *ages) { a.clampFrom = min(a.clampFrom, h.BaseOffset) })
+		return p.ages.update(func(a *ages) { a.clampFrom = min(a.clampFrom, h.BaseOffset) })
 	}
 	return nil
 }
@@ -153,8 +176,8 @@ func (p *Partition) clampFuture() error {
 // SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would
 // otherwise date those batches to the restart, and again at each further kill. It needs free space on the disk.
 func (p *Partition) SaveLastAppend() error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	l, s := p.log.Load(), p.settings.Load()
 	p.mu.Lock()
 	now, untimed := position{p.mu.gen, p.mu.st.end}, p.mu.st.untimed > p.logStart.Load()
@@ -162,9 +185,10 @@ func (p *Partition) SaveLastAppend() error {
 	if l == nil || now == p.saved || p.usable() != nil {
 		return nil
 	}
+
 	needed := s.Compacts && s.Compaction.LagMin > 0
 	if !needed && s.RetentionMillis > 0 {
-		a, err := p.loadAges()
+		a, err := p.ages.load()
 		if err != nil {
 			return err
 		}
@@ -173,6 +197,7 @@ func (p *Partition) SaveLastAppend() error {
 	if !needed {
 		return nil
 	}
+
 	if err := l.Checkpoint(); err != nil {
 		return p.fail(err)
 	}
@@ -186,8 +211,8 @@ type position struct {
 	offset int64
 }
 
-// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds, or may
-// have been, by a clock that was ahead. It opens the log.
+// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds. It also
+// returns true if a clock that was ahead has dated the first segment. It opens the log.
 func (p *Partition) AppendedBefore(millis int64) (bool, error) {
 	p.mu.Lock()
 	empty := p.mu.st.lastBase < 0
@@ -195,6 +220,7 @@ func (p *Partition) AppendedBefore(millis int64) (bool, error) {
 	if empty {
 		return false, nil
 	}
+
 	l, err := p.wal()
 	if err != nil {
 		return false, err
@@ -206,21 +232,20 @@ func (p *Partition) AppendedBefore(millis int64) (bool, error) {
 	return segments[0].FirstAppend <= millis || datedAhead(segments[0].LastAppend, p.cfg.Clock.Now()), nil
 }
 
-// ExpireProducers forgets the producers without an open transaction that have appended nothing for longer than idleMax
-// at the time now, both in milliseconds. It goes by the broker's clock, since the producers' timestamps may be
-// anything: it stamps the log's end in the ages file, so a producer may stay for idleMax/32 longer. An error says that
-// the stamp could not be stored; the next call tries again.
+// ExpireProducers forgets the producers that have no open transaction, and have appended nothing for longer than
+// idleMax. Times are in milliseconds. It measures idleness with the stamps in the ages file, so a producer may stay for
+// idleMax/32 longer. An error means that a stamp could not be stored; the next call tries again.
 func (p *Partition) ExpireProducers(now, idleMax int64) error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
-	p.expireGuards(now, idleMax)
-	newest := int64(-1)
-	p.change.lock()
-	for _, q := range p.state().producers {
-		newest = max(newest, q.end())
-	}
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
+	p.mu.Lock()
+	p.mu.guards.expire(now, idleMax)
+	p.mu.Unlock()
+
+	p.changeMu.lock()
+	newest := p.state().producers.end()
 	stored := p.exists
-	p.change.unlock()
+	p.changeMu.unlock()
 	if newest < 0 || !stored || p.usable() != nil {
 		return nil
 	}
@@ -228,11 +253,11 @@ func (p *Partition) ExpireProducers(now, idleMax int64) error {
 	if err != nil {
 		return err
 	}
-	a := p.ages.Load()
+	a := p.ages.cached.Load()
 	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
 		err = p.stampEnd(now, idleMax)
 	}
-	a = p.ages.Load()
+	a = p.ages.cached.Load()
 	if i := a.lastExpired(now, idleMax); i >= 0 {
 		p.forgetProducers(a.stamps[i].end)
 	}
@@ -242,7 +267,7 @@ func (p *Partition) ExpireProducers(now, idleMax int64) error {
 // dropStampsAhead removes the stamps of a clock that was ahead. No producer would expire until their date.
 func (p *Partition) dropStampsAhead() error {
 	now := p.cfg.Clock.Now()
-	return p.changeAges(func(a *ages) {
+	return p.ages.update(func(a *ages) {
 		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool { return datedAhead(s.time, now) })
 	})
 }
@@ -257,7 +282,7 @@ func (a *ages) lastExpired(now, idleMax int64) int {
 }
 
 // stampEnd adds a stamp for the log's end. Of the expired stamps it keeps the newest, since a replay after a kill
-// brings forgotten producers back. The caller holds upkeep.
+// brings forgotten producers back. The caller holds upkeepMu.
 func (p *Partition) stampEnd(now, idleMax int64) error {
 	l, err := p.wal()
 	if err != nil {
@@ -265,9 +290,9 @@ func (p *Partition) stampEnd(now, idleMax int64) error {
 	}
 	s := stamp{p.leo.Load(), now}
 	if segments := l.Segments(); len(segments) > 0 {
-		s.time = p.lastAppend(segments[len(segments)-1:])
+		s.time = p.times.lastAppend(segments[len(segments)-1:])
 	}
-	return p.changeAges(func(a *ages) {
+	return p.ages.update(func(a *ages) {
 		last := stamp{0, math.MinInt64}
 		if n := len(a.stamps); n > 0 {
 			last = a.stamps[n-1]
@@ -281,13 +306,9 @@ func (p *Partition) stampEnd(now, idleMax int64) error {
 
 // forgetProducers drops the producers without an open transaction that have no batch from an offset on.
 func (p *Partition) forgetProducers(below int64) {
-	p.change.lock()
-	defer p.change.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for id, q := range p.state().producers {
-		if q.txnStart < 0 && q.end() <= below {
-			delete(p.state().producers, id)
-		}
-	}
+	p.state().producers.forgetBelow(below)
 }

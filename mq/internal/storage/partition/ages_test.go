@@ -26,10 +26,10 @@ func millis() int64 { return time.Now().UnixMilli() }
 // pass lets virtual time pass.
 func pass(ms int64) { testwait.Sleep(time.Duration(ms) * time.Millisecond) }
 
-// expireIn expires producers that are idle for over an hour, as it will be in so many milliseconds.
+// expireIn expires the producers that will have been idle for over an hour after the given milliseconds.
 func (b *bench) expireIn(ms int64) { require.NoError(b.tb, b.ExpireProducers(millis()+ms, hour)) }
 
-// kill goes on after a loss of power.
+// kill reopens the partition after a loss of power.
 func (b *bench) kill() {
 	require.NoError(b.tb, b.Flush())
 	b.crash(b.fs.(*vfs.Mem).CrashClone(rand.New(rand.NewPCG(1, 1))))
@@ -124,7 +124,7 @@ func TestRetentionOfAStoredFuture(t *testing.T) {
 		}).lead(1)
 		b.add(1, plain(1, 200, millis()+year))
 		require.NoError(t, b.Close())
-		require.NoError(t, b.fs.Remove(b.path(agesFile)))
+		require.NoError(t, b.fs.Remove(b.dir.path(agesFile)))
 		b.open()
 		b.lead(1).add(1, plain(1, 200, millis()+year))
 		for range 30 {
@@ -182,7 +182,7 @@ func TestCompactionKeepsTheLastRecord(t *testing.T) {
 	})
 }
 
-// Under steady writes every value goes by the deadline, and none before the least lag.
+// Under steady writes, every superseded value is removed between the minimum and the maximum compaction lag.
 func TestCompactionBetweenTheLags(t *testing.T) {
 	withRestarts(t, deadline(4*hour, 7*hour), func(t *testing.T, b *bench, restart func()) {
 		for i := range int64(24) {
@@ -266,7 +266,7 @@ func TestProducersExpireAcrossRestarts(t *testing.T) {
 		require.Equal(t, []int{2, 2, 2, 2, 2, 1, 1, 1}, known)
 		b.expireIn(0)
 		require.EqualValues(t, 2, b.Producers()[0].ID)
-		stored, err := readAges(b.fs, b.path(agesFile))
+		stored, err := readAges(b.fs, b.dir.path(agesFile))
 		require.NoError(t, err)
 		require.Len(t, stored.stamps, 6, "one that has expired, and those of the last hour")
 	})
@@ -318,18 +318,18 @@ func TestDamagedAges(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(1)
 	b.add(1, idempotent(1, 0, 0, 1))
 	require.NoError(t, b.Close())
-	require.NoError(t, vfs.WriteFile(b.fs, b.path(agesFile), []byte("damaged")))
+	require.NoError(t, vfs.WriteFile(b.fs, b.dir.path(agesFile), []byte("damaged")))
 	var damaged []string
 	Check(b.fs, b.cfg.Dir, 0, func(path, _ string, err error) {
 		if err != nil {
 			damaged = append(damaged, path)
 		}
 	})
-	require.Equal(t, []string{b.path(agesFile)}, damaged)
+	require.Equal(t, []string{b.dir.path(agesFile)}, damaged)
 	b.open()
 	b.expireIn(2 * hour)
 	require.Empty(t, b.Producers())
-	_, err := readAges(b.fs, b.path(agesFile))
+	_, err := readAges(b.fs, b.dir.path(agesFile))
 	require.NoError(t, err)
 }
 

@@ -1,33 +1,45 @@
 package partition
 
-import "github.com/vivarium-go/vivarium/wal"
+import (
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/wal"
+)
 
 // A clock that was ahead, and has been corrected, leaves stored times in the future. They would hold up retention and
-// compaction until their dates. So a time that is certainly no earlier than the true one stands in for each. Nothing is
-// rewritten, because it may be the present clock that is wrong.
+// compaction until their dates. So each is replaced, in memory, by a time that is certainly no earlier than the true
+// one. Nothing is rewritten on disk, because it may be the present clock that is wrong.
 
 // datedAhead reports whether a stored time lies in the future.
 func datedAhead(stored, now int64) bool { return stored > now+warnAhead }
 
-// standIn remembers when a stored time was first seen to lie in the future.
-type standIn struct{ stored, seen int64 }
+// futureTime remembers when a stored time was first seen to lie in the future.
+type futureTime struct{ stored, seen int64 }
 
-// of returns a stored time, or what stands in for it.
-func (s *standIn) of(stored, now int64) int64 {
+// of returns the stored time, or if that lies in the future, the time at which this was first noticed.
+func (s *futureTime) of(stored, now int64) int64 {
 	if !datedAhead(stored, now) {
 		return stored
 	}
 	if s.stored != stored || s.seen > now {
-		*s = standIn{stored, now}
+		*s = futureTime{stored, now}
 	}
 	return s.seen
 }
 
-// lastAppend returns the time of the last append to the first of some segments, which reach to the log's end. For one
-// in the future stands that of a later append: the wal begins a segment when the clock goes back. The caller holds
-// upkeep.
-func (p *Partition) lastAppend(segments []wal.SegmentInfo) int64 {
-	now := p.cfg.Clock.Now()
+// segmentTimes caches what retention and compaction have found out about the age of a log's segments.
+type segmentTimes struct {
+	clock      *clock.Clock
+	active     activeSegment
+	oldest     segmentTime
+	firstDirty firstDirty
+	// appendAhead and tombstonesAhead correct the times of the last append and of the tombstones' compaction.
+	appendAhead, tombstonesAhead futureTime
+}
+
+// lastAppend returns the time of the last append to segments[0]. segments must reach to the log's end. If that time
+// lies in the future, it returns the time of a later append: the wal begins a new segment when the clock goes back.
+func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
+	now := t.clock.Now()
 	if !datedAhead(segments[0].LastAppend, now) {
 		return segments[0].LastAppend
 	}
@@ -36,12 +48,13 @@ func (p *Partition) lastAppend(segments []wal.SegmentInfo) int64 {
 			return min(segments[i].FirstAppend, segments[i].LastAppend)
 		}
 	}
-	return p.appendAhead.of(segments[len(segments)-1].LastAppend, now)
+	return t.appendAhead.of(segments[len(segments)-1].LastAppend, now)
 }
 
-// firstExpired is expired for the first of some segments, which reach to the log's end.
+// firstExpired reports whether segments[0] has expired, even if its times lie in the future. segments must reach to the
+// log's end.
 func (p *Partition) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	if last := p.lastAppend(segments); last != segments[0].LastAppend && last < cutoff {
+	if last := p.times.lastAppend(segments); last != segments[0].LastAppend && last < cutoff {
 		return true, nil
 	}
 	return p.expired(l, &segments[0], next, cutoff)

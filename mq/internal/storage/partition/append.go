@@ -8,45 +8,47 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// stagedProducer is a producer as it will be when the batches before the one at
-// hand have been appended.
-type stagedProducer struct {
-	id int64
-	p  producer
-}
-
-// AppendAsLeader appends what Inspect let pass, giving the batches offsets, the leader epoch and, if the topic says so,
-// the time now (milliseconds). The records are changed in place, and may be reused when the call returns. Nothing is
-// appended unless all of it can be: errors are ErrFencedEpoch, ErrOutOfOrderSequence, ErrInvalidProducerEpoch,
-// ErrTxnState, ErrClosed and, when the log has failed, its cause. An error that is vfs.Exhausted while Err is nil may
-// pass: the partition is as it was.
+// An append must change the log and the state together, or neither. Invariant: the state has only batches that the log
+// has (K22).
 //
-// A batch of an idempotent producer that is among the last five it appended is
-// not appended again; the offset it has is returned (KIP-98). The append counts
-// when SyncedEnd has reached Appended.NextOffset, or the high watermark has.
+//  1. A leader checks each batch against its producer, and assigns offsets. A follower checks offsets and epochs. Both
+//     only fill scratch space.
+//  2. write appends the batches to the wal, and then applies them to the state.
+//  3. write requests the sync, whose completion advances SyncedEnd (sync.go).
+
+// AppendAsLeader appends inspected batches. It gives them offsets, the leader epoch and, if the topic says so, the time
+// now in milliseconds. It changes the records in place; the caller may reuse them when the call returns.
+//
+// It appends all batches or none. Errors are ErrFencedEpoch, ErrOutOfOrderSequence, ErrInvalidProducerEpoch,
+// ErrTxnState, ErrClosed, and the cause of the log's failure. If the error is vfs.Exhausted and Err is nil, the
+// partition is unchanged, and a later append may succeed.
+//
+// A batch that repeats one of its producer's last five is not appended again, and the result has its earlier offset
+// (KIP-98). The caller may acknowledge the append once SyncedEnd or the high watermark has reached Appended.NextOffset.
 func (p *Partition) AppendAsLeader(epoch int32, in Inspected, now int64) (Appended, error) {
 	s := in.settings
-	p.change.lock()
+	p.changeMu.lock()
 	res, err := p.appendLeading(epoch, &in, now)
 	end := p.leo.Load()
-	p.change.unlock()
+	p.changeMu.unlock()
 	if err == nil && !res.Duplicate {
 		p.countCached(s, end)
 	}
 	return res, err
 }
 
-// appendLeading is AppendAsLeader under change.
+// appendLeading does the work of AppendAsLeader. The caller holds changeMu.
 func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Appended, error) {
 	s := in.settings
 	res := Appended{LogAppendTime: -1, LogStart: p.logStart.Load()}
-	if err := p.may("append", epoch, true); err != nil {
+	if err := p.checkRole("append", epoch, true); err != nil {
 		return res, err
 	}
+
 	if s.LogAppendTime {
 		res.LogAppendTime = now
 	}
-	if err := p.place(in, epoch, now, &res); err != nil {
+	if err := p.assignOffsets(in, epoch, now, &res); err != nil {
 		return res, err
 	}
 	if len(p.records) == 0 {
@@ -56,9 +58,9 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 	return res, p.write(s, false)
 }
 
-// place decides about each batch, gives those to append their offsets and fills
-// p.headers and p.records with them.
-func (p *Partition) place(in *Inspected, epoch int32, now int64, res *Appended) error {
+// assignOffsets checks each batch, skips duplicates, gives the others their offsets, and puts them into p.headers and
+// p.records.
+func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Appended) error {
 	s := in.settings
 	p.headers, p.records, p.staged = p.headers[:0], p.records[:0], p.staged[:0]
 	next := p.leo.Load()
@@ -68,12 +70,13 @@ func (p *Partition) place(in *Inspected, epoch int32, now int64, res *Appended) 
 			return err
 		}
 		rest = after
+
 		base := next
 		if h.IsIdempotent() {
-			q := p.producer(h.ProducerID)
+			q := p.staged.find(p.state().producers, h.ProducerID)
 			v, was, err := q.check(&h)
 			if v == fresh {
-				if err := p.mayJoin(q, &h, in.guard); err != nil {
+				if err := p.checkTxn(q, &h, in.guard); err != nil {
 					return err
 				}
 			}
@@ -91,6 +94,7 @@ func (p *Partition) place(in *Inspected, epoch int32, now int64, res *Appended) 
 				continue
 			}
 		}
+
 		batch.SetBaseOffset(b, base)
 		batch.SetLeaderEpoch(b, epoch)
 		if s.LogAppendTime {
@@ -100,8 +104,9 @@ func (p *Partition) place(in *Inspected, epoch int32, now int64, res *Appended) 
 			return err
 		}
 		if h.IsIdempotent() && len(rest) > 0 {
-			p.stage(&h)
+			p.staged.add(p.state().producers, &h)
 		}
+
 		next = h.NextOffset()
 		if first {
 			res.BaseOffset = base
@@ -113,37 +118,15 @@ func (p *Partition) place(in *Inspected, epoch int32, now int64, res *Appended) 
 	return nil
 }
 
-// producer returns a producer with the staged batches applied, nil if there is
-// none of that id.
-func (p *Partition) producer(id int64) *producer {
-	for i := len(p.staged) - 1; i >= 0; i-- {
-		if p.staged[i].id == id {
-			return &p.staged[i].p
-		}
-	}
-	return p.state().producers[id]
-}
-
-// stage notes what a batch will do to its producer, for the batches after it in
-// the same call.
-func (p *Partition) stage(h *batch.Header) {
-	q := p.producer(h.ProducerID)
-	if q == nil {
-		q = newProducer(h)
-	}
-	c := *q
-	c.apply(h)
-	p.staged = append(p.staged, stagedProducer{h.ProducerID, c})
-}
-
-// write appends p.records with p.headers to the log, then to the state, and asks
-// for a sync if it is due, or with now makes it. The state is touched only when the log has them (K22).
+// write appends p.records to the log, applies them to the state, and requests a sync if one is due. With now, it syncs
+// on the caller's goroutine where it can.
 func (p *Partition) write(s *Settings, now bool) error {
 	size := 0
 	for i := range p.records {
 		size += len(p.records[i].Payload)
 	}
-	l, err := p.touch(size)
+
+	l, err := p.prepareWrite(size)
 	if err != nil {
 		return p.refuse(err)
 	}
@@ -153,6 +136,7 @@ func (p *Partition) write(s *Settings, now bool) error {
 	if err := l.Append(p.records...); err != nil {
 		return p.refuse(err)
 	}
+
 	sync, kept := s.durable(), l.Kept()
 	p.mu.Lock()
 	st := p.mu.st
@@ -160,30 +144,30 @@ func (p *Partition) write(s *Settings, now bool) error {
 	for i := range p.headers {
 		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
 			p.mu.Unlock()
-			return p.fail(err) // checked before: the log and the state differ
+			return p.fail(err) // the caller has checked the batch, so the log and the state differ now
 		}
-		if len(p.mu.guards) > 0 && p.headers[i].IsTransactional() && !p.headers[i].IsControl() {
-			delete(p.mu.guards, p.headers[i].ProducerID)
-		}
+		p.mu.guards.batchAppended(&p.headers[i])
 		p.unsynced += int64(p.headers[i].Count)
 	}
-	p.sinceCkpt += int64(size)
+	p.sinceCheckpoint += int64(size)
 	end := st.end
 	p.leo.Store(end)
 	p.unsettled.Add(int64(size))
 	p.grown.Add(int64(size))
+
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true
 	}
 	now = now && s.durable() && kept
 	if !now && (sync || !kept) {
-		p.mu.pending = append(p.mu.pending, end)
+		p.mu.pending.push(end)
 	}
 	if sync {
 		p.unsynced = 0
 	}
 	p.mu.Unlock()
-	clear(p.records) // the caller's bytes
+
+	clear(p.records) // they point into the caller's buffer
 	switch {
 	case now:
 		if err := l.Sync(); err != nil {
@@ -200,37 +184,18 @@ func (p *Partition) write(s *Settings, now bool) error {
 	return nil
 }
 
-// countCached advances SyncedEnd to end where the page cache counts. While a segment is new, what is in it would be
-// lost with the process; whoever began it has asked to be told.
-func (p *Partition) countCached(s *Settings, end int64) {
-	if l := p.log.Load(); s.durable() || (l != nil && !l.Kept()) {
-		return
-	}
-	p.mu.Lock()
-	end = min(end, p.leo.Load()) // a truncation may have come between
-	advanced := end > p.syncedEnd.Load()
-	if advanced {
-		p.syncedEnd.Store(end)
-	}
-	p.mu.Unlock()
-	if advanced && p.cfg.OnSynced != nil {
-		p.cfg.OnSynced(end)
-	}
-}
-
-// AppendAsFollower appends batches exactly as the leader of the epoch has them
-// and returns the log end offset. records is what a Fetch returned: a partial
-// batch at its end is ignored. The batches must follow the log's (ErrOffsetOrder),
-// with gaps where the leader's log is compacted, but that an empty log may begin
-// with a batch whose first records lie below its start: the leader's log start may
-// be inside a batch (KIP-107). CRCs are
-// verified. Errors are otherwise AppendAsLeader's.
+// AppendAsFollower appends batches exactly as the leader of the epoch has them, and returns the log end offset. records
+// comes from a fetch response; a partial batch at its end is ignored. It verifies the CRCs.
+//
+// The batches must not begin below the log end (ErrOffsetOrder), and may leave gaps where the leader's log is
+// compacted. Only the first batch of an empty log may begin earlier, because the leader's log start may lie inside a
+// batch (KIP-107). Other errors are those of AppendAsLeader.
 func (p *Partition) AppendAsFollower(epoch int32, records []byte) (int64, error) {
 	return p.appendCopy(epoch, records, false)
 }
 
-// AppendAsFollowerNow is AppendAsFollower for a caller that would only wait for the sync: that is usually done on its
-// goroutine. SyncedEnd has then moved on return, and OnSynced is not called.
+// AppendAsFollowerNow is like AppendAsFollower, for a caller that would only wait for the sync. It usually syncs on the
+// caller's goroutine. SyncedEnd has then advanced on return, and OnSynced is not called.
 func (p *Partition) AppendAsFollowerNow(epoch int32, records []byte) (int64, error) {
 	return p.appendCopy(epoch, records, true)
 }
@@ -250,40 +215,44 @@ func (p *Partition) appendCopy(epoch int32, records []byte, now bool) (int64, er
 		}
 		rest = after
 	}
+
 	s := p.settings.Load()
-	p.change.lock()
+	p.changeMu.lock()
 	err := p.appendFollowing(epoch, records, s, now)
 	end := p.leo.Load()
-	p.change.unlock()
+	p.changeMu.unlock()
 	if err == nil && len(records) > 0 {
 		p.countCached(s, end)
 	}
 	return end, err
 }
 
-// appendFollowing is AppendAsFollower under change.
+// appendFollowing does the work of AppendAsFollower. The caller holds changeMu.
 func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, now bool) error {
-	if err := p.may("replicate", epoch, false); err != nil {
+	if err := p.checkRole("replicate", epoch, false); err != nil {
 		return err
 	}
 	if len(records) == 0 {
 		return nil
 	}
+
 	p.headers, p.records = p.headers[:0], p.records[:0]
 	next := p.leo.Load()
-	latest := p.state().epochs.truncateEnd(next).latest() // of those with records
+	latest := p.state().epochs.truncateEnd(next).latest() // the latest epoch with records
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if err != nil {
 			return err
 		}
 		rest = after
-		if len(p.headers) == 0 && p.state().lastBase < 0 && h.BaseOffset < next && next < h.NextOffset() {
+		firstOfLog := len(p.headers) == 0 && p.state().lastBase < 0
+		if firstOfLog && h.BaseOffset < next && next < h.NextOffset() {
 			if err := p.restartAt(h.BaseOffset); err != nil {
 				return err
 			}
 			next = h.BaseOffset
 		}
+
 		if h.BaseOffset < next {
 			return fmt.Errorf("%w: batch at %d, log end %d", ErrOffsetOrder, h.BaseOffset, next)
 		}
@@ -296,6 +265,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, no
 				return err
 			}
 		}
+
 		next, latest = h.NextOffset(), h.LeaderEpoch
 		p.headers = append(p.headers, h)
 		p.records = append(p.records, wal.Record{Key: uint64(h.BaseOffset), Payload: b})
@@ -305,7 +275,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, no
 
 // restartAt lets an empty log begin at an offset below its log start.
 func (p *Partition) restartAt(base int64) error {
-	l, err := p.touch(0)
+	l, err := p.prepareWrite(0)
 	if err != nil {
 		return p.refuse(err)
 	}
@@ -317,22 +287,4 @@ func (p *Partition) restartAt(base int64) error {
 	p.mu.Unlock()
 	p.discarded() // the batch that follows has records below the log start
 	return nil
-}
-
-// Producers describes the producers of the log, in no particular order.
-func (p *Partition) Producers() []Producer {
-	p.change.lock()
-	defer p.change.unlock()
-	out := make([]Producer, 0, len(p.state().producers))
-	for id, q := range p.state().producers {
-		d := Producer{
-			ID: id, Epoch: q.epoch, LastSequence: batch.NoSequence, LastTimestamp: q.lastTimestamp,
-			CoordinatorEpoch: q.coordinatorEpoch, TxnStart: q.txnStart,
-		}
-		if w, ok := q.last(); ok {
-			d.LastSequence = w.Last
-		}
-		out = append(out, d)
-	}
-	return out
 }

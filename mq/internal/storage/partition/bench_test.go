@@ -214,7 +214,7 @@ func TestAllocations(t *testing.T) {
 	}), 1.0)
 }
 
-// TestManyPartitions: ten thousand open within the five seconds of R14 by far.
+// Ten thousand partitions open well within the five seconds of R14.
 func TestManyPartitions(t *testing.T) {
 	n := 10_000
 	if testing.Short() {

@@ -21,6 +21,7 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 		m, err = decodeMeta(b)
 	}
 	checked(name, "", err)
+
 	for _, base := range []string{stateFile, oldStateFile} {
 		name := filepath.Join(dir, base)
 		b, err := vfs.ReadFile(fsys, name, stateFileMax)
@@ -31,6 +32,7 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 			checked(name, "", err)
 		}
 	}
+
 	name = filepath.Join(dir, agesFile)
 	if _, err := readAges(fsys, name); err != nil {
 		checked(name, "", err)
@@ -39,6 +41,7 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 	if _, err := readInherited(fsys, name); err != nil {
 		checked(name, "", err)
 	}
+
 	if !m.dirty {
 		replicated = max(replicated, m.end)
 	}
@@ -63,6 +66,7 @@ func checkLog(fsys vfs.FS, dir string) (summary string, end int64, _ error) {
 	if report.Err() != nil {
 		return summary, 0, report.Err()
 	}
+
 	l, err := wal.Open(dir, wal.Config{FS: fsys, ReadOnly: true, NoLock: true})
 	if err != nil {
 		return summary, 0, err

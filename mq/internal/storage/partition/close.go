@@ -1,54 +1,30 @@
 package partition
 
-import (
-	"errors"
-	"io/fs"
+import "github.com/vivarium-go/vivarium/wal"
 
-	"github.com/vivarium-go/vivarium/wal"
-	"github.com/vivarium-go/vivarium/wal/vfs"
-)
-
-// writeState makes b, the encoded state at end, the newest checkpoint and the
-// newest so far the older one.
-func (p *Partition) writeState(b []byte, end int64) error {
-	fsys := p.cfg.FS
-	if p.checkpoints >= 0 && p.checkpoints != end {
-		err := fsys.Rename(p.path(stateFile), p.path(oldStateFile))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-	}
-	if err := vfs.WriteFile(fsys, p.path(stateFile), b); err != nil {
-		return err
-	}
-	p.checkpoints = end
-	return nil
-}
-
-// shut closes the partition to all calls and returns its log, nil if it was not
-// open; ok is false if that was done before. Changes under way end first, and
-// none can begin, so that afterwards the caller is alone.
+// shut closes the partition to all calls, and waits for the work under way, so that the caller is its only user. It
+// returns the log, or nil if that was not open. ok is false if the partition was shut before.
 func (p *Partition) shut() (l *wal.Log, ok bool) {
-	if !p.end() {
+	if !p.markClosed() {
 		return nil, false
 	}
-	p.compacting.lock() // a compaction gives up
-	defer p.compacting.unlock()
-	p.opening.lock() // whoever was opening the log has
-	defer p.opening.unlock()
-	p.marking.lock()
-	defer p.marking.unlock()
+	p.compactMu.lock() // a running compaction notices the close and gives up
+	defer p.compactMu.unlock()
+	p.openMu.lock() // waits for a goroutine that is opening the log
+	defer p.openMu.unlock()
+	p.damageMu.lock()
+	defer p.damageMu.unlock()
 	closeCursors(p.takeCursors())
 	return p.log.Load(), true
 }
 
-// end keeps changes from beginning, once those under way have ended; false if
-// that was done before.
-func (p *Partition) end() bool {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
-	p.change.lock()
-	defer p.change.unlock()
+// markClosed waits for the changes under way, and keeps new ones from beginning. It returns false if it was called
+// before.
+func (p *Partition) markClosed() bool {
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	ended := p.mu.closed
@@ -70,23 +46,25 @@ func (p *Partition) Close() error {
 			failed = err
 		}
 	}
+
 	if failed != nil || !p.dirty.Load() {
 		return failed
 	}
 	// Nobody changes the state any more.
 	st := p.state()
-	if p.checkpoints != st.end || p.sinceCkpt > 0 {
-		if err := p.writeState(st.encode(), st.end); err != nil {
+	if p.checkpoints.newest != st.end || p.sinceCheckpoint > 0 {
+		if err := p.checkpoints.write(st.encode(), st.end); err != nil {
 			return err
 		}
 	}
+
 	m := p.meta
 	m.dirty, m.end, m.logStart = false, st.end, p.logStart.Load()
 	return p.writeMeta(m)
 }
 
-// Abort lets go of the log without the marks of a clean close: what becomes of a
-// broker that is killed, and of a partition whose disk failed. Idempotent.
+// Abort closes the log without the marks of a clean close, as a kill would leave it. It is also for a partition whose
+// disk has failed. It may be called again.
 func (p *Partition) Abort() {
 	if l, ok := p.shut(); ok && l != nil {
 		_ = l.Close()

@@ -150,7 +150,7 @@ func TestCompactionEnds(t *testing.T) {
 			go func() { closed <- b.Close() }()
 		}
 		if left >= 50 {
-			for !b.isClosed() { // Close ends what goes on before it waits
+			for !b.isClosed() { // Close makes the compaction give up before it waits for it
 				select {
 				case err := <-closed:
 					closed <- err
@@ -167,7 +167,7 @@ func TestCompactionEnds(t *testing.T) {
 }
 
 // A compaction for which the disk has no space changes nothing, and the partition goes on.
-func TestCompactionWithoutRoom(t *testing.T) {
+func TestCompactionOnAFullDisk(t *testing.T) {
 	full := false
 	b := newBench(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 		if full && op.Kind == vfs.OpCreate {
@@ -192,7 +192,7 @@ func TestCompactionWithoutRoom(t *testing.T) {
 }
 
 // A replica that is made the leader while it copies another's log does not have its own followers begin anew.
-func TestLeaderAmidACopy(t *testing.T) {
+func TestElectedWhileCopying(t *testing.T) {
 	for _, written := range []bool{false, true} {
 		b := newBench(t, vfs.NewMem(), compacting).follow(1)
 		require.NoError(t, b.TruncateFullyAndStartAt(1, 0, 100, nil))
@@ -211,8 +211,8 @@ func TestLeaderAmidACopy(t *testing.T) {
 	}
 }
 
-// compactedHistory plays random operations on a leader's partition that is compacted, and on a follower's that copies
-// it, and keeps beside them every record that was ever appended and not cut.
+// compactedHistory plays random operations on a leader's compacted log and on a follower's copy. Its model has every
+// record that was appended and not truncated.
 type compactedHistory struct {
 	*bench
 	t        *testing.T
@@ -231,9 +231,8 @@ type compactedHistory struct {
 	marks    map[string]int
 }
 
-// TestCompactionHistories: whatever happens to a log that is compacted, the last value of every key is there, nothing
-// else has taken its place, tombstones stay as long as they must, and epochs and producers are those of the log as it
-// was, for a replica that copies it too.
+// Whatever happens to a compacted log, each key keeps its last value, and tombstones stay as long as they must. Epochs
+// and producers stay those of the uncompacted log, also on a replica that copies it.
 //
 // One history again: go test ./mq/internal/storage/partition -run TestCompactionHistories -seeds N
 func TestCompactionHistories(t *testing.T) {
@@ -368,13 +367,13 @@ func (h *compactedHistory) truncate() {
 	h.marks["truncated"]++
 }
 
-// crash loses power, and at times the checkpoints too: all was synced.
+// crash simulates a loss of power after a sync, and sometimes deletes the checkpoints too.
 func (h *compactedHistory) crash() {
 	h.mem = h.mem.CrashClone(h.rng)
 	h.Abort()
 	if h.rng.IntN(2) == 0 {
 		for _, name := range []string{stateFile, oldStateFile} {
-			require.NoError(h.t, removeFile(h.mem, h.path(name)))
+			require.NoError(h.t, removeFile(h.mem, h.dir.path(name)))
 		}
 	}
 	end := h.LEO()
@@ -426,7 +425,7 @@ func (h *compactedHistory) copy() {
 	require.NoError(h.t, f.Flush())
 }
 
-// values is what the records before end amount to.
+// values returns each key's last value among the records before end.
 func values(records []entry, end int64) map[string]entry {
 	m := map[string]entry{}
 	for _, e := range records {

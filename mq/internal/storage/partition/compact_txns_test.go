@@ -68,8 +68,8 @@ func (b *bench) markers() (n int) {
 	return n
 }
 
-// An aborted record takes no other's place, and goes. Its marker stays for as long as a tombstone, and the last one of
-// a producer for good.
+// An aborted record supersedes nothing, and is removed. Its marker stays for as long as a tombstone would, and a
+// producer's last marker stays for good.
 func TestCompactionOfTransactions(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), compacting).lead(1)
 	b.own(1, 0, "a", "1")
@@ -120,8 +120,8 @@ type txnHistory struct {
 	marks    map[string]int
 }
 
-// Whatever is compacted, and when: who reads committed records finds the last committed value of each key, on a replica
-// too, and no transaction is left open.
+// After any compactions, a consumer of committed records finds each key's last committed value, also on a replica. No
+// transaction is left open.
 func TestCompactionsWithTransactions(t *testing.T) {
 	marks := map[string]int{}
 	for seed := range uint64(60) {
@@ -189,12 +189,12 @@ func (h *txnHistory) step() {
 	}
 }
 
-// restart opens the log anew, at times without what was noted of it.
+// restart reopens the log, sometimes without its checkpoints.
 func (h *txnHistory) restart() {
 	require.NoError(h.t, h.Flush())
 	h.Abort()
 	for _, name := range []string{stateFile, oldStateFile}[:h.rng.IntN(3)] {
-		require.NoError(h.t, removeFile(h.fs, h.path(name)))
+		require.NoError(h.t, removeFile(h.fs, h.dir.path(name)))
 	}
 	h.bench.open()
 	h.lead(1)

@@ -1,13 +1,12 @@
 package partition
 
-// compacted is what is known of a log's compaction: part of the meta file. The
-// zero value is that of a log that never was.
+// compacted is the progress of a log's compaction, as the meta file stores it. It is zero for a log that was never
+// compacted.
 type compacted struct {
-	// done: no record below it is superseded by another one below it.
+	// done is the offset below which each key has at most one record.
 	done int64
-	// The values before the tombstones below tombstones were gone at the time
-	// since (milliseconds), so that these tombstones may go DeleteRetention later;
-	// 0: none wait for that.
+	// The tombstones below the offset tombstones may be removed DeleteRetention after the time since, in milliseconds,
+	// when their values were gone. Both are 0 if no tombstone waits.
 	tombstones, since int64
 	// erased: see Partition.Erased.
 	erased int64
@@ -17,18 +16,18 @@ type compacted struct {
 func (c *compacted) fields() []*int64 { return []*int64{&c.done, &c.tombstones, &c.since, &c.erased} }
 
 func (c *compacted) valid() bool {
-	return c.done >= 0 && c.tombstones >= 0 && c.tombstones <= c.done && c.erased >= 0
+	return c.erased >= 0 && 0 <= c.tombstones && c.tombstones <= c.done
 }
 
-// ripe returns the offset below which tombstones have stayed for long enough at now, or 0.
-func (c *compacted) ripe(now, deleteRetention int64) int64 {
+// expiredBelow returns the offset below which tombstones have stayed for long enough at now, or 0.
+func (c *compacted) expiredBelow(now, deleteRetention int64) int64 {
 	if now-c.since < deleteRetention {
 		return 0
 	}
 	return c.tombstones
 }
 
-// cut is what holds when the log ends at end, and others' records may follow.
+// cut returns the progress that is left after the log is truncated to end.
 func (c compacted) cut(end int64) compacted {
 	c.done, c.tombstones, c.erased = min(c.done, end), min(c.tombstones, end), min(c.erased, end)
 	if c.tombstones == 0 {
@@ -37,10 +36,9 @@ func (c compacted) cut(end int64) compacted {
 	return c
 }
 
-// Erased is an offset below which tombstones may be missing. The values that they
-// deleted are gone too, here; a follower whose log ends below Erased may still
-// have them, and would bring them back when it leads. It has to copy the log anew:
-// what it copies has no such value, and its own Erased is the leader's then.
+// Erased returns the offset below which compaction may have removed tombstones. A follower whose log ends below it may
+// still have the values that they deleted, and would bring them back as a leader. Such a follower copies the log anew,
+// and takes over the leader's Erased.
 func (p *Partition) Erased() int64 { return p.erased.Load() }
 
 // DirtyBytes is the size of the full segments that wait to be compacted.
@@ -49,8 +47,8 @@ func (p *Partition) DirtyBytes() (n int64) {
 	if l == nil || !p.settings.Load().Compacts {
 		return 0
 	}
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	for _, s := range l.Segments() {
 		if s.Sealed && int64(s.Last) >= p.meta.done {
 			n += s.Bytes

@@ -1,68 +1,20 @@
 package partition
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-var (
-	// ErrClosed is returned by every call after Close, Abort or Delete.
-	ErrClosed = errors.New("partition: closed")
-	// ErrCorrupt says that the log's content is not what it must be. Damage that
-	// the wal itself finds is wal.ErrCorrupt.
-	ErrCorrupt = errors.New("partition: corrupt log")
-	// ErrTopicID says that the directory holds another topic's partition. It is
-	// to be quarantined, not deleted.
-	ErrTopicID = errors.New("partition: directory belongs to another topic")
-	// ErrFencedEpoch says that the call carries another leader epoch than the
-	// partition's, or that the partition does not lead (or follow) in it.
-	ErrFencedEpoch = errors.New("partition: leader epoch is not the current one")
-	// ErrOffsetOutOfRange says that an offset is below the log start or above
-	// the log end.
-	ErrOffsetOutOfRange = errors.New("partition: offset out of range")
-	// ErrOffsetOrder says that batches for a follower lie below its log's end.
-	ErrOffsetOrder = errors.New("partition: batch below the log's end")
-	// ErrMessageTooLarge says that a batch is longer than MaxMessageBytes.
-	ErrMessageTooLarge = errors.New("partition: batch too large")
-	// ErrInvalidRecord says that a producer may not send such a batch.
-	ErrInvalidRecord = errors.New("partition: invalid record batch")
-	// ErrInvalidTimestamp says that a batch's time is too far from the broker's.
-	ErrInvalidTimestamp = errors.New("partition: timestamp out of range")
-	// ErrUnsupportedCodec says that the batch's codec is none of the protocol's.
-	ErrUnsupportedCodec = errors.New("partition: unsupported compression codec")
-	// ErrUnsupportedMagic says that a batch is not of format version 2.
-	ErrUnsupportedMagic = batch.ErrMagic
-	// ErrOutOfOrderSequence says that a producer's sequence has a gap.
-	ErrOutOfOrderSequence = errors.New("partition: out of order sequence")
-	// ErrInvalidProducerEpoch says that a newer epoch of the producer was seen.
-	ErrInvalidProducerEpoch = errors.New("partition: producer epoch is fenced")
-	// ErrTxnState says that a batch is not of a transaction that is under way.
-	ErrTxnState = errors.New("partition: no such transaction")
-	// ErrCoordinatorFenced says that a marker is an old coordinator's.
-	ErrCoordinatorFenced = errors.New("partition: transaction coordinator is fenced")
-)
-
-// RecordsError names the records for which a batch is refused.
-type RecordsError struct {
-	Records []int32 // by their places in the batch
-	Err     error
-}
-
-func (e *RecordsError) Error() string { return e.Err.Error() }
-func (e *RecordsError) Unwrap() error { return e.Err }
-
 // MaxMessageBytesDefault is Settings.MaxMessageBytes where it is 0: Kafka's
 // message.max.bytes.
 const MaxMessageBytesDefault = 1048588
 
-// SlackBytes is more than a dead letter's headers take; see Settings.MaxMessageBytes.
+// SlackBytes is an upper bound of the headers that a dead letter gains; see Settings.MaxMessageBytes.
 const SlackBytes = 4 << 10
 
 // Settings are what a topic's configuration says about its log; they may change
@@ -80,26 +32,23 @@ type Settings struct {
 	// DecompressedRecordBytesMax bounds each record of a compressed batch that a producer sends
 	// (max.decompressed.message.bytes). 0: no bound.
 	DecompressedRecordBytesMax int
-	// LogAppendTime has the leader stamp batches (message.timestamp.type).
+	// LogAppendTime makes the leader set the batches' timestamps (message.timestamp.type).
 	LogAppendTime bool
-	// Compacts has records without a key refused, and Compact remove those that
-	// later ones supersede (cleanup.policy).
+	// Compacts makes the log refuse records without a key, and lets Compact remove superseded ones (cleanup.policy).
 	Compacts bool
 	// Compaction says when and how, if Compacts is set.
 	Compaction Compaction
-	// SegmentBytes and SegmentMillis are the size and the age at which a segment
-	// is followed by another (segment.bytes, segment.ms). 0: the wal's default,
-	// and no bound. On a vfs.Mem a segment is of 4 MiB at most.
+	// SegmentBytes and SegmentMillis are the size and the age at which a new segment begins (segment.bytes,
+	// segment.ms). A size of 0 is the wal's default, and an age of 0 is no bound. On a vfs.Mem a segment has 4 MiB at
+	// most.
 	SegmentBytes  int64
 	SegmentMillis int64
 	// A record is refused if its timestamp is at least TooOld milliseconds before the leader's time, or at least TooNew
 	// after it (message.timestamp.before.max.ms and .after.max.ms, plus one). 0: no bound.
 	TooOld, TooNew int64
-	// FlushMessages is after how many records a sync is asked for
-	// (flush.messages). 0 and 1: after every append, and SyncedEnd is what is
-	// synced. Above: the page cache counts, SyncedEnd is the log end, but
-	// that the first records of a new segment wait until the next process would
-	// find it.
+	// FlushMessages is the number of records between two syncs (flush.messages). With 0 or 1, every append is synced
+	// before SyncedEnd covers it. A higher value relaxes flush: SyncedEnd then covers records that are only in the page
+	// cache, as soon as the next process would find their segment.
 	FlushMessages int64
 	// RetentionBytes and RetentionMillis bound the log, in whole segments, when
 	// ApplyRetention is called. 0 or less: no bound.
@@ -113,14 +62,13 @@ type Settings struct {
 // Compaction is what a topic's configuration says about its compaction; times are
 // in milliseconds.
 type Compaction struct {
-	// DirtyRatio is the share of the log that must not have been compacted yet
-	// for it to be worth the while (min.cleanable.dirty.ratio).
+	// DirtyRatio is the uncompacted share of the log above which compaction is due (min.cleanable.dirty.ratio).
 	DirtyRatio float64
-	// LagMin is for how long records stay in any case (min.compaction.lag.ms),
-	// LagMax after what time they are compacted in any case; 0: no bound.
+	// LagMin is how long a record stays uncompacted at least (min.compaction.lag.ms), and LagMax at most
+	// (max.compaction.lag.ms). 0 is no bound.
 	LagMin, LagMax int64
-	// DeleteRetention is how long a tombstone stays once the values before it
-	// are gone, for readers that have seen these (delete.retention.ms).
+	// DeleteRetention is how long a tombstone stays after its key's values were removed, so that consumers who have
+	// read those values see it (delete.retention.ms).
 	DeleteRetention int64
 	// MergeSpan bounds the time between the first and the last append of segments that are merged into one; 0: no
 	// bound. A segment that kept taking in newer records would never be old enough for retention.
@@ -130,7 +78,7 @@ type Compaction struct {
 	recordsMax uint64
 }
 
-// durable says that a batch counts once it is synced.
+// durable reports whether a batch must be synced before it is acknowledged.
 func (s *Settings) durable() bool { return s.FlushMessages <= 1 }
 
 func (s *Settings) maxMessageBytes() int {
@@ -140,13 +88,15 @@ func (s *Settings) maxMessageBytes() int {
 	return s.MaxMessageBytes
 }
 
-// Config says where a partition lives and whom it tells.
+// Config says where a partition is stored, and holds its callbacks. Each callback may be nil. It must be quick, and
+// must not call methods that change the partition.
 type Config struct {
 	// Dir is the partition's own directory. It is created at the first append.
 	Dir string
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
-	// Pack, which is FS then, may keep the directory in its journal while that is small; nil: none does.
+	// Pack, unless it is nil, may keep the directory in its journal while the partition is small. FS must then lead to
+	// Pack.
 	Pack *packfs.FS
 	// Flusher is shared by the partitions of a data directory; nil: one of the
 	// log's own.
@@ -155,19 +105,17 @@ type Config struct {
 	TopicID [16]byte
 	// Settings may be changed later by Configure.
 	Settings Settings
-	// OnSynced is called after SyncedEnd has advanced to end, by the flusher or
-	// an appending goroutine; of two calls at once the one with the lower end may
-	// come last, so use SyncedEnd. It must be quick and must not call methods
-	// that change the partition. nil: nobody.
+	// OnSynced is called after SyncedEnd has advanced to end, by the flusher or an appending goroutine. Concurrent
+	// calls may arrive out of order, so the callee should read SyncedEnd.
 	OnSynced func(end int64)
-	// OnError is called once, when a write or sync has failed: the partition
-	// takes no more appends until it is opened anew. Same rules. nil: nobody.
+	// OnError is called once, when a write or sync has failed. The partition takes no more appends until it is opened
+	// anew.
 	OnError func(err error)
-	// OnDiscard is called when records have left the log, so that Erase has work to do. Same rules. nil: nobody.
+	// OnDiscard is called when records have left the log, so that Erase has work to do.
 	OnDiscard func()
 	// Clock dates the appends; nil: the wall clock.
 	Clock *clock.Clock
-	// Logger gets what recovery found; nil: nobody.
+	// Logger may be nil.
 	Logger *slog.Logger
 }
 

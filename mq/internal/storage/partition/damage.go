@@ -27,8 +27,8 @@ func Create(cfg Config) error {
 	return vfs.WriteFile(cfg.FS, filepath.Join(cfg.Dir, metaFile), m.encode())
 }
 
-// Damage returns the cause that the partition's mark names, or nil if it has no mark. An error means that it
-// could not look.
+// Damage returns the cause that the partition's mark names, or nil if it has no mark. err says that the mark could not
+// be read.
 func (p *Partition) Damage() (cause, err error) {
 	err = p.withMark(func(fsys vfs.FS, name string) error {
 		text, err := vfs.ReadFile(fsys, name, smallFileMax)
@@ -61,10 +61,10 @@ func (p *Partition) ClearDamage() error { return p.withMark(removeFile) }
 
 // withMark calls fn with the name of the mark, unless the partition is closed.
 func (p *Partition) withMark(fn func(fsys vfs.FS, name string) error) error {
-	p.marking.lock()
-	defer p.marking.unlock()
+	p.damageMu.lock()
+	defer p.damageMu.unlock()
 	p.mu.Lock()
-	fsys, name, closed := p.cfg.FS, p.path(DamagedFile), p.mu.closed
+	fsys, name, closed := p.cfg.FS, p.dir.path(DamagedFile), p.mu.closed
 	p.mu.Unlock()
 	if closed {
 		return ErrClosed
@@ -100,6 +100,7 @@ func (p *Partition) Scrub(from int64, bytesMax int) (next, read int64, err error
 	if err != nil {
 		return from, 0, err
 	}
+
 	key, read, err := l.Scrub(uint64(from), bytesMax)
 	switch {
 	case errors.Is(err, io.EOF):
@@ -114,18 +115,19 @@ func (p *Partition) Scrub(from int64, bytesMax int) (next, read int64, err error
 
 // HasFiles reports whether the partition has a directory, and packed whether that is in a journal.
 func (p *Partition) HasFiles() (has, packed bool) {
-	p.change.lock()
-	defer p.change.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	return p.exists, p.cfg.Pack.Find(p.cfg.Dir) != nil
 }
 
 // mendFiles replaces the damaged files beside the log.
 func (p *Partition) mendFiles() error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	if has, _ := p.HasFiles(); !has || p.usable() != nil {
 		return p.usable()
 	}
+
 	for _, f := range []struct {
 		name   string
 		needed bool
@@ -133,24 +135,24 @@ func (p *Partition) mendFiles() error {
 		mend   func() error
 	}{
 		{metaFile, true, errorOf(decodeMeta), func() error { return p.writeMeta(p.meta) }},
-		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(p.cfg.FS, p.path(oldStateFile)) }},
+		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(p.cfg.FS, p.dir.path(oldStateFile)) }},
 		{stateFile, false, errorOf(decodeState), func() error {
-			p.checkpoints = -1 // the damaged file must not replace the older checkpoint
-			return p.writeState(p.state().encode(), p.state().end)
+			p.checkpoints.newest = -1 // the damaged file must not replace the older checkpoint
+			return p.checkpoints.write(p.state().encode(), p.state().end)
 		}},
-		{agesFile, false, errorOf(decodeAges), p.mendAges},
-		{inheritedFile, false, errorOf(decodeInherited), func() error { return p.saveInherited(p.state().producersBelow(p.logStart.Load())) }},
+		{agesFile, false, errorOf(decodeAges), p.ages.rewrite},
+		{inheritedFile, false, errorOf(decodeInherited), func() error { return p.dir.saveInherited(p.state().producersBelow(p.logStart.Load())) }},
 	} {
-		b, err := vfs.ReadFile(p.cfg.FS, p.path(f.name), stateFileMax)
+		b, err := vfs.ReadFile(p.cfg.FS, p.dir.path(f.name), stateFileMax)
 		if err == nil {
 			err = f.decode(b)
 		}
 		switch missing := errors.Is(err, fs.ErrNotExist); {
 		case missing && f.needed, IsDamage(err):
-			p.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", p.path(f.name), "err", err)
-			p.change.lock()
+			p.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", p.dir.path(f.name), "err", err)
+			p.changeMu.lock()
 			err = f.mend()
-			p.change.unlock()
+			p.changeMu.unlock()
 		case missing:
 			err = nil
 		}
@@ -166,14 +168,4 @@ func errorOf[T any](decode func([]byte) (T, error)) func([]byte) error {
 		_, err := decode(b)
 		return err
 	}
-}
-
-// mendAges writes the ages that are in memory; none, if the file was damaged before it was read.
-func (p *Partition) mendAges() error {
-	p.aging.lock()
-	defer p.aging.unlock()
-	if a := p.ages.Load(); a != nil {
-		return vfs.WriteFile(p.cfg.FS, p.path(agesFile), a.encode())
-	}
-	return removeFile(p.cfg.FS, p.path(agesFile))
 }

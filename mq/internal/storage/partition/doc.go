@@ -2,9 +2,8 @@
 // batches in a wal.Log, keyed by base offset, in the form in which they
 // arrived.
 //
-// A Partition knows offsets, leader epochs and producers; it does not know the
-// high watermark, the in-sync replicas or the other replicas, which are
-// mq/internal/replication/replicastate's.
+// A Partition knows offsets, leader epochs and producers. The high watermark and the other replicas belong to package
+// replicastate.
 //
 // # Use
 //
@@ -15,21 +14,18 @@
 // Every append and truncation carries the epoch it belongs to, and is refused in
 // any other. Config.OnSynced tells how far the log is durable.
 //
-// A transaction's first batch needs a number from [Partition.Guard] that was asked for
-// before its coordinator confirmed the transaction; [Partition.AppendMarker] ends it.
-// [Partition.LastStable] and [Partition.ReadCommitted] are for who reads only committed
-// records.
+// The first batch of a transaction needs a number from [Partition.Guard], which the caller takes before it asks the
+// coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction. [Partition.LastStable] and
+// [Partition.ReadCommitted] serve consumers that read only committed records.
 //
 // # State and log
 //
-// Leader epochs, the last batches of every producer, open and aborted transactions
-// and the sparse time index are a function of the batches in the log: applying the headers in order
-// rebuilds them. Checkpoints of them only save time; one that is missing,
-// damaged or ahead of the log is ignored, and before the log is truncated those
-// above the cut are removed. Compaction ([Partition.Compact]) keeps the headers
-// that this takes. The one thing that is not in the batches is the
-// start of an epoch in which nothing has been appended; it matters only to the
-// leader of that epoch, who records it anew.
+// The state consists of the leader epochs, each producer's last batches, the open and aborted transactions, and a
+// sparse time index. Invariant: replaying the batches' headers in order rebuilds it. So checkpoints of the state only
+// save time. Open ignores a checkpoint that is missing, damaged or ahead of the log, and a truncation first removes the
+// checkpoints above the new end. Compaction keeps the headers that a replay needs.
+//
+// The one exception is the start of an epoch without batches. Only that epoch's leader needs it, and records it anew.
 //
 // Producers outlive their batches. A checkpoint is written before batches are deleted, and a follower that starts over
 // gets [Partition.ProducersBelow] from its leader.
@@ -46,37 +42,18 @@
 //	damaged     the mark of known damage, with its cause
 //	log/        the wal, whose manifest has each segment's first and last append
 //
-// A clean Close leaves a checkpoint at the log end and says so in meta, so that
-// the next Open need not touch the log. meta is marked again before the first
-// change to the log: [Partition.Unclean] tells the next run.
+// A clean Close leaves a checkpoint at the log end and says so in meta, so that the next Open need not touch the log.
+// Before the first change to the log, meta is marked as dirty. [Partition.Unclean] reports whether Open has found that
+// mark.
 //
 // # Concurrency
 //
-// All methods may be called concurrently. Changes go one at a time, through a
-// ioMutex that no reader waits for; no other mutex is held across I/O.
+// All methods may be called concurrently. Changes take turns through ioMutexes, for which readers of an open log do not
+// wait. No other mutex is held across I/O. The Partition takes the locks, and its parts hold the rules:
 //
-// # Pins
-//
-// A [Pin] keeps a log's batches on disk for a backup, while the log start moves on. Compaction and erasure wait for it.
-//
-// # Erasure
-//
-// Records that have left the log may still be in its files. [Partition.Erase] removes the wal's leftovers, and replaces
-// the segments that begin below the log start with copies that lack those records. Below the log start such a copy has
-// only markers and batches without records: the last five of each producer, and the last of all. So a replay gives the
-// epochs and producers that it gave before.
-//
-// # Compaction
-//
-// Compaction works on sealed segments below the high watermark, the last one included. One pass over the new records
-// finds the last of each key, for a million keys at most. A second writes what stays to new segments, which replace the
-// old ones in one step.
-//
-//   - An emptied batch keeps its header if it is the first of a leader epoch, among a producer's last five, or the
-//     log's last. So epochs, sequences and the log end reach a replica that copies the log later, without a file that
-//     would have to travel too.
-//   - A tombstone goes delete.retention.ms after the values before it. A follower that missed it would keep the value,
-//     so fetch responses carry [Partition.Erased], and a follower whose log ends below that copies the log anew.
-//   - Aborted records go with the next run and supersede nothing. A marker goes like a tombstone once nothing is left
-//     of its transaction, but a producer's last one stays.
+//	producers.go, guard.go, txns.go    sequences, and the beginning and end of transactions
+//	checkpoints.go, ages.go            the files beside the log
+//	compact.go, compaction.go          compaction
+//	erase.go, erase_head.go            the removal of deleted records from the files
+//	pin.go, move.go                    backups, and moves to another directory
 package partition

@@ -8,8 +8,8 @@ type epochStart struct {
 	Start int64
 }
 
-// epochs is the leader epoch cache: epochs and starts strictly increase, but
-// that the last epoch may have nothing in it yet. See KIP-101 and KIP-279.
+// epochs is the leader epoch cache (KIP-101, KIP-279). Epochs and their starts strictly increase. Only the last epoch
+// may be without batches.
 type epochs []epochStart
 
 // latest returns the last epoch, -1 if there is none.
@@ -20,11 +20,9 @@ func (e epochs) latest() int32 {
 	return e[len(e)-1].Epoch
 }
 
-// assign records that epoch begins at start, unless it is the latest already.
-// Epochs that turn out to have nothing in them go, later ones too: a replica may
-// have led in an epoch, appended nothing, and now follow a leader whose records
-// of an earlier epoch go on here. The caller has made sure that epoch is not
-// below the latest of the others.
+// assign records that an epoch begins at start, unless it is the latest already. It first drops the epochs without
+// batches, even higher ones: a replica may have led without appending, and now copies records of an earlier epoch. The
+// caller has checked that no remaining epoch is higher.
 func (e epochs) assign(epoch int32, start int64) epochs {
 	e = e.truncateEnd(start)
 	if len(e) > 0 && e.latest() == epoch {
@@ -41,7 +39,8 @@ func (e epochs) truncateEnd(end int64) epochs {
 	return e
 }
 
-// truncateStart makes the epoch that start is in the first, beginning there.
+// truncateStart drops the epochs that end at or below start, and lets the first remaining one begin there at the
+// earliest.
 func (e epochs) truncateStart(start int64) epochs {
 	i := 0
 	for i+1 < len(e) && e[i+1].Start <= start {
@@ -54,9 +53,7 @@ func (e epochs) truncateStart(start int64) epochs {
 	return e
 }
 
-// endFor answers OffsetForLeaderEpoch: the largest epoch at or below the one
-// asked for, and where it ends. (-1, -1) if that cannot be told: the asked epoch
-// is newer than all here. An epoch older than all here ends where the log begins.
+// endFor implements Partition.EndOffsetFor.
 func (e epochs) endFor(epoch int32, leo int64) (int32, int64) {
 	if len(e) == 0 || epoch < 0 || epoch > e.latest() {
 		return -1, -1
@@ -72,8 +69,7 @@ func (e epochs) endFor(epoch int32, leo int64) (int32, int64) {
 	return epoch, e[0].Start
 }
 
-// at returns the epoch in which what is at offset was or will be written, -1 if
-// it is older than all.
+// at returns the epoch of an offset, or -1 if the offset lies before the first epoch.
 func (e epochs) at(offset int64) int32 {
 	for i := len(e) - 1; i >= 0; i-- {
 		if e[i].Start <= offset {

@@ -65,10 +65,9 @@ func TestEndOffsetFor(t *testing.T) {
 	ask(7, -1, -1)
 }
 
-// A replica led in an epoch and appended nothing. The leader that it follows now
-// has records of an earlier epoch behind its end: they are taken, and the empty
-// epoch goes.
-func TestEmptyEpochGivesWay(t *testing.T) {
+// A replica led in an epoch and appended nothing. Its new leader has further records of an earlier epoch. The replica
+// appends them, and drops the empty epoch.
+func TestEmptyEpochIsDropped(t *testing.T) {
 	leader, b := newBench(t, vfs.NewMem(), nil), newBench(t, vfs.NewMem(), nil)
 	leader.lead(3)
 	leader.add(3, plain(10, 1, 0))
@@ -162,8 +161,7 @@ func TestTruncateTo(t *testing.T) {
 	}
 }
 
-// TestTruncateUsesCheckpoints: those above the cut are gone before the log is cut
-// (K25), the one below saves the replay from the beginning.
+// A truncation first removes the checkpoints above the new end (K25). It replays from the checkpoint below.
 func TestTruncateUsesCheckpoints(t *testing.T) {
 	fsys := vfs.NewMem()
 	b := newBench(t, fsys, nil).lead(1)
@@ -203,7 +201,7 @@ func TestTruncateUsesCheckpoints(t *testing.T) {
 	require.ErrorIs(t, err, ErrOffsetOutOfRange)
 }
 
-func TestTruncateOddities(t *testing.T) {
+func TestTruncateEdgeCases(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(1)
 	b.add(1, plain(5, 10, 0))
 	b.lead(3)

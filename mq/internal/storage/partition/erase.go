@@ -8,11 +8,19 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// Records that have left the log may still be in its files, and file.delete.delay.ms bounds for how long. Such records
+// are called dead here. Invariant: after erasure, a replay gives the same epochs and producers as before.
+//
+//  1. Erase waits for Settings.EraseWait, since retention often frees the segment anyway.
+//  2. It replaces the head, which is the segments that begin below the log start, with a copy (erase_head.go). Below
+//     the log start the copy has only markers and empty batches: the last ones of each producer, and the last of all.
+//  3. It purges the wal's leftover files.
+
 // eraseWaitMax keeps EraseWait within the range of a time.Duration.
 const eraseWaitMax = 100 * 365 * 24 * time.Hour
 
-// EraseWait returns how long dead bytes are left in one place, in the hope that appends and retention dispose of them.
-// They may pass through three: the segment that holds the log start, the wal's spare file, and the journal of packed
+// EraseWait returns how long dead records are left in one place. It is a third of the delay, because they may pass
+// through three places: the segment that holds the log start, the wal's spare file, and the journal of packed
 // partitions.
 func (s *Settings) EraseWait() time.Duration {
 	return time.Duration(min(s.DeleteDelay/3, eraseWaitMax.Milliseconds())) * time.Millisecond
@@ -35,27 +43,29 @@ func (p *Partition) discarded() {
 	}
 }
 
-// Erase takes the records that the log no longer has out of its files, once they have been there for
-// Settings.EraseWait. The first call after Open does not wait. It reports whether something is left, for which the
-// caller calls again soon; otherwise Config.OnDiscard tells when to.
+// Erase removes dead records from the log's files, once they have been dead for Settings.EraseWait. The first call
+// after Open does not wait. If it returns true, work is left and the caller calls it again soon. Otherwise the caller
+// waits for Config.OnDiscard.
 //
 // Appends and reads continue. After an error or a crash the log has the same records, epochs and producers.
 func (p *Partition) Erase(budget packfs.Budget) (left bool, err error) {
-	if !p.compacting.tryLock() {
+	if !p.compactMu.tryLock() {
 		return true, nil
 	}
-	defer p.compacting.unlock()
-	p.change.lock()
+	defer p.compactMu.unlock()
+
+	p.changeMu.lock()
 	p.mu.Lock()
 	exists, start, gen := p.exists, p.logStart.Load(), p.mu.gen
 	p.mu.Unlock()
-	p.change.unlock()
+	p.changeMu.unlock()
 	if err := p.usable(); err != nil {
 		return false, err
 	}
 	if p.pinnedFrom() < start {
 		return true, nil
 	}
+
 	e := &p.erasure
 	if e.gen != gen {
 		e.gen, e.done, e.waiting = gen, 0, min(e.waiting, start)
@@ -63,6 +73,7 @@ func (p *Partition) Erase(budget packfs.Budget) (left bool, err error) {
 	if exists {
 		left, err = p.erase(start, budget)
 	}
+
 	switch {
 	case errors.Is(err, wal.ErrPoisoned):
 		return false, p.fail(err)
@@ -84,12 +95,14 @@ func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err err
 	if err != nil {
 		return true, err
 	}
+
 	e, wait := &p.erasure, time.Duration(0)
 	if e.begun {
 		wait = p.settings.Load().EraseWait()
 	}
 	first, ok := l.First()
-	if left = ok && start > max(int64(first), e.done); left {
+	left = ok && start > max(int64(first), e.done)
+	if left {
 		if e.waiting <= max(int64(first), e.done) { // the records that waited have gone with their segment
 			e.waiting, e.since = start, time.Now()
 		}
@@ -103,6 +116,7 @@ func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err err
 			}
 		}
 	}
+
 	more, failed := l.Purge(wait)
 	return left || more, errors.Join(err, failed)
 }
@@ -110,8 +124,8 @@ func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err err
 // eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
 // was all there is to do.
 func (p *Partition) eraseUnopened(start int64, budget packfs.Budget) (done bool, err error) {
-	p.opening.lock()
-	defer p.opening.unlock()
+	p.openMu.lock()
+	defer p.openMu.unlock()
 	if p.log.Load() != nil {
 		return false, nil
 	}
@@ -122,7 +136,95 @@ func (p *Partition) eraseUnopened(start int64, budget packfs.Budget) (done bool,
 	_, err = l.Purge(0)
 	dead := false
 	if err == nil {
-		dead, err = p.hasDead(l, start, budget)
+		dead, err = logHead{l, start, budget, p.isClosed}.hasDead()
 	}
 	return !dead, errors.Join(err, l.Close())
+}
+
+// eraseHead replaces the segments that hold records below start, and reports whether there were any.
+func (p *Partition) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewritten bool, err error) {
+	head := logHead{l, start, budget, p.isClosed}
+	if dead, err := head.hasDead(); !dead || err != nil {
+		return false, err
+	}
+	if err := budget.Reserve(0); err != nil {
+		return false, err
+	}
+	if err := p.markDirty(); err != nil {
+		return false, err
+	}
+
+	r, err := replaceHead(l, start)
+	if err != nil {
+		return false, err
+	}
+	defer r.Abort()
+	p.mu.Lock()
+	stubs := newStubs(p.mu.st.producers)
+	p.mu.Unlock()
+	if err := head.copyTo(r, stubs); err != nil {
+		return false, err
+	}
+	err = p.commitHead(l, r, start)
+	return err == nil, err
+}
+
+// commitHead swaps the replacement in, unless the log was truncated since Erase began.
+func (p *Partition) commitHead(l *wal.Log, r *wal.Replacement, start int64) error {
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
+	p.mu.Lock()
+	truncated := p.mu.gen != p.erasure.gen
+	p.mu.Unlock()
+	if truncated {
+		return wal.ErrGone
+	}
+
+	// The last checkpoint may end with a batch that is removed now. It would become unusable, and the producers of
+	// deleted segments would be lost with it.
+	if err := p.checkpointNow(); err != nil {
+		return err
+	}
+	if err := p.advanceInherited(start); err != nil {
+		return err
+	}
+
+	if err := r.Commit(); err != nil {
+		return err
+	}
+	closeCursors(p.takeCursors())
+	if reduced, err := p.rereadLast(l, start); !reduced || err != nil {
+		return err
+	}
+	return p.checkpointNow() // earlier releases would ignore a checkpoint with the old checksum
+}
+
+// advanceInherited brings the inherited producers up to start. Otherwise the file might show a transaction as open
+// whose marker is about to be removed.
+func (p *Partition) advanceInherited(start int64) error {
+	if old := p.dir.loadInherited(); len(old.producers) == 0 || old.below >= start {
+		return nil
+	}
+	p.mu.Lock()
+	now := p.mu.st.producersBelow(start)
+	p.mu.Unlock()
+	return p.dir.saveInherited(now)
+}
+
+// rereadLast updates the state's checksum of the last batch if that begins below start, and reports whether it does.
+func (p *Partition) rereadLast(l *wal.Log, start int64) (bool, error) {
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
+	st := p.state()
+	if st.lastBase >= start {
+		return false, nil
+	}
+	h, err := headerAt(l, st.lastBase)
+	if err != nil {
+		return false, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	st.lastCRC = h.CRC
+	return true, nil
 }

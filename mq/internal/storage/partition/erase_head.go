@@ -3,8 +3,6 @@ package partition
 import (
 	"bytes"
 	"cmp"
-	"errors"
-	"io"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -20,32 +18,6 @@ const (
 	headPieceMin = 1 << 20
 )
 
-// eachBatch calls fn with the log's batches from the first on that begin below an offset, until fn returns false.
-func (p *Partition) eachBatch(l *wal.Log, below int64, budget packfs.Budget, fn func(h *batch.Header, b []byte) (bool, error)) error {
-	r := l.NewReader(0)
-	defer r.Close()
-	for !p.isClosed() {
-		rec, err := r.Next()
-		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(below)) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		h, err := recordHeader(rec)
-		if err != nil {
-			return err
-		}
-		if more, err := fn(&h, rec.Payload); !more || err != nil {
-			return err
-		}
-		if err := budget.Pace(len(rec.Payload)); err != nil {
-			return err
-		}
-	}
-	return ErrClosed
-}
-
 // withoutDead returns a batch without its records below start, and whether it had any. Markers stay, and so does a
 // batch that reaches above start and cannot be decoded.
 func withoutDead(h *batch.Header, b []byte, start int64) ([]byte, bool) {
@@ -55,6 +27,7 @@ func withoutDead(h *batch.Header, b []byte, start int64) ([]byte, bool) {
 	case h.NextOffset() <= start:
 		return batch.AppendReduced(nil, *h, nil, batch.None, 0, 0), true
 	}
+
 	section, use := batch.Section(b), batch.None
 	if h.Codec() != batch.None {
 		var err error
@@ -66,6 +39,7 @@ func withoutDead(h *batch.Header, b []byte, start int64) ([]byte, bool) {
 	if err != nil || n == h.Count {
 		return b, false
 	}
+
 	if n > 0 && h.Codec() != batch.None {
 		if packed, err := codec.Compress(nil, records, h.Codec(), 0); err == nil && len(packed) < len(records) {
 			use, records = h.Codec(), packed
@@ -74,39 +48,24 @@ func withoutDead(h *batch.Header, b []byte, start int64) ([]byte, bool) {
 	return batch.AppendReduced(nil, *h, records, use, n, latest), true
 }
 
-// hasDead reports whether the log's segments hold records below start.
-func (p *Partition) hasDead(l *wal.Log, start int64, budget packfs.Budget) (dead bool, err error) {
-	if first, ok := l.First(); !ok || int64(first) >= start {
+// logHead is the segments of a log that begin below the log start.
+type logHead struct {
+	log    *wal.Log
+	start  int64
+	budget packfs.Budget
+	closed func() bool // reports whether the work must be given up
+}
+
+// hasDead reports whether the segments hold records below the log start.
+func (head logHead) hasDead() (dead bool, err error) {
+	if first, ok := head.log.First(); !ok || int64(first) >= head.start {
 		return false, nil
 	}
-	err = p.eachBatch(l, start, budget, func(h *batch.Header, b []byte) (bool, error) {
-		_, dead = withoutDead(h, b, start)
+	err = eachBatch(head.log, Range{0, head.start}, head.closed, head.budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
+		_, dead = withoutDead(h, b, head.start)
 		return !dead, nil
 	})
 	return dead, err
-}
-
-// eraseHead replaces the segments that hold records below start, and reports whether there were any.
-func (p *Partition) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewritten bool, err error) {
-	if dead, err := p.hasDead(l, start, budget); !dead || err != nil {
-		return false, err
-	}
-	if err := budget.Reserve(0); err != nil {
-		return false, err
-	}
-	if err := p.markDirty(); err != nil {
-		return false, err
-	}
-	r, err := replaceHead(l, start)
-	if err != nil {
-		return false, err
-	}
-	defer r.Abort()
-	if err := p.copyHead(l, r, start, budget); err != nil {
-		return false, err
-	}
-	err = p.commitHead(l, r, start)
-	return err == nil, err
 }
 
 // replaceHead begins the replacement of the segments that begin below start. It seals the active one if that is among
@@ -117,6 +76,7 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 	if i := slices.IndexFunc(all, func(s wal.SegmentInfo) bool { return int64(s.First) >= start }); i >= 0 {
 		n = i
 	}
+
 	switch n {
 	case 0:
 		return nil, wal.ErrGone
@@ -139,13 +99,14 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 	return r, nil
 }
 
-// copyHead fills the replacement: first what stays of the batches below start, then all others.
-func (p *Partition) copyHead(l *wal.Log, r *wal.Replacement, start int64, budget packfs.Budget) error {
+// copyTo fills the replacement: first with the stubs of the batches below the log start, then with all other batches.
+func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
+	start, budget := head.start, head.budget
 	run, rest := r.Segments(), int64(0)
 	for _, s := range run {
 		rest += s.Bytes
 	}
-	stubs := p.newStubs()
+
 	beginCopy := func() error {
 		if stubs == nil {
 			return nil
@@ -158,7 +119,9 @@ func (p *Partition) copyHead(l *wal.Log, r *wal.Replacement, start int64, budget
 		}
 		return r.Append(records...)
 	}
-	err := p.eachBatch(l, int64(run[len(run)-1].Last)+1, budget, func(h *batch.Header, b []byte) (bool, error) {
+
+	replaced := Range{0, int64(run[len(run)-1].Last) + 1}
+	err := eachBatch(head.log, replaced, head.closed, budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
 		kept, _ := withoutDead(h, b, start)
 		rec := wal.Record{Key: uint64(h.BaseOffset), Payload: kept}
 		if stubs != nil && h.NextOffset() <= start {
@@ -175,71 +138,6 @@ func (p *Partition) copyHead(l *wal.Log, r *wal.Replacement, start int64, budget
 		return err
 	}
 	return beginCopy()
-}
-
-// commitHead swaps the replacement in, unless the log was truncated since Erase began.
-func (p *Partition) commitHead(l *wal.Log, r *wal.Replacement, start int64) error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
-	p.mu.Lock()
-	truncated := p.mu.gen != p.erasure.gen
-	p.mu.Unlock()
-	if truncated {
-		return wal.ErrGone
-	}
-	// The last checkpoint may end with a batch that goes now, and know producers of segments that went before.
-	if err := p.checkpointNow(); err != nil {
-		return err
-	}
-	if err := p.advanceInherited(start); err != nil {
-		return err
-	}
-	if err := r.Commit(); err != nil {
-		return err
-	}
-	closeCursors(p.takeCursors())
-	if reduced, err := p.rereadLast(l, start); !reduced || err != nil {
-		return err
-	}
-	return p.checkpointNow() // earlier releases ignore one with the old checksum
-}
-
-// advanceInherited brings the inherited producers up to start. Otherwise one might have a transaction open whose marker
-// is about to go.
-func (p *Partition) advanceInherited(start int64) error {
-	if old := p.loadInherited(); len(old.producers) == 0 || old.below >= start {
-		return nil
-	}
-	p.mu.Lock()
-	now := p.mu.st.producersBelow(start)
-	p.mu.Unlock()
-	return p.saveInherited(now)
-}
-
-// rereadLast updates the state's checksum of the last batch if that begins below start, and reports whether it does.
-func (p *Partition) rereadLast(l *wal.Log, start int64) (bool, error) {
-	p.change.lock()
-	defer p.change.unlock()
-	st := p.state()
-	if st.lastBase >= start {
-		return false, nil
-	}
-	h, err := headerAt(l, st.lastBase)
-	if err != nil {
-		return false, err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	st.lastCRC = h.CRC
-	return true, nil
-}
-
-// checkpointNow writes a checkpoint even if nothing was appended since the last. The caller holds upkeep.
-func (p *Partition) checkpointNow() error {
-	p.change.lock()
-	p.sinceCkpt = max(p.sinceCkpt, 1)
-	p.change.unlock()
-	return p.checkpoint(1)
 }
 
 // stubsMax is how many batches of a producer stay below the log start: those of its window, each with a marker.
@@ -263,11 +161,9 @@ type stub struct {
 }
 
 // newStubs prepares for the producers that the log remembers.
-func (p *Partition) newStubs() *stubs {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	s := &stubs{producers: make(map[int64]*producerStubs, len(p.mu.st.producers))}
-	for id := range p.mu.st.producers {
+func newStubs(producers producerTable) *stubs {
+	s := &stubs{producers: make(map[int64]*producerStubs, len(producers))}
+	for id := range producers {
 		s.producers[id] = &producerStubs{}
 	}
 	return s

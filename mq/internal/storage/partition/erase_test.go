@@ -57,11 +57,11 @@ func numbered(s batch.Spec, base int64, n int) []byte {
 
 // inFiles returns the offsets below end whose values are somewhere in the log's files.
 func (b *bench) inFiles(end int64) (offsets []int64) {
-	names, err := b.fs.ReadDir(b.path(logDir))
+	names, err := b.fs.ReadDir(b.dir.path(logDir))
 	require.NoError(b.tb, err)
 	var all []byte
 	for _, name := range names {
-		data, err := vfs.ReadFile(b.fs, b.path(logDir+"/"+name), 1<<30)
+		data, err := vfs.ReadFile(b.fs, b.dir.path(logDir+"/"+name), 1<<30)
 		require.NoError(b.tb, err)
 		all = append(all, data...)
 	}
@@ -180,7 +180,7 @@ func TestErase(t *testing.T) {
 		b.eraseAll()
 		require.Nil(t, b.log.Load(), "a log with nothing to erase stays closed")
 		require.Equal(t, want, b.observe(), start)
-		require.NoError(t, b.dropCheckpoints(-1))
+		require.NoError(t, b.checkpoints.dropAbove(-1))
 		b.crash(recycling{disk.Clone()})
 		require.Equal(t, want, b.observe(), start)
 		require.EqualValues(t, 53, b.lead(3).add(3, plain(1, 1, 1)).BaseOffset)
@@ -323,7 +323,7 @@ func TestEraseInheritedTransaction(t *testing.T) {
 	b.forgetProducers(56)
 	require.NoError(t, b.DeleteRecordsBefore(57))
 	b.eraseAll()
-	require.NoError(t, b.dropCheckpoints(-1))
+	require.NoError(t, b.checkpoints.dropAbove(-1))
 	b.crash(disk.Clone())
 	require.EqualValues(t, 58, b.LastStable(58))
 }
@@ -344,7 +344,7 @@ func TestEraseWaits(t *testing.T) {
 		b.eraseAll()
 		waits(10)
 		testwait.Sleep(19 * time.Second)
-		waits(20) // which does not put off the first ones
+		waits(20) // this does not delay the erasure of the first records
 		testwait.Sleep(time.Second)
 		b.eraseAll()
 		waits(30)

@@ -16,19 +16,18 @@ type segmentTime struct {
 	start   int64  // the log start offset; batches below it do not count
 	next    int64  // the offset up to which it has been read
 	largest int64
-	untimed bool // a batch counts as appended last: it has no timestamp, or a later one that does not count
+	untimed bool // some batch has no usable timestamp, and is dated to the segment's last append
 	warned  bool
 }
 
 // warnAhead is by how many milliseconds a stored timestamp must be ahead of its append for a warning.
 const warnAhead = 60_000
 
-// expired says, under upkeep, whether all records of a segment are from before the
-// cutoff; next is the first offset after it.
+// expired reports whether all records of a segment are older than the cutoff. next is the first offset after the
+// segment. The caller holds upkeepMu.
 //
-// As a rule the time index tells. But its bound also covers records that have gone,
-// and up to indexBytes of later ones, which on a quiet topic are those of months. So
-// a segment that the index would keep is read once, if it is small or was written
+// The time index usually decides. But its bound also covers deleted records, and up to indexBytes of later ones, which
+// on a quiet topic may span months. So a segment that the index would keep is read once, if it is small or was written
 // before the cutoff.
 func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	p.mu.Lock()
@@ -41,20 +40,24 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 	if seg.LastAppend >= cutoff && (!seg.Sealed || seg.Bytes > indexBytes) {
 		return false, nil
 	}
-	a, err := p.loadAges()
+
+	a, err := p.ages.load()
 	if err != nil {
 		return false, err
 	}
 	if seg.LastAppend < cutoff && int64(seg.First) >= a.clampFrom {
 		return true, nil
 	}
-	t := &p.oldest
-	if start = max(start, int64(seg.First)); t.id != seg.ID || t.gen != gen || t.start != start {
+
+	t := &p.times.oldest
+	start = max(start, int64(seg.First))
+	if t.id != seg.ID || t.gen != gen || t.start != start {
 		*t = segmentTime{id: seg.ID, gen: gen, start: start, next: int64(seg.First), largest: math.MinInt64}
 	}
 	if err := t.read(l, seg, next, cutoff, a.clampFrom); err != nil {
 		return false, err
 	}
+
 	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
 		t.warned = true
 		p.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
@@ -63,7 +66,7 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
 }
 
-// read goes on through the batches below next, until one is not from before the cutoff.
+// read continues through the batches below next, and stops at the first one that is not older than the cutoff.
 func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
 	r := l.NewReader(uint64(t.next))
 	defer r.Close()
@@ -75,7 +78,7 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 		if err != nil {
 			return err
 		}
-		h, err := recordHeader(rec)
+		h, err := RecordHeader(rec)
 		if err != nil {
 			return err
 		}
@@ -92,7 +95,7 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 }
 
 // warnOfEarlyExpiry logs the first segment that expires by its timestamps before it has been stored for half of the
-// retention. The caller holds upkeep.
+// retention. The caller holds upkeepMu.
 func (p *Partition) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now int64) {
 	stored := now - seg.FirstAppend
 	if p.warnedEarly || stored < 0 || stored+warnAhead > s.RetentionMillis/2 {

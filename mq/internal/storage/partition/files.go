@@ -2,15 +2,9 @@ package partition
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
-	"math"
-	"path/filepath"
 	"slices"
-
-	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // MarkerFile is the commit marker file: a directory without it is not a partition.
@@ -33,8 +27,8 @@ const (
 	stateMagic   = "VVPS"
 	offsetsMagic = "VVPO"
 	formatV1     = 1
-	formatV2     = 2 // of the state: with untimed; of meta: with compaction
-	formatV3     = 3 // of the state: with transactions
+	formatV2     = 2 // adds untimed to the state, and compacted to meta
+	formatV3     = 3 // adds transactions to the state
 
 	smallFileMax = 4 << 10
 	stateFileMax = 1 << 30
@@ -51,7 +45,7 @@ type meta struct {
 	compacted
 }
 
-// Each file is magic (4), version (1), body, and the CRC-32C of all before (4).
+// seal frames a file: the magic (4 bytes), the format (1), the body, and the CRC-32C of all that (4).
 func seal(magic string, format byte, body func(b []byte) []byte) []byte {
 	b := append([]byte(magic), format)
 	b = body(b)
@@ -102,6 +96,7 @@ func decodeMeta(b []byte) (meta, error) {
 	if err != nil {
 		return meta{}, err
 	}
+
 	var c compacted
 	if format == formatV2 && len(b) == 33+8*len(c.fields()) {
 		for i, v := range c.fields() {
@@ -109,9 +104,11 @@ func decodeMeta(b []byte) (meta, error) {
 		}
 		b = b[:33]
 	}
-	if len(b) != 33 || b[32] > 1 || (format == formatV2 && !c.valid()) {
+	badProgress := format == formatV2 && !c.valid()
+	if len(b) != 33 || b[32] > 1 || badProgress {
 		return meta{}, fmt.Errorf("%w: meta of %d bytes", ErrCorrupt, len(b))
 	}
+
 	m := meta{
 		logStart: int64(binary.BigEndian.Uint64(b[16:])), end: int64(binary.BigEndian.Uint64(b[24:])), dirty: b[32] == 1, compacted: c,
 	}
@@ -135,11 +132,13 @@ func (s *state) encode() []byte {
 		b = binary.AppendVarint(b, int64(s.lastEpoch))
 		b = binary.BigEndian.AppendUint32(b, s.lastCRC)
 		b = binary.AppendVarint(b, s.maxTime)
+
 		b = binary.AppendUvarint(b, uint64(len(s.epochs)))
 		for _, e := range s.epochs {
 			b = binary.AppendVarint(b, int64(e.Epoch))
 			b = binary.AppendVarint(b, e.Start)
 		}
+
 		ids := make([]int64, 0, len(s.producers))
 		for id := range s.producers {
 			ids = append(ids, id)
@@ -149,6 +148,7 @@ func (s *state) encode() []byte {
 		for _, id := range ids {
 			b = s.producers[id].encode(binary.AppendVarint(b, id))
 		}
+
 		b = binary.AppendUvarint(b, uint64(len(s.index)))
 		for _, e := range s.index {
 			b = binary.AppendVarint(b, e.Offset)
@@ -228,6 +228,7 @@ func decodeState(b []byte) (*state, error) {
 	s.lastEpoch = int32(f.int())
 	s.lastCRC = binary.BigEndian.Uint32(f.raw(4))
 	s.maxTime = f.int()
+
 	for range f.count(2) {
 		s.epochs = append(s.epochs, epochStart{Epoch: int32(f.int()), Start: f.int()})
 	}
@@ -239,6 +240,7 @@ func decodeState(b []byte) (*state, error) {
 	for range f.count(2) {
 		s.index = append(s.index, indexEntry{Offset: f.int(), Max: f.int()})
 	}
+
 	s.sinceIndex = f.int()
 	s.untimed = s.end
 	if format >= formatV2 { // earlier formats trusted batch headers
@@ -247,8 +249,11 @@ func decodeState(b []byte) (*state, error) {
 	if format >= formatV3 {
 		f.txns(s, ids)
 	}
+
 	s.findOpen()
-	if f.bad || len(f.b) != 0 || s.end < 0 || s.lastBase < -1 || (s.lastBase >= s.end && s.end > 0) {
+	negative := s.end < 0 || s.lastBase < -1
+	badOffsets := negative || (s.lastBase >= s.end && s.end > 0)
+	if f.bad || len(f.b) != 0 || badOffsets {
 		return nil, fmt.Errorf("%w: checkpoint", ErrCorrupt)
 	}
 	return s, nil
@@ -267,102 +272,4 @@ func (f *fields) producer() *producer {
 		}
 	}
 	return p
-}
-
-// readState reads a checkpoint; nil, nil where there is no file.
-func (p *Partition) readState(name string) (*state, error) {
-	if p.lacks(name) {
-		return nil, nil
-	}
-	b, err := vfs.ReadFile(p.cfg.FS, p.path(name), stateFileMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	st, err := decodeState(b)
-	if err != nil {
-		return nil, err
-	}
-	st.indexEvery = indexEvery(p.settings.Load().SegmentBytes)
-	return st, nil
-}
-
-// removeFile removes a file that may not exist.
-func removeFile(fsys vfs.FS, name string) error {
-	if err := fsys.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-// Remove permanently deletes a partition's directory, which must not be open. R12 in mq/DESIGN.md says when it may.
-func Remove(fsys vfs.FS, dir string) error {
-	logs := filepath.Join(dir, logDir)
-	for _, d := range []string{logs, dir} {
-		names, err := fsys.ReadDir(d)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		for _, n := range names {
-			if err := removeFile(fsys, filepath.Join(d, n)); err != nil {
-				return err
-			}
-		}
-		if err := removeFile(fsys, d); err != nil {
-			return err
-		}
-	}
-	return vfs.SyncDir(fsys, filepath.Dir(dir))
-}
-
-// Offset is an offset of some partition, as SaveOffsets keeps it.
-type Offset struct {
-	TopicID   [16]byte
-	Partition int32
-	Offset    int64
-}
-
-// SaveOffsets writes offsets, such as a data directory's high watermarks, to a file, atomically and durably.
-func SaveOffsets(fsys vfs.FS, name string, offsets []Offset) error {
-	return vfs.WriteFile(fsys, name, seal(offsetsMagic, formatV1, func(b []byte) []byte {
-		b = slices.Grow(b, len(offsets)*28+4)
-		for _, o := range offsets {
-			b = append(b, o.TopicID[:]...)
-			b = binary.BigEndian.AppendUint32(b, uint32(o.Partition))
-			b = binary.BigEndian.AppendUint64(b, uint64(o.Offset))
-		}
-		return b
-	}))
-}
-
-// LoadOffsets reads what SaveOffsets wrote. A missing file holds none; a damaged one gives an ErrCorrupt.
-func LoadOffsets(fsys vfs.FS, name string) ([]Offset, error) {
-	b, err := vfs.ReadFile(fsys, name, stateFileMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if _, b, err = unseal(offsetsMagic, formatV1, b); err != nil {
-		return nil, err
-	}
-	if len(b)%28 != 0 {
-		return nil, fmt.Errorf("%w: offsets file of %d bytes", ErrCorrupt, len(b))
-	}
-	out := make([]Offset, 0, len(b)/28)
-	for ; len(b) > 0; b = b[28:] {
-		o := Offset{Partition: int32(binary.BigEndian.Uint32(b[16:])), Offset: int64(binary.BigEndian.Uint64(b[20:]))}
-		copy(o.TopicID[:], b)
-		if o.Offset < 0 || o.Partition < 0 || o.Offset == math.MaxInt64 {
-			return nil, fmt.Errorf("%w: offset %d of partition %d", ErrCorrupt, o.Offset, o.Partition)
-		}
-		out = append(out, o)
-	}
-	return out, nil
 }

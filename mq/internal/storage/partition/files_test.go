@@ -85,7 +85,7 @@ func TestGoldenFiles(t *testing.T) {
 	back, err = decodeState(st.encode())
 	require.NoError(t, err)
 	back.indexEvery = st.indexEvery
-	st.txns.open = nil // which it is, and not nil
+	st.txns.open = nil // empty, but not nil
 	require.Equal(t, st, back)
 }
 
@@ -180,10 +180,8 @@ func scenario(p *Partition) (synced int64, err error) {
 	return p.LEO(), nil
 }
 
-// TestErrorWalk lets every single operation on the disk fail, one after the
-// other: the error comes back to the caller, and a crash at that moment leaves
-// something that opens, whose state is a replay of its log and which is the log
-// at some moment of the scenario.
+// Each disk operation fails in turn, and the caller gets the error. After a crash at that moment the partition opens,
+// its state equals a replay of its log, and its log is one that the scenario has passed through.
 func TestErrorWalk(t *testing.T) {
 	for name, names := range map[string]vfs.NameSync{
 		"synced directories": vfs.NamesByDir, "renames go through": vfs.NamesByRename, "only files are synced": vfs.NamesByFile,

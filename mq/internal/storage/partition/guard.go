@@ -8,120 +8,106 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// txnGuard lets a producer's transaction begin here while its coordinator is asked.
-// What ends that transaction, or begins it, takes it away: a coordinator's answer says
-// nothing about what came after it.
+// A delayed Produce request may arrive after its transaction was aborted. It would open a transaction that no
+// coordinator ever ends (K18). Invariant: a batch begins a transaction only if the coordinator has confirmed it, and no
+// marker has ended it since.
+//
+//  1. The leader takes a guard for the producer, and then asks the coordinator.
+//  2. A marker for that transaction removes the guard.
+//  3. The append checks that the guard is still there, and removes it.
+
+// txnGuards holds the guards of the transactions that may begin in a log. The zero value has none.
+type txnGuards struct {
+	byProducer map[int64]txnGuard
+	lastNumber uint64
+}
+
 type txnGuard struct {
 	number uint64
 	epoch  int16
-	// lowest is the first of the sequences for which the coordinator was asked. Where
-	// the producer is not known any sequence will do, but a batch that failed comes again.
+	// lowest is the lowest sequence for which the guard was taken. The log accepts any sequence from an unknown
+	// producer, so a later batch could otherwise overtake one that is being retried.
 	lowest int32
-	// idleSince is the time of the first ExpireProducers since the guard was last asked for; 0: none came yet.
+	// idleSince is the time of the first call of expire since the guard was last taken, or 0.
 	idleSince int64
 }
 
-// Guard begins the check of a transactional producer's first batch here: 0 if its
-// transaction is open in this partition, else a number that AppendAsLeader wants with
-// the batch ([Inspected.Guarded]), once the transaction's coordinator has confirmed
-// it. A marker of that producer, a newer producer epoch and another leader epoch make
-// it void (K18: a Produce that is delayed past the abort).
-func (p *Partition) Guard(producer int64, producerEpoch int16) uint64 {
-	return p.GuardSequence(producer, producerEpoch, batch.NoSequence)
-}
-
-// GuardSequence is Guard for a batch that has a sequence. Later sequences are refused
-// as long as that one has not been appended.
-func (p *Partition) GuardSequence(producer int64, producerEpoch int16, sequence int32) uint64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	// One that is open in an older epoch is the one before: its marker is on the way.
-	if q := p.mu.st.producers[producer]; q != nil && q.txnStart >= 0 && producerEpoch <= q.epoch {
-		return 0
-	}
-	g, ok := p.mu.guards[producer]
+// take returns the number of a producer's guard, which it creates if necessary.
+func (gs *txnGuards) take(producer int64, producerEpoch int16, sequence int32) uint64 {
+	g, ok := gs.byProducer[producer]
 	if !ok || producerEpoch != g.epoch {
-		p.mu.guardNumber++
-		if ok && producerEpoch < g.epoch { // the newer one's stays
-			return p.mu.guardNumber
+		gs.lastNumber++
+		if ok && producerEpoch < g.epoch { // the newer epoch keeps its guard, and this number matches none
+			return gs.lastNumber
 		}
-		g = txnGuard{number: p.mu.guardNumber, epoch: producerEpoch, lowest: sequence}
+		g = txnGuard{number: gs.lastNumber, epoch: producerEpoch, lowest: sequence}
 	}
+
 	g.idleSince = 0
 	if later(g.lowest, sequence) {
 		g.lowest = sequence
 	}
-	if p.mu.guards == nil {
-		p.mu.guards = map[int64]txnGuard{}
+	if gs.byProducer == nil {
+		gs.byProducer = map[int64]txnGuard{}
 	}
-	p.mu.guards[producer] = g
+	gs.byProducer[producer] = g
 	return g.number
 }
 
-// later says whether sequence a comes after b, where both are sequences.
+// later reports whether sequence a comes after b, allowing for wraparound. It is false if either is NoSequence.
 func later(a, b int32) bool {
+	if a < 0 || b < 0 {
+		return false
+	}
 	ahead := (a - b) & math.MaxInt32
-	return a >= 0 && b >= 0 && ahead > 0 && ahead < 1<<30
+	return ahead > 0 && ahead < 1<<30
 }
 
-// Guarded returns the batches with the number that Guard gave for them: without a
-// valid one they cannot begin a transaction (ErrTxnState).
-func (in Inspected) Guarded(guard uint64) Inspected {
-	in.guard = guard
-	return in
-}
-
-// mayJoin says, under change, why a batch of the producer q may not be appended, as far
-// as transactions go.
-func (p *Partition) mayJoin(q *producer, h *batch.Header, guard uint64) error {
-	open := q != nil && q.txnStart >= 0
-	if !h.IsTransactional() {
-		if !open {
-			return nil
-		}
-		return fmt.Errorf("%w: producer id %d has one open, and sends a batch that is not part of it", ErrTxnState, h.ProducerID)
-	}
-	if open && h.ProducerEpoch <= q.epoch {
-		return nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	g, ok := p.mu.guards[h.ProducerID]
+// check returns an error unless a guard lets a batch begin a transaction. known says that the log knows the producer,
+// and so checks its sequence.
+func (gs *txnGuards) check(h *batch.Header, guard uint64, known bool) error {
+	g, ok := gs.byProducer[h.ProducerID]
 	if !ok || g.number != guard || g.epoch != h.ProducerEpoch {
 		return fmt.Errorf("%w: producer id %d, epoch %d, has none under way here", ErrTxnState, h.ProducerID, h.ProducerEpoch)
 	}
-	if q == nil && later(h.BaseSequence, g.lowest) { // else the log knows what comes next, and one that was asked for came too late
+	if !known && later(h.BaseSequence, g.lowest) {
 		return fmt.Errorf("%w: producer id %d, sequence %d before %d", ErrOutOfOrderSequence, h.ProducerID, h.BaseSequence, g.lowest)
 	}
 	return nil
 }
 
-// DropGuard makes a guard void whose epoch the coordinator has refused. One of an
-// epoch that was never given out would keep the producer from getting another.
-func (p *Partition) DropGuard(producer int64, guard uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.guards[producer].number == guard {
-		delete(p.mu.guards, producer)
+// batchAppended removes the guard that a transactional batch has used.
+func (gs *txnGuards) batchAppended(h *batch.Header) {
+	if len(gs.byProducer) > 0 && h.IsTransactional() && !h.IsControl() {
+		delete(gs.byProducer, h.ProducerID)
 	}
 }
 
-// expireGuards makes the guards void that nobody has asked for in idleMax milliseconds.
-func (p *Partition) expireGuards(now, idleMax int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for id, g := range p.mu.guards {
-		if g.idleSince = cmp.Or(g.idleSince, now); now-g.idleSince > idleMax {
-			delete(p.mu.guards, id)
+// markerAppended removes a producer's guard. If strict, a marker carries the epoch of the next transaction, so a guard
+// of that epoch stays.
+func (gs *txnGuards) markerAppended(producer int64, producerEpoch int16, strict bool) {
+	if !strict || gs.byProducer[producer].epoch != producerEpoch {
+		delete(gs.byProducer, producer)
+	}
+}
+
+func (gs *txnGuards) dropAll() { gs.byProducer = nil }
+
+// drop removes a producer's guard, if it has this number.
+func (gs *txnGuards) drop(producer int64, guard uint64) {
+	if gs.byProducer[producer].number == guard {
+		delete(gs.byProducer, producer)
+	}
+}
+
+// expire removes the guards that have not been taken for idleMax milliseconds.
+func (gs *txnGuards) expire(now, idleMax int64) {
+	for id, g := range gs.byProducer {
+		g.idleSince = cmp.Or(g.idleSince, now)
+		if now-g.idleSince > idleMax {
+			delete(gs.byProducer, id)
 		} else {
-			p.mu.guards[id] = g
+			gs.byProducer[id] = g
 		}
 	}
-}
-
-// dropGuards makes all guards void.
-func (p *Partition) dropGuards() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.guards = nil
 }

@@ -156,8 +156,7 @@ func (b *bench) replayed() *state {
 	return st
 }
 
-// sameAsReplay checks K22: what is kept in memory is what a replay gives, but
-// for an epoch in which nothing was appended.
+// sameAsReplay checks that the state in memory equals a replay of the log (K22), except for epochs without batches.
 func (b *bench) sameAsReplay() {
 	b.tb.Helper()
 	want, got := b.replayed(), b.state()
@@ -182,8 +181,8 @@ func (b *bench) sameAsReplay() {
 	}
 }
 
-// sameProducers compares, but that what is known from batches below first, whose
-// segments were freed, may be there too: producers outlive their records.
+// sameProducers compares producers. got may also know batches below first, whose segments were freed, because producers
+// outlive their records.
 func (b *bench) sameProducers(want, got map[int64]*producer, first int64) {
 	b.tb.Helper()
 	if first == 0 {

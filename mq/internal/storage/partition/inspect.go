@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// Inspected is what Inspect let pass: one or more whole batches.
+// Inspected holds one or more whole batches that Inspect has accepted.
 type Inspected struct {
 	records  []byte
 	settings *Settings
@@ -22,17 +22,13 @@ type Inspected struct {
 // Len is the size of the batches in bytes.
 func (in Inspected) Len() int { return len(in.records) }
 
-// Inspect reads the batches that a producer sent, down to their records, before
-// they may be appended. Nothing that a header says is believed: where its maximal
-// timestamp is not that of the records, it is set (sarama up to 1.45.0 always
-// sends -1), since retention and searches by time go by it. now is the leader's
-// time in milliseconds. records is changed in place, and belongs to the result.
+// Inspect validates a producer's batches and their records before an append. It corrects a header's maximum timestamp,
+// on which retention and searches by time rely; sarama up to 1.45.0 always sends -1. now is the leader's time in
+// milliseconds. records is changed in place, and belongs to the result.
 //
-// Any number of calls may be at work at once, whatever else the partition does:
-// this is the part of an append that takes time. Errors are batch.ErrCorrupt,
-// ErrMessageTooLarge, ErrInvalidRecord, ErrInvalidTimestamp, ErrUnsupportedCodec
-// and ErrUnsupportedMagic, and codec.ErrBudget if the other batches of the request
-// have used up its budget, which may be nil.
+// This is the slow part of an append, and it takes none of the partition's locks. Errors are batch.ErrCorrupt,
+// ErrMessageTooLarge, ErrInvalidRecord, ErrInvalidTimestamp, ErrUnsupportedCodec and ErrUnsupportedMagic.
+// codec.ErrBudget says that the request's other batches have used up the budget, which may be nil.
 func (p *Partition) Inspect(records []byte, now int64, budget *codec.Budget) (Inspected, error) {
 	return p.inspect(records, now, false, budget)
 }
@@ -48,6 +44,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 	if len(records) == 0 {
 		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
 	}
+
 	var rebuilt []byte // nil until a batch has been stamped
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
@@ -55,7 +52,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 		case errors.Is(err, batch.ErrPartial):
 			return Inspected{}, fmt.Errorf("%w: %w", batch.ErrCorrupt, err)
 		case err != nil && !errors.Is(err, batch.ErrMagic) && batch.Intact(rest):
-			return Inspected{}, asSent(err)
+			return Inspected{}, invalidAsSent(err)
 		case err != nil:
 			return Inspected{}, err
 		}
@@ -72,14 +69,15 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 		}
 		rest = after
 	}
+
 	if rebuilt != nil {
 		records = rebuilt
 	}
 	return Inspected{records: records, settings: s}, nil
 }
 
-// inspect is Inspect for the batch b with header h. If records have to be told the time of their append, it
-// returns the batch that replaces b.
+// inspect validates the batch b with header h. If records need the time of their append added (share.Stamp), it returns
+// the batch that replaces b.
 func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) ([]byte, error) {
 	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
@@ -90,13 +88,14 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 	if err := validateHeader(h, own); err != nil {
 		return nil, err
 	}
+
 	stamped := h.IsLogAppendTime()
-	h.Attributes &^= batch.LogAppendTime // whose time counts is the topic's to say
+	h.Attributes &^= batch.LogAppendTime // the topic decides the timestamp type, not the producer
 	latest, replacement, err := inspectRecords(h, b, s, now, budget)
 	if err != nil {
 		return nil, err
 	}
-	if !s.LogAppendTime && (stamped || h.MaxTimestamp != latest) { // else the leader's time takes its place
+	if !s.LogAppendTime && (stamped || h.MaxTimestamp != latest) { // with LogAppendTime the append overwrites it anyway
 		batch.SetCreateTime(b, latest)
 	}
 	return replacement, nil
@@ -112,6 +111,7 @@ func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) 
 	if h.Count != 1 || over > SlackBytes || h.Codec() != batch.Zstd {
 		return false
 	}
+
 	unpacking <- struct{}{}
 	defer func() { <-unpacking }()
 	section, err := budget.Decompress(nil, section, h.Codec())
@@ -126,7 +126,8 @@ func (s *Settings) slack(h *batch.Header, section []byte) int {
 	marked, gained := false, lengthsBytes
 	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
 		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			marked = marked || string(k) == share.LetterGroup || (string(k) == share.HeaderQueueTopic && string(v) == s.Topic)
+			redriven := string(k) == share.HeaderQueueTopic && string(v) == s.Topic
+			marked = marked || redriven || string(k) == share.LetterGroup
 			if most, added := share.AddedHeader(string(k)); added {
 				gained += lengthsBytes + len(k) + min(len(v), most)
 			}
@@ -139,12 +140,14 @@ func (s *Settings) slack(h *batch.Header, section []byte) int {
 }
 
 func validateHeader(h *batch.Header, own bool) error {
+	needsSequence := !own || !h.IsTransactional()
+	badProducer := h.ProducerEpoch < 0 || (h.BaseSequence < 0 && needsSequence)
 	switch {
 	case !h.Codec().Valid():
 		return fmt.Errorf("%w %d", ErrUnsupportedCodec, h.Codec())
 	case h.IsControl():
 		return fmt.Errorf("%w: control batch from a producer", ErrInvalidRecord)
-	case h.IsIdempotent() && ((h.BaseSequence < 0 && !(own && h.IsTransactional())) || h.ProducerEpoch < 0):
+	case h.IsIdempotent() && badProducer:
 		return fmt.Errorf("%w: producer id %d, epoch %d, sequence %d", ErrInvalidRecord, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
 	case h.IsTransactional() && !h.IsIdempotent():
 		return fmt.Errorf("%w: transactional without producer id", ErrInvalidRecord)
@@ -152,12 +155,12 @@ func validateHeader(h *batch.Header, own bool) error {
 	return nil
 }
 
-// asSent is err about bytes whose CRC is right. It does not wrap batch.ErrCorrupt:
-// a producer that is told of damage on the way sends the same again.
-func asSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidRecord, err) }
+// invalidAsSent turns an error about a batch with a correct CRC into ErrInvalidRecord. It does not wrap
+// batch.ErrCorrupt, which would make the producer send the same bytes again.
+func invalidAsSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidRecord, err) }
 
-// inspectRecords returns the latest timestamp of a producer's records, if the
-// topic takes all of them.
+// inspectRecords checks each record against the topic's settings. It returns their latest timestamp, and the result of
+// stampBatch if that was needed.
 func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, stamped []byte, err error) {
 	section := batch.Section(b)
 	if c := h.Codec(); c != batch.None {
@@ -170,15 +173,16 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 		case errors.Is(err, codec.ErrBudget):
 			return 0, nil, err
 		case errors.Is(err, codec.ErrTooLarge):
-			return 0, nil, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // which has producers divide it
+			return 0, nil, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // this makes producers split the batch
 		case err != nil:
-			return 0, nil, asSent(err)
+			return 0, nil, invalidAsSent(err)
 		}
 		section = *buf
 	}
+
 	earliest, latest, err := batch.Inspect(h, section)
 	if err != nil {
-		return 0, nil, asSent(err)
+		return 0, nil, invalidAsSent(err)
 	}
 	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
 		if n := batch.LargestRecord(section); n > most && n-most > s.slack(h, section) {
@@ -187,23 +191,27 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	}
 	if !s.LogAppendTime && (share.Skewed(earliest, now) || share.Skewed(latest, now)) {
 		if stamped, err = stampBatch(h, section, now); err != nil {
-			return 0, nil, asSent(err)
+			return 0, nil, invalidAsSent(err)
 		}
 	}
-	untimely := s.untimely(earliest, now) || s.untimely(latest, now)
-	if !untimely && !s.Compacts {
+
+	outOfBounds := s.outOfBounds(earliest, now) || s.outOfBounds(latest, now)
+	if !outOfBounds && !s.Compacts {
 		return latest, stamped, nil
 	}
+
 	var refused []int32
 	for r := batch.NewReader(*h, section); r.Next(); {
-		if rec := r.Record(); (s.Compacts && rec.Key == nil) || (untimely && s.untimely(rec.Timestamp, now)) {
+		rec := r.Record()
+		lacksKey := s.Compacts && rec.Key == nil
+		if lacksKey || (outOfBounds && s.outOfBounds(rec.Timestamp, now)) {
 			refused = append(refused, int32(rec.Offset-h.BaseOffset))
 		}
 	}
 	switch {
 	case len(refused) == 0:
 		return latest, stamped, nil
-	case untimely:
+	case outOfBounds:
 		return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
 	}
 	return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
@@ -222,19 +230,19 @@ func stampBatch(h *batch.Header, section []byte, now int64) ([]byte, error) {
 	return b.BuildCompressed(spec, h.Codec(), func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, h.Codec(), 0) })
 }
 
-// untimely says that a record may not have the timestamp ts: it is too far from
-// now, and the leader's time does not take its place.
-func (s *Settings) untimely(ts, now int64) bool {
+// outOfBounds reports whether a record must be refused because its timestamp is too far from now.
+func (s *Settings) outOfBounds(ts, now int64) bool {
 	if s.LogAppendTime || ts == batch.NoTimestamp {
 		return false
 	}
-	return (s.TooOld > 0 && ts <= now-s.TooOld) || (s.TooNew > 0 && ts > now && ts-now >= s.TooNew)
+	tooOld := s.TooOld > 0 && ts <= now-s.TooOld
+	tooNew := s.TooNew > 0 && ts > now && ts-now >= s.TooNew
+	return tooOld || tooNew
 }
 
-// unpacking bounds how many batches of producers are decompressed at once, and so
-// the memory that small batches can unfold to. More than there are processors
-// would not be faster. It is made when the program starts: a channel made inside
-// a testing/synctest bubble must not be used outside it.
+// unpacking bounds how many batches are decompressed at once, and so the memory that small batches can expand to. It is
+// created when the program starts, because a channel that is made inside a testing/synctest bubble must not be used
+// outside it.
 var unpacking = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // sections are buffers to decompress records into.

@@ -37,9 +37,9 @@ func notGzip(ts int64) []byte {
 	return bytes.Clone(out)
 }
 
-// TestHeadersAreNotBelieved: the time of a batch is that of its records, whatever
+// TestHeaderTimestampsAreCorrected: the time of a batch is that of its records, whatever
 // its producer wrote into the header.
-func TestHeadersAreNotBelieved(t *testing.T) {
+func TestHeaderTimestampsAreCorrected(t *testing.T) {
 	for c := batch.None; c <= batch.Zstd; c++ {
 		b := newBench(t, vfs.NewMem(), nil).lead(0)
 		for i := range int64(40) {
@@ -73,8 +73,8 @@ func TestHeadersAreNotBelieved(t *testing.T) {
 	}
 }
 
-// TestRecordsMustBeReadable: what no consumer could read is refused, as the
-// producer's fault and not as damage on the way, which it would repeat.
+// Records that no consumer could read are refused as invalid. They are not reported as corrupt, which would make the
+// producer send them again.
 func TestRecordsMustBeReadable(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	changed := func(c batch.Codec, change func(b []byte)) []byte {
@@ -189,7 +189,7 @@ func TestOldLogs(t *testing.T) {
 // asFormatV1 writes the checkpoint of a closed partition anew as format 1 has it:
 // without the last field, which is of two bytes here.
 func asFormatV1(t *testing.T, b *bench) {
-	name := b.path(stateFile)
+	name := b.dir.path(stateFile)
 	file, err := vfs.ReadFile(b.fs, name, stateFileMax)
 	require.NoError(t, err)
 	_, body, err := unseal(stateMagic, formatV2, file)

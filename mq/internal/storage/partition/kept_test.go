@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Where the page cache counts, a record counts once the next process would find it: not while its segment has no name.
+// With relaxed flush, SyncedEnd covers a record only once the next process would find its segment.
 func TestCachedRecordsOutliveTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()

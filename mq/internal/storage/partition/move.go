@@ -13,9 +13,16 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A log moves to another directory while appends, truncation, retention and compaction go on. Invariant: the bytes of a
+// segment with a given id never change, so the list of segments always tells what the copy lacks.
+//
+//  1. Move copies the segments in passes, until little is left.
+//  2. finishMove takes the locks, closes the log, and copies the rest and the small files.
+//  3. It opens the copy, and switches to it if the Mover commits.
+
 const (
-	// movePiece is how much is copied at a time, and moveSyncBytes after how much it is synced: other logs' syncs wait
-	// behind it.
+	// movePiece is how much is copied at a time. The copy is synced every moveSyncBytes, because other logs' syncs
+	// would wait behind a larger one.
 	movePiece     = 256 << 10
 	moveSyncBytes = 16 << 20
 	// Appends wait while the last movePiece is copied, or up to moveRestMax if the copy no longer gains on them.
@@ -23,23 +30,21 @@ const (
 )
 
 // ErrInDoubt is what a Mover's Commit wraps if it does not know which directory the next start will use. The partition
-// fails then, which keeps the two equal.
+// then fails, so that both copies stay equal.
 var ErrInDoubt = errors.New("partition: the move may have taken effect")
 
 // Mover is the caller's part in a Move. An error ends the move.
 type Mover interface {
-	// Copied is told of each piece, with the size of the copy and an estimate of its end offset. It may take its time.
+	// Copied is called after each piece, with the size of the copy and an estimate of its end offset. It may block.
 	Copied(piece int, size, end int64) error
-	// Commit decides for the copy, which is complete and durable. Appends and reads wait meanwhile.
+	// Commit makes the copy, which is complete and durable, the one that a start will use. Appends and reads wait
+	// meanwhile.
 	Commit() error
 }
 
-// Move copies the partition to the empty place that Dir, FS, Pack and Flusher of to name, and goes on there. It stays
-// in use all the while. The caller removes the directory that is left over: the old one, or after an error the new one.
-// One Move at a time.
-//
-// The bytes of a segment of some id never change. So whatever truncation, retention and compaction do meanwhile, the
-// list of segments says what the copy lacks.
+// Move copies the partition to the empty directory that to names with Dir, FS, Pack and Flusher, and continues there.
+// The partition stays in use. The caller removes the directory that is left over: the old one, or after an error the
+// new one. Only one Move may run at a time.
 func (p *Partition) Move(to Config, mover Mover) error {
 	if p.LEO() == p.LogStart() {
 		p.Warm(0) // it may have no files yet
@@ -54,31 +59,35 @@ func (p *Partition) Move(to Config, mover Mover) error {
 	if err := vfs.MakeDir(to.FS, filepath.Join(to.Dir, logDir)); err != nil {
 		return err
 	}
-	m := &move{p: p, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
+
+	m := &move{from: &p.dir, usable: p.usable, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
 	for before := int64(math.MaxInt64); ; {
 		if err := m.copySegments(); err != nil {
 			return err
 		}
-		p.compacting.lock()
+		p.compactMu.lock()
 		rest := m.rest()
 		if rest <= movePiece || (rest >= before && rest <= moveRestMax) {
 			break
 		}
-		p.compacting.unlock()
+		p.compactMu.unlock()
 		before = rest
 	}
-	defer p.compacting.unlock()
-	return m.finish()
+
+	defer p.compactMu.unlock()
+	return p.finishMove(m)
 }
 
+// move is the copy of a log's files in another directory.
 type move struct {
-	p      *Partition
+	from   *directory
+	usable func() error // its error ends the move
 	log    *wal.Log
 	to     Config
 	mover  Mover
 	copies map[string]wal.SegmentInfo // by file; Bytes is how much is copied and synced
 	size   int64
-	final  bool
+	final  bool // this is the last pass, for which appends wait
 	buf    []byte
 }
 
@@ -105,6 +114,7 @@ func (m *move) copySegments() error {
 		live[s.File] = true
 		m.size += m.copied(s)
 	}
+
 	for name := range m.copies {
 		if !live[name] {
 			if err := removeFile(m.to.FS, filepath.Join(m.to.Dir, logDir, name)); err != nil {
@@ -113,6 +123,7 @@ func (m *move) copySegments() error {
 			delete(m.copies, name)
 		}
 	}
+
 	for _, s := range segments {
 		if c := m.copies[s.File]; c.ID == s.ID && c.Bytes == s.Bytes {
 			continue
@@ -129,7 +140,7 @@ func (m *move) copySegments() error {
 }
 
 func (m *move) copySegment(s wal.SegmentInfo) (err error) {
-	src, err := m.p.cfg.FS.OpenFile(filepath.Join(m.p.path(logDir), s.File), os.O_RDONLY, 0)
+	src, err := m.from.cfg.FS.OpenFile(filepath.Join(m.from.path(logDir), s.File), os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -139,6 +150,7 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, dst.Close()) }()
+
 	from := m.copied(s)
 	err = dst.Truncate(from)
 	for at := from; err == nil && at < s.Bytes; {
@@ -155,7 +167,7 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 		}
 		if err == nil && !m.final {
 			end := int64(s.First) + int64(float64(s.Last-s.First)*float64(at)/float64(s.Bytes))
-			err = errors.Join(m.mover.Copied(len(piece), m.size, end), m.p.usable())
+			err = errors.Join(m.mover.Copied(len(piece), m.size, end), m.usable())
 		}
 	}
 	if err == nil && from == s.Bytes {
@@ -167,15 +179,16 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 // copyOthers copies the small files of a directory. Index files are left behind: they are caches, and as many as the
 // segments.
 func (m *move) copyOthers(dir string) error {
-	names, err := m.p.cfg.FS.ReadDir(m.p.path(dir))
-	if err != nil && (dir != logDir || len(m.copies) > 0 || !errors.Is(err, fs.ErrNotExist)) { // a log has no directory before its first record
+	names, err := m.from.cfg.FS.ReadDir(m.from.path(dir))
+	neverWritten := dir == logDir && len(m.copies) == 0 && errors.Is(err, fs.ErrNotExist) // a log has no directory before its first record
+	if err != nil && !neverWritten {
 		return err
 	}
 	for _, name := range names {
-		if ext := filepath.Ext(name); ext == ".seg" || ext == ".idx" || ext == ".tmp" || name == logDir {
+		if name == logDir || slices.Contains([]string{".seg", ".idx", ".tmp"}, filepath.Ext(name)) {
 			continue
 		}
-		data, err := vfs.ReadFile(m.p.cfg.FS, filepath.Join(m.p.path(dir), name), stateFileMax)
+		data, err := vfs.ReadFile(m.from.cfg.FS, filepath.Join(m.from.path(dir), name), stateFileMax)
 		if err != nil {
 			return err
 		}
@@ -186,11 +199,10 @@ func (m *move) copyOthers(dir string) error {
 	return nil
 }
 
-// finish closes the log, copies the rest, and opens the copy. The caller holds compacting.
-func (m *move) finish() error {
-	p := m.p
+// finishMove closes the log, copies the rest, and opens the copy. The caller holds compactMu.
+func (p *Partition) finishMove(m *move) error {
 	_ = m.log.Sync() // so that Close, which reports a failure too, has little to do
-	for _, lock := range []*ioMutex{&p.upkeep, &p.change, &p.opening} {
+	for _, lock := range []*ioMutex{&p.upkeepMu, &p.changeMu, &p.openMu} {
 		lock.lock()
 		defer lock.unlock()
 	}
@@ -200,6 +212,7 @@ func (m *move) finish() error {
 	if !p.exists {
 		return errors.New("partition: its directory cannot be created")
 	}
+
 	p.mu.Lock()
 	p.mu.gen++
 	p.mu.Unlock()
@@ -207,14 +220,16 @@ func (m *move) finish() error {
 	if err := m.log.Close(); err != nil {
 		return p.fail(err)
 	}
-	l, err := m.commit()
-	p.log.Store(l)
-	if errors.Is(err, ErrInDoubt) { // nil has the old one opened again
+
+	l, err := m.commit(p.openLog)
+	p.log.Store(l) // nil after an error, so that the next use opens the old log again
+	if errors.Is(err, ErrInDoubt) {
 		return errors.Join(err, p.fail(err))
 	}
 	if err != nil {
 		return err
 	}
+
 	p.packed.Store(nil)
 	p.mu.Lock()
 	p.cfg.Dir, p.cfg.FS, p.cfg.Pack, p.cfg.Flusher = m.to.Dir, m.to.FS, m.to.Pack, m.to.Flusher
@@ -223,12 +238,12 @@ func (m *move) finish() error {
 	return nil
 }
 
-func (m *move) commit() (*wal.Log, error) {
+func (m *move) commit(open func(*Config) (*wal.Log, error)) (*wal.Log, error) {
 	m.final = true
 	if err := errors.Join(m.copySegments(), m.copyOthers(logDir), m.copyOthers("")); err != nil {
 		return nil, err
 	}
-	l, err := m.p.openLog(&m.to)
+	l, err := open(&m.to)
 	if err != nil {
 		return nil, err
 	}
@@ -238,13 +253,13 @@ func (m *move) commit() (*wal.Log, error) {
 	return l, nil
 }
 
-// interrupted reports whether a use of the log is to begin anew, since that was truncated or has moved. It waits for
-// the move to end.
+// interrupted reports whether an operation should be retried, because the log was truncated or moved meanwhile. It
+// waits for the move to end.
 func (p *Partition) interrupted(err error) bool {
 	if !errors.Is(err, wal.ErrClosed) {
 		return errors.Is(err, wal.ErrGone)
 	}
-	p.opening.lock()
-	defer p.opening.unlock()
+	p.openMu.lock()
+	defer p.openMu.unlock()
 	return p.usable() == nil
 }

@@ -166,7 +166,7 @@ func TestLogAppendTime(t *testing.T) {
 	b.sameAsReplay()
 }
 
-// Whose time counts is the topic's to say, not the producer's.
+// The topic decides the timestamp type, not the producer.
 func TestStampedByTheProducer(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	stamped := plain(2, 10, 100)
@@ -351,8 +351,7 @@ func TestPoisoned(t *testing.T) {
 	}
 }
 
-// TestRefused: whatever an append opens or writes first, that the system has no room or
-// no descriptor for it at that moment refuses the append, or delays it, and no other.
+// A lack of disk space or descriptors at any step refuses or delays that one append. Later appends succeed.
 func TestRefused(t *testing.T) {
 	for _, cause := range []error{syscall.ENOSPC, syscall.EMFILE} {
 		refused := 0
@@ -361,7 +360,8 @@ func TestRefused(t *testing.T) {
 				var counted atomic.Bool
 				var count atomic.Int64
 				fsys := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-					takes := op.Kind == vfs.OpCreate || op.Kind == vfs.OpOpen || (op.Kind == vfs.OpWrite && cause == syscall.ENOSPC)
+					opens := op.Kind == vfs.OpCreate || op.Kind == vfs.OpOpen
+					takes := opens || (op.Kind == vfs.OpWrite && cause == syscall.ENOSPC)
 					if !takes || !counted.Load() {
 						return nil
 					}

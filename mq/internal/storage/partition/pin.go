@@ -10,10 +10,11 @@ import (
 
 var errPinCut = errors.New("partition: the log was truncated after it was pinned")
 
-// Pin keeps the batches that a log has, for a backup that reads them in order. Retention and deletion still raise the
-// log start, so clients see no difference, but the segments stay on disk. Compaction and erasure wait. A compaction
-// that is under way goes on: it works below an earlier high watermark, and removes a tombstone only if an earlier one
-// has removed its values. One goroutine at a time uses a Pin.
+// Pin keeps a log's batches on disk for a backup that reads them in order. Retention and deletion still raise the log
+// start, so clients see no difference. Compaction and erasure wait. One goroutine at a time uses a Pin.
+//
+// A compaction that is already under way does no harm. It works below an earlier high watermark, and removes a
+// tombstone only if an earlier compaction has removed the key's values.
 type Pin struct {
 	// Start is the log start offset at the time of pinning, and Producers what ProducersBelow returned for it.
 	Start     int64
@@ -47,7 +48,7 @@ func (p *Partition) pinnedFrom() int64 {
 	return from
 }
 
-// cutPinsLocked tells the pins that st is what a truncation has left.
+// cutPinsLocked tells the pins about a truncation. st is the state after it.
 func (p *Partition) cutPinsLocked(st *state) {
 	for _, k := range p.mu.pins {
 		k.cutAt = min(k.cutAt, st.end)
@@ -68,6 +69,7 @@ func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, er
 	if passed {
 		return dst, ErrOffsetOutOfRange
 	}
+
 	out, err := p.readRetrying(dst, from, maxBytes, upTo, nil, true)
 	p.mu.Lock()
 	cut := k.cutAt < upTo
@@ -78,6 +80,7 @@ func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, er
 	if err != nil || len(out) == len(dst) {
 		return out, err
 	}
+
 	h, first, rest, err := batch.Cut(out[len(dst):])
 	if err != nil {
 		return dst, err
@@ -99,9 +102,12 @@ func (k *Pin) Kept() (bytes int64) {
 	if l == nil || (from >= start && !compacts) {
 		return 0
 	}
+
 	segments := l.Segments()
 	for i := 1; i < len(segments); i++ {
-		if next := int64(segments[i].First); (next > from && next <= start) || (compacts && next > k.end) {
+		next := int64(segments[i].First)
+		deleted := next > from && next <= start
+		if deleted || (compacts && next > k.end) {
 			bytes += segments[i-1].Bytes
 		}
 	}
@@ -120,8 +126,9 @@ func (k *Pin) Release() {
 	if i < 0 || p.logStart.Load() <= k.Start {
 		return
 	}
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	if l := p.log.Load(); l != nil && p.usable() == nil {
 		if err := p.free(l, p.logStart.Load()); err != nil {
 			p.cfg.Logger.Warn("the segments that a backup has kept cannot be freed yet", "dir", p.cfg.Dir, "err", err)

@@ -2,10 +2,15 @@ package partition
 
 import (
 	"fmt"
+	"maps"
 	"math"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
+
+// A producer that gets no response sends its batch again, and the log must not store it twice (KIP-98). Invariant:
+// within a producer epoch, a known producer's sequences have no gaps. The leader calls check before an append, and
+// every replica calls apply after it, so a new leader recognizes the same retries.
 
 // windowLen is how many batches of a producer are remembered: as many as a
 // client may have in flight, so that each retry is recognized (K24).
@@ -21,7 +26,7 @@ type sequenceRange struct {
 // producer is what the log says of one producer id.
 type producer struct {
 	epoch            int16
-	n                uint8 // used in window
+	n                uint8 // the number of batches in window
 	window           [windowLen]sequenceRange
 	lastTimestamp    int64
 	txnStart         int64 // first offset of the open transaction, -1 if none
@@ -60,10 +65,9 @@ const (
 	duplicate
 )
 
-// check decides about a batch with producer id, for the leader. p is nil if
-// nothing is known of the producer: it may go on at whatever sequence it has reached,
-// since it was idle for longer than it is remembered, or its topic was created anew
-// (KIP-360). For a duplicate the batch appended before is returned.
+// check tells the leader whether a batch is new, a duplicate or out of order. For a duplicate it returns the earlier
+// batch. p is nil for an unknown producer, which may continue at any sequence: it may have expired, or its topic may
+// have been created anew (KIP-360).
 func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 	var none sequenceRange
 	switch {
@@ -81,6 +85,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 		}
 		return fresh, none, nil
 	}
+
 	lastSeq := h.LastSequence()
 	for i := range p.n {
 		if w := &p.window[i]; w.First == h.BaseSequence && w.Last == lastSeq {
@@ -94,8 +99,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 	return fresh, none, nil
 }
 
-// apply adds a batch of the log. What it leaves is a function of the batches
-// applied, in order, and of nothing else (K22).
+// apply adds a batch of the log. The result depends only on the batches and their order (K22).
 func (p *producer) apply(h *batch.Header) {
 	if h.ProducerEpoch != p.epoch {
 		p.epoch, p.n, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
@@ -107,6 +111,7 @@ func (p *producer) apply(h *batch.Header) {
 	if h.BaseSequence < 0 {
 		return
 	}
+
 	if p.n == windowLen {
 		copy(p.window[:], p.window[1:])
 		p.n--
@@ -129,4 +134,100 @@ func (p *producer) applyMarker(h *batch.Header, m batch.Marker) {
 
 func newProducer(h *batch.Header) *producer {
 	return &producer{epoch: h.ProducerEpoch, lastTimestamp: math.MinInt64, txnStart: -1, coordinatorEpoch: -1, marker: -1}
+}
+
+// checkMarker returns an error if the leader must refuse a marker. again says that the log has the marker already. p is
+// nil for an unknown producer.
+func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict bool) (again bool, err error) {
+	if p == nil {
+		return false, nil
+	}
+	begun := p.n > 0 || p.txnStart >= 0 // this epoch has batches other than markers
+	ofEarlierTxn := strict && epoch == p.epoch && begun
+	if epoch < p.epoch || ofEarlierTxn {
+		return false, fmt.Errorf("%w: marker for producer id %d, epoch %d, newest %d", ErrInvalidProducerEpoch, id, epoch, p.epoch)
+	}
+	if m.CoordinatorEpoch < p.coordinatorEpoch {
+		return false, fmt.Errorf("%w: marker for producer id %d, coordinator epoch %d, newest %d",
+			ErrCoordinatorFenced, id, m.CoordinatorEpoch, p.coordinatorEpoch)
+	}
+	return strict && epoch == p.epoch && p.marker >= 0, nil
+}
+
+// continuesTxn reports whether a batch of this epoch belongs to the producer's open transaction. One that is open in an
+// older epoch is the previous transaction, whose marker is on its way. p may be nil.
+func (p *producer) continuesTxn(epoch int16) bool {
+	return p != nil && p.txnStart >= 0 && epoch <= p.epoch
+}
+
+// producerTable holds a log's producers by id.
+type producerTable map[int64]*producer
+
+func (t producerTable) describe() []Producer {
+	out := make([]Producer, 0, len(t))
+	for id, q := range t {
+		d := Producer{
+			ID: id, Epoch: q.epoch, LastSequence: batch.NoSequence, LastTimestamp: q.lastTimestamp,
+			CoordinatorEpoch: q.coordinatorEpoch, TxnStart: q.txnStart,
+		}
+		if w, ok := q.last(); ok {
+			d.LastSequence = w.Last
+		}
+		out = append(out, d)
+	}
+	return out
+}
+
+// end returns the offset after the last batch or marker of any producer, or -1 if the table is empty.
+func (t producerTable) end() int64 {
+	end := int64(-1)
+	for _, p := range t {
+		end = max(end, p.end())
+	}
+	return end
+}
+
+// usedTxns reports whether some producer has an open transaction or a marker.
+func (t producerTable) usedTxns() bool {
+	for _, p := range t {
+		if p.txnStart >= 0 || p.marker >= 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// forgetBelow drops the producers that have no open transaction, and no batch from an offset on.
+func (t producerTable) forgetBelow(offset int64) {
+	maps.DeleteFunc(t, func(_ int64, p *producer) bool { return p.txnStart < 0 && p.end() <= offset })
+}
+
+// stagedProducers overlays a producerTable with the earlier batches of the same append, which may still be refused as a
+// whole.
+type stagedProducers []stagedProducer
+
+type stagedProducer struct {
+	id int64
+	p  producer
+}
+
+// find returns a producer with the staged batches applied, or nil if it is unknown.
+func (s stagedProducers) find(table producerTable, id int64) *producer {
+	for i := len(s) - 1; i >= 0; i-- {
+		if s[i].id == id {
+			return &s[i].p
+		}
+	}
+	return table[id]
+}
+
+// add stages a batch. It does not change the table.
+func (s *stagedProducers) add(table producerTable, h *batch.Header) {
+	before := s.find(table, h.ProducerID)
+	if before == nil {
+		before = newProducer(h)
+	}
+	after := *before
+	after.apply(h)
+	*s = append(*s, stagedProducer{h.ProducerID, after})
 }

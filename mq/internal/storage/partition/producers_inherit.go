@@ -20,8 +20,8 @@ const (
 	inheritedBytesMax = 2 << 20
 )
 
-// inherited is what the batches below an offset say of their producers. A log that lacks those batches cannot replay
-// them, so it keeps this in a file, and a follower gets it from its leader. Earlier releases ignore both.
+// inherited holds the producers of the batches below an offset. A log that lacks those batches cannot replay them, so
+// it keeps their producers in a file, and a follower gets them from its leader. Earlier releases do neither.
 type inherited struct {
 	below     int64
 	producers map[int64]*producer
@@ -45,16 +45,20 @@ func (s *state) producersBelow(offset int64) inherited {
 		if q.n > 0 && q.n < p.n {
 			q.lastTimestamp = q.window[q.n-1].Timestamp
 		}
-		// A producer without batches must start at sequence 0. If that would be wrong, it had better be unknown.
+
+		// A known producer without batches must start at sequence 0. One that is past 0 is left out, so that any
+		// sequence is accepted.
 		forgotten := q.n == 0 && p.n > 0 && p.window[0].First != 0
-		if !forgotten && (q.n > 0 || q.marker >= 0 || q.txnStart >= 0) {
+		hasHistory := q.n > 0 || q.marker >= 0 || q.txnStart >= 0
+		if hasHistory && !forgotten {
 			out.producers[id] = &q
 		}
 	}
 	return out
 }
 
-// inherit adds what the state does not know yet. It must not have applied a batch that begins at in.below or later.
+// inherit adds the producers and batches that the state does not know yet. The state must not have applied a batch that
+// begins at in.below or later.
 func (s *state) inherit(in inherited) {
 	for id, old := range in.producers {
 		switch p := s.producers[id]; {
@@ -123,8 +127,9 @@ func (p *Partition) ProducersBelow(offset int64) []byte {
 	return in.encode(inheritedBytesMax)
 }
 
-// leadersProducers decodes what a leader has sent for a log that is to start at an offset. Without it the follower
-// learns of producers from the batches that are left. Its own would be outdated, and refuse their next batches.
+// leadersProducers decodes the producers that a leader has sent for a log that is to start at an offset. If they are
+// missing or invalid, it returns none. The follower's own producers are no substitute: they are outdated, and the log
+// would refuse their next batches.
 func (p *Partition) leadersProducers(offset int64, sent []byte) inherited {
 	if len(sent) == 0 {
 		return inherited{}
@@ -142,23 +147,24 @@ func (p *Partition) leadersProducers(offset int64, sent []byte) inherited {
 
 // saveInherited durably replaces the file, before the log is cut. It removes the file if there are no producers or no
 // space for them: a full disk must not keep a follower from cutting its log.
-func (p *Partition) saveInherited(in inherited) error {
-	name := p.path(inheritedFile)
+func (d *directory) saveInherited(in inherited) error {
+	name := d.path(inheritedFile)
 	if len(in.producers) > 0 {
-		err := vfs.WriteFile(p.cfg.FS, name, in.encode(math.MaxInt))
+		err := vfs.WriteFile(d.cfg.FS, name, in.encode(math.MaxInt))
 		if err == nil || !vfs.Exhausted(err) {
 			return err
 		}
-		p.cfg.Logger.Warn("the producers of deleted batches cannot be saved", "dir", p.cfg.Dir, "err", err)
+		d.cfg.Logger.Warn("the producers of deleted batches cannot be saved", "dir", d.cfg.Dir, "err", err)
 	}
-	err := p.cfg.FS.Remove(name)
+
+	err := d.cfg.FS.Remove(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return vfs.SyncDir(p.cfg.FS, p.cfg.Dir)
+	return vfs.SyncDir(d.cfg.FS, d.cfg.Dir)
 }
 
 // readInherited returns the content of the file. A missing one has no producers.
@@ -174,21 +180,21 @@ func readInherited(fsys vfs.FS, name string) (inherited, error) {
 }
 
 // loadInherited is readInherited that ignores a damaged file, as it would a checkpoint.
-func (p *Partition) loadInherited() inherited {
-	if p.lacks(inheritedFile) {
+func (d *directory) loadInherited() inherited {
+	if d.lacks(inheritedFile) {
 		return inherited{}
 	}
-	in, err := readInherited(p.cfg.FS, p.path(inheritedFile))
+	in, err := readInherited(d.cfg.FS, d.path(inheritedFile))
 	if err != nil {
-		p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", inheritedFile, "err", err)
+		d.cfg.Logger.Warn("partition checkpoint ignored", "dir", d.cfg.Dir, "file", inheritedFile, "err", err)
 	}
 	return in
 }
 
 // endInheritedTxns takes the transactions that have ended out of the file, before compaction removes their markers. The
-// caller holds upkeep.
+// caller holds upkeepMu.
 func (p *Partition) endInheritedTxns() error {
-	in, ended := p.loadInherited(), false
+	in, ended := p.dir.loadInherited(), false
 	p.mu.Lock()
 	for id, old := range in.producers {
 		if now := p.mu.st.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
@@ -199,14 +205,14 @@ func (p *Partition) endInheritedTxns() error {
 	if !ended {
 		return nil
 	}
-	return p.saveInherited(in)
+	return p.dir.saveInherited(in)
 }
 
 // dropInheritedAbove removes the file if it reaches above the end of a recovered log: other batches will get those
 // offsets.
-func (p *Partition) dropInheritedAbove(end int64) error {
-	if p.loadInherited().below <= end {
+func (d *directory) dropInheritedAbove(end int64) error {
+	if d.loadInherited().below <= end {
 		return nil
 	}
-	return p.saveInherited(inherited{})
+	return d.saveInherited(inherited{})
 }

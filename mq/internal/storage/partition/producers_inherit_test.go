@@ -146,13 +146,13 @@ func TestCopyOfProducersIsCrashSafe(t *testing.T) {
 			require.Equal(t, leader.sortedProducers(), b.sortedProducers())
 		} else {
 			require.Empty(t, b.Producers())
-			require.Empty(t, b.loadInherited().producers)
+			require.Empty(t, b.dir.loadInherited().producers)
 		}
 	}
 	require.Greater(t, moved, 1)
 }
 
-// What does not fit is the oldest producers.
+// The oldest producers are left out if not all fit.
 func TestInheritedProducersAreBounded(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	for id := range int64(100) {
@@ -201,7 +201,7 @@ func TestCompactionOfInheritedTransactions(t *testing.T) {
 			require.Zero(t, b.clean(later))
 			require.Equal(t, 2, b.clean(later+hour))
 			for _, name := range lost {
-				_ = disk.Remove(b.path(name)) // compaction may have removed it
+				_ = disk.Remove(b.dir.path(name)) // compaction may have removed it
 			}
 			b.crash(disk.Clone())
 			require.EqualValues(t, 57, b.LastStable(57), "%v without %v", how, lost)

@@ -135,3 +135,29 @@ func TestMarkers(t *testing.T) {
 	require.ErrorIs(t, err, ErrInvalidProducerEpoch)
 	b.add(1, idempotent(5, 2, 0, 1))
 }
+
+func TestStagedBatchesLeaveTheTableUnchanged(t *testing.T) {
+	first := txnHeader(0, 0)
+	table := producerTable{7: newProducer(first)}
+	var staged stagedProducers
+	staged.add(table, first)
+
+	verdict, _, err := staged.find(table, 7).check(first)
+	require.NoError(t, err)
+	require.Equal(t, duplicate, verdict)
+	require.Equal(t, newProducer(first), table[7])
+}
+
+func TestProducerWithAnOpenTransactionIsNotForgotten(t *testing.T) {
+	h := txnHeader(0, 0)
+	table := producerTable{7: newProducer(h)}
+	table[7].apply(h)
+	table.forgetBelow(100)
+	require.True(t, table[7].continuesTxn(0))
+
+	table[7].applyMarker(&batch.Header{BaseOffset: 5}, batch.Marker{})
+	table.forgetBelow(5)
+	require.EqualValues(t, 6, table.end())
+	table.forgetBelow(6)
+	require.Empty(t, table)
+}

@@ -16,8 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// history plays random operations on a partition and keeps beside it what the
-// log must hold.
+// history plays random operations on a partition, and keeps a model of what the log must hold.
 type history struct {
 	*bench
 	t     *testing.T
@@ -84,7 +83,7 @@ func (h *history) step() {
 		h.truncate()
 	case k < 15:
 		require.NoError(h.t, h.checkpoint(1))
-		if h.checkpoints >= 0 {
+		if h.checkpoints.newest >= 0 {
 			h.marks["checkpoint used"]++
 		}
 	case k < 16:
@@ -92,7 +91,7 @@ func (h *history) step() {
 		h.reopen()
 		require.False(h.t, h.Unclean())
 	case k < 18:
-		h.loseP()
+		h.losePower()
 	case k < 19:
 		h.deleteRecords()
 	case k < 20:
@@ -243,7 +242,7 @@ func (h *history) restart(at int64) {
 	h.forget()
 }
 
-// forget takes the producers as the log has them now.
+// forget resets the model's producers to those that the log has now.
 func (h *history) forget() {
 	clear(h.seq)
 	clear(h.sent)
@@ -255,9 +254,9 @@ func (h *history) forget() {
 	}
 }
 
-// loseP loses power: what was reported as synced must be there, of the rest a
-// prefix.
-func (h *history) loseP() {
+// losePower simulates a loss of power. The log must keep all that was reported as synced, and may keep a prefix of the
+// rest.
+func (h *history) losePower() {
 	synced, before := h.SyncedEnd(), h.LEO()
 	if h.lossy {
 		synced = 0

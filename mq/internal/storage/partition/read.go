@@ -5,37 +5,23 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// cursorsMax is how many positions of readers a partition remembers.
-const cursorsMax = 4
-
-// cursor is a reader of the log that stands where a Read ended, so that the next
-// one, of the same consumer or follower, need not search.
-type cursor struct {
-	r    *wal.Reader
-	gen  uint64
-	next int64 // r yields the batch that begins there next
-}
-
-// Read appends to dst whole batches as they are in the log, beginning with the
-// one that contains the offset from: as many as end at or below upTo and fit into
-// maxBytes, the first one even if it does not fit (KIP-74). It returns the
-// extended slice; nothing is appended where from is at the end, or the batch is
-// not below upTo. A dst with capacity for maxBytes saves copies. upTo is what the
-// reader may see: high watermark, last stable offset or the log end.
-// ErrOffsetOutOfRange if from is below LogStart or above LEO.
+// Read appends whole batches to dst, beginning with the one that contains the offset from, and returns the extended
+// slice. It takes the batches that end at or below upTo and fit into maxBytes. The first one need not fit (KIP-74).
+//
+// upTo is the high watermark, the last stable offset or the log end. A dst with capacity for maxBytes saves copies.
+// Read returns ErrOffsetOutOfRange if from is below LogStart or above LEO.
 func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
 	return p.ReadWithRegions(dst, from, maxBytes, upTo, nil)
 }
 
-// ReadWithRegions is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their
-// headers, and other bytes in the place of the rest; region, unless it is nil, is told where. After an error what it
-// was told is void.
+// ReadWithRegions is like Read, but may leave the bodies of long batches in their files (wal.Reader.AppendHead). The
+// result then has undefined bytes after such a batch's header, and region is called with their position and the part of
+// the file that belongs there. After an error the caller must ignore those calls. A nil region copies everything.
 func (p *Partition) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
 	return p.readRetrying(dst, from, maxBytes, upTo, region, false)
 }
@@ -87,7 +73,7 @@ const readTries = 3
 
 // inRange checks an offset to read from.
 func (p *Partition) inRange(from int64) error {
-	// In this order: the start never overtakes the end.
+	// The start is loaded first, so that it cannot lie above the end.
 	start, end := p.logStart.Load(), p.leo.Load()
 	if from < start || from > end {
 		return fmt.Errorf("%w: %d, log from %d to %d", ErrOffsetOutOfRange, from, start, end)
@@ -105,6 +91,7 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 	if upTo = min(upTo, p.leo.Load()); from >= upTo {
 		return dst, nil
 	}
+
 	c, err := p.takeCursor(from)
 	if err != nil {
 		return dst, err
@@ -119,20 +106,24 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 		if errors.Is(err, io.ErrShortBuffer) {
 			break
 		}
+
 		var h batch.Header
 		if err == nil {
-			h, err = recordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
+			h, err = RecordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
 		}
-		if err == nil && len(dst) == start && h.BaseOffset > from && !pinned {
-			err = p.inRange(from) // retention may have passed by
+		beginsLater := len(dst) == start && h.BaseOffset > from
+		if err == nil && beginsLater && !pinned {
+			err = p.inRange(from) // retention may have deleted the offset meanwhile
 		}
 		if err != nil || h.NextOffset() > upTo {
-			p.dropCursor(c)
-			if err == nil || errors.Is(err, io.EOF) || (len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err))) {
+			c.close()
+			partial := len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err))
+			if err == nil || errors.Is(err, io.EOF) || partial {
 				return dst, nil // the next read meets the error
 			}
 			return dst[:start], err
 		}
+
 		if c.next = h.NextOffset(); c.next > from {
 			dst = out
 			if rest.Len() > 0 {
@@ -144,96 +135,29 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 	return dst, nil
 }
 
-// append extends dst by the next batch, if that has space bytes at most.
-func (c *cursor) append(dst []byte, space int, regions bool) (out []byte, rest wal.Extent, key uint64, err error) {
-	if !regions {
-		out, key, err = c.r.AppendNext(dst, space)
-		return out, rest, key, err
-	}
-	out, rest, key, err = c.r.AppendHead(dst, space)
-	if cap(out)-len(out) < rest.Len() {
-		out = slices.Grow(out, max(rest.Len(), len(out)/2))
-	}
-	return out[:len(out)+rest.Len()], rest, key, err
-}
-
-// scan returns the next batch, valid until the cursor moves again.
-func (c *cursor) scan() (batch.Header, wal.Record, error) {
-	rec, err := c.r.Next()
-	if err != nil {
-		return batch.Header{}, rec, err
-	}
-	h, err := recordHeader(rec)
-	return h, rec, err
-}
-
-// takeCursor returns a cursor that yields the batch containing from next, or one
-// before it.
-func (p *Partition) takeCursor(from int64) (*cursor, error) {
-	l, err := p.wal()
-	if err != nil {
-		return nil, err
-	}
-	p.mu.Lock()
-	gen := p.mu.gen
-	var c *cursor
-	for i := len(p.mu.cursors) - 1; i >= 0; i-- {
-		if p.mu.cursors[i].next == from {
-			c = p.mu.cursors[i]
-			p.mu.cursors = append(p.mu.cursors[:i], p.mu.cursors[i+1:]...)
-			break
+// eachBatch calls fn with the batches that begin in a range, until fn returns false. It passes the size of each to
+// pace, and fails with ErrClosed once closed returns true.
+func eachBatch(l *wal.Log, within Range, closed func() bool, pace func(bytes int) error, fn func(h *batch.Header, b []byte) (bool, error)) error {
+	r := l.NewReader(uint64(within.From))
+	defer r.Close()
+	for !closed() {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(within.End)) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		h, err := RecordHeader(rec)
+		if err != nil {
+			return err
+		}
+		if more, err := fn(&h, rec.Payload); !more || err != nil {
+			return err
+		}
+		if err := pace(len(rec.Payload)); err != nil {
+			return err
 		}
 	}
-	if c == nil && len(p.mu.cursors) == cursorsMax {
-		c = p.mu.cursors[0] // the one that has not been used for longest
-		p.mu.cursors = append(p.mu.cursors[:0], p.mu.cursors[1:]...)
-	}
-	p.mu.Unlock()
-	if c != nil && c.next == from {
-		return c, nil
-	}
-	key, ok, err := l.Floor(uint64(from))
-	if err != nil {
-		return nil, err
-	}
-	if !ok {
-		key = uint64(from)
-	}
-	if c == nil {
-		c = &cursor{r: l.NewReader(key), gen: gen}
-	} else {
-		c.r.Seek(key)
-	}
-	c.next = int64(key)
-	return c, nil
-}
-
-// putCursor keeps a cursor for the next Read.
-func (p *Partition) putCursor(c *cursor) {
-	p.mu.Lock()
-	keep := !p.mu.closed && c.gen == p.mu.gen && len(p.mu.cursors) < cursorsMax
-	if keep {
-		p.mu.cursors = append(p.mu.cursors, c)
-	}
-	p.mu.Unlock()
-	if !keep {
-		p.dropCursor(c)
-	}
-}
-
-func (p *Partition) dropCursor(c *cursor) { _ = c.r.Close() }
-
-func closeCursors(cs []*cursor) {
-	for _, c := range cs {
-		_ = c.r.Close()
-	}
-}
-
-// takeCursors returns all remembered cursors, to be closed.
-func (p *Partition) takeCursors() []*cursor {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	cs := p.mu.cursors
-	p.mu.cursors = nil
-	return cs
+	return ErrClosed
 }

@@ -4,21 +4,27 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// recover opens the log, brings its ends and the log start offset together, and
-// rebuilds the state from it. Only Open calls it.
+// After a crash the log may have lost its tail, while the files beside it still describe that tail. Invariant: once
+// Open returns, no checkpoint, stamp or inherited producer refers to an offset above the log end, because other batches
+// will get those offsets.
+//
+//  1. The wal recovers its segments, and syncs them.
+//  2. rebuild replays the batches, from the newest checkpoint that matches the log.
+//  3. recover removes what the other files say about higher offsets.
+
+// recover opens the log and rebuilds the state from it. Only Open calls it.
 func (p *Partition) recover() (err error) {
-	if p.listing, err = p.cfg.FS.ReadDir(p.cfg.Dir); err != nil {
+	if p.dir.listing, err = p.cfg.FS.ReadDir(p.cfg.Dir); err != nil {
 		return err
 	}
-	defer func() { p.listing = nil }()
+	defer func() { p.dir.listing = nil }()
+
 	l, err := p.wal()
 	if err != nil {
 		return err
@@ -31,6 +37,7 @@ func (p *Partition) recover() (err error) {
 	if !ok {
 		return p.recoverEmpty(l)
 	}
+
 	last, _ := l.Last()
 	logStart := max(p.meta.logStart, int64(first))
 	st, err := p.rebuild(l, int64(first), int64(last)+1)
@@ -39,33 +46,28 @@ func (p *Partition) recover() (err error) {
 	}
 	p.cfg.Logger.Debug("partition recovered", "dir", p.cfg.Dir, "start", logStart, "end", st.end)
 	if st.end < logStart {
-		// The page cache counted, and the tail that the log start offset was
-		// raised into is lost. Nothing is left to read.
+		// The topic relaxes flush, and the log start was raised into a tail that is now lost. No record is left.
 		if err := l.Reset(uint64(logStart)); err != nil {
 			return err
 		}
 		st = p.newState(logStart)
 	}
-	if err := p.dropCheckpoints(st.end); err != nil {
+
+	if err := p.checkpoints.dropAbove(st.end); err != nil {
 		return err
 	}
-	if err := p.cutAges(st.end); err != nil { // the page cache may have counted
+	if err := p.ages.truncate(st.end); err != nil { // an unsynced tail may be lost
 		return err
 	}
-	if err := p.dropInheritedAbove(st.end); err != nil {
+	if err := p.dir.dropInheritedAbove(st.end); err != nil {
 		return err
 	}
-	if p.checkpoints != st.end {
+
+	if p.checkpoints.newest != st.end {
 		p.unsettled.Store(l.Size())
 	}
 	p.adopt(st, logStart)
 	return nil
-}
-
-// lacks reports whether recover is at work and has not found a file in the directory. Most logs lack most of the small
-// files, and one listing is cheaper than a failed open for each use of them.
-func (p *Partition) lacks(name string) bool {
-	return p.listing != nil && !slices.Contains(p.listing, name)
 }
 
 // recoverEmpty is recover for a log without a record.
@@ -76,17 +78,19 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 			return err
 		}
 	}
-	if err := p.dropCheckpoints(-1); err != nil {
+
+	if err := p.checkpoints.dropAbove(-1); err != nil {
 		return err
 	}
-	if err := p.cutAges(end); err != nil {
+	if err := p.ages.truncate(end); err != nil {
 		return err
 	}
-	if err := p.dropInheritedAbove(end); err != nil {
+	if err := p.dir.dropInheritedAbove(end); err != nil {
 		return err
 	}
+
 	st := p.newState(end)
-	if before := p.loadInherited(); before.below == end {
+	if before := p.dir.loadInherited(); before.below == end {
 		st.inherit(before)
 	}
 	p.adopt(st, end)
@@ -111,8 +115,11 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 			st = c
 		}
 	}
+
 	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
-	if before := p.loadInherited(); len(before.producers) > 0 && (before.below >= st.end || (st.lastBase < 0 && before.below >= p.meta.logStart)) {
+	before := p.dir.loadInherited()
+	helps := before.below >= st.end || (st.lastBase < 0 && before.below >= p.meta.logStart)
+	if len(before.producers) > 0 && helps {
 		if err := replay(l, st, min(before.below, end)); err != nil {
 			return st, err
 		}
@@ -123,7 +130,7 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 	return st, replay(l, st, end)
 }
 
-// fits reports whether the checkpoint is of a prefix of the log below end.
+// fits reports whether the checkpoint describes a prefix of the log below end.
 func (s *state) fits(l *wal.Log, logStart, end int64) bool {
 	if s.lastBase < 0 || s.lastBase >= end {
 		return false
@@ -131,7 +138,8 @@ func (s *state) fits(l *wal.Log, logStart, end int64) bool {
 	h, err := headerAt(l, s.lastBase)
 	// Erase changes the checksum of a batch that begins below the log start.
 	reduced := s.lastBase < logStart && h.BaseOffset == s.lastBase && h.LeaderEpoch == s.lastEpoch
-	return err == nil && (h.CRC == s.lastCRC || reduced) && h.NextOffset() == s.end
+	sameBatch := h.CRC == s.lastCRC || reduced
+	return err == nil && sameBatch && h.NextOffset() == s.end
 }
 
 // headerAt returns the header of the batch with the given base offset.
@@ -142,12 +150,12 @@ func headerAt(l *wal.Log, base int64) (batch.Header, error) {
 	if err != nil {
 		return batch.Header{}, err
 	}
-	return recordHeader(rec)
+	return RecordHeader(rec)
 }
 
-// recordHeader parses the header of a batch in the log and compares it with its
+// RecordHeader parses the header of a batch in the log and compares it with its
 // key. The wal has verified the bytes.
-func recordHeader(rec wal.Record) (batch.Header, error) {
+func RecordHeader(rec wal.Record) (batch.Header, error) {
 	h, err := batch.ParseHeader(rec.Payload)
 	if err == nil && (uint64(h.BaseOffset) != rec.Key || h.Size() != len(rec.Payload)) {
 		err = fmt.Errorf("batch of %d bytes at offset %d, stored as %d bytes under %d",
@@ -181,7 +189,7 @@ func replay(l *wal.Log, st *state, end int64) error {
 		if key >= uint64(end) {
 			return nil
 		}
-		h, err := recordHeader(wal.Record{Key: key, Payload: payload})
+		h, err := RecordHeader(wal.Record{Key: key, Payload: payload})
 		if err != nil {
 			return err
 		}
@@ -189,25 +197,4 @@ func replay(l *wal.Log, st *state, end int64) error {
 			return err
 		}
 	}
-}
-
-// dropCheckpoints removes, durably, the checkpoints that are of more than the
-// log below end: bytes that will be appended there are not the ones they saw
-// (K25). It sets p.checkpoints to what is left.
-func (p *Partition) dropCheckpoints(end int64) error {
-	p.checkpoints = -1
-	for _, name := range []string{stateFile, oldStateFile} {
-		c, err := p.readState(name)
-		if err == nil && c == nil {
-			continue
-		}
-		if err == nil && c.end <= end {
-			p.checkpoints = max(p.checkpoints, c.end)
-			continue
-		}
-		if err := vfs.Remove(p.cfg.FS, p.path(name)); err != nil {
-			return err
-		}
-	}
-	return nil
 }

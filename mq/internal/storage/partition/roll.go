@@ -27,17 +27,23 @@ type activeSegment struct {
 	since int64
 }
 
-// endOldSegment seals the active segment if its first append is old enough, or if it holds an offset below due.
-func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now, due int64) error {
-	age, segments := s.segmentAge(), l.Segments()
+// rollDue reports whether the active segment is to be sealed: its first append is age milliseconds old, or it holds an
+// offset below due. An age of 0 or less is no limit.
+func (t *segmentTimes) rollDue(segments []wal.SegmentInfo, age, now, due int64) bool {
 	if len(segments) == 0 || segments[len(segments)-1].Sealed {
-		return nil
+		return false
 	}
+
 	active := &segments[len(segments)-1]
-	if active.ID != p.active.id {
-		p.active = activeSegment{active.ID, min(active.FirstAppend, now)} // the clock may have been set back
+	if active.ID != t.active.id {
+		t.active = activeSegment{active.ID, min(active.FirstAppend, now)} // the clock may have been set back
 	}
-	if (age <= 0 || now-p.active.since < age) && int64(active.First) >= due {
+	return (age > 0 && now-t.active.since >= age) || int64(active.First) < due
+}
+
+// endOldSegment seals the active segment if that is due. The caller holds upkeepMu.
+func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now, due int64) error {
+	if !p.times.rollDue(l.Segments(), s.segmentAge(), now, due) {
 		return nil
 	}
 	if err := l.Roll(); err != nil {
@@ -47,7 +53,7 @@ func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now, due int64) error
 }
 
 // CaughtUp tells the log of a follower that it has copied batches which the leader got some time ago.
-func (p *Partition) CaughtUp() { p.inherited.Store(p.leo.Load()) }
+func (p *Partition) CaughtUp() { p.caughtUpEnd.Store(p.leo.Load()) }
 
 // firstDirty caches the timestamp of the first batch that is not compacted.
 type firstDirty struct {
@@ -56,19 +62,23 @@ type firstDirty struct {
 	timestamp int64
 }
 
-// overdueByTimestamp returns the offset below which compaction is overdue although the times of the appends do not say
-// so, or 0. Those times are too late for batches that a follower copied late, and for those of earlier releases. So the
-// batches that the log had at its Open or at CaughtUp are also judged by the timestamp of the first dirty one. Other
-// batches are not, or a producer of old records would have the log rewritten all the time. The caller holds upkeep.
+// overdueByTimestamp returns the offset below which compaction is overdue according to the records' timestamps, or 0.
+// The caller holds upkeepMu.
+//
+// Compaction normally uses the times of the appends. Those are too late for batches that a follower has copied late, or
+// that an earlier release has stored. So the batches that the log had at Open or CaughtUp are also judged by the
+// timestamp of the first dirty batch. Later batches are not, or a producer of old records would cause constant
+// rewrites.
 func (p *Partition) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, error) {
 	p.mu.Lock()
 	at := position{p.mu.gen, p.meta.done}
 	p.mu.Unlock()
-	inherited := min(p.inherited.Load(), p.leo.Load())
+	inherited := min(p.caughtUpEnd.Load(), p.leo.Load())
 	if lagMax <= 0 || at.offset >= inherited {
 		return 0, nil
 	}
-	if d := &p.firstDirty; !d.known || d.at != at {
+
+	if d := &p.times.firstDirty; !d.known || d.at != at {
 		h, err := headerAt(l, at.offset)
 		if errors.Is(err, io.EOF) {
 			return 0, nil
@@ -76,12 +86,12 @@ func (p *Partition) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, er
 		if err != nil {
 			return 0, err
 		}
-		*d = (firstDirty{at, true, h.MaxTimestamp})
+		*d = firstDirty{at, true, h.MaxTimestamp}
 		if d.timestamp == batch.NoTimestamp {
 			d.timestamp = math.MaxInt64
 		}
 	}
-	if p.firstDirty.timestamp > now-lagMax {
+	if p.times.firstDirty.timestamp > now-lagMax {
 		return 0, nil
 	}
 	return inherited, nil

@@ -43,7 +43,7 @@ func TestRetentionOfATrickle(t *testing.T) {
 	}
 }
 
-// fill appends n records, whose keys come again after so many.
+// fill appends n records, which cycle through the given number of keys.
 func (b *bench) fill(n, keys int) {
 	for i := range n {
 		b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{fmt.Sprint("k", i%keys), "some value"}))
@@ -73,8 +73,8 @@ func TestCompactionLagsAndRatio(t *testing.T) {
 	require.Positive(t, b.clean(now+11*hour), "but it has waited for long enough")
 }
 
-// Records without a key stay, which a topic took before it was compacted; under "compact,delete" retention takes them
-// in the end.
+// Compaction keeps the keyless records from before the topic was compacted. Under "compact,delete", retention removes
+// them in the end.
 func TestCompactionKeepsRecordsWithoutAKey(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(1)
 	b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"", "one"}, [2]string{"", "two"}))

@@ -17,6 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A damaged log without another replica can only be salvaged: it keeps its intact batches, and the operator learns
+// which offsets are lost. Invariant: every batch keeps its offset, and no offset that is known to have been used is
+// used again.
+//
+//  1. PlanSalvage reads all files. salvage_scan.go finds the gaps, and salvage_txns.go the lost markers.
+//  2. Apply stores the plan's outcome in the meta file, and rewrites the log.
+//  3. Apply removes outdated files, marks a changed log as salvaged, and writes a normal meta file.
+
 const (
 	// salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
 	salvagingMagic = "VVPR"
@@ -24,7 +32,7 @@ const (
 	salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
 )
 
-// ErrSalvaged is the Damage of a log that a salvage has left readable, and without some records.
+// ErrSalvaged is what Partition.Damage returns for a salvaged log that lacks records.
 var ErrSalvaged = fmt.Errorf("%w: %s", ErrCorrupt, salvagedText)
 
 // Range is the offsets from From to below End.
@@ -41,9 +49,9 @@ type SalvageConfig struct {
 	Suspect, SuspectTail bool
 }
 
-// Salvage is what is wrong with a partition's files, and the plan to keep what is whole.
+// Salvage lists the damage in a partition's files, and holds the plan to keep what is intact.
 type Salvage struct {
-	// Damage has a line for each finding. It is empty if the partition is whole.
+	// Damage has a line for each finding. It is empty if the partition is intact.
 	Damage []string
 	// Lost are the offsets whose records are gone. In a compacted log some had no record any more.
 	Lost []Range
@@ -62,8 +70,8 @@ type Salvage struct {
 	drop    map[uint64]bool
 }
 
-// PlanSalvage reads all of a partition's files and changes nothing. An error means that it could not look, or that a
-// later release wrote the files.
+// PlanSalvage reads all of a partition's files and changes nothing. An error means that the files could not be read, or
+// that a later release wrote them.
 func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 	s := &Salvage{cfg: cfg, rewrite: cfg.Suspect, drop: map[uint64]bool{}}
 	closed, err := s.readMeta()
@@ -77,10 +85,12 @@ func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 	if err := s.readLog(checkpoint, closed); err != nil {
 		return nil, err
 	}
+
 	for _, ranges := range []*[]Range{&s.Lost, &s.Aborted} {
 		*ranges = mergeRanges(*ranges, s.meta.logStart)
 	}
-	if s.changed = s.changed || s.Unbounded; len(s.Damage) == 0 && s.changed {
+	s.changed = s.changed || s.Unbounded
+	if len(s.Damage) == 0 && s.changed {
 		s.damaged(".", "writes to its files are lost")
 	}
 	return s, nil
@@ -114,6 +124,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 		s.damaged(metaFile, "an earlier repair was interrupted")
 		return !s.meta.dirty, nil
 	}
+
 	m, err := decodeMeta(b)
 	switch {
 	case err == nil && m.topicID == s.cfg.TopicID:
@@ -126,6 +137,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	case !exists:
 		err = errors.New("it is missing")
 	}
+
 	s.rewrite = true
 	s.damaged(metaFile, err)
 	if m, err := decodeMeta(mendSealed(b)); err == nil && m.topicID == s.cfg.TopicID {
@@ -148,7 +160,7 @@ func mendSealed(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))
 }
 
-// readSideFiles notes the damaged files beside the log, and returns the newest whole checkpoint, if there is one.
+// readSideFiles notes the damaged files beside the log, and returns the newest intact checkpoint, if there is one.
 func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	decodeCheckpoint := func(b []byte) error {
 		st, err := decodeState(b)
@@ -157,6 +169,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		}
 		return err
 	}
+
 	for _, f := range []struct {
 		name   string
 		decode func([]byte) error
@@ -177,12 +190,14 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 			return nil, fmt.Errorf("%s: %w", s.path(f.name), err)
 		}
 	}
+
 	if s.meta.logStart < 0 {
 		s.meta.logStart = 0
 		if checkpoint != nil && len(checkpoint.epochs) > 0 {
 			s.meta.logStart = checkpoint.epochs[0].Start
 		}
 	}
+
 	mark, marked, err := s.read(DamagedFile)
 	if marked && string(mark) != salvagedText {
 		s.damaged(DamagedFile, fmt.Sprintf("the broker has found damage: %q", mark))
@@ -198,12 +213,14 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	reached, end := scan.reached(int64(found.Next)), max(s.cfg.Replicated, s.End)
 	if closed {
 		end = max(end, s.meta.end)
 	}
 	// What looks like a torn tail is damage if acknowledged records lie behind it.
-	tornTooEarly := (found.Guessed && end > 0) || (len(scan.gaps) > 0 && scan.gaps[0].From < end)
+	gapBelowEnd := len(scan.gaps) > 0 && scan.gaps[0].From < end
+	tornTooEarly := gapBelowEnd || (found.Guessed && end > 0)
 	for _, f := range append(found.Findings, scan.findings...) {
 		name := path.Join(logDir, f.File)
 		switch {
@@ -216,6 +233,7 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 		}
 		s.damaged(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
 	}
+
 	if reached < end {
 		s.rewrite = true
 		s.damaged(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
@@ -223,13 +241,15 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 	if closed && reached > s.meta.end && s.cfg.Suspect {
 		s.damaged(metaFile, "it is older than the log")
 	}
-	if !s.rewrite { // a tail that a crash has torn is the broker's to cut
+	if !s.rewrite { // the broker itself cuts off a tail that a crash has torn
 		return nil
 	}
+
 	if checkpoint != nil {
 		end = max(end, checkpoint.end)
 	}
-	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || (!closed && (found.Guessed || scan.gap.unbounded))
+	endUnknown := !closed && (found.Guessed || scan.gap.unbounded)
+	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || endUnknown
 	scan.finish(s, reached, end)
 	s.meta.end = s.End
 	if found.Guessed {
@@ -268,6 +288,7 @@ func (s *Salvage) Apply(aside func(name string) string) error {
 			return err
 		}
 	}
+
 	for _, name := range discard {
 		if name == DamagedFile && s.changed {
 			continue // it is replaced below
@@ -279,6 +300,7 @@ func (s *Salvage) Apply(aside func(name string) string) error {
 			return err
 		}
 	}
+
 	if s.changed {
 		if err := vfs.WriteFile(fsys, s.path(DamagedFile), []byte(salvagedText)); err != nil {
 			return err
@@ -337,7 +359,7 @@ func (s *Salvage) encodeBegun() []byte {
 	})
 }
 
-// resume takes over what encodeBegun wrote, and reports whether b is that.
+// resume restores an interrupted salvage from the meta file b. It returns false if encodeBegun did not write b.
 func (s *Salvage) resume(b []byte) bool {
 	_, b, err := unseal(salvagingMagic, formatV1, b)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 // markerBytes is the size of every transaction marker that a broker writes.
 var markerBytes = len(batch.AppendMarker(nil, batch.NewSpec(), batch.Marker{}))
 
-// salvageScan follows the whole batches of a damaged log, and the gaps between them.
+// salvageScan follows the intact batches of a damaged log, and the gaps between them.
 //
 // A gap within the log stays empty, as those of compaction do. One at either end gets a batch without records, so that
 // the log starts and ends where it did.
@@ -53,13 +53,14 @@ func newSalvageScan(logStart int64, checkpoint *state) *salvageScan {
 
 // parse returns a batch's header, and its marker if it is one. It fails unless the batch can follow those so far.
 func (s *salvageScan) parse(rec wal.Record) (h batch.Header, m batch.Marker, err error) {
-	if h, err = recordHeader(rec); err == nil {
+	if h, err = RecordHeader(rec); err == nil {
 		err = h.VerifyCRC(rec.Payload)
 	}
 	if err == nil && h.IsControl() {
 		m, err = batch.ParseMarker(h, rec.Payload)
 	}
-	if err == nil && s.batches > 0 && (h.BaseOffset < s.last.NextOffset() || h.LeaderEpoch < s.last.LeaderEpoch) {
+	outOfOrder := s.batches > 0 && (h.BaseOffset < s.last.NextOffset() || h.LeaderEpoch < s.last.LeaderEpoch)
+	if err == nil && outOfOrder {
 		err = fmt.Errorf("leader epoch %d follows offset %d of epoch %d", h.LeaderEpoch, s.last.LastOffset(), s.last.LeaderEpoch)
 	}
 	return h, m, err
@@ -88,11 +89,12 @@ func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
 
 func (s *salvageScan) lost(l wal.Loss) error {
 	h, m, err := s.parse(wal.Record{Key: l.First, Payload: l.Likely})
-	if err == nil && h.IsControl() { // so short and so regular that the correction can be trusted
+	if err == nil && h.IsControl() { // a marker is so short and regular that its one-byte correction can be trusted
 		s.put[h.BaseOffset] = slices.Clone(l.Likely)
 		s.take(&h, m)
 		return nil
 	}
+
 	g := &s.gap
 	if !g.found {
 		g.found, g.From = true, int64(l.First)
@@ -100,12 +102,14 @@ func (s *salvageScan) lost(l wal.Loss) error {
 			g.From = max(g.From, s.last.NextOffset())
 		}
 	}
-	g.markers = g.markers || (err != nil && (l.Payload == nil || len(l.Payload) == markerBytes))
+	mayBeMarker := err != nil && (l.Payload == nil || len(l.Payload) == markerBytes)
+	g.markers = g.markers || mayBeMarker
 	if err != nil { // a header that agrees with itself and with the wal is probably not where the damage is
-		if h, err = recordHeader(wal.Record{Key: l.First, Payload: l.Payload}); err == nil && h.Count != h.LastOffsetDelta+1 {
+		if h, err = RecordHeader(wal.Record{Key: l.First, Payload: l.Payload}); err == nil && h.Count != h.LastOffsetDelta+1 {
 			err = ErrCorrupt
 		}
 	}
+
 	g.End, g.unbounded = int64(l.Last)+1, err != nil
 	if err == nil {
 		g.End = h.NextOffset()
@@ -116,7 +120,7 @@ func (s *salvageScan) lost(l wal.Loss) error {
 // closeGap ends the gap, if there is one, at an offset.
 func (s *salvageScan) closeGap(end int64) {
 	g := s.gap
-	s.gap = (gap{})
+	s.gap = gap{}
 	if !g.found || g.From >= end {
 		return
 	}
@@ -127,7 +131,7 @@ func (s *salvageScan) closeGap(end int64) {
 	}
 	for _, t := range s.open {
 		if g.markers {
-			t.doubted = end
+			t.lastGapEnd = end
 		}
 	}
 }
@@ -151,22 +155,26 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 			s.last.LeaderEpoch = max(s.checkpoint.lastEpoch, 0)
 		}
 	}
+
 	if end > max(reached, s.gap.End) || plan.Unbounded { // batches are gone without a trace
 		s.gap.found, s.gap.markers = true, true
 	}
 	end = max(end, reached, s.gap.End)
 	s.gap.From = reached
 	s.closeGap(end)
+
 	for _, id := range slices.Sorted(maps.Keys(s.open)) {
 		if plan.Unbounded {
-			s.open[id].doubted = end + 1
+			s.open[id].lastGapEnd = end + 1
 		}
 		s.settleTxn(s.open[id], nil, batch.Marker{})
 	}
+
 	plan.End = s.placeMarkers(plan, end)
 	if plan.End > reached && s.put[plan.End-1] == nil {
 		s.put[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
 	}
+
 	for _, g := range s.gaps {
 		plan.Lost = append(plan.Lost, g.Range)
 	}

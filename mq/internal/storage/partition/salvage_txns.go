@@ -18,8 +18,8 @@ type salvagedTxn struct {
 	producer int64
 	epoch    int16
 	batches  []salvagedBatch
-	// doubted is the end of the last gap since its last batch that may have held a marker; 0 if there is none.
-	doubted int64
+	// lastGapEnd is the end of the last gap since its last batch that may have held a marker; 0 if there is none.
+	lastGapEnd int64
 }
 
 type salvagedBatch struct {
@@ -65,7 +65,7 @@ func (s *salvageScan) outcome(producer, offset int64) (txnOutcome, int64) {
 	return outcomeCommitted, -1
 }
 
-// followTxn adds a whole batch, with its marker m if it has one, to its producer's transaction.
+// followTxn adds a intact batch, with its marker m if it has one, to its producer's transaction.
 func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
@@ -76,21 +76,23 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if h.IsControl() {
 		return
 	}
+
 	t := s.open[h.ProducerID]
 	if t == nil {
 		t = &salvagedTxn{producer: h.ProducerID}
 		s.open[h.ProducerID] = t
 	}
-	t.epoch, t.doubted = h.ProducerEpoch, 0
+	t.epoch, t.lastGapEnd = h.ProducerEpoch, 0
 	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
 }
 
 // settleTxn decides whether a transaction needs a marker before its producer's next batch, and reports whether it does.
 // next is nil at the end of the log, and m is its marker if it has one.
 func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
-	if t.doubted == 0 {
+	if t.lastGapEnd == 0 {
 		return false
 	}
+
 	need := missingMarker{salvagedTxn: t, how: batch.Abort, before: math.MaxInt64}
 	if next != nil {
 		need.before = next.BaseOffset
@@ -99,7 +101,7 @@ func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Mark
 	outcome, marker := s.outcome(t.producer, t.span().End-1)
 	need.at = marker
 	switch {
-	case outcome == outcomeAborted && marker >= need.before, outcome == outcomeOpen && t.doubted <= s.checkpoint.end:
+	case outcome == outcomeAborted && marker >= need.before, outcome == outcomeOpen && t.lastGapEnd <= s.checkpoint.end:
 		return false
 	case outcome == outcomeAborted:
 	case outcome == outcomeCommitted:
@@ -122,8 +124,9 @@ func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Mark
 	return true
 }
 
-// placeMarkers finds offsets for the missing markers, and returns the log's end, which those that no lost offset is
-// left for may raise. A transaction that can get no marker in time loses its records.
+// placeMarkers puts the missing markers at lost offsets, and returns the log's end. A producer's last marker may go
+// behind the end instead, which raises it. A transaction loses its records if no offset is free before its producer's
+// next batch.
 func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
 	slices.SortStableFunc(s.ends, func(a, b missingMarker) int { return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before)) })
 	for _, need := range s.ends {

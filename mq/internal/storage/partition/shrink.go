@@ -6,25 +6,27 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// shrinkBytesMin is the least room for which a log is written anew.
+// shrinkBytesMin is the least gain in disk space for which Shrink rewrites a log.
 const shrinkBytesMin = 64 << 10
 
-// Shrink gives back the room that deleted records still take, in a log that gets no appends.
-// Those recycle a spare file, and begin the segment that lets the last one go.
+// Shrink frees the disk space that deleted records still take in an idle log. A log with appends does not need it: they
+// reuse the spare file, and begin a new segment, after which the old one can be deleted.
 func (p *Partition) Shrink() error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	l := p.log.Load()
 	if l == nil || p.usable() != nil {
 		return nil
 	}
 	l.RemoveSpare()
-	p.change.lock()
-	defer p.change.unlock()
+
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	key, ok := l.Last()
 	if !ok || min(p.logStart.Load(), p.pinnedFrom()) < p.leo.Load() || l.Size() < shrinkBytesMin {
 		return nil
 	}
+
 	r := l.NewReader(key)
 	last, err := r.Next()
 	last.Payload = bytes.Clone(last.Payload)
@@ -32,7 +34,8 @@ func (p *Partition) Shrink() error {
 	if err != nil || l.Size()-int64(len(last.Payload)) < shrinkBytesMin {
 		return err
 	}
-	if _, err := p.touch(0); err != nil {
+
+	if _, err := p.prepareWrite(0); err != nil {
 		return err
 	}
 	closeCursors(p.takeCursors())
@@ -42,8 +45,8 @@ func (p *Partition) Shrink() error {
 	return nil
 }
 
-// keepOnly leaves a log with its last batch, which tells the latest leader epoch. A crash
-// in between leaves it empty, and it is opened at the log start offset, which is its end.
+// keepOnly reduces a log to its last batch, which holds the latest leader epoch. A crash in between leaves the log
+// empty. It is then opened at the log start offset, which equals its end.
 func keepOnly(l *wal.Log, last wal.Record) error {
 	if err := l.Sync(); err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A log whose records are all deleted gives its room back, and keeps its end whenever the power fails.
+// A log whose records are all deleted frees its disk space, and keeps its end whenever the power fails.
 func TestShrink(t *testing.T) {
 	disk, rng := vfs.NewMem(), rand.New(rand.NewPCG(1, 1))
 	var mu sync.Mutex

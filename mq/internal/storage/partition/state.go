@@ -13,8 +13,8 @@ import (
 // where segments are large.
 const indexBytes = 256 << 10
 
-// indexEvery is indexBytes for segments of the given size (0: the default), so
-// small that retention by time can tell segments apart.
+// indexEvery returns the bytes between two entries of the time index, for a segment size or 0 for the default. Small
+// segments get a denser index, so that retention by time can tell them apart.
 func indexEvery(segmentBytes int64) int64 {
 	if segmentBytes <= 0 {
 		return indexBytes
@@ -29,24 +29,23 @@ type indexEntry struct {
 	Max    int64
 }
 
-// state is what the batches of the log, applied in order, amount to.
+// state is the result of applying the log's batches in order.
 type state struct {
 	end        int64 // log end offset
 	lastBase   int64 // base offset of the last batch, -1 if there is none
 	lastEpoch  int32 // its leader epoch
 	lastCRC    uint32
 	maxTime    int64 // of all batches, MinInt64 if there is none
-	untimed    int64 // offset after the last batch that may be later than maxTime and index know, 0 if none
+	untimed    int64 // the offset after the last batch whose time maxTime and index may not cover, or 0
 	epochs     epochs
-	producers  map[int64]*producer
+	producers  producerTable
 	txns       txns
 	index      []indexEntry
 	sinceIndex int64 // bytes since the last entry of the index
 	indexEvery int64 // not part of the checkpoint
 }
 
-// aheadMax is how far a record's time may be ahead of the clock, in milliseconds,
-// and still be meant: ten years.
+// aheadMax is how far a timestamp may be ahead of the clock before it counts as a mistake: ten years, in milliseconds.
 const aheadMax = 10 * 365 * 24 * 3600 * 1000
 
 // newState is the state of an empty log that begins at offset.
@@ -61,9 +60,8 @@ func (p *Partition) newState(offset int64) *state {
 	return newState(offset, indexEvery(p.settings.Load().SegmentBytes))
 }
 
-// apply adds a batch b of the log with header h. The errors, about offsets,
-// epochs and markers, come before anything has changed; a caller that checked
-// these itself gets none.
+// apply adds the batch b with header h. If its offset, epoch or marker is invalid, apply returns an error and changes
+// nothing.
 func (s *state) apply(h *batch.Header, b []byte) error {
 	if h.BaseOffset < s.end {
 		return fmt.Errorf("%w: batch at offset %d before the log end %d", ErrCorrupt, h.BaseOffset, s.end)
@@ -79,6 +77,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 			return fmt.Errorf("%w: %w", ErrCorrupt, err)
 		}
 	}
+
 	if s.sinceIndex >= s.indexEvery {
 		s.index = append(s.index, indexEntry{Offset: h.BaseOffset, Max: s.maxTime})
 		s.sinceIndex = 0
@@ -88,8 +87,10 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	if h.MaxTimestamp == batch.NoTimestamp {
 		s.untimed = h.NextOffset()
 	}
+
 	s.epochs = s.epochs.assign(h.LeaderEpoch, h.BaseOffset)
 	s.end, s.lastBase, s.lastEpoch, s.lastCRC = h.NextOffset(), h.BaseOffset, h.LeaderEpoch, h.CRC
+
 	if h.IsIdempotent() {
 		p := s.producers[h.ProducerID]
 		if p == nil {
@@ -112,8 +113,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	return nil
 }
 
-// raiseStart forgets what is only about offsets below start. It says whether aborted
-// transactions are among that.
+// raiseStart forgets what concerns only the offsets below start. It reports whether that included aborted transactions.
 func (s *state) raiseStart(start int64) (forgot bool) {
 	s.epochs = s.epochs.truncateStart(start)
 	i := 0
@@ -124,22 +124,19 @@ func (s *state) raiseStart(start int64) (forgot bool) {
 	return s.txns.raiseStart(start)
 }
 
-// dropEmptyEpochs forgets the epochs after the last batch's: what StartEpoch
-// recorded and nothing was appended in. A follower that kept them would ask its
-// leader about epochs that no other replica has, without end (K7).
+// dropEmptyEpochs forgets the epochs that StartEpoch has recorded after the last batch. A follower that kept them would
+// ask its leader again and again about epochs that no other replica has (K7).
 func (s *state) dropEmptyEpochs() {
 	for len(s.epochs) > 0 && s.epochs.latest() > s.lastEpoch {
 		s.epochs = s.epochs[:len(s.epochs)-1]
 	}
 	if len(s.epochs) == 0 && s.lastBase >= 0 {
-		// The last batch's epoch began at the log end, since all records before
-		// were deleted, and an empty one took its place.
+		// All records were deleted, so the last batch's epoch began at the log end, where an empty epoch replaced it.
 		s.epochs = append(s.epochs, epochStart{s.lastEpoch, s.end})
 	}
 }
 
-// seekTime returns an offset before which no batch has a timestamp of ts or
-// later, though earlier ones may follow.
+// seekTime returns an offset below which all batches are older than ts. Older batches may also follow it.
 func (s *state) seekTime(ts, logStart int64) int64 {
 	at := logStart
 	for _, e := range s.index {
@@ -151,11 +148,9 @@ func (s *state) seekTime(ts, logStart int64) int64 {
 	return at
 }
 
-// latest returns a bound on the timestamps of the batches in a segment and before
-// it; next is the first offset after the segment. Where the headers do not tell,
-// the time of the last append counts, as in Kafka: such records neither go at once
-// nor stay for ever. Likewise where a time cannot be meant: one record with
-// microseconds would keep all that follow.
+// latest returns an upper bound of the timestamps in a segment and before it. next is the first offset after the
+// segment. Batches without a timestamp are dated to the segment's last append, as in Kafka. So are implausible ones: a
+// single timestamp in microseconds would otherwise keep all later records for ever.
 func (s *state) latest(seg *wal.SegmentInfo, next int64) int64 {
 	t := s.maxTime
 	for _, e := range s.index {

@@ -10,13 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// OffsetForTimestamp returns the first record below upTo, at or above the log
-// start, whose timestamp is ts (milliseconds) or later; ok is false if there is
-// none. It is exact to the record: the batch that decides, and no other, is
-// decompressed, but that each batch of an old log whose header does not tell its
-// time is read. Of a batch that cannot be read it is the first record.
+// OffsetForTimestamp returns the first record between the log start and upTo whose timestamp is ts, in milliseconds, or
+// later. ok is false if there is none. It decompresses only the matching batch, and batches of old logs whose headers
+// have no timestamp. If the matching batch cannot be decoded, it returns that batch's first offset.
 func (p *Partition) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
-	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
 		found, ok, err = p.offsetForTimestamp(ts, upTo)
 		if !p.interrupted(err) {
 			break
@@ -32,6 +30,7 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 	if p.isClosed() {
 		return Found{}, false, ErrClosed
 	}
+
 	p.mu.Lock()
 	logStart := p.logStart.Load()
 	from := p.mu.st.seekTime(ts, logStart)
@@ -51,11 +50,12 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 	if !later || from >= upTo {
 		return Found{}, false, nil
 	}
+
 	c, err := p.takeCursor(from)
 	if err != nil {
 		return Found{}, false, err
 	}
-	defer p.dropCursor(c)
+	defer c.close()
 	for {
 		h, rec, err := c.scan()
 		if errors.Is(err, io.EOF) {
@@ -69,7 +69,7 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 		}
 		if h.MaxTimestamp >= ts || h.MaxTimestamp == batch.NoTimestamp {
 			found, ok, err := searchBatch(&h, rec.Payload, ts, logStart, upTo)
-			if err != nil && h.MaxTimestamp >= ts { // it arrived like this: the batch is as exact as it gets
+			if err != nil && h.MaxTimestamp >= ts { // the producer sent undecodable records, so the header has to do
 				return Found{Offset: max(h.BaseOffset, logStart), Timestamp: h.MaxTimestamp, LeaderEpoch: h.LeaderEpoch}, true, nil
 			}
 			if ok {
@@ -79,10 +79,9 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 	}
 }
 
-// seekUntimed is seekTime for batches below untimed of which the index does not
-// know how late they are: an offset before which none of them has a timestamp of
-// ts or later, if they were appended no earlier than they say. ok is false if none
-// has.
+// seekUntimed is like seekTime, for the batches below untimed, which the index does not cover. It assumes that no
+// record is dated after its append, and returns the start of the first segment with an append at or after ts. ok is
+// false if there is none.
 func (p *Partition) seekUntimed(ts, untimed int64) (at int64, ok bool, err error) {
 	l, err := p.wal()
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // among those below upTo and at or above the log start; ok is false if none has a
 // timestamp.
 func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
-	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
 		found, err = p.offsetOfMaxTimestamp(min(upTo, p.leo.Load()))
 		if !p.interrupted(err) {
 			break
@@ -24,9 +24,8 @@ func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err 
 	return found, err == nil && found.Timestamp >= 0, err
 }
 
-// offsetOfMaxTimestamp takes from the time index what is below its last entry, and
-// reads the rest. Only if the record that the index means has been deleted, or the
-// index does not cover all batches, it reads the whole log.
+// offsetOfMaxTimestamp uses the time index up to its last entry, and reads the rest of the log. It reads the whole log
+// only if the record with the index's maximum has been deleted, or if the index does not cover all batches.
 func (p *Partition) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	p.mu.Lock()
 	from := p.logStart.Load()
@@ -37,6 +36,7 @@ func (p *Partition) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 		}
 	}
 	p.mu.Unlock()
+
 	best, err := p.scanForMax(max(from, last.Offset), upTo)
 	if err != nil || last.Offset <= from || best.Timestamp > last.Max {
 		return best, err
@@ -47,8 +47,8 @@ func (p *Partition) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	return p.scanForMax(from, upTo)
 }
 
-// scanForMax reads the batches between two offsets, and the records of those that
-// may hold a later one than any before.
+// scanForMax returns the record with the largest timestamp between two offsets. It decodes only the batches that may
+// raise the maximum.
 func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
 	best := Found{Timestamp: batch.NoTimestamp}
 	if from >= upTo {
@@ -58,7 +58,7 @@ func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
 	if err != nil {
 		return best, err
 	}
-	defer p.dropCursor(c)
+	defer c.close()
 	for {
 		h, rec, err := c.scan()
 		if errors.Is(err, io.EOF) {

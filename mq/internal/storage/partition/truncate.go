@@ -6,22 +6,28 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// TruncateTo removes, for a follower in the given epoch, every batch that ends
-// above offset, and returns the new log end offset, which is offset or, if that
-// is inside a batch, where the batch before ends. Producers and leader epochs are
-// then what a replay of the remaining log gives. Durable on return. An offset at
-// or above the log end changes nothing but that epochs without records go.
+// A follower removes the records that its leader does not have, and other records then take their offsets. Invariant:
+// after a crash at any point, no file describes a removed record as part of the log.
+//
+//  1. The files beside the log are lowered to the new end: ages, meta, inherited producers and checkpoints.
+//  2. The wal is truncated.
+//  3. The state is rebuilt by a replay, and published as a new generation.
+
+// TruncateTo durably removes every batch that ends above offset, for a follower in the given epoch. It returns the new
+// log end, which is below offset if that lies inside a batch. An offset at or above the log end only drops the epochs
+// without records.
 func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
-	p.change.lock()
-	defer p.change.unlock()
-	if err := p.may("truncate", epoch, false); err != nil {
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
+	if err := p.checkRole("truncate", epoch, false); err != nil {
 		return p.leo.Load(), err
 	}
 	if offset < 0 {
 		return p.leo.Load(), fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
+
 	if offset >= p.leo.Load() {
 		p.mu.Lock()
 		p.mu.st.dropEmptyEpochs()
@@ -37,20 +43,18 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 	return p.leo.Load(), nil
 }
 
-// TruncateFullyAndStartAt empties, for a follower in the given epoch, the log and
-// has it begin and end at offset: the leader's log start offset, when that is
-// above this log's end. Durable on return.
+// TruncateFullyAndStartAt durably empties the log of a follower in the given epoch, and lets it begin at offset, which
+// is usually the leader's log start.
 //
-// erased is the leader's: what the log is filled with now lacks the tombstones
-// that the leader has removed. See Erased.
+// erased is the leader's Erased, since the log will be filled with batches that lack the same tombstones.
 //
 // producers is the result of the leader's ProducersBelow, or nil if it sent none.
 func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, producers []byte) error {
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
-	p.change.lock()
-	defer p.change.unlock()
-	if err := p.may("truncate", epoch, false); err != nil {
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
+	if err := p.checkRole("truncate", epoch, false); err != nil {
 		return err
 	}
 	if offset < 0 {
@@ -59,6 +63,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil || erased == p.meta.erased {
 		return err
 	}
+
 	m := p.meta
 	m.erased = erased
 	if !p.exists { // the first append writes it
@@ -74,7 +79,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 
 // truncate cuts the log at an offset above its start and below its end.
 func (p *Partition) truncate(offset int64) error {
-	l, err := p.touch(0)
+	l, err := p.prepareWrite(0)
 	if err != nil {
 		return err
 	}
@@ -86,19 +91,22 @@ func (p *Partition) truncate(offset int64) error {
 		start := min(offset, p.logStart.Load())
 		return p.startAt(start, p.state().producersBelow(start))
 	}
+
 	logStart := min(p.logStart.Load(), end)
-	if err := p.lower(logStart, end); err != nil {
+	if err := p.lowerMeta(logStart, end); err != nil {
 		return err
 	}
-	if err := p.saveInherited(p.state().producersBelow(logStart)); err != nil {
+	if err := p.dir.saveInherited(p.state().producersBelow(logStart)); err != nil {
 		return err
 	}
-	if err := p.dropCheckpoints(end); err != nil {
+	if err := p.checkpoints.dropAbove(end); err != nil {
 		return err
 	}
+
 	if err := l.TruncateAfter(uint64(keep)); err != nil {
 		return err
 	}
+
 	first, _ := l.First()
 	st, err := p.rebuild(l, int64(first), end)
 	if err != nil {
@@ -132,19 +140,19 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 	return -1, 0, nil
 }
 
-// startAt empties the log and has it begin at offset, with the producers of earlier batches. Without a directory and
-// such producers there is nothing to do on disk: the first append will.
+// startAt empties the log and lets it begin at offset, with the producers of earlier batches. If there is neither a
+// directory nor such a producer, it leaves the disk to the first append.
 func (p *Partition) startAt(offset int64, before inherited) error {
 	if p.exists || len(before.producers) > 0 {
-		l, err := p.touch(0)
+		l, err := p.prepareWrite(0)
 		if err == nil {
-			err = p.saveInherited(before)
+			err = p.dir.saveInherited(before)
 		}
 		if err == nil {
-			err = p.lower(offset, 0)
+			err = p.lowerMeta(offset, 0)
 		}
 		if err == nil {
-			err = p.dropCheckpoints(-1)
+			err = p.checkpoints.dropAbove(-1)
 		}
 		if err == nil {
 			err = l.Reset(uint64(offset))
@@ -158,18 +166,17 @@ func (p *Partition) startAt(offset int64, before inherited) error {
 			return p.fail(err)
 		}
 	}
+
 	st := p.newState(offset)
 	st.inherit(before)
 	p.replaceState(st, offset)
 	return nil
 }
 
-// lower lowers the log start offset in the meta file, and what it says about
-// compaction, before the log is cut to end below them: a start above the log's
-// end would say, after a crash, that the records that come in between are
-// deleted, and records that were never compacted would count as if they were.
-func (p *Partition) lower(start, end int64) error {
-	if err := p.cutAges(end); err != nil {
+// lowerMeta lowers the stored log start, ages and progress of compaction, before the log is truncated to end.
+// Otherwise, after a crash, the new records at those offsets would count as deleted or compacted.
+func (p *Partition) lowerMeta(start, end int64) error {
+	if err := p.ages.truncate(end); err != nil {
 		return err
 	}
 	m := p.meta
@@ -191,9 +198,8 @@ func (p *Partition) replaceState(st *state, logStart int64) {
 	p.mu.hw = min(p.mu.hw, st.end)
 	cursors := p.mu.cursors
 	p.mu.cursors = nil
-	for i := range p.mu.pending {
-		p.mu.pending[i] = min(p.mu.pending[i], st.end)
-	}
+	p.mu.pending.truncate(st.end)
+
 	p.syncedEnd.Store(min(p.syncedEnd.Load(), st.end))
 	if st.lastBase < 0 {
 		p.syncedEnd.Store(st.end)
@@ -201,6 +207,7 @@ func (p *Partition) replaceState(st *state, logStart int64) {
 	p.logStart.Store(logStart)
 	p.leo.Store(st.end)
 	p.mu.Unlock()
+
 	closeCursors(cursors)
 	p.discarded()
 }

@@ -8,15 +8,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// txns are the transactions in the log: a function of its batches, as the rest of
-// the state is. Committed ones are forgotten when their marker is replicated.
+// A consumer of committed records must stop before the first transaction whose outcome may still change, and must skip
+// aborted records. Invariant: the last stable offset may be too low, but never too high. A transaction passes through
+// these stages:
+//
+//  1. It is open from its first batch on.
+//  2. Its marker ends it, but a truncation may still remove that marker.
+//  3. Once the marker is below the high watermark, a committed transaction is forgotten. An aborted one stays in the
+//     index until its marker leaves the log.
+
+// txns tracks the transactions of a log. Like the rest of the state, it follows from the batches.
 type txns struct {
 	open    []int64      // first offsets, ascending
 	ended   []endedTxn   // by marker; those whose marker may not be replicated yet
 	aborted []abortedTxn // by marker
 }
 
-// endedTxn is a transaction, or several neighbours as if all had ended with the last.
+// endedTxn is a transaction, or several consecutive ones that count as if all had ended with the last marker.
 type endedTxn struct {
 	first, marker int64
 	n             int // how many
@@ -26,20 +34,19 @@ type endedTxn struct {
 type abortedTxn struct {
 	batch.AbortedTxn
 	marker int64
-	// stable is where the first transaction began that was open after this one: none
-	// that ended later has records below.
+	// stable is the last stable offset right after this marker. No transaction that ended later has records below it.
 	stable int64
 }
 
-// endedSame bounds txns.ended while nobody asks for the last stable offset: so many of
-// its elements stand for one transaction each, as many before them for two, and so on.
-// What has ended last, and is the least likely to be replicated, is known exactly.
+// endedSame bounds txns.ended while nobody asks for the last stable offset. The newest endedSame entries hold one
+// transaction each, the endedSame before them two each, and so on. So the newest transactions, which are the least
+// likely to be replicated, are known exactly.
 const endedSame = 32
 
 // begin notes a transaction that begins at the log end.
 func (t *txns) begin(first int64) { t.open = append(t.open, first) }
 
-// end notes the marker at an offset of the producer's transaction that began at first.
+// end records that a marker has ended the producer's transaction that began at first.
 func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	if i, ok := slices.BinarySearch(t.open, first); ok {
 		t.open = slices.Delete(t.open, i, i+1)
@@ -48,6 +55,7 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	if how != batch.Abort {
 		return
 	}
+
 	stable := marker + 1
 	if len(t.open) > 0 {
 		stable = t.open[0]
@@ -55,7 +63,7 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	t.aborted = append(t.aborted, abortedTxn{batch.AbortedTxn{Producer: producer, First: first}, marker, stable})
 }
 
-// thin joins neighbours where there are more than endedSame that stand for as many.
+// thin merges the two oldest entries of a size wherever more than endedSame entries have that size.
 func thin(all []endedTxn) []endedTxn {
 	for end := len(all); end > endedSame; {
 		i := end - 1
@@ -82,7 +90,7 @@ func (t *txns) endedBelow(hw int64) int {
 	return sort.Search(len(t.ended), func(i int) bool { return t.ended[i].marker >= hw })
 }
 
-// lastStable is Partition.LastStable for a log without a start.
+// lastStable is like Partition.LastStable, but ignores the log start.
 func (t *txns) lastStable(hw int64) int64 {
 	for _, e := range t.ended[t.endedBelow(hw):] {
 		hw = min(hw, e.first)
@@ -93,9 +101,17 @@ func (t *txns) lastStable(hw int64) int64 {
 	return hw
 }
 
-// from returns the place of the first aborted transaction that ends at an offset or later.
+// from returns the index of the first aborted transaction that ends at an offset or later.
 func (t *txns) from(offset int64) int {
 	return sort.Search(len(t.aborted), func(i int) bool { return t.aborted[i].marker >= offset })
+}
+
+// forgetAborted forgets the aborted transactions whose markers are at these offsets, which must be sorted.
+func (t *txns) forgetAborted(markers []int64) {
+	t.aborted = slices.DeleteFunc(t.aborted, func(a abortedTxn) bool {
+		_, found := slices.BinarySearch(markers, a.marker)
+		return found
+	})
 }
 
 // raiseStart forgets the aborted transactions that end below start.
@@ -105,34 +121,8 @@ func (t *txns) raiseStart(start int64) (forgot bool) {
 	return i > 0
 }
 
-// LastStable is the last stable offset where the high watermark is hw: no
-// transaction below it is open, or ended by a marker at or above hw.
-func (p *Partition) LastStable(hw int64) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.hw = max(p.mu.hw, hw)
-	return max(p.mu.st.txns.lastStable(hw), min(hw, p.logStart.Load()))
-}
-
-// HasTransactions reports whether the log has an aborted transaction, or a producer
-// that has used transactions and is still remembered.
-func (p *Partition) HasTransactions() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, producer := range p.mu.st.producers {
-		if producer.txnStart >= 0 || producer.marker >= 0 {
-			return true
-		}
-	}
-	return len(p.mu.st.txns.aborted) > 0
-}
-
-// Aborted appends the aborted transactions with records in [from, to), in the order
-// in which they were aborted.
-func (p *Partition) Aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	t := &p.mu.st.txns
+// appendAborted appends the aborted transactions with records in [from, to), in the order of their markers.
+func (t *txns) appendAborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
 	for _, a := range t.aborted[t.from(from):] {
 		if a.First < to {
 			dst = append(dst, a.AbortedTxn)
@@ -144,32 +134,7 @@ func (p *Partition) Aborted(dst []batch.AbortedTxn, from, to int64) []batch.Abor
 	return dst
 }
 
-// ReadCommitted is Read for a reader that is to pass over the records of aborted
-// transactions: those with records in what was read are appended to aborted. upTo is
-// at most the last stable offset.
-func (p *Partition) ReadCommitted(dst []byte, aborted []batch.AbortedTxn, from int64, maxBytes int, upTo int64) ([]byte, []batch.AbortedTxn, error) {
-	for range readTries {
-		before := p.forgetting()
-		out, err := p.Read(dst, from, maxBytes, upTo)
-		if err != nil || len(out) == len(dst) {
-			return out, aborted, err
-		}
-		found := p.Aborted(aborted, from, batch.End(out[len(dst):]))
-		if p.forgetting() == before { // else what was read may be of transactions that are forgotten with their records
-			return out, found, nil
-		}
-	}
-	return dst, aborted, nil
-}
-
-// forgetting changes whenever aborted transactions have been forgotten.
-func (p *Partition) forgetting() uint64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.forgot
-}
-
-// sawMarkers says that there is something that a checkpoint of format 2 has no place for.
+// sawMarkers reports whether the state has markers, which need a checkpoint of format 3.
 func (s *state) sawMarkers() bool {
 	if len(s.txns.ended)+len(s.txns.aborted) > 0 {
 		return true
@@ -182,8 +147,8 @@ func (s *state) sawMarkers() bool {
 	return false
 }
 
-// encodeTxns appends what a checkpoint of format 3 has after one of format 2. Open
-// transactions are told by their producers. ids are those of the producers, in order.
+// encodeTxns appends the part of a checkpoint that format 3 adds. Open transactions are stored with their producers.
+// ids are the producers' ids in the file's order.
 func (s *state) encodeTxns(b []byte, ids []int64) []byte {
 	for _, id := range ids {
 		b = binary.AppendVarint(b, s.producers[id].marker)

@@ -39,9 +39,8 @@ func (b *bench) end(epoch int32, id int64, producerEpoch int16, how batch.Contro
 	return res
 }
 
-// sameTxns compares transactions, but that those that began below first, whose
-// segments were freed, may be told differently: what is left of them is stable or
-// was aborted.
+// sameTxns compares transactions. Those that began below first, whose segments were freed, may differ, as long as their
+// remaining records are stable or aborted.
 func (b *bench) sameTxns(want, got *txns, first int64) {
 	b.tb.Helper()
 	if first == 0 {
@@ -64,7 +63,7 @@ func (b *bench) sameTxns(want, got *txns, first int64) {
 	}
 }
 
-// seenTxn is a transaction as one who reads the whole log finds it.
+// seenTxn is a transaction as a scan of the whole log finds it.
 type seenTxn struct {
 	batch.AbortedTxn
 	marker  int64 // MaxInt64 if there is none
@@ -139,7 +138,7 @@ func (h *history) checkTxns(log []byte) {
 	}
 }
 
-// appendTxns has some transactions go on, begin and end.
+// appendTxns continues, begins and ends some transactions.
 func (h *history) appendTxns() {
 	h.now++
 	h.lead(h.now)
@@ -208,7 +207,7 @@ func TestGuards(t *testing.T) {
 	_, err = b.guarded(0, newer, inTxn(5, 1, 0, 1))
 	require.NoError(t, err)
 	b.end(0, 5, 1, batch.Abort)
-	// The next transaction of a producer with an epoch for each: the marker before was late.
+	// The producer has an epoch for each transaction, and the marker of the previous one arrives late.
 	_, err = b.produceTxn(0, 6, 0, 0, 1)
 	require.NoError(t, err)
 	guard = b.Guard(6, 1)
@@ -231,8 +230,7 @@ func TestGuards(t *testing.T) {
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
 }
 
-// TestGuardedSequences: of a producer that is not known, the second batch is not
-// appended when the coordinator did not answer for the first.
+// An unknown producer's second batch is refused if the coordinator has not responded for its first.
 func TestGuardedSequences(t *testing.T) {
 	for _, first := range []int32{0, 7, math.MaxInt32} {
 		second := batch.AddSequence(first, 1)
@@ -333,8 +331,8 @@ func TestOwnBatches(t *testing.T) {
 	b.sameAsReplay()
 }
 
-// TestLastStableBehind: transactions that end faster than they are replicated, or
-// where nobody asks, take a bounded memory and nothing becomes stable early.
+// Transactions may end faster than they are replicated, or while nobody calls LastStable. They take bounded memory, and
+// none becomes stable too early.
 func TestLastStableBehind(t *testing.T) {
 	const all = 100_000
 	var x txns
@@ -357,8 +355,8 @@ func TestLastStableBehind(t *testing.T) {
 	}
 }
 
-// TestReadCommitted: what a reader is told of aborted transactions is of what it read,
-// also where records go meanwhile.
+// The aborted transactions that ReadCommitted lists match the batches that it returns, even if records are deleted
+// meanwhile.
 func TestReadCommitted(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	for id := range int64(4) { // 0-1, 2-3, 4-5, 6-7

@@ -58,8 +58,7 @@ func TestOffsetForTimestamp(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestTimestampInABadBatch: what cannot be read, in a log from before leaders
-// looked at records, does not keep others from searching by time.
+// An unreadable batch, from a release that did not validate records, does not break searches by time.
 func TestTimestampInABadBatch(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).follow(0)
 	_, err := b.AppendAsFollower(0, notGzip(500))
@@ -195,7 +194,7 @@ func TestRetentionWithMicroseconds(t *testing.T) {
 			b.add(0, plain(2, 200, now))
 		}
 		if earlierRelease {
-			b.ages.Store(noAges()) // it noted no record from the future
+			b.ages.cached.Store(noAges()) // it noted no record from the future
 		}
 		require.Greater(t, len(b.log.Load().Segments()), 2)
 		b.Configure(Settings{RetentionMillis: 60_000})
@@ -232,9 +231,9 @@ func TestUnclean(t *testing.T) {
 	require.False(t, b.Unclean())
 }
 
-// TestLogShorterThanItsSeal: a log that lost records although it was closed
+// TestLogShorterThanAtItsClose: a log that lost records although it was closed
 // cleanly is reported, not taken as it is.
-func TestLogShorterThanItsSeal(t *testing.T) {
+func TestLogShorterThanAtItsClose(t *testing.T) {
 	fsys := vfs.NewMem()
 	b := newBench(t, fsys, nil).lead(0)
 	b.add(0, plain(1, 1, 1))

@@ -58,7 +58,7 @@ type Store struct {
 	dir      string
 	bytesMax int64
 	ageMax   time.Duration
-	turn     chan struct{} // held across I/O; guards files
+	lock     chan struct{} // held across I/O; guards files
 	files    []file        // oldest first; nil until the directory is listed
 }
 
@@ -71,13 +71,13 @@ type file struct {
 
 // New returns the store of a data directory. Its files take bytesMax together, and stay for ageMax.
 func New(fsys vfs.FS, dataDir string, bytesMax int64, ageMax time.Duration) *Store {
-	return &Store{fs: fsys, dir: path.Join(dataDir, DirName), bytesMax: bytesMax, ageMax: ageMax, turn: make(chan struct{}, 1)}
+	return &Store{fs: fsys, dir: path.Join(dataDir, DirName), bytesMax: bytesMax, ageMax: ageMax, lock: make(chan struct{}, 1)}
 }
 
 // locked calls do with the directory listed.
 func (s *Store) locked(do func() error) error {
-	s.turn <- struct{}{}
-	defer func() { <-s.turn }()
+	s.lock <- struct{}{}
+	defer func() { <-s.lock }()
 	if s.files == nil {
 		if err := s.list(); err != nil {
 			return err
@@ -86,15 +86,17 @@ func (s *Store) locked(do func() error) error {
 	return do()
 }
 
-// Save writes a tail to a new file, durably. Of a tail beyond the limit it keeps the beginning, one batch at least.
+// Save durably writes a tail to a new file. If the tail exceeds the limit, Save keeps its beginning, and at least one
+// batch.
 func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error) {
 	err = s.locked(func() error {
 		f := file{topic: tail.Topic, millis: now.UnixMilli()}
 		if n := len(s.files); n > 0 {
-			f.millis = max(f.millis, s.files[n-1].millis+1) // a name of its own, and the last place in the order
+			f.millis = max(f.millis, s.files[n-1].millis+1) // makes the name unique, and the file the newest
 		}
 		f.name = fmt.Sprintf("%020d.%s.%d.%d.log", tail.From, tail.Topic, tail.Partition, f.millis)
 		saved.Path = path.Join(s.dir, f.name)
+
 		if err := vfs.MakeDir(s.fs, s.dir); err != nil {
 			return err
 		}
@@ -103,8 +105,9 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 			return err
 		})
 		if err != nil {
-			return errors.Join(err, s.list()) // which gives the space back
+			return errors.Join(err, s.list()) // list deletes the partial file
 		}
+
 		s.files = append(s.files, f)
 		saved.Evicted, _ = s.remove(s.excess()) // what cannot be deleted now goes with the next Expire
 		return nil
@@ -122,6 +125,7 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 		if len(chunk) == 0 {
 			return size, fmt.Errorf("the log has no batch at offset %d", saved.End)
 		}
+
 		fits := 0
 		for fits < len(chunk) {
 			h, err := batch.ParseHeader(chunk[fits:])
@@ -133,6 +137,7 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			}
 			fits, saved.End, saved.Records = fits+h.Size(), h.NextOffset(), saved.Records+int64(h.Count)
 		}
+
 		if _, err := out.WriteAt(chunk[:fits], size); err != nil {
 			return size, err
 		}
@@ -199,6 +204,7 @@ func (s *Store) list() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	files := []file{}
 	for _, name := range names {
 		whole, partial := strings.CutSuffix(name, ".tmp")
@@ -215,6 +221,7 @@ func (s *Store) list() error {
 			return err
 		}
 	}
+
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(a.millis, b.millis) })
 	s.files = files
 	return nil

@@ -81,6 +81,7 @@ func (f *Finder) Add(key []byte) error {
 	if key == nil {
 		return nil
 	}
+
 	h := f.hasher.Hash(key)
 	b := &f.buckets[h[0]%buckets]
 	b.rest = binary.LittleEndian.AppendUint64(b.rest, h[0])
@@ -101,6 +102,7 @@ func (f *Finder) overflow(b *bucket) error {
 		f.file = file
 		_ = f.fsys.Remove(f.name) // Close tries again, for a system that cannot remove an open file
 	}
+
 	if _, err := f.file.WriteAt(b.rest, f.size); err != nil {
 		return err
 	}
@@ -109,8 +111,8 @@ func (f *Finder) overflow(b *bucket) error {
 	return nil
 }
 
-// Find returns the records that one with the number from or a higher one supersedes. Only the keys of those need
-// memory. pace is called with the bytes that were searched since its last call; its error ends the search.
+// Find returns the records that are superseded by a record whose number is from or higher. Only the keys of those later
+// records need memory. pace is called with the bytes that were searched since its last call; its error ends the search.
 func (f *Finder) Find(from uint64, pace func(bytes int) error) (Set, error) {
 	found, later := make(Set, (f.records+63)/64), map[Hash]struct{}{}
 	search := func(entries []byte) error { // backwards
@@ -125,6 +127,7 @@ func (f *Finder) Find(from uint64, pace func(bytes int) error) (Set, error) {
 		}
 		return pace(len(entries))
 	}
+
 	read := make([]byte, blockBytes)
 	for i := range f.buckets {
 		clear(later)

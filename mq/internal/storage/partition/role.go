@@ -7,17 +7,20 @@ import "fmt"
 // on AppendAsLeader takes this epoch only, AppendAsFollower none. It returns
 // ErrFencedEpoch if a later epoch, or this one as a follower, was begun before.
 func (p *Partition) StartEpoch(epoch int32) error {
-	if err := p.ownErased(); err != nil {
+	if err := p.capErased(); err != nil {
 		return err
 	}
-	p.change.lock()
-	defer p.change.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	if err := p.usable(); err != nil {
 		return err
 	}
-	if epoch < 0 || epoch < p.epoch || (epoch == p.epoch && !p.leading) || epoch < p.state().epochs.latest() {
+	begunLater := epoch < p.epoch || epoch < p.state().epochs.latest()
+	followsInIt := epoch == p.epoch && !p.leading
+	if epoch < 0 || begunLater || followsInIt {
 		return p.fenced("lead", epoch)
 	}
+
 	if epoch > p.epoch {
 		p.dropGuards()
 	}
@@ -28,16 +31,14 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	return nil
 }
 
-// ownErased forgets missing tombstones that lie above the log's end. There are some
-// where a copy of another leader's log was under way, and this replica was made
-// the leader all the same: its followers would be told to begin anew, again and
-// again, for the sake of records that are lost.
-func (p *Partition) ownErased() error {
+// capErased lowers Erased to the log end. It lies above the end if this replica is elected before it has finished
+// copying another leader's log. Its followers would then be told to start over again and again.
+func (p *Partition) capErased() error {
 	if p.erased.Load() <= p.leo.Load() {
 		return nil
 	}
-	p.upkeep.lock()
-	defer p.upkeep.unlock()
+	p.upkeepMu.lock()
+	defer p.upkeepMu.unlock()
 	if err := p.usable(); err != nil {
 		return err
 	}
@@ -46,18 +47,19 @@ func (p *Partition) ownErased() error {
 		p.erased.Store(p.meta.erased)
 		return nil
 	}
-	return p.lower(p.meta.logStart, p.leo.Load())
+	return p.lowerMeta(p.meta.logStart, p.leo.Load())
 }
 
 // Follow makes the replica a follower of the leader of an epoch. It returns
 // ErrFencedEpoch if a later epoch, or this one as the leader, was begun before.
 func (p *Partition) Follow(epoch int32) error {
-	p.change.lock()
-	defer p.change.unlock()
+	p.changeMu.lock()
+	defer p.changeMu.unlock()
 	if err := p.usable(); err != nil {
 		return err
 	}
-	if epoch < 0 || epoch < p.epoch || (epoch == p.epoch && p.leading) {
+	leadsInIt := epoch == p.epoch && p.leading
+	if epoch < 0 || epoch < p.epoch || leadsInIt {
 		return p.fenced("follow", epoch)
 	}
 	p.epoch, p.leading = epoch, false
@@ -73,9 +75,9 @@ func (p *Partition) fenced(what string, epoch int32) error {
 	return fmt.Errorf("%w: cannot %s in epoch %d, %s in epoch %d", ErrFencedEpoch, what, epoch, role, p.epoch)
 }
 
-// may checks, under change, that a change carrying epoch is one of the current
-// leader's or follower's.
-func (p *Partition) may(what string, epoch int32, leading bool) error {
+// checkRole returns an error unless the partition is usable, and leads or follows in this epoch. The caller holds
+// changeMu.
+func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
 	if err := p.usable(); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// disk counts writes, and knows up to which of them a sync of everything has come.
+// disk counts writes, and knows how many of them a sync of the file system has covered.
 type disk struct {
 	written, durable, whole, single atomic.Int64
 	takes                           time.Duration
@@ -119,7 +119,8 @@ func TestGroupExpects(t *testing.T) {
 	}
 }
 
-// After a round nothing is synced until something changes, be that during the round. A failed round ends that for good.
+// After a round, no sync is needed until something changes. A change during the round counts too. After a failed round,
+// syncs are always needed.
 func TestSettled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var during func() error

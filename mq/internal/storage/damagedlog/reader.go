@@ -1,4 +1,4 @@
-package partition
+package damagedlog
 
 import (
 	"errors"
@@ -8,40 +8,42 @@ import (
 	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Remnant reads the whole batches of a damaged partition that nobody has open. It changes nothing. Reading forward is
-// cheap; a step back begins at the first batch again. It is for one goroutine at a time.
-type Remnant struct {
+// Reader reads the intact batches of a damaged partition that nobody has open. Reading forward is cheap; a step back
+// begins at the first batch again. One goroutine at a time uses a Reader.
+type Reader struct {
 	fs  vfs.FS
 	dir string
 
 	next func() (wal.Record, error, bool) // nil before the first batch is read
 	stop func()
-	// head is the batch at the position, and raw its bytes: nil at the end. before is the whole batch before it.
+	// head is the batch at the position, and raw holds its bytes, or is nil at the end. before is the intact batch
+	// before head.
 	head, before batch.Header
 	raw          []byte
 	stepped      bool // before is set
 }
 
-// OpenRemnant returns the remnant in a partition's directory. A directory without a log has no batches.
-func OpenRemnant(fsys vfs.FS, dir string) *Remnant {
-	return &Remnant{fs: fsys, dir: filepath.Join(dir, logDir)}
+// Open returns a Reader for a partition's directory. A directory without a log has no batches.
+func Open(fsys vfs.FS, dir string) *Reader {
+	return &Reader{fs: fsys, dir: filepath.Join(dir, partition.LogDir)}
 }
 
 // Close closes the file that is being read. A later call begins anew.
-func (r *Remnant) Close() {
+func (r *Reader) Close() {
 	if r.stop != nil {
 		r.stop()
 	}
-	*r = Remnant{fs: r.fs, dir: r.dir}
+	*r = Reader{fs: r.fs, dir: r.dir}
 }
 
 var errStopped = errors.New("the reader has stopped")
 
-func (r *Remnant) records(yield func(wal.Record, error) bool) {
+func (r *Reader) records(yield func(wal.Record, error) bool) {
 	_, err := wal.Salvage(r.fs, r.dir, func(rec wal.Record) error {
 		if !yield(rec, nil) {
 			return errStopped
@@ -53,9 +55,10 @@ func (r *Remnant) records(yield func(wal.Record, error) bool) {
 	}
 }
 
-// step moves to the next whole batch.
-func (r *Remnant) step() error {
-	for r.before, r.stepped, r.raw = r.head, r.raw != nil, nil; ; {
+// step moves to the next intact batch.
+func (r *Reader) step() error {
+	r.before, r.stepped, r.raw = r.head, r.raw != nil, nil
+	for {
 		rec, err, ok := r.next()
 		if err != nil {
 			r.Close()
@@ -63,7 +66,7 @@ func (r *Remnant) step() error {
 		if err != nil || !ok {
 			return err
 		}
-		if h, err := recordHeader(rec); err == nil {
+		if h, err := partition.RecordHeader(rec); err == nil {
 			r.head, r.raw = h, rec.Payload
 			return nil
 		}
@@ -72,7 +75,7 @@ func (r *Remnant) step() error {
 
 // Skip moves towards the first batch that ends above an offset, or the end, and reports whether it has got there within
 // about bytesMax.
-func (r *Remnant) Skip(offset, bytesMax int64) (there bool, err error) {
+func (r *Reader) Skip(offset, bytesMax int64) (there bool, err error) {
 	if r.next != nil && r.stepped && r.before.NextOffset() > offset {
 		r.Close()
 	}
@@ -80,6 +83,7 @@ func (r *Remnant) Skip(offset, bytesMax int64) (there bool, err error) {
 		r.next, r.stop = iter.Pull2(r.records)
 		err = r.step()
 	}
+
 	for err == nil && r.raw != nil && r.head.NextOffset() <= offset {
 		bytesMax -= int64(len(r.raw))
 		if bytesMax < 0 {
@@ -90,26 +94,30 @@ func (r *Remnant) Skip(offset, bytesMax int64) (there bool, err error) {
 	return err == nil, err
 }
 
-// Read is like Partition.Read, but passes over the batches that are lost. It includes a batch that reaches beyond upTo,
-// because a Lack may end at one record of a batch.
-func (r *Remnant) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
+// Read is like Partition.Read, but skips the batches that are lost. It includes a batch that reaches beyond upTo,
+// because a missing range may end inside a batch.
+func (r *Reader) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
 	_, err := r.Skip(from, math.MaxInt64)
-	for start := len(dst); err == nil && r.raw != nil && r.head.BaseOffset < upTo && len(dst)-start < maxBytes; err = r.step() {
+	for start := len(dst); err == nil && r.raw != nil; err = r.step() {
+		if r.head.BaseOffset >= upTo || len(dst)-start >= maxBytes {
+			break
+		}
 		dst = append(dst, r.raw...)
 	}
 	return dst, err
 }
 
-// Continuation returns about maxBytes of the batches that provably continue a log which ends at end with a batch of
-// lastEpoch, or is empty if that is -1. Two logs that have a batch of one epoch at one offset are equal below it, so
-// either the first batch or the one before it must be of lastEpoch.
+// Continuation returns about maxBytes of batches that provably continue another log. That log ends at end, and its last
+// batch has lastEpoch, which is -1 if it is empty. Two logs with a batch of the same epoch at the same offset are equal
+// below it. So the first returned batch, or the one before it, must have lastEpoch.
 //
 // It stops at a gap, and at a batch that compaction has thinned: tombstones may be missing there, whose keys the other
 // log still has.
-func (r *Remnant) Continuation(end int64, lastEpoch int32, maxBytes int) (records []byte, err error) {
+func (r *Reader) Continuation(end int64, lastEpoch int32, maxBytes int) (records []byte, err error) {
 	if _, err = r.Skip(end, math.MaxInt64); err != nil || r.raw == nil {
 		return nil, err
 	}
+
 	joins := r.stepped && r.before.NextOffset() == end && r.before.LeaderEpoch == lastEpoch
 	if lastEpoch >= 0 && r.head.LeaderEpoch != lastEpoch && !joins {
 		return nil, nil
@@ -117,6 +125,7 @@ func (r *Remnant) Continuation(end int64, lastEpoch int32, maxBytes int) (record
 	if lastEpoch < 0 { // a log may start inside a batch
 		end = min(end, r.head.BaseOffset)
 	}
+
 	for ; err == nil && r.raw != nil && len(records) < maxBytes; err = r.step() {
 		if r.head.BaseOffset != end || int64(r.head.Count) != r.head.NextOffset()-end {
 			break

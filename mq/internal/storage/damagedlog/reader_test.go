@@ -1,4 +1,4 @@
-package partition
+package damagedlog
 
 import (
 	"math"
@@ -8,12 +8,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// placed returns a batch of n records as a leader stores it.
+func placed(t *testing.T, offset int64, epoch int32, n int) []byte {
+	var b batch.Builder
+	for range n {
+		require.NoError(t, b.Append(1000, []byte("key"), []byte("value"), nil))
+	}
+	spec := batch.NewSpec()
+	spec.BaseOffset, spec.LeaderEpoch = offset, epoch
+	return b.Build(spec)
+}
+
 // logOf returns an open log with these batches.
-func logOf(t *testing.T, fsys vfs.FS, dir string, batches ...[]byte) *Partition {
-	p, err := Open(Config{FS: fsys, Dir: dir, TopicID: [16]byte{1}})
+func logOf(t *testing.T, fsys vfs.FS, dir string, batches ...[]byte) *partition.Partition {
+	p, err := partition.Open(partition.Config{FS: fsys, Dir: dir, TopicID: [16]byte{1}})
 	require.NoError(t, err)
 	t.Cleanup(p.Abort)
 	require.NoError(t, p.Follow(9))
@@ -23,11 +35,11 @@ func logOf(t *testing.T, fsys vfs.FS, dir string, batches ...[]byte) *Partition 
 	return p
 }
 
-func TestRemnant(t *testing.T) {
+func TestReader(t *testing.T) {
 	mem := vfs.NewMem()
-	old := [][]byte{placed(0, 1, 2), placed(2, 1, 2), placed(4, 3, 2), placed(8, 3, 2)}
+	old := [][]byte{placed(t, 0, 1, 2), placed(t, 2, 1, 2), placed(t, 4, 3, 2), placed(t, 8, 3, 2)}
 	logOf(t, mem, "old", old...).Abort()
-	r := OpenRemnant(mem, "old")
+	r := Open(mem, "old")
 	defer r.Close()
 	for _, c := range []struct {
 		why       string
@@ -58,20 +70,21 @@ func TestRemnant(t *testing.T) {
 	}{
 		"equal":    {old, 0, 0},
 		"gap":      {[][]byte{old[0], old[2], old[3]}, 2, 4},
-		"thinned":  {[][]byte{old[0], emptyBatch(2, 1, 0), old[2], old[3]}, 2, 4},
+		"thinned":  {[][]byte{old[0], batch.AppendReduced(nil, headerOf(t, placed(t, 2, 1, 1)), nil, batch.None, 0, 0), old[2], old[3]}, 2, 4},
 		"shorter":  {old[:3], 8, 10},
-		"diverged": {[][]byte{old[0], old[1], placed(4, 4, 20)}, 4, 10},
+		"diverged": {[][]byte{old[0], old[1], placed(t, 4, 4, 20)}, 4, 10},
 	} {
-		var lack Lack
-		next, err := r.Lacking(logOf(t, mem, dir, c.log...), &lack, 0, 1<<20, false)
+		var missing Missing
+		next, err := r.Compare(logOf(t, mem, dir, c.log...), &missing, 0, 1<<20, false)
 		require.NoError(t, err)
-		require.Equal(t, []int64{c.from, c.end, math.MaxInt64}, []int64{lack.From, lack.End, next}, dir)
-		require.Equal(t, c.from == 2, lack.Gaps, dir)
+		require.Equal(t, []int64{c.from, c.end, math.MaxInt64}, []int64{missing.From, missing.End, next}, dir)
+		require.Equal(t, c.from == 2, missing.Gaps, dir)
 	}
 }
 
-// What compaction explains is not lacking. What only a salvage explains is: the last record of a key, or a marker.
-func TestRemnantTellsASalvageFromCompaction(t *testing.T) {
+// A record whose absence compaction explains is not missing. A key's last record or a marker is, since only a salvage
+// removes those.
+func TestCompareTellsASalvageFromCompaction(t *testing.T) {
 	record := func(offset int64, key string, producer int64) []byte {
 		var b batch.Builder
 		require.NoError(t, b.Append(0, []byte(key), []byte("value"), nil))
@@ -92,28 +105,28 @@ func TestRemnantTellsASalvageFromCompaction(t *testing.T) {
 	with := func(offset int, b []byte) [][]byte { return slices.Replace(slices.Clone(old), offset, offset+1, b) }
 	mem := vfs.NewMem()
 	logOf(t, mem, "old", old...).Abort()
-	r := OpenRemnant(mem, "old")
+	r := Open(mem, "old")
 	defer r.Close()
 	for dir, c := range map[string]struct {
-		log  [][]byte
-		lack Range
+		log     [][]byte
+		missing partition.Range
 	}{
-		"superseded":                 {with(1, nil), Range{}},
-		"superseded later":           {append(with(2, nil), record(8, "b", 0)), Range{}},
-		"aborted":                    {with(5, batch.AppendReduced(nil, headerOf(t, old[5]), nil, batch.None, 0, 0)), Range{}},
-		"followed by an aborted one": {with(2, nil), Range{2, 3}},
-		"followed by an open one":    {append(with(2, nil), record(8, "b", 9)), Range{2, 3}},
-		"a marker is missing":        {with(4, nil), Range{4, 5}},
-		"a marker is another":        {with(4, marker(4, 7, batch.Abort)), Range{4, 5}},
+		"superseded":                 {with(1, nil), partition.Range{}},
+		"superseded later":           {append(with(2, nil), record(8, "b", 0)), partition.Range{}},
+		"aborted":                    {with(5, batch.AppendReduced(nil, headerOf(t, old[5]), nil, batch.None, 0, 0)), partition.Range{}},
+		"followed by an aborted one": {with(2, nil), partition.Range{From: 2, End: 3}},
+		"followed by an open one":    {append(with(2, nil), record(8, "b", 9)), partition.Range{From: 2, End: 3}},
+		"a marker is missing":        {with(4, nil), partition.Range{From: 4, End: 5}},
+		"a marker is another":        {with(4, marker(4, 7, batch.Abort)), partition.Range{From: 4, End: 5}},
 	} {
-		log, lack, next := logOf(t, mem, dir, c.log...), Lack{}, int64(0)
+		log, missing, next := logOf(t, mem, dir, c.log...), Missing{}, int64(0)
 		for next < math.MaxInt64 {
 			var err error
-			next, err = r.Lacking(log, &lack, next, 1, true)
+			next, err = r.Compare(log, &missing, next, 1, true)
 			require.NoError(t, err)
 		}
-		require.Equal(t, c.lack, lack.Range, dir)
-		require.Equal(t, c.lack.End > 0, lack.Gaps, dir)
+		require.Equal(t, c.missing, missing.Range, dir)
+		require.Equal(t, c.missing.End > 0, missing.Gaps, dir)
 	}
 }
 

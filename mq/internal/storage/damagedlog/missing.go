@@ -1,0 +1,207 @@
+package damagedlog
+
+import (
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/superseded"
+)
+
+// A new copy may have gaps for two reasons: its leader has compacted its log, or that log stems from a salvaged one.
+// Only the second is a loss. Compaction removes a record if it is aborted, if a later record has its key, or if it is a
+// tombstone below Erased. Invariant: a record whose absence none of these explains counts as missing.
+//
+//  1. Compare checks each old batch against the new copy, and remembers the keys of the absent records.
+//  2. search reads the new copy for later records with those keys. The records whose keys it does not find are missing.
+
+// absentKeysMax bounds the keys that a comparison remembers. Further absent records count as missing.
+const absentKeysMax = 1 << 20
+
+// Missing describes the old records that a new copy neither has nor has deleted. Its End is 0 if there are none.
+type Missing struct {
+	// Range spans all of them.
+	partition.Range
+	// Gaps says that some of them are missing from the middle of a history that both logs share.
+	Gaps bool
+
+	// absent has the offset of each key's last record that a compacted log lacks, until a later one is found.
+	absent map[superseded.Hash]int64
+	hasher superseded.Hasher
+	// searched is the offset from which the log has yet to be searched for later ones.
+	searched int64
+	// aborted are the producers whose last batch the log counts as aborted.
+	aborted map[int64]bool
+}
+
+func (m *Missing) add(r partition.Range) {
+	if m.End > 0 {
+		r = partition.Range{From: min(m.From, r.From), End: max(m.End, r.End)}
+	}
+	m.Range = r
+}
+
+func (m *Missing) addGap(r partition.Range) {
+	m.add(r)
+	m.Gaps = true
+}
+
+// Compare compares about bytesMax of the batches from an offset on with a log, and adds to missing. It returns the
+// offset at which to continue, or math.MaxInt64 when it is done. compacts says that compaction may have thinned the
+// log.
+func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, bytesMax int64, compacts bool) (next int64, err error) {
+	if missing.absent == nil {
+		missing.absent, missing.aborted, missing.searched = map[superseded.Hash]int64{}, map[int64]bool{}, math.MaxInt64
+		missing.hasher = superseded.NewHasher()
+	}
+
+	var has []byte
+	_, err = r.Skip(offset, math.MaxInt64)
+	for next = offset; err == nil && r.raw != nil && bytesMax > 0; err = r.step() {
+		h := &r.head
+		span := partition.Range{From: max(h.BaseOffset, log.LogStart()), End: h.NextOffset()}
+		switch epoch := log.EpochAt(span.From); {
+		case span.From >= span.End:
+		case span.End > log.LEO() || (epoch >= 0 && epoch != h.LeaderEpoch):
+			missing.add(span)
+		case h.Count > 0:
+			if has, err = log.Read(has[:0], span.From, 1, math.MaxInt64); err != nil && !errors.Is(err, partition.ErrOffsetOutOfRange) {
+				return next, err
+			}
+			if !missing.accounts(log, h, r.raw, has, compacts) {
+				missing.addGap(span)
+			}
+		}
+		next, bytesMax = span.End, bytesMax-int64(len(r.raw))
+	}
+
+	if err != nil || r.raw != nil {
+		return next, err
+	}
+	if done, err := missing.search(log, bytesMax); !done {
+		return next, err
+	}
+	return math.MaxInt64, nil
+}
+
+// accounts reports whether a log holds the batch want, or may have compacted the records that it lacks. has is the
+// log's first batch from that offset on.
+func (m *Missing) accounts(log *partition.Partition, h *batch.Header, want, has []byte, compacts bool) bool {
+	start := log.LogStart()
+	if h.NextOffset() <= start { // retention has deleted it meanwhile
+		return true
+	}
+
+	got, err := batch.ParseHeader(has)
+	there := err == nil && got.BaseOffset <= max(h.BaseOffset, start)
+	if h.IsControl() {
+		marker, _ := batch.ParseMarker(*h, want)
+		reversed := marker.Type == batch.Commit && m.aborted[h.ProducerID]
+		delete(m.aborted, h.ProducerID)
+		if reversed || !there {
+			return !reversed && compacts && h.BaseOffset < log.Erased()
+		}
+		other, err := batch.ParseMarker(got, has)
+		sameProducer := got.IsControl() && got.ProducerID == h.ProducerID
+		return err == nil && sameProducer && other.Type == marker.Type
+	}
+
+	aborted := isAborted(log, h)
+	if h.IsTransactional() {
+		m.aborted[h.ProducerID] = aborted
+	}
+	erased := h.BaseOffset < start // each replica erases the beginning of its first batch at its own time
+	complete := got.CRC == h.CRC || (got.Count >= h.Count && !compacts)
+	switch {
+	case there && got.IsControl():
+		return false
+	case there && (complete || erased):
+		return true
+	case !compacts || aborted:
+		return compacts
+	}
+
+	held := map[int64]bool{}
+	if there {
+		eachRecord(&got, has, func(rec batch.Record) { held[rec.Offset] = true })
+	}
+	explained := true
+	return eachRecord(h, want, func(rec batch.Record) {
+		switch {
+		case held[rec.Offset] || rec.Offset < start:
+		case rec.Key == nil || len(m.absent) >= absentKeysMax:
+			explained = false
+		case rec.Value == nil && rec.Offset < log.Erased():
+			delete(m.absent, m.hasher.Hash(rec.Key))
+		default:
+			m.absent[m.hasher.Hash(rec.Key)], m.searched = rec.Offset, min(m.searched, rec.Offset)
+		}
+	}) && explained
+}
+
+// search reads about bytesMax of the log for records that supersede the absent ones. It ends at the log's first open
+// transaction, which compaction has not passed, or else at the log's end. The records that are still absent then are
+// missing.
+func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, err error) {
+	end := log.StableEnd()
+	for buf := []byte(nil); len(m.absent) > 0 && max(m.searched, log.LogStart()) < end; bytesMax -= int64(len(buf)) {
+		if bytesMax <= 0 {
+			return false, nil
+		}
+		if buf, err = log.Read(buf[:0], max(m.searched, log.LogStart()), 1<<20, end); err != nil {
+			return false, err
+		}
+		if len(buf) == 0 {
+			break
+		}
+		for rest := buf; len(rest) > 0; {
+			h, b, after, err := batch.Cut(rest)
+			if err != nil {
+				return false, err
+			}
+			rest, m.searched = after, h.NextOffset()
+			if h.IsControl() || isAborted(log, &h) {
+				continue
+			}
+			eachRecord(&h, b, func(rec batch.Record) {
+				if key := m.hasher.Hash(rec.Key); rec.Key != nil && m.absent[key] < rec.Offset {
+					delete(m.absent, key)
+				}
+			})
+		}
+	}
+
+	for _, offset := range m.absent {
+		if offset >= log.LogStart() {
+			m.addGap(partition.Range{From: offset, End: offset + 1})
+		}
+	}
+	clear(m.absent)
+	return true, nil
+}
+
+// isAborted reports whether a log counts a batch of records as aborted.
+func isAborted(log *partition.Partition, h *batch.Header) bool {
+	return h.IsTransactional() && slices.ContainsFunc(log.Aborted(nil, h.BaseOffset, h.NextOffset()), func(a batch.AbortedTxn) bool {
+		return a.Producer == h.ProducerID && a.First <= h.BaseOffset
+	})
+}
+
+// eachRecord calls fn with the records of a batch, and reports whether it could read them all.
+func eachRecord(h *batch.Header, b []byte, fn func(batch.Record)) bool {
+	section := batch.Section(b[:h.Size()])
+	if h.Codec() != batch.None {
+		var err error
+		if section, err = codec.Decompress(nil, section, h.Codec(), 0); err != nil {
+			return false
+		}
+	}
+	r := batch.NewReader(*h, section)
+	for r.Next() {
+		fn(r.Record())
+	}
+	return r.Err() == nil
+}

@@ -1,0 +1,87 @@
+package logdir
+
+import (
+	"errors"
+	"io/fs"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Unsynced records survive the end of a process in the page cache, but not a restart of the machine, a new mount or a
+// failed write. Invariant: the files boot and mount name the present boot and mount only while no such records can have
+// been lost unnoticed.
+//
+//  1. A start compares the files with the present boot and mount. Where the system names no boot, they never match.
+//  2. If they differ, the broker leaves the ISRs of its relaxed topics. Then NoteBoot writes the files.
+//  3. After a failed write, Distrust removes the file boot.
+
+// bootBytesMax bounds the files boot and mount when they are read.
+const bootBytesMax = 1 << 10
+
+// loadBoot finds out whether the page cache has survived. A boot file that is missing or unreadable counts as another
+// boot.
+func (d *Dir) loadBoot() {
+	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
+	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
+	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
+	sameBoot := len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
+	sameMount := unnamed || (err == nil && string(mounted) == d.mount)
+	d.survived = sameBoot && sameMount
+	d.noted = d.survived && string(mounted) == d.mount
+}
+
+// Survived reports whether all that the last process wrote is there, synced or not: since then the machine has not
+// gone down, and the disk has neither failed nor been mounted anew.
+func (d *Dir) Survived() bool { return d.survived }
+
+// NoteBoot records durably the boot during which partitions are written from now on. It must come before their first
+// record, and after the broker has left the ISRs that it has to leave because of the last boot: until then, a new start
+// must find the old boot.
+func (d *Dir) NoteBoot() error {
+	boot := vfs.Boot(d.fs)
+	switch {
+	case d.noted:
+		return nil
+	case boot == "":
+		return d.forgetBoot()
+	}
+
+	if err := d.noteMount(); err != nil {
+		return err
+	}
+	if err := vfs.WriteFile(d.fs, d.name(bootFile), []byte(boot)); err != nil {
+		return err
+	}
+	if d.failed.Load() {
+		return d.forgetBoot()
+	}
+	return nil
+}
+
+func (d *Dir) noteMount() error {
+	if d.mount != "" {
+		return vfs.WriteFile(d.fs, d.name(mountFile), []byte(d.mount))
+	}
+	if err := d.fs.Remove(d.name(mountFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Distrust records that a write or sync has failed. The system may still show the data that it could not write, and
+// drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
+func (d *Dir) Distrust() error {
+	d.ProbeSoon()
+	if d.failed.Swap(true) {
+		return nil
+	}
+	return d.forgetBoot()
+}
+
+// forgetBoot removes the file boot. The removal need not be durable: after a power failure the boot differs anyway.
+func (d *Dir) forgetBoot() error {
+	if err := d.fs.Remove(d.name(bootFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

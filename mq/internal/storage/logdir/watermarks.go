@@ -1,0 +1,42 @@
+package logdir
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
+func (d *Dir) SavedWatermark(key Key) int64 {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	if hw, ok := d.kept.watermarks[key]; ok {
+		return hw
+	}
+	return d.watermarks[key]
+}
+
+// KeepWatermark sets what SavedWatermark returns, for a replica that is closed to be opened again.
+func (d *Dir) KeepWatermark(key Key, hw int64) {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	d.kept.watermarks[key] = hw
+}
+
+// SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run
+// under the lock of the file, so that an older list never replaces a newer one.
+func (d *Dir) SaveWatermarks(collect func() []partition.Offset, saved func()) error {
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	offsets := collect()
+	slices.SortFunc(offsets, func(a, b partition.Offset) int {
+		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
+	})
+	if err := partition.SaveOffsets(d.fs, d.name(offsetsFile), offsets); err != nil {
+		d.ProbeSoon()
+		return err
+	}
+	saved()
+	return nil
+}

@@ -1,0 +1,358 @@
+package partition
+
+import (
+	"cmp"
+	"errors"
+	"sort"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/superseded"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
+	compactFewKeys = 1 << 17
+	// compactRecordsMax bounds the new records of a compaction that sorts, and so its memory, to about 64 MiB. The next
+	// compaction takes the rest.
+	compactRecordsMax = 1 << 28
+	// compactKeysMax bounds the table of a compaction that has no space to sort, at about 50 bytes a key.
+	compactKeysMax = 1 << 20
+)
+
+var errCannotSort = errors.New("no space or descriptor for sorting keys")
+
+// compaction is one run of compaction. It reads the wal and fills a replacement, and shares no state with the
+// Partition.
+type compaction struct {
+	dir      *directory  // for the temporary file of sorted keys
+	closed   func() bool // reports whether the run must give up
+	log      *wal.Log
+	settings *Settings
+	pace     func(bytes int) error
+	was      compacted
+	gen      uint64 // of the log
+	now      int64
+
+	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
+	lastBase, end int64 // the base offset of the log's last batch, and the log end
+	covered       int64 // the keys are known up to here
+	expiredBelow  int64 // tombstones below this offset are removed
+
+	// scanKeys fills latest with the offset of each new key's last record. sortKeys fills sorted with the superseded
+	// records instead.
+	latest map[superseded.Hash]int64
+	hasher superseded.Hasher
+	sorted superseded.Set
+	number uint64 // the number, in sorted, of the next record that is copied
+
+	lastBatches lastBatches
+	txns        txnCleaner
+	epoch       int32  // the leader epoch of the previous batch
+	erased      int64  // offset after the last removed tombstone
+	tombstones  bool   // some tombstones stayed that may be removed later
+	removed     int    // records
+	lastCRC     uint32 // the checksum of the batch at lastBase after compaction
+
+	section, records, packed, out []byte // scratch
+}
+
+// plan chooses the segments, and reports whether compaction is due.
+func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo int64, overdue bool) bool {
+	if len(segments) == 0 {
+		return false
+	}
+
+	rules := &c.settings.Compaction
+	synced, _ := c.log.Synced()
+	c.from = int64(segments[0].First)
+	clean, dirty, oldest := int64(0), int64(0), c.now
+	for i, s := range segments {
+		next := c.end
+		if i+1 < len(segments) {
+			next = int64(segments[i+1].First)
+		} else if !s.Sealed || int64(s.Last) != c.lastBase {
+			break
+		}
+		if next > upTo || s.Last > synced {
+			break
+		}
+		if rules.LagMin > 0 && times.lastAppend(segments[i:]) > c.now-rules.LagMin {
+			break
+		}
+
+		c.to = next
+		if int64(s.Last) < c.was.done {
+			clean += s.Bytes
+			continue
+		}
+		dirty += s.Bytes
+		oldest = min(oldest, s.FirstAppend)
+	}
+
+	if c.to < c.expiredBelow { // the run would forget the tombstones that it does not reach
+		c.expiredBelow = 0
+	}
+	dirtyEnough := float64(dirty) > rules.DirtyRatio*float64(clean+dirty)
+	oldEnough := rules.LagMax > 0 && oldest <= c.now-rules.LagMax
+	due := overdue || dirtyEnough || oldEnough
+	hasWork := c.expiredBelow > 0 || (dirty > 0 && due)
+	return c.to > c.from && hasWork
+}
+
+// each calls fn with the batches from an offset on that begin below c.to, until it
+// returns false.
+func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, error)) error {
+	return eachBatch(c.log, Range{from, c.to}, c.closed, c.pace, fn)
+}
+
+// findSuperseded reads the keys: into a table if they are few, and otherwise by sorting them.
+func (c *compaction) findSuperseded(sorts bool) error {
+	if !sorts {
+		return c.scanKeys(compactKeysMax)
+	}
+	if err := c.scanKeys(compactFewKeys); err != nil || c.covered == c.to {
+		return err
+	}
+	err := c.sortKeys()
+	if vfs.Exhausted(err) {
+		return errCannotSort
+	}
+	return err
+}
+
+// scanKeys finds each key's last record in the uncompacted part, until it has keysMax. In the compacted part every key
+// is unique.
+func (c *compaction) scanKeys(keysMax int) error {
+	c.latest, c.hasher = map[superseded.Hash]int64{}, superseded.NewHasher()
+	c.covered = c.to
+	dirty := max(c.was.done, c.from)
+	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
+		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
+			c.covered = h.BaseOffset
+			return false, nil
+		}
+		c.lastBatches.see(h)
+		c.txns.see(h)
+		if section, ok := c.unpack(h, b); ok && !c.txns.isAborted(h) {
+			for r := batch.NewReader(*h, section); r.Next(); {
+				if rec := r.Record(); rec.Key != nil {
+					c.latest[c.hasher.Hash(rec.Key)] = rec.Offset
+				}
+			}
+		}
+		return true, nil
+	})
+	if err != nil || dirty == c.from || !c.lastBatches.incomplete() {
+		return err
+	}
+
+	older := c.lastBatches.older()
+	err = c.each(c.from, func(h *batch.Header, _ []byte) (bool, error) {
+		older.see(h)
+		return h.NextOffset() < dirty, nil
+	})
+	c.lastBatches.prepend(older)
+	return err
+}
+
+// sortKeys replaces what scanKeys has found, for a log with many new keys. It reads the compacted part too.
+func (c *compaction) sortKeys() error {
+	finder := superseded.NewFinder(c.dir.cfg.FS, c.dir.path(keysFile))
+	defer finder.Close()
+	c.latest, c.covered = nil, c.to
+	c.lastBatches.open = c.lastBatches.older().open
+
+	var old uint64 // records in the compacted part
+	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+		if finder.Records()-old >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
+			c.covered = h.BaseOffset
+			return false, nil
+		}
+		c.lastBatches.see(h)
+		c.txns.see(h)
+		if section, ok := c.unpack(h, b); ok {
+			aborted := c.txns.isAborted(h)
+			for r := batch.NewReader(*h, section); r.Next(); {
+				key := r.Record().Key
+				if aborted {
+					key = nil
+				}
+				if err := finder.Add(key); err != nil {
+					return false, err
+				}
+			}
+		}
+		if h.NextOffset() <= c.was.done {
+			old = finder.Records()
+		}
+		return true, nil
+	})
+	if err != nil {
+		return err
+	}
+
+	c.sorted, err = finder.Find(old, func(bytes int) error {
+		if c.closed() {
+			return ErrClosed
+		}
+		return c.pace(bytes)
+	})
+	return err
+}
+
+// unpack returns a batch's uncompressed records. It returns false for a marker or an unreadable batch, which stay as
+// they are.
+func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
+	section := batch.Section(b)
+	if h.IsControl() || h.Codec() == batch.None {
+		return section, !h.IsControl()
+	}
+	var err error
+	c.section, err = codec.Decompress(c.section[:0], section, h.Codec(), 0)
+	return c.section, err == nil
+}
+
+// narrow limits the run to the segments that the log lets it replace, which may be fewer than planned.
+func (c *compaction) narrow(segments []wal.SegmentInfo) {
+	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
+		all := c.log.Segments()
+		if i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last }); i < len(all) {
+			c.to = min(c.to, int64(all[i].First))
+		}
+	}
+	c.from = int64(segments[0].First)
+}
+
+// copyTo fills the replacement with what stays.
+func (c *compaction) copyTo(r *wal.Replacement) error {
+	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
+	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
+			r.Roll()
+		}
+
+		b = c.reduce(h, b)
+		c.txns.passed(h, b != nil)
+		if b == nil {
+			return true, nil
+		}
+		if h.BaseOffset == c.lastBase {
+			kept, err := batch.ParseHeader(b)
+			if err != nil {
+				return false, err
+			}
+			c.lastCRC = kept.CRC
+		}
+		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: b})
+	})
+}
+
+// splitsByAge returns the first offsets of the segments that must not be merged with those before them, because the
+// appends would span more than span milliseconds. With a span of 0 there are none.
+func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
+	since := segments[0].FirstAppend
+	for _, s := range segments[1:] {
+		if span > 0 && s.LastAppend-since > span {
+			splits, since = append(splits, int64(s.First)), s.FirstAppend
+		}
+	}
+	return splits
+}
+
+// reduce returns a batch without the removed records, or nil to remove the whole batch.
+func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
+	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
+	c.epoch = h.LeaderEpoch
+	if h.IsControl() && !needsHeader && c.dropsMarker(h) {
+		return nil
+	}
+
+	section, ok := c.unpack(h, b)
+	if !ok {
+		return b
+	}
+	before, keeps := c.removed, c.keeps
+	if c.txns.isAborted(h) {
+		keeps = c.drops
+	}
+	records, n, latest, err := batch.Retain(c.records[:0], h, section, keeps)
+	c.records = records
+	switch {
+	case err != nil:
+		c.removed = before
+		return b
+	case n == 0 && !needsHeader:
+		return nil
+	case n == h.Count:
+		return b
+	}
+
+	use := batch.None
+	if n > 0 && h.Codec() != batch.None {
+		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
+		c.packed = packed
+		if err == nil && len(packed) < len(records) {
+			use, records = h.Codec(), packed
+		}
+	}
+	c.out = batch.AppendReduced(c.out[:0], *h, records, use, n, latest)
+	return c.out
+}
+
+// keeps reports whether a record stays.
+func (c *compaction) keeps(rec *batch.Record) bool {
+	number := c.number
+	c.number++
+	if rec.Key == nil {
+		return true
+	}
+	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
+		c.removed++
+		return false
+	}
+
+	if rec.Value != nil || rec.Offset >= c.covered {
+		return true
+	}
+	// Kafka never removes a log's last record, and some clients read until they see it. Only max.compaction.lag.ms
+	// overrides that.
+	if rec.Offset == c.end-1 && c.settings.Compaction.LagMax <= 0 {
+		return true
+	}
+	if rec.Offset < c.expiredBelow {
+		c.removed++
+		c.erased = rec.Offset + 1
+		return false
+	}
+	c.tombstones = true
+	return true
+}
+
+// drops takes the place of keeps for the records of aborted transactions, and removes them all.
+func (c *compaction) drops(*batch.Record) bool {
+	c.number++
+	c.removed++
+	return false
+}
+
+// dropsMarker decides whether a marker is removed, and counts it if so.
+func (c *compaction) dropsMarker(h *batch.Header) bool {
+	t := &c.txns
+	stays, begun := t.open[h.ProducerID]
+	if stays || (t.known[h.ProducerID] && t.last[h.ProducerID] <= h.BaseOffset) {
+		return false
+	}
+	if begun || h.BaseOffset >= c.expiredBelow {
+		c.tombstones = true
+		return false
+	}
+	if _, aborted := t.ending(h); aborted {
+		t.removedAborts = append(t.removedAborts, h.BaseOffset)
+	}
+	c.removed++
+	c.erased = h.BaseOffset + 1
+	return true
+}
