@@ -262,17 +262,20 @@ type brokerClock struct {
 	local   time.Time
 }
 
-// expired reports whether a fetched message's time to live is over. Brokers that tell no time leave only the clocks
-// of the sender and the receiver.
-func (c *brokerClock) expired(m *Message) bool {
+// expired reports whether a fetched message's time to live is over.
+func (c *brokerClock) expired(m *Message) bool { return m.TTL > 0 && c.age(m) > m.TTL }
+
+// age returns the age of a fetched message, or 0 until the brokers have told their time. Brokers that tell no time
+// leave only the clocks of the sender and the receiver.
+func (c *brokerClock) age(m *Message) time.Duration {
 	switch {
-	case m.TTL == 0:
-		return false
+	case c.brokers == 0 && c.tells:
+		return 0
 	case c.brokers == 0:
-		return !c.tells && time.Since(m.Timestamp) > m.TTL
+		return time.Since(m.Timestamp)
 	}
 	appended, _ := share.AppendedAt(m.appended, m.Timestamp.UnixMilli())
-	return c.brokers+time.Since(c.local).Milliseconds()-appended > m.TTL.Milliseconds()
+	return time.UnixMilli(c.brokers + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
 }
 
 // countLevels looks for the topics of further priorities, for brokers that do not count them.

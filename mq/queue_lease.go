@@ -73,13 +73,29 @@ func (v *verdict) finish(err error) {
 	}
 }
 
-// expiredLocked reports whether a fetched message's time to live is over, by the clock of the leader that has dated it.
-// A leader of an earlier release tells no time, which leaves the coordinator's.
-func (s *shareSession) expiredLocked(m *Message) bool {
+// expiredLocked reports whether a fetched message's time to live is over.
+func (s *shareSession) expiredLocked(m *Message) bool { return s.clockLocked().expired(m) }
+
+// clockLocked returns the clock of the leader that has dated the session's messages. If that has told no time, it
+// returns the coordinator's.
+func (s *shareSession) clockLocked() *brokerClock {
 	if s.clock.brokers != 0 {
-		return s.clock.expired(m)
+		return &s.clock
 	}
-	return s.r.clock.expired(m)
+	return &s.r.clock
+}
+
+// Age returns how long ago a message from a queue reached its topic, by the brokers' clocks. A message without a TTL
+// or an ID counts from its Timestamp, which is the sender's unless the topic has message.timestamp.type=LogAppendTime.
+// On Apache Kafka the receiver's clock applies. Age is 0 for a message that was not received from a queue.
+func (m *Message) Age() time.Duration {
+	if m.lease == nil {
+		return 0
+	}
+	s := m.lease.s
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	return max(s.clockLocked().age(m), 0)
 }
 
 // beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.

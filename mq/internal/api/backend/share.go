@@ -131,7 +131,7 @@ type ShareResult struct {
 	share.Part
 	Code, AckCode kerr.Code
 	AckMessage    string
-	Expiring      bool // a record has a time to live
+	Expiring      bool // see share.Fetch
 	Records       []byte
 	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 }

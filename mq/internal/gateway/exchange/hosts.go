@@ -118,11 +118,12 @@ func (b *backend) prepareForPolicies(ctx context.Context, before, after *topolog
 	return nil
 }
 
-// prepareForOptions has the brokers keep a queue's dead letters, and restarts the count of its x-expires, as far as its
-// former options had no need of that.
+// prepareForOptions has the brokers keep a queue's dead letters and date its records, and restarts the count of its
+// x-expires, as far as its former options had no need of that.
 func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options) error {
 	gainsLetters := former.DeadLetterExchange == nil && q.options().DeadLetterExchange != nil
-	if !gainsLetters && former.ExpiresMillis == q.options().ExpiresMillis {
+	gainsTTL := former.TTLMillis == topology.None && q.options().TTLMillis != topology.None
+	if !gainsLetters && !gainsTTL && former.ExpiresMillis == q.options().ExpiresMillis {
 		return nil
 	}
 

@@ -280,3 +280,18 @@ func TestDeletionIfEmptyBelievesNoReplacedLeader(t *testing.T) {
 		s.refused(exchange.PreconditionFailed, "not empty", err)
 	})
 }
+
+func TestTimeToLiveIgnoresTheSendersClock(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q", "x-message-ttl", 2000)
+		producer, err := s.kafka.NewProducer(mq.ProducerConfig{})
+		require.NoError(s, err)
+		defer producer.Close()
+
+		require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "amqp.q", Value: []byte("old"), Timestamp: time.Now().Add(time.Minute)}))
+		s.pass(3 * time.Second)
+		require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "amqp.q", Value: []byte("new"), Timestamp: time.Now().Add(-time.Minute)}))
+		require.Equal(s, []string{"new"}, c.drain("q"))
+	})
+}

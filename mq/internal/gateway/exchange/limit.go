@@ -299,6 +299,19 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 	return ctx.Err()
 }
 
+// expiredLocked applies the queue's time to live to a record without one, such as a Kafka client writes.
+func (q *queue) expiredLocked(stored *mq.Message) bool {
+	ttl := q.options().TTLMillis
+	if stored.TTL != 0 || ttl == topology.None {
+		return false
+	}
+	if !q.metPlainRecord { // an earlier release may have created the topic, which then has the senders' timestamps
+		q.metPlainRecord = true
+		q.breakLocked()
+	}
+	return stored.Age() > max(millis(ttl), transitTime)
+}
+
 // Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
 // message polls its queue when it expires, unless consumers do.
 

@@ -41,9 +41,10 @@ type queue struct {
 	outlet        outlet
 	nextLockCheck time.Time // see watchLocksLocked
 	// expiries are the times at which messages that this gateway has stored expire, in order.
-	expiries []time.Time
-	expiry   *time.Timer
-	expiring bool // expire runs
+	expiries       []time.Time
+	expiry         *time.Timer
+	expiring       bool // expire runs
+	metPlainRecord bool // see expiredLocked
 }
 
 type sourceKey struct {
@@ -319,8 +320,11 @@ func (b *backend) settingIsOn(ctx context.Context, topic, name string) (bool, er
 }
 
 // ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
-func (b *backend) ensureTopic(ctx context.Context, u *user, topic string) error {
+func (b *backend) ensureTopic(ctx context.Context, u *user, topic string, further ...mq.ConfigChange) error {
 	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), deleteFinished: "true"}
+	for _, setting := range further {
+		configs[setting.Name] = setting.Value
+	}
 	exists, err := b.topicExists(ctx, topic)
 	if exists {
 		var changes []mq.ConfigChange
@@ -346,8 +350,12 @@ func (b *backend) topicExists(ctx context.Context, topic string) (bool, error) {
 // provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
 func (q *queue) provision(ctx context.Context, u *user) error {
 	b, cfg := q.b, q.config()
+	var settings []mq.ConfigChange
+	if q.options().TTLMillis != topology.None { // a sender's clock must not decide when its records expire
+		settings = append(settings, mq.ConfigChange{Name: "message.timestamp.type", Value: "LogAppendTime"})
+	}
 	for level := range cfg.Priorities {
-		if err := b.ensureTopic(ctx, u, topology.LevelTopic(cfg.Topic, level)); err != nil {
+		if err := b.ensureTopic(ctx, u, topology.LevelTopic(cfg.Topic, level), settings...); err != nil {
 			return err
 		}
 	}

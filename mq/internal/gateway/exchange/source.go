@@ -199,8 +199,8 @@ func (s *source) receivedLocked(it *item) {
 	case s.ended:
 	case !s.admitLocked(it):
 		s.giveBackLocked([]*item{it}, nil)
-	case stored.TTL == 0 && o.TTLMillis != topology.None && time.Since(stored.Timestamp) > max(millis(o.TTLMillis), transitTime):
-		s.buryLocked(it, topology.Expired, nil) // a Kafka client has written it
+	case s.q.expiredLocked(stored):
+		s.buryLocked(it, topology.Expired, nil)
 	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
 		s.buryLocked(it, topology.DeliveryLimit, nil)
 	case len(s.consumers) == 0 && s.poll == nil:

@@ -51,7 +51,7 @@ type Fetch struct {
 	Change int64
 	// Suspects reports that a Careful fetch has stopped at a suspect.
 	Suspects bool
-	// Expiring reports that the member has got a record with a time to live.
+	// Expiring reports that the member has got a record with a time to live. A Relaying one may apply its own.
 	Expiring bool
 
 	from  int64
@@ -253,7 +253,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, 
 	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode
 	f.Change = max(f.Change, p.hold(now, e))
 	p.locks++
-	f.Expiring = f.Expiring || l.ttl > 0
+	f.Expiring = f.Expiring || l.ttl > 0 || f.Mode == Relaying
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)
