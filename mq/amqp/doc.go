@@ -1,5 +1,6 @@
 // Package amqp is an AMQP 0-9-1 broker on top of a cluster, for the clients of RabbitMQ 4. It has virtual hosts, the
-// four types of exchanges, bindings between exchanges, confirms, transactions, time to live, dead letters, priorities,
+// four standard types of exchanges, delayed exchanges, the selectors of JMS, bindings between exchanges,
+// [Config.Definitions] with policies, confirms, transactions, time to live, dead letters, priorities,
 // length limits and direct reply-to, with RabbitMQ's reply codes. Gateways with one [Config.Name] serve the same
 // exchanges and queues, to clients of STOMP too, so a client may reconnect to any of them.
 //

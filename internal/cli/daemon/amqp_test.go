@@ -105,6 +105,8 @@ func TestAMQPAndSTOMPFlags(t *testing.T) {
 			require.Regexp(t, "^"+want, fmt.Sprint(code, " ", out), command+flags)
 		}
 	}
+	writeFile(t, dir, "good.json", "\ufeff"+`{"queues": [{"vhost": "a", "name": "q"}]}`)
+	writeFile(t, dir, "empty.json", "")
 	const valid, refused = "0 the configuration is valid", "1 vivarium: -P .* -P-allow-insecure"
 	for _, protocol := range []string{"amqp", "stomp"} {
 		named := strings.NewReplacer("-P", "-"+protocol).Replace
@@ -116,6 +118,13 @@ func TestAMQPAndSTOMPFlags(t *testing.T) {
 		}
 		for text, want := range map[string]string{
 			"tls-cert gateway.pem\nvirtual-host a\nvirtual-host b\nconnections-max 9\nqueues-max 9\nbindings-max 9": valid,
+			"tls-cert gateway.pem\nskip-defined-users\ndefinitions good.json\nvirtual-host b\nvirtual-host a":       valid,
+			"tls-cert gateway.pem\nuser-memory-bytes-max 900000000\nmemory-bytes-max 1000000000":                    valid,
+
+			"definitions good.json":                    `1 .*queues\[0\].vhost`,
+			"definitions empty.json":                   "1 .*Definitions: line 1",
+			"definitions missing.json":                 "1 .*a.conf:1: .*missing.json",
+			"user-memory-bytes-max 900000000":          "1 .*UserMemoryBytesMax",
 			"virtual-host a":                           refused,
 			"virtual-host a\nvirtual-host a":           "1 .*a.conf:2: .*line 1",
 			"\nvirtual-hosts a":                        "1 .*a.conf:2: .*did you mean virtual-host",

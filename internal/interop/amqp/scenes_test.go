@@ -88,9 +88,9 @@ var topologyScenes = map[string][]step{
 
 // differenceScenes name where the gateway departs from RabbitMQ 4.2.5. The manual lists the same.
 var differenceScenes = map[string][]step{
-	"more than eight priorities": {
-		declareQueue("q", "durable", table{"x-max-priority": int32(10)}), publish("", "q", "", message{Priority: 9}), publish("", "q", "", message{Priority: 10}),
-		peek("q", func(d amqp091.Delivery) any { return d.Priority }).but("they share eight levels", "uint8(10)", "uint8(9)"),
+	"more than sixteen priorities": {
+		declareQueue("q", "durable", table{"x-max-priority": int32(100)}), publish("", "q", "", message{Priority: 99}), publish("", "q", "", message{Priority: 100}),
+		peek("q", func(d amqp091.Delivery) any { return d.Priority }).but("those above 10 share five levels", "uint8(100)", "uint8(99)"),
 	},
 	"priorities in a quorum queue": {
 		declareQueue("q", "durable", table{"x-queue-type": "quorum"}), publish("", "q", "", message{Priority: 1}), publish("", "q", "", message{Priority: 4}),
@@ -219,7 +219,7 @@ func argumentScenes(kind flags) map[string][]step {
 		"bytes":                    {dead, limited(table{"x-max-length-bytes": int32(3)}), three, send("q", "de"), drain},
 		"reject publish":           {dead, limited(table{"x-max-length": int32(2), "x-overflow": "reject-publish"}), three, get("q", ""), send("q", "d"), send("q", "e").on(inTx), commit},
 		"priorities":               {declareQueue("q", kind, table{"x-max-priority": int32(3)}), urgent(0), urgent(3), urgent(1), urgent(9), urgent(2), get("q", ""), consume("q", "", nil)},
-		"ten priorities":           {declareQueue("q", kind, table{"x-max-priority": int32(10)}), urgent(0), urgent(1), urgent(2), urgent(8), urgent(10), consume("q", "", nil)},
+		"ten priorities":           {declareQueue("q", kind, table{"x-max-priority": int32(10)}), urgent(0), urgent(1), urgent(2), urgent(6), urgent(7), urgent(8), urgent(9), urgent(10), consume("q", "", nil)},
 		"single active consumer": {
 			declareQueue("q", kind, table{"x-single-active-consumer": true}), consume("q", "", nil), consume("q", "", nil).on(second), three, closeChannel,
 		},

@@ -32,7 +32,7 @@ func connectionOf(channel int) int { return max(channel-inTx, 0) }
 // A stage is one server with the clients that play steps on it.
 type stage struct {
 	t         *testing.T
-	addr      string
+	addr      string // a slash and a virtual host may follow
 	conns     [channels - inTx]*amqp091.Connection
 	actors    [channels]*actor // nil until a step needs it, and after it has been closed
 	queues    map[resource]bool
@@ -84,7 +84,11 @@ func (s *stage) clear() {
 
 func (s *stage) open(conn int) *amqp091.Channel {
 	if s.conns[conn] == nil || s.conns[conn].IsClosed() {
-		s.conns[conn] = dial(s.t, url(s.addr)+map[int]string{connectionOf(elsewhere): "other"}[conn])
+		addr, vhost, _ := strings.Cut(s.addr, "/")
+		if conn == connectionOf(elsewhere) {
+			vhost = "other"
+		}
+		s.conns[conn] = dial(s.t, url(addr)+vhost)
 	}
 	ch, err := s.conns[conn].Channel()
 	require.NoError(s.t, err)

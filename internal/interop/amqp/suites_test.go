@@ -2,6 +2,7 @@ package amqp_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -96,4 +97,42 @@ func TestCelery(t *testing.T) {
 		worker.Stop(t)
 		require.NotContains(t, worker.Said(), "Connection to broker lost")
 	})
+}
+
+// TestCeleryOnQuorumQueues kills the server while tasks wait for their countdown. The same worker must run them all.
+func TestCeleryOnQuorumQueues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs Python")
+	}
+	python, command, dir := harness.CeleryPython(t), harness.BuildCommand(t, harness.Root), t.TempDir()
+	addr := fmt.Sprint("127.0.0.1:", harness.FreePorts(t, 1)[0])
+	start := func() *harness.Program {
+		server := harness.StartProgram(t, filepath.Join(dir, "server.log"), command, "up", "-data", filepath.Join(dir, "data"),
+			"-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-amqp", addr)
+		require.True(t, server.Serves(t))
+		return server
+	}
+
+	server := start()
+	worker := harness.StartProgram(t, filepath.Join(dir, "worker.log"), python, "testdata/quorum_tasks.py", url(addr), dir, "worker")
+	require.True(t, worker.Serves(t))
+	harness.RunToDone(t, python, "testdata/quorum_tasks.py", url(addr), dir, "send")
+	server.Kill()
+	start()
+	harness.RunToDone(t, python, "testdata/quorum_tasks.py", url(addr), dir, "check")
+	worker.Stop(t)
+}
+
+const jmsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
+<groupId>interop</groupId><artifactId>jms</artifactId><version>1</version><packaging>pom</packaging><dependencies>
+<dependency><groupId>com.rabbitmq.jms</groupId><artifactId>rabbitmq-jms</artifactId><version>3.4.0</version></dependency>
+</dependencies></project>`
+
+// TestJMS runs testdata/Jms.java on RabbitMQ's JMS client. The reference lacks the plugin for delays.
+func TestJMS(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs Java")
+	}
+	jars := harness.MavenJars(t, "rabbitmq-jms-3.4.0", jmsPOM)
+	harness.RunToDone(t, "java", "-cp", filepath.Join(jars, "*"), "testdata/Jms.java", url(startGateway(t))+"%2F")
 }

@@ -18,6 +18,16 @@ import (
 type RabbitMQ struct {
 	AMQP  string
 	STOMP string // empty unless it was asked for
+
+	installation rabbitmq.Installation
+	node         rabbitmq.Node
+}
+
+// Eval has the server evaluate an expression of Erlang, and returns what rabbitmqctl prints.
+func (r RabbitMQ) Eval(expression string) (string, error) {
+	command := r.installation.Eval(r.node, expression)
+	out, err := Command("", command[0], command[1:]...).CombinedOutput()
+	return string(out), err
 }
 
 // rabbitPatience is how long RabbitMQ may take to start on a busy machine. An idle one needs five seconds.
@@ -37,7 +47,7 @@ func StartRabbitMQ(t *testing.T, stomp bool) RabbitMQ {
 	mapper := installation.Mapper(node.MapperPort)
 	StartProgram(t, filepath.Join(node.Dir, "epmd.log"), mapper[0], mapper[1:]...).awaitPort(t, node.MapperPort)
 	program := StartProgram(t, filepath.Join(node.Dir, "rabbitmq.log"), server[0], server[1:]...)
-	r := RabbitMQ{AMQP: program.awaitPort(t, node.Port)}
+	r := RabbitMQ{AMQP: program.awaitPort(t, node.Port), installation: installation, node: node}
 	if stomp {
 		r.STOMP = program.awaitPort(t, node.STOMPPort)
 	}

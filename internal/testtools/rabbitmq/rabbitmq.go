@@ -106,3 +106,13 @@ func (in Installation) Server(n Node) ([]string, error) {
 		"sh", "-c", `exec "$0" >&2`, filepath.Join(string(in), "lib", "rabbitmq", "sbin", "rabbitmq-server"),
 	}, err
 }
+
+// Eval returns the command that has a running node evaluate an expression of Erlang, and prints the result.
+func (in Installation) Eval(n Node, expression string) []string {
+	return []string{
+		"env", "-i", "LANG=C.UTF-8", "HOME=" + n.Dir, "PATH=" + filepath.Join(string(in), "bin") + ":/usr/bin:/bin",
+		"ERL_AFLAGS=-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
+		fmt.Sprint("ERL_EPMD_PORT=", n.MapperPort), "ERL_EPMD_ADDRESS=127.0.0.1",
+		filepath.Join(string(in), "lib", "rabbitmq", "sbin", "rabbitmqctl"), "--node", n.name(), "--erlang-cookie", cookie, "eval", expression,
+	}
+}
