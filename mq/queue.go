@@ -34,8 +34,8 @@ type QueueConfig struct {
 	// turn on and never off.
 	DeleteFinished bool
 	// Priorities is the number of levels of Message.Priority, 16 at most. Level 0 is in Topic, level n in Topic +
-	// ".priority" + n, with A to F for 10 to 15. While several levels have messages, each leaves one turn in nine to
-	// lower levels. A receiver reads every level that has a topic, whatever this says. 0: 1.
+	// ".priority" + n, and level 7+n in Topic + ".priority7--plus" + n. While several levels have messages, each leaves
+	// one turn in nine to lower levels. A receiver reads every level that has a topic, whatever this says. 0: 1.
 	Priorities int
 	// StrictPriorities makes a receiver leave no turn to a level while a higher one has messages.
 	StrictPriorities bool

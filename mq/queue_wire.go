@@ -206,6 +206,10 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 	return min(n, leasesPresizedMax)
 }
 
+// holdsSingly reports whether the receiver passes messages on to others, who may hold any of them for long. Each
+// message then gets memory of its own, or it would keep its whole fetch.
+func (cfg *QueueConfig) holdsSingly() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
+
 // fetchedLocked applies the result of a fetch.
 func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
 	expected, backlog := s.expecting, !s.expecting.IsZero() // the fetch has not waited for messages to be sent
@@ -244,6 +248,9 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	s.verdicts = append(s.verdicts, h.passed...)
 	for i := range h.leases {
 		l := &h.leases[i]
+		if s.r.q.cfg.holdsSingly() {
+			l = &lease{message: l.message, leaseKey: l.leaseKey, s: s, deliveries: l.deliveries}
+		}
 		if old := s.held[l.leaseKey]; old != nil {
 			old.loseLocked()
 		}
@@ -287,6 +294,9 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 		r := batch.NewReader(*header, section)
 		for len(locked) > 0 && r.Next() {
 			rec := r.Record()
+			if s.r.q.cfg.holdsSingly() {
+				rec = rec.Clone()
+			}
 			for ; len(locked) > 0 && locked[0].LastOffset < rec.Offset; locked = locked[1:] {
 				pass(locked[0].FirstOffset, locked[0].LastOffset, share.Gap)
 			}

@@ -33,7 +33,7 @@ var vitalQueueSettings = []string{"share.delivery.count.limit"}
 var letterKeys = []string{"queue.dead.letters", "errors.deadletterqueue.topic.name"}
 
 // priorityTopic matches the topic of a higher priority, and captures the queue's own.
-var priorityTopic = regexp.MustCompile(`^(.+)\.priority(?:\d+|[A-F])$`)
+var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+(?:--plus\d)?$`)
 
 func ownOfGroup(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
 

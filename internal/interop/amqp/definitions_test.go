@@ -37,7 +37,8 @@ var definitionScripts = map[string][]step{
 			declareQueue("mine", "exclusive", nil), declareQueue("later", "durable", nil), declareQueue("later", "durable", table{"x-queue-type": "quorum"}),
 			publish("invoices", "due", "mandatory", body("a")),
 		},
-		slices.Repeat([]step{awaitCount("invoices", 1), get("invoices", ""), settle(0, "reject requeue")}, 4),
+		// Between the get and the reject, RabbitMQ counts a consumer.
+		slices.Repeat([]step{awaitCount("invoices", 1), get("invoices", "").then(settle(0, "reject requeue"))}, 4),
 		[]step{awaitCount("invoices", 0), get("invoices", "")},
 	),
 }

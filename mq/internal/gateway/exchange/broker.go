@@ -231,6 +231,8 @@ type backend struct {
 		quotas  []mq.Quota
 		sources map[*source]struct{} // those with a receiver
 		letters []*letter
+		// letterBytes has the size of the outlets' batches under way, by virtual host.
+		letterBytes map[string]int
 		// routing says that routeLetters runs. The other two say that the gateway reads those topics of its own.
 		routing, readsLetters, readsDelayed bool
 		countsSlowly                        bool // see noteSlowCount
@@ -244,6 +246,10 @@ func (br *Broker) newBackend() *backend {
 	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}
+	b.mu.letterBytes = map[string]int{}
+	b.mu.table.OnSlowSelector = func(slow *topology.Binding) {
+		br.limits.Reached("steps of selectors", topology.SelectorSteps, slow.Principal, "vhost", slow.VirtualHost, "queue", slow.Destination)
+	}
 	b.budget = br.newBudget()
 	b.mu.catalogMemory = catalogMemory{
 		budget: b.budget, limits: br.limits, userBytes: map[string]int{},

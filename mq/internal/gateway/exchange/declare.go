@@ -344,7 +344,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		if err := b.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
 			return err
 		}
-		if err := b.chooseLevels(ctx, &def); err != nil {
+		if err := c.chooseLevels(ctx, &def); err != nil {
 			return err
 		}
 		return c.createUnderFreeTopic(ctx, def)
@@ -432,7 +432,10 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 		if isNotFound(err) {
 			return nil
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return b.sync(ctx) // so that the queue and its bindings no longer count for the limits
 	})
 	return messages, err
 }

@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -72,7 +73,9 @@ func (b *backend) storeDelayed(ctx context.Context, env envelope, m *Message, wa
 		mq.Header{Key: headerDelayTopic, Value: []byte(b.delayedTopic())},
 		mq.Header{Key: headerDelayPartition, Value: []byte("0")},
 	)}
-	if err := b.delays.producer.Send(ctx, r, report); err != nil {
+	if err := b.delays.producer.Send(ctx, r, report); errors.Is(err, mq.ErrMessageTooLarge) {
+		report(r, errOversized)
+	} else if err != nil {
 		report(r, err)
 	}
 }
@@ -114,14 +117,17 @@ func (b *backend) readDelayedLocked() {
 	}
 }
 
-func (b *backend) takeDelayedLocked(stored *mq.Message, done func()) {
-	l := &letter{message: messageOf("", stored.Headers, stored.Value), done: done}
+func (b *backend) takeDelayedLocked(stored *mq.Message, from origin) {
+	l := &letter{message: messageOf("", stored.Headers, stored.Value), origin: from}
 	encoded, _ := stored.Header(headerEnvelope)
 	if err := json.Unmarshal(encoded, &l.envelope); err != nil {
 		b.warn("drops a record that no gateway has written", err, "topic", stored.Topic, "offset", stored.Offset)
 		b.br.dropped.Add(1)
-		done()
+		from.done()
 		return
+	}
+	if from.served != nil {
+		l.Served = from.served
 	}
 	b.postLocked(l)
 }

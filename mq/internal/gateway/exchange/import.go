@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/definitions"
@@ -44,8 +47,21 @@ func (cfg *Config) checkCounts(file *definitions.File, existing func(dir string)
 
 // importDefinitions creates what the cluster lacks of a file. Other gateways may be doing the same.
 func (b *backend) importDefinitions(file *definitions.File) error {
-	absent, err := b.absentDefinitions(file)
-	if err := cmp.Or(err, b.checkImport(file)); err != nil {
+	hasACLs, err := b.hasACLs(b.ctx)
+	if err != nil {
+		return err
+	}
+
+	absent, overLimit := b.absentDefinitions(file)
+	refusals := []error{b.checkImport(file)}
+	if hasACLs {
+		refusals = append(refusals, b.checkQueuesForACLs(file))
+	}
+	// What clients declare after the first import must not keep the gateway from its next start.
+	if slices.ContainsFunc(slices.Collect(maps.Keys(file.Hosts)), func(name string) bool { return b.host(name) == nil }) {
+		refusals = append(refusals, overLimit)
+	}
+	if err := errors.Join(refusals...); err != nil {
 		return fmt.Errorf("%w: %w", mq.ErrInvalidConfig, err) // which fails the start
 	}
 
@@ -78,6 +94,26 @@ func (b *backend) checkImport(file *definitions.File) error {
 	for place, z := range byPlace {
 		if err := b.checkFormat(b.ctx, z); err != nil {
 			return fmt.Errorf("%s: %w", place, err)
+		}
+	}
+	return nil
+}
+
+// checkQueuesForACLs returns an error for a queue of a file that would lead around ACLs.
+func (b *backend) checkQueuesForACLs(file *definitions.File) error {
+	names := map[string]string{} // by topic, with dots for underscores
+	for _, e := range file.Queues {
+		q := e.Object
+		topic := strings.ReplaceAll(topology.QueueTopic(b.cfg.Name, q.VirtualHost, q.Name, false), "_", ".")
+		if twin, taken := names[topic]; taken {
+			return fmt.Errorf("%s.name: %q collides with %q; on a cluster with ACLs, names must differ in more than dots and underscores", e.Place, q.Name, twin)
+		}
+		names[topic] = q.Name
+
+		o, _ := q.Options(b.host(q.VirtualHost).Updated(file.Hosts[q.VirtualHost]))
+		if o.DeadLetterExchange != nil && *o.DeadLetterExchange == "" && o.DeadLetterKey == nil {
+			return fmt.Errorf("%s: the dead letters of %q would reach any queue that a publisher names, with the gateway's rights; "+
+				"give it a dead-letter-routing-key, or let a user declare it", e.Place, q.Name)
 		}
 	}
 	return nil
@@ -154,8 +190,8 @@ func (b *backend) declareAll(file *definitions.File) error {
 		x := e.Object
 		c.info.VirtualHost = x.VirtualHost
 		spec := ExchangeSpec{Name: x.Name, Type: x.Type, Durable: x.Durable, AutoDelete: x.AutoDelete, Internal: x.Internal, Arguments: x.Arguments.Table}
-		if err := ch.DeclareExchange(b.ctx, spec); err != nil {
-			return fmt.Errorf("%s: %w", e.Place, err)
+		if err := b.judgeDeclaration(e.Place, ch.DeclareExchange(b.ctx, spec)); err != nil {
+			return err
 		}
 	}
 
@@ -163,8 +199,9 @@ func (b *backend) declareAll(file *definitions.File) error {
 		q := e.Object
 		c.info.VirtualHost = q.VirtualHost
 		spec := QueueSpec{Name: q.Name, Durable: q.Durable, AutoDelete: q.AutoDelete, Arguments: q.Arguments.Table}
-		if _, err := ch.DeclareQueue(b.ctx, spec); err != nil {
-			return fmt.Errorf("%s: %w", e.Place, err)
+		_, err := ch.DeclareQueue(b.ctx, spec)
+		if err := b.judgeDeclaration(e.Place, err); err != nil {
+			return err
 		}
 	}
 
@@ -175,12 +212,24 @@ func (b *backend) declareAll(file *definitions.File) error {
 			Source: binding.Source, Destination: binding.Destination, ToExchange: binding.ToExchange,
 			Key: binding.Key, Arguments: binding.Arguments.Table,
 		}
-		err := ch.Bind(b.ctx, spec)
-		if err != nil && AsError(err).Code == ResourceLocked {
-			b.warn("skips a binding of its definitions, because a client has an exclusive queue of that name", err, "place", e.Place)
-		} else if err != nil {
-			return fmt.Errorf("%s: %w", e.Place, err)
+		if err := b.judgeDeclaration(e.Place, ch.Bind(b.ctx, spec)); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// judgeDeclaration returns what the result of a declaration means for the import. A refusal that clients may have
+// caused is only logged: without a gateway nobody could remove its cause.
+func (b *backend) judgeDeclaration(place string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case AsError(err).Code == AccessRefused:
+		return fmt.Errorf("%w: %s: %w", mq.ErrInvalidConfig, place, err)
+	case AsError(err).Fatal():
+		return fmt.Errorf("%s: %w", place, err)
+	}
+	cmp.Or(b.cfg.LimitLogger, slog.Default()).Error("the "+b.cfg.Protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
 	return nil
 }

@@ -91,6 +91,9 @@ func TestRefusedDefinitionsWriteNothing(t *testing.T) {
 		for want, cfg := range map[string]exchange.Config{
 			"SkipDefinedUsers": {Definitions: []byte(shop)},
 			"queues: there would be 3, and QueuesMax is 2": {Definitions: []byte(shop), SkipDefinedUsers: true, QueuesMax: 2},
+
+			`queues[1].name: "a_b" collides with "a.b"`: {Definitions: []byte(`{"queues": [{"name": "a.b"}, {"name": "a_b"}]}`)},
+			"would reach any queue":                     {Definitions: []byte(`{"queues": [{"name": "a", "arguments": {"x-dead-letter-exchange": ""}}]}`)},
 		} {
 			refused := s.launch(cfg)
 			require.ErrorContains(s, refused.AwaitStart(s.ctx), want)
@@ -108,5 +111,24 @@ func TestPolicyNeedsNoRightsOfItsUsers(t *testing.T) {
 		ann.declare("ann.q")
 		ann.send("ann.q", "a")
 		g.connectAs("root", "/").collect("dead", 1)
+
+		text = strings.Replace(text, `"dead-letter-exchange": "dead"`, `"dead-letter-exchange": "", "dead-letter-routing-key": "orders"`, 1)
+		s.startWith(exchange.Config{Definitions: []byte(text), SkipDefinedUsers: true})
+		ann.send("ann.q", "b")
+		g.connectAs("root", "/").collect("orders", 1)
+	})
+}
+
+func TestClientCannotKeepAGatewayFromItsRestart(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var log testlog.Buffer
+		cfg := exchange.Config{Definitions: []byte(`{"queues": [{"name": "q"}]}`), QueuesMax: 1, Logger: log.Logger()}
+		c := s.startWith(cfg).connect()
+		_, err := c.DeleteQueue(s.ctx, "q", false, false)
+		require.NoError(s, err)
+		c.declare("other")
+
+		require.True(s, s.startWith(cfg).connect().exists("other"))
+		require.Regexp(s, `ERROR.*place=queues\[0\].*QueuesMax`, log.String())
 	})
 }

@@ -17,11 +17,18 @@ import (
 // letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
 type letter struct {
 	envelope
+	origin
 	message *Message
+}
+
+// origin is what keeps a letter until it is routed or postponed. Its functions are called under the mutex.
+type origin struct {
 	// transient says that the message was only in memory. It does not wait for space in an exclusive queue.
 	transient bool
-	// done is called under the mutex, when the letter's origin need not keep it any longer.
-	done func()
+	done      func()
+	// putBack, unless it is nil, has the letter come again later, with the given destinations as served.
+	putBack func(served []destination)
+	served  []destination
 }
 
 // envelope has what routing a letter needs besides its message. It is stored as JSON with a letter that waits.
@@ -36,23 +43,27 @@ type envelope struct {
 	// Origin is the name of a dead letter's queue. KeptFor is its id, if it has Options.KeepsLetters.
 	Origin  string `json:"origin,omitempty"`
 	KeptFor string `json:"keptFor,omitempty"`
-	// Failures counts the earlier attempts. Pending has the destinations that the last one missed. Empty: all.
+	// Failures counts the earlier attempts. Served has the destinations that they have dealt with.
 	Failures int           `json:"failures,omitempty"`
-	Pending  []destination `json:"pending,omitempty"`
+	Served   []destination `json:"served,omitempty"`
 }
 
-// destination names a queue or a delaying exchange. One that is deleted and declared again still gets its letters.
+// destination names a queue or a delaying exchange.
 type destination struct {
 	Queue    string `json:"queue,omitempty"`
 	Exchange string `json:"exchange,omitempty"`
 }
 
-func (e *envelope) isFor(d destination) bool {
-	return len(e.Pending) == 0 || slices.Contains(e.Pending, d)
+// pause returns the wait before the next attempt. Each attempt writes the letter anew, so after an hour they are rare.
+func (e *envelope) pause() time.Duration {
+	if e.Failures > 30 {
+		return 30 * time.Minute
+	}
+	return retry.Backoff{First: time.Second, Max: 3 * time.Minute}.Delay(e.Failures)
 }
 
-// letterBackoff paces the attempts to route a letter. Each of them writes the letter anew.
-var letterBackoff = retry.Backoff{First: time.Second, Max: 3 * time.Minute}
+// unstoredPause is the wait of a letter that cannot be postponed.
+const unstoredPause = 5 * time.Second
 
 var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
 
@@ -86,7 +97,6 @@ type attempt struct {
 	kept    bool // the queue of KeptFor exists
 	left    int  // outcomes
 	reached int
-	missed  []destination
 	failure error
 }
 
@@ -97,11 +107,14 @@ func (b *backend) routeLetter(l *letter) {
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.mu.closed { // the catalog has lost its queues, which must not pass for a letter without a route
+		return
+	}
 	a := &attempt{letter: l, kept: b.mu.queues[l.KeptFor] != nil, left: len(queues) + len(delaying)}
 	if a.left == 0 {
 		if err != nil {
-			a.failure, a.missed = err, l.Pending
-		} else if a.kept {
+			a.failure = err
+		} else if a.kept && len(l.Served) == 0 {
 			a.failure = errNoRoute
 		}
 		b.endAttemptLocked(a)
@@ -123,6 +136,7 @@ func (b *backend) routeLetter(l *letter) {
 }
 
 func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
+	served := true
 	switch {
 	case err == nil:
 		a.reached++
@@ -131,8 +145,11 @@ func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
 	case errors.Is(err, errOverflow) && !a.kept, errors.Is(err, errMemory) && a.transient:
 	// The queue is full, and goes without the letter.
 	default:
-		a.missed = append(a.missed, to)
+		served = false
 		a.failure = fmt.Errorf("to '%s': %w", cmp.Or(to.Queue, to.Exchange), err)
+	}
+	if served {
+		a.Served = append(a.Served, to)
 	}
 
 	a.left--
@@ -147,7 +164,6 @@ func (b *backend) endAttemptLocked(a *attempt) {
 		b.warn("cannot route a dead letter or a delayed message, and tries again later", a.failure,
 			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.Origin)
 		a.Failures++
-		a.Pending = a.missed
 		b.goLocked(func() { b.postpone(a.letter) })
 		return
 	case a.reached == 0:
@@ -158,28 +174,33 @@ func (b *backend) endAttemptLocked(a *attempt) {
 	a.done()
 }
 
-// postpone stores a letter until its next attempt, so that it holds up no other. If that fails, it waits in memory.
+// postpone stores a letter until its next attempt, so that it holds up no other.
 func (b *backend) postpone(l *letter) {
-	b.storeDelayed(b.ctx, l.envelope, l.message, letterBackoff.Delay(l.Failures), func(err error) {
-		if err == nil {
+	b.storeDelayed(b.ctx, l.envelope, l.message, l.pause(), func(err error) {
+		b.warn("cannot store a letter for a later attempt", err, "topic", b.delayedTopic(), "from", l.Origin)
+		switch {
+		case err == nil:
 			b.br.postponed.Add(1)
 			l.done()
-			return
+		case errors.Is(err, errOversized): // no queue could take it either
+			b.br.dropped.Add(1)
+			l.done()
+		case l.putBack != nil:
+			l.putBack(l.Served)
+		default:
+			b.goLocked(func() {
+				if retry.Sleep(b.ctx, unstoredPause) == nil {
+					b.mu.Lock()
+					defer b.mu.Unlock()
+					b.postLocked(l)
+				}
+			})
 		}
-
-		b.warn("cannot store a letter for a later attempt", err, "topic", b.delayedTopic())
-		b.goLocked(func() {
-			if retry.Sleep(b.ctx, letterBackoff.First) == nil {
-				b.mu.Lock()
-				defer b.mu.Unlock()
-				b.postLocked(l)
-			}
-		})
 	})
 }
 
-// destinations returns the queues and the delaying exchanges that are to get a letter. It leaves out the queues of a
-// cycle, and what the letter's principal may neither write nor reach through the bindings of others.
+// destinations returns the queues and the delaying exchanges that are to get a letter. It marks the queues of a cycle
+// as served, and leaves out what the letter's principal may neither write nor reach through the bindings of others.
 func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
 	if err := b.fresh(ctx); err != nil {
 		return nil, nil, err
@@ -216,8 +237,12 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 	}
 
 	for _, q := range routed {
-		cycles := l.message.dead && topology.Cycles(l.message.Properties.Headers, q.def.Name)
-		if cycles || !l.isFor(destination{Queue: q.def.Name}) {
+		to := destination{Queue: q.def.Name}
+		if slices.Contains(l.Served, to) {
+			continue
+		}
+		if l.message.dead && topology.Cycles(l.message.Properties.Headers, q.def.Name) {
+			l.Served = append(l.Served, to)
 			continue
 		}
 		if ok, err := permitted(q.resource, lent[q.def.ID]); err != nil {
@@ -229,7 +254,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 	for _, x := range reachedDelays {
 		if ok, err := permitted(topology.ExchangeTopic(b.cfg.Name, x.VirtualHost, x.Name), true); err != nil {
 			return nil, nil, err
-		} else if ok && l.isFor(destination{Exchange: x.Name}) {
+		} else if ok && !slices.Contains(l.Served, destination{Exchange: x.Name}) {
 			delaying = append(delaying, x)
 		}
 	}

@@ -22,19 +22,18 @@ func (s *source) buryLocked(it *item, reason string, c *Connection) {
 	if it.stored != nil && it.deliveries >= it.stored.Deliveries {
 		s.rejected[it] = struct{}{}
 	}
-	s.q.deadLetterLocked(it.Message, reason, it.stored == nil, func() {
+	s.q.deadLetterLocked(it.Message, reason, origin{transient: it.stored == nil, done: func() {
 		delete(s.rejected, it)
 		s.acceptLocked([]*item{it}, nil)
-	})
+	}})
 }
 
-// deadLetterLocked sends a message to the queue's dead-letter exchange, or drops it if there is none. transient and
-// done are those of a letter.
-func (q *queue) deadLetterLocked(original *Message, reason string, transient bool, done func()) {
+// deadLetterLocked sends a message to the queue's dead-letter exchange, or drops it if there is none.
+func (q *queue) deadLetterLocked(original *Message, reason string, from origin) {
 	o := q.options()
 	if o.DeadLetterExchange == nil {
 		q.b.br.dropped.Add(1)
-		done()
+		from.done()
 		return
 	}
 
@@ -52,10 +51,14 @@ func (q *queue) deadLetterLocked(original *Message, reason string, transient boo
 	}
 
 	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, Origin: q.def.Name}
+	env.Served = from.served
+	if o.LettersByPolicy && m.Exchange == "" && o.DeadLetterKey != nil { // the policy alone has chosen the queue
+		env.Principal = ""
+	}
 	if o.KeepsLetters {
 		env.KeptFor = q.def.ID
 	}
-	q.b.postLocked(&letter{envelope: env, message: &m, transient: transient, done: done})
+	q.b.postLocked(&letter{envelope: env, message: &m, origin: from})
 }
 
 // lettersTopic is where the brokers put the messages that expire in the shared queues with a dead-letter exchange, and
@@ -88,8 +91,10 @@ func (q *queue) readLettersLocked() {
 	}
 }
 
-// readOwnTopic passes the records of a topic to takeLocked until the backend ends. A record stays until done is called.
-func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error, takeLocked func(stored *mq.Message, done func())) {
+// readOwnTopic passes the records of a topic to takeLocked until the backend ends.
+func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error, takeLocked func(stored *mq.Message, from origin)) {
+	type recordKey struct{ offset, millis int64 } // offsets begin anew if somebody deletes the topic
+	served := map[recordKey][]destination{}       // of the records that were put back; the mutex guards it
 	read := func(records *mq.Queue) error {
 		for stored, err := range records.Messages(b.ctx) {
 			if err != nil {
@@ -101,11 +106,23 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 
 			account := b.budget.CommonAccount()
 			account.Charge(overheadBytes + len(stored.Value))
-			b.mu.Lock()
-			takeLocked(stored, func() {
+			settle := func(verdict error) {
 				account.Close()
-				_ = stored.Settle(cancelled, nil)
-			})
+				_ = stored.Settle(cancelled, verdict)
+			}
+			key := recordKey{stored.Offset, stored.Timestamp.UnixMilli()}
+			from := origin{done: func() { settle(nil) }, putBack: func(destinations []destination) {
+				if len(served) > 2*locksMax { // other gateways have finished most of them
+					clear(served)
+				}
+				served[key] = destinations
+				settle(mq.Postpone(unstoredPause))
+			}}
+
+			b.mu.Lock()
+			from.served = served[key]
+			delete(served, key)
+			takeLocked(stored, from)
 			b.mu.Unlock()
 		}
 		return nil
@@ -121,7 +138,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 	}
 }
 
-func (b *backend) takeLetterLocked(stored *mq.Message, done func()) {
+func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 	group, _ := stored.Header(letterGroup)
 	reason := topology.Rejected
 	if cause, _ := stored.Header(letterCause); strings.HasPrefix(string(cause), "Time to live") {
@@ -133,14 +150,14 @@ func (b *backend) takeLetterLocked(stored *mq.Message, done func()) {
 	def := b.mu.byTopic[string(group)]
 	if def == nil {
 		b.br.dropped.Add(1)
-		done()
+		from.done()
 		return
 	}
 	q := b.mu.queues[def.ID]
 	if q == nil { // it is being deleted
 		q = b.newQueue(def, b.mu.table.Hosts[def.VirtualHost])
 	}
-	q.deadLetterLocked(messageOf(def.Name, stored.Headers, stored.Value), reason, false, done)
+	q.deadLetterLocked(messageOf(def.Name, stored.Headers, stored.Value), reason, from)
 }
 
 // awaitLetters waits until the dead letters that a queue has so far are routed, for which its znode is needed.

@@ -207,3 +207,22 @@ func delayThroughKills(s *stage, random *rand.Rand) {
 	}
 	require.Len(s, arrived, len(due))
 }
+
+func TestLettersThatCannotBePostponedHoldUpNoOthers(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		for _, queue := range []string{"sick", "sibling"} {
+			c.declare(queue)
+			c.bind("amq.fanout", queue, "")
+		}
+		c.declare("noisy", "x-message-ttl", 100, "x-dead-letter-exchange", "amq.fanout")
+		s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "__delayed_messages", Err: mq.ErrTopicAuthorizationFailed, Times: mqtest.Always})
+		fault := s.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "amqp.sick", Err: mq.ErrInvalidRecord, Times: mqtest.Always})
+		c.send("noisy", numbered(100)...)
+		s.eventually("the sibling has all", func() bool { return c.status("sibling").Messages == 100 })
+
+		fault.Remove()
+		c.collect("sick", 100)
+		require.Equal(s, 100, c.status("sibling").Messages)
+	})
+}

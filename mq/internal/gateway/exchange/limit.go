@@ -49,7 +49,7 @@ func (q *queue) refusedLocked(m *sealed) {
 		return
 	}
 	if account := q.b.budget.CommonAccount(); account.ReserveLarge(m.size) == nil {
-		q.deadLetterLocked(m.Message, topology.MaxLength, true, account.Close)
+		q.deadLetterLocked(m.Message, topology.MaxLength, origin{transient: true, done: account.Close})
 	}
 }
 

@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -97,7 +98,10 @@ func (c *Connection) fullLocked() bool {
 	if c.unackedBytes >= c.b.cfg.MemoryBytesMax/2 {
 		return true
 	}
-	return c.unackedBytes >= SmallBytes && c.account.Tight()
+
+	// While memory is tight, the connections that hold little share an eighth of it.
+	fairPart := cmp.Or(c.b.cfg.UserMemoryBytesMax, c.b.cfg.MemoryBytesMax) / 8 / max(len(c.b.mu.conns), 1)
+	return c.unackedBytes >= max(fairPart, SmallBytes) && c.account.Tight()
 }
 
 // accountOf returns an account in the share of a user, or in nobody's for the gateway's own login.

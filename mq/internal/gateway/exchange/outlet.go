@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // outlet puts letters into one queue, in order and one batch at a time. So a queue that does not respond has only that
@@ -20,6 +22,8 @@ const (
 	stallTime = 5 * time.Second
 	// outletBatchBytes is the size at which a batch takes no further letter.
 	outletBatchBytes = 256 << 10
+	// hostBatchesBytes bounds the batches under way in one virtual host, well within the producer's buffer.
+	hostBatchesBytes = 12 << 20
 )
 
 var errStalled = errors.New("the queue does not respond")
@@ -88,6 +92,15 @@ func (q *queue) putLetters(batch []put) {
 	})
 	defer stall.Stop()
 
+	bytes := 0
+	for _, p := range batch {
+		bytes += p.size
+	}
+	if !q.beginBatch(bytes) {
+		return
+	}
+	defer q.endBatch(bytes)
+
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
 	left := len(batch)
@@ -101,4 +114,28 @@ func (q *queue) putLetters(batch []put) {
 		}})
 	}
 	<-ctx.Done()
+}
+
+// beginBatch waits until the queue's virtual host has space for a batch. It returns false if the batch stalls first.
+func (q *queue) beginBatch(bytes int) bool {
+	b := q.b
+	for attempts := 1; ; attempts++ {
+		b.mu.Lock()
+		stalled := q.outlet.stalled
+		fits := !stalled && b.mu.letterBytes[q.def.VirtualHost] < hostBatchesBytes
+		if fits {
+			b.mu.letterBytes[q.def.VirtualHost] += bytes
+		}
+		b.mu.Unlock()
+
+		if fits || stalled || retry.Sleep(b.ctx, lockBackoff.Delay(attempts)) != nil {
+			return fits
+		}
+	}
+}
+
+func (q *queue) endBatch(bytes int) {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	q.b.mu.letterBytes[q.def.VirtualHost] -= bytes
 }

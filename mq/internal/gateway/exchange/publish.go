@@ -304,7 +304,7 @@ func (q *queue) put(ctx context.Context, p put) {
 	case q.exclusive():
 		p.done(q.keepLocked(p.sealed))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
-		q.deadLetterLocked(p.Message, topology.Expired, false, func() { p.done(nil) })
+		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
 	case q.options().Limited():
 		q.admitLocked(p)
 	default:

@@ -1,9 +1,11 @@
 package exchange_test
 
 import (
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -399,12 +401,44 @@ func TestMessageWaitsInItsQueueForMemory(t *testing.T) {
 		c.declare("q")
 		c.send("q", "first", large, "last")
 		others := c.conn.NewAccount()
-		others.Charge(2900 << 10)
+		others.Charge(3100 << 10)
 
 		c.consume("q")
 		c.expect("first")
 		c.expectNothing()
 		others.Close()
 		require.False(s, c.expect(large, "last")[0].Redelivered)
+	})
+}
+
+func TestModestConsumerKeepsItsPrefetchWhileMemoryIsTight(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.startWith(exchange.Config{MemoryBytesMax: 16 << 20}).connect()
+		c.declare("q")
+		c.consume("q")
+		c.conn.NewAccount().Charge(14 << 20)
+		c.send("q", numbered(100)...)
+		c.expect(numbered(100)...)
+	})
+}
+
+func TestHeldMessageDoesNotKeepItsFetch(t *testing.T) {
+	skipIfShort(t)
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		large := strings.Repeat("x", 4<<20)
+		c.declare("q")
+		c.send("q", "small", large)
+		c.consume("q")
+		got := c.expect("small", large)
+		body := weak.Make(&got[1].Body[0])
+		require.NoError(s, c.Ack(s.ctx, got[1].Tag, false))
+		clear(got)
+
+		c.send("q", "next")
+		c.expect("next")
+		s.pass(time.Second)
+		runtime.GC()
+		require.Nil(s, body.Value())
 	})
 }

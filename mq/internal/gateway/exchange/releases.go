@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -31,16 +32,26 @@ func (b *backend) checkFormat(ctx context.Context, z topology.Znode) error {
 
 // chooseLevels gives a new shared queue more than the default levels of priority, if it needs them and all gateways
 // and brokers know them.
-func (b *backend) chooseLevels(ctx context.Context, def *topology.Queue) error {
+func (c *Connection) chooseLevels(ctx context.Context, def *topology.Queue) error {
+	b := c.b
 	options, _ := def.Options(nil) // its declaration has checked them
 	levels := options.NewLevels()
 	if levels == nil || !b.allGatewaysUpgraded(ctx) {
 		return nil
 	}
 
-	limit, err := b.describeLockLimit(ctx, topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false))
-	if limit.brokersUpgraded {
-		def.Levels = levels
+	topic := topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	limit, err := b.describeLockLimit(ctx, topic)
+	if !limit.brokersUpgraded {
+		return err
 	}
+
+	// ACLs that name each topic may date from a release with fewer levels.
+	err = c.need(ctx, mq.ACLCreate, "queue", def.Name, topology.LevelTopic(topic, len(levels)-1))
+	if err != nil && AsError(err).Code == AccessRefused {
+		b.warn("gives a queue only 8 levels of priority", err)
+		return nil
+	}
+	def.Levels = levels
 	return err
 }

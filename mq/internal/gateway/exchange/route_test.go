@@ -2,10 +2,12 @@ package exchange_test
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
@@ -104,7 +106,8 @@ func TestClientLearnsThatABrokerIsTooOld(t *testing.T) {
 
 func TestSelectorsOfJMS(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		c := s.start().connect()
+		var log testlog.Buffer
+		c := s.startWith(exchange.Config{Logger: log.Logger()}).connect()
 		c.exchange("x", "x-jms-topic")
 		c.declare("q")
 		s.refused(exchange.PreconditionFailed, "rjms_erlang_selector", c.Bind(s.ctx, exchange.BindingSpec{Source: "x", Destination: "q"}))
@@ -114,5 +117,14 @@ func TestSelectorsOfJMS(t *testing.T) {
 			c.publish(m)
 		}
 		require.Equal(s, []string{"2", "3"}, c.drain("q"))
+
+		// Slow selectors miss a message, and the log says so. Their neighbour gets it.
+		c.declare("slow")
+		for _, key := range numbered(20) {
+			c.bind("x", "slow", key, "rjms_erlang_selector", `{'like',{'ident',<<"text">>},<<"%`+strings.Repeat("a", 100)+`b">>,'no_escape'}.`)
+		}
+		c.publish(&exchange.Message{Exchange: "x", Properties: amqpfield.Properties{Headers: table("size", 2, "text", strings.Repeat("a", 5000))}})
+		require.Len(s, c.drain("q"), 1)
+		require.Regexp(s, "steps of selectors.*queue=slow", log.String())
 	})
 }

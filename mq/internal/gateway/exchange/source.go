@@ -213,6 +213,10 @@ func (s *source) receivedLocked(it *item) {
 // admitLocked counts the memory of a fetched message, and reports whether it fits. Those behind one that does not are
 // refused too, which keeps their order.
 func (s *source) admitLocked(it *item) bool {
+	if s.pausedUntil.IsZero() && !s.account.Tight() { // even a message that is larger than the whole share
+		s.account.Charge(it.size)
+		return true
+	}
 	if s.pausedUntil.IsZero() {
 		message := Holding{account: s.account}
 		err := message.reserve(it.size)

@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 )
@@ -13,6 +14,13 @@ type Record struct {
 	Key       []byte
 	Value     []byte
 	Headers   Headers
+}
+
+// Clone returns a copy that does not keep the record's batch in memory.
+func (r *Record) Clone() Record {
+	clone := *r
+	clone.Key, clone.Value, clone.Headers.raw = bytes.Clone(r.Key), bytes.Clone(r.Value), bytes.Clone(r.Headers.raw)
+	return clone
 }
 
 // Headers holds the encoded headers of a record.

@@ -141,23 +141,26 @@ func LevelTopic(topic string, level int) string {
 	if level == 0 {
 		return topic
 	}
-	return topic + PriorityInfix + levelDigits[level:level+1]
+	return string(AppendLevel([]byte(topic), level))
 }
 
 // AppendLevel turns the name of a topic of priority 0 into that of a higher priority.
 func AppendLevel(topic []byte, level int) []byte {
-	return append(append(topic, PriorityInfix...), levelDigits[level])
+	return append(append(topic, PriorityInfix...), levelNames[level]...)
 }
 
-// levelDigits has the last character of each level's topic. Levels above 9 have letters, because released AMQP gateways
-// keep only the suffixes of one character free: "amqp.jobs.priority10" may be a queue of its own.
-const levelDigits = "0123456789ABCDEF"
+// levelNames has what follows PriorityInfix. Earlier releases had 8 levels, and a receiver reads every level that has a
+// topic. So the further ones have names that no existing topic is likely to have, and that no AMQP queue can have.
+var levelNames = [PrioritiesMax]string{
+	"0", "1", "2", "3", "4", "5", "6", "7",
+	"7--plus1", "7--plus2", "7--plus3", "7--plus4", "7--plus5", "7--plus6", "7--plus7", "7--plus8",
+}
 
 // SplitLevel is the inverse of LevelTopic. It returns any other name as it is, with the level 0.
 func SplitLevel(topic string) (base string, level int) {
-	last := max(len(topic)-1, 0)
-	base, found := strings.CutSuffix(topic[:last], PriorityInfix)
-	level = strings.Index(levelDigits, topic[last:])
+	base = topic[:max(strings.LastIndexByte(topic, '.'), 0)]
+	name, found := strings.CutPrefix(topic[len(base):], PriorityInfix)
+	level = slices.Index(levelNames[:], name)
 	if !found || level <= 0 {
 		return topic, 0
 	}

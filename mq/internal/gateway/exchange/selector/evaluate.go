@@ -6,26 +6,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// stepsMax bounds the characters and header names that one evaluation compares. A gateway routes one message at a time,
-// so a slow selector would delay all its clients.
-const stepsMax = 1 << 20
-
-// Matches reports whether the selector is true for a message's headers. It is false if that takes too many steps.
-func (s *Selector) Matches(headers amqpfield.Table) bool {
-	e := evaluation{headers: headers}
+// Matches reports whether the selector is true for a message's headers. steps bounds the characters and header names
+// that it compares. If they do not suffice, the result is false and left is negative.
+func (s *Selector) Matches(headers amqpfield.Table, steps int) (matches bool, left int) {
+	e := evaluation{headers: headers, steps: steps}
 	result := e.term(s)
-	return result.truth && e.steps <= stepsMax
+	return result.truth && e.steps >= 0, e.steps
 }
 
 type evaluation struct {
 	headers amqpfield.Table
-	steps   int
+	steps   int // that are left
 }
 
 // spend counts steps, and reports whether the evaluation may take them.
 func (e *evaluation) spend(steps int) bool {
-	e.steps += steps
-	return e.steps <= stepsMax
+	e.steps -= steps
+	return e.steps >= 0
 }
 
 func (e *evaluation) term(s *Selector) value {
@@ -34,6 +31,9 @@ func (e *evaluation) term(s *Selector) value {
 		operands[i] = e.term(operand)
 	}
 	a, b, c := operands[0], operands[1], operands[2]
+	if !e.spend(1 + min(len(a.text), len(b.text)+len(c.text))) {
+		return value{}
+	}
 
 	switch s.operator {
 	case "ident":

@@ -13,6 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
+const steps = 1 << 20
+
 var headers = amqpfield.Table{
 	{Name: "colour", Value: amqpfield.String("grün")},
 	{Name: "path", Value: amqpfield.String(`a"b\50%`)},
@@ -32,7 +34,7 @@ func truthOf(t *testing.T, term string, headers amqpfield.Table) string {
 	for truth, text := range map[string]string{"true": term + ".", "false": "{'not'," + term + "}."} {
 		s, err := Parse(expand(text))
 		require.NoError(t, err, text)
-		if s.Matches(headers) {
+		if matches, _ := s.Matches(headers, steps); matches {
 			return truth
 		}
 	}
@@ -100,7 +102,7 @@ func TestLikeAgreesWithRegularExpressions(t *testing.T) {
 	for range 3000 {
 		like, text := draw("a", "é", "%", "_", "!%"), draw("a", "é", "%")
 		want := regexp.MustCompile("^" + translate.Replace(like) + "$").MatchString(text)
-		require.Equal(t, boolValue(want), new(evaluation).like(text, newPattern(like, '!')), "%q LIKE %q", text, like)
+		require.Equal(t, boolValue(want), (&evaluation{steps: steps}).like(text, newPattern(like, '!')), "%q LIKE %q", text, like)
 	}
 }
 
@@ -123,9 +125,10 @@ func FuzzSelector(f *testing.F) {
 			return
 		}
 		headers := headers.With("colour", amqpfield.String(colour))
-		matches := s.Matches(headers)
+		matches, _ := s.Matches(headers, steps)
 		if negation, err := Parse("{'not'," + term + "}."); err == nil {
-			require.False(t, matches && negation.Matches(headers))
+			negationMatches, _ := negation.Matches(headers, steps)
+			require.False(t, matches && negationMatches)
 		}
 	})
 }

@@ -87,7 +87,10 @@ func LevelTopic(topic string, level int) string {
 	if level == 0 {
 		return topic
 	}
-	return topic + ".priority" + strings.ToUpper(strconv.FormatInt(int64(level), 16))
+	if level > 7 {
+		return topic + ".priority7--plus" + strconv.Itoa(level-7)
+	}
+	return topic + ".priority" + strconv.Itoa(level)
 }
 
 func topicIn(prefix, vhost, escaped string) string {

@@ -35,10 +35,13 @@ type Table struct {
 	Hosts     map[string]*Host
 	Exchanges map[Name]*Exchange
 	Queues    map[Name]*Queue
+	// OnSlowSelector is told of a binding that misses a message because its selector has run out of steps.
+	OnSlowSelector func(*Binding)
 
 	from, to, patterns index[string] // by id; patterns has the bindings with a wildcard in their key
 	keyed              index[sourceKey]
 	selectors          map[*Binding]*selector.Selector
+	steps              int // what the selectors have left for the message that is being routed
 }
 
 // NewTable returns a table that has only the built-in exchanges of some virtual hosts.
@@ -46,7 +49,7 @@ func NewTable(vhosts []string) *Table {
 	t := &Table{
 		Hosts: map[string]*Host{}, Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
 		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
-		selectors: map[*Binding]*selector.Selector{},
+		selectors: map[*Binding]*selector.Selector{}, OnSlowSelector: func(*Binding) {},
 	}
 	for _, vhost := range vhosts {
 		t.AddVirtualHost(vhost)
@@ -139,6 +142,7 @@ func (t *Table) hop(b *Binding) Hop {
 // Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
 // CC and BCC. The message takes only the hops that are open. It stops at the exchanges that delay it.
 func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, open func(Hop) bool) (queues []*Queue, delaying []*Exchange) {
+	t.steps = SelectorSteps
 	exchanges, matches := []*Exchange{from}, 0
 	follow := func(h Hop) {
 		switch {
@@ -185,9 +189,24 @@ func (t *Table) selects(routingType string, b *Binding, headers amqpfield.Table)
 	case Headers:
 		return matchHeaders(b.Arguments.Table, headers)
 	case JMSTopic:
-		return t.selectors[b] != nil && t.selectors[b].Matches(headers)
+		return t.selectors[b] != nil && t.applySelector(b, headers)
 	}
 	return routingType == Fanout
+}
+
+// A gateway routes one message at a time, so all selectors share SelectorSteps for it. When slow ones have used those
+// up, each other one still has selectorStepsMin.
+const (
+	SelectorSteps    = 4 << 20
+	selectorStepsMin = 4 << 10
+)
+
+func (t *Table) applySelector(b *Binding, headers amqpfield.Table) (matches bool) {
+	matches, t.steps = t.selectors[b].Matches(headers, max(t.steps, selectorStepsMin))
+	if t.steps < 0 {
+		t.OnSlowSelector(b)
+	}
+	return matches
 }
 
 // match calls follow with the hop of each binding from x that a message matches.
