@@ -36,7 +36,7 @@ const (
 )
 
 func TestCorrectServicesPass(t *testing.T) {
-	cfg := crashtest.Config{Seeds: len(sim.Seeds(t, "1-2", "1"))}
+	cfg := crashtest.Config{Seeds: len(sim.Seeds(t, "1-3", "1"))}
 	t.Run("consumer", func(t *testing.T) { crashtest.Run(t, cfg, none.consumerRound) })
 	t.Run("transactions", func(t *testing.T) { crashtest.Run(t, cfg, none.transactionRound) })
 	t.Run("queue", func(t *testing.T) { crashtest.Run(t, cfg, none.queueRound) })

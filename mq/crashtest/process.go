@@ -46,7 +46,11 @@ func (p *Process) Connect(ctx context.Context) (*mq.Client, error) {
 // DialContext connects from the process. It is the dialer for franz-go and kafka-go.
 func (p *Process) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	p.dialed.Store(true)
-	return p.cluster.Network.Host(p.host).DialContext(ctx, network, address)
+	conn, err := p.cluster.Network.Host(p.host).DialContext(ctx, network, address)
+	if err == nil && calledByKafkaGoGroup() {
+		conn = &serialConn{Conn: conn}
+	}
+	return conn, err
 }
 
 // Listen opens a listener that ends with the process, at an address such as p.Name+":80". The load reaches it through

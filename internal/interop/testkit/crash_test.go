@@ -33,7 +33,7 @@ const (
 )
 
 func TestCorrectServicesPass(t *testing.T) {
-	cfg := crashtest.Config{Seeds: len(sim.Seeds(t, "1-2", "1"))}
+	cfg := crashtest.Config{Seeds: len(sim.Seeds(t, "1-3", "1"))}
 	t.Run("franz-go", func(t *testing.T) { noMistake.crashFranz(t, cfg) })
 	t.Run("franz-go transactions", func(t *testing.T) { noMistake.crashFranzTransactions(t, cfg) })
 	t.Run("kafka-go", func(t *testing.T) { noMistake.crashKafkaGo(t, cfg) })
@@ -170,7 +170,10 @@ func (m mistake) billWithKafkaGo(ctx context.Context, p *crashtest.Process) erro
 	if m != needsNoResponses {
 		writer.RequiredAcks = kafka.RequireAll
 	}
-	reader := kafka.NewReader(kafka.ReaderConfig{Brokers: p.Addrs, Topic: "orders", GroupID: "billing", Dialer: &kafka.Dialer{DialFunc: p.DialContext}})
+	reader := kafka.NewReader(kafka.ReaderConfig{
+		Brokers: p.Addrs, Topic: "orders", GroupID: "billing", Dialer: &kafka.Dialer{DialFunc: p.DialContext},
+		WatchPartitionChanges: true, // a third goroutine on the connection of heartbeats and commits
+	})
 	defer reader.Close()
 	next := reader.FetchMessage
 	if m == readsAndCommits {

@@ -110,8 +110,13 @@ func (w *watchdog) look(out io.Writer) (hopeless string) {
 func (b *bubble) compare(members []stacks.Goroutine) {
 	hash := fnv.New64a()
 	for _, g := range members {
-		if !isBusy(g) {
-			fmt.Fprint(hash, g.ID, g.Frames)
+		if isBusy(g) {
+			continue
+		}
+		for line := range strings.Lines(g.Frames) {
+			if isLocation(line) { // arguments change when the collector moves a stack
+				fmt.Fprint(hash, g.ID, line)
+			}
 		}
 	}
 
@@ -120,6 +125,9 @@ func (b *bubble) compare(members []stacks.Goroutine) {
 		b.blocked, b.unchanged = hash.Sum64(), 0
 	}
 }
+
+// isLocation reports whether a line of a stack trace names a file, and not a function.
+func isLocation(line string) bool { return strings.HasPrefix(line, "\t") }
 
 func isDurablyBlocked(g stacks.Goroutine) bool { return strings.Contains(g.State, "(durable)") }
 
@@ -145,6 +153,8 @@ func diagnose(g stacks.Goroutine) string {
 		return "belongs to sarama, which does not work in a bubble. Use RealPorts outside of one"
 	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "twmb/franz-go"):
 		return "waits for a mutex of franz-go. Run go test with -tags synctests, which gives franz-go locks that work in a bubble"
+	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "segmentio/kafka-go"):
+		return "waits for a mutex that kafka-go holds until a broker responds. Drop that request instead of holding it up, or leave the bubble"
 	case strings.Contains(g.State, "Mutex"):
 		return "waits for a mutex. Do not hold that across a sleep or a request, or use a channel as the lock"
 	case g.State == "IO wait":
@@ -157,8 +167,7 @@ func diagnose(g stacks.Goroutine) string {
 func waiter(g stacks.Goroutine) string {
 	for line := range strings.Lines(g.Frames) {
 		pkg, _, _ := strings.Cut(line, ".")
-		isLocation := strings.HasPrefix(line, "\t")
-		if !isLocation && !slices.Contains([]string{"runtime", "sync", "internal/sync"}, pkg) {
+		if !isLocation(line) && !slices.Contains([]string{"runtime", "sync", "internal/sync"}, pkg) {
 			return line
 		}
 	}

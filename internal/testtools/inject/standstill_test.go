@@ -25,8 +25,9 @@ func watchStuck(t *testing.T, stuck, release func(), want string) (said, hopeles
 			w.look(&out)
 			runtime.Gosched()
 		}
-		for range 3 * fatalLooks { // the collector may move a stack, which starts the count again
+		for range fatalLooks {
 			hopeless = w.look(new(strings.Builder))
+			runtime.GC()
 		}
 	})
 	synctest.Test(t, func(t *testing.T) {

@@ -1,0 +1,67 @@
+package crashtest
+
+import (
+	"net"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
+)
+
+// A group member of kafka-go sends heartbeats and commits over one connection, and holds a mutex while it waits for a
+// response. If a fault holds that response up, the next request waits for the mutex, and virtual time stops for ever.
+// kafka-go has no build tag against that. So such a connection takes one request at a time, and breaks if a second one
+// finds the first overdue. kafka-go's own timeout would break it a few seconds later.
+
+// overdueAfter exceeds the time that a healthy broker takes to respond.
+const overdueAfter = 10 * time.Millisecond
+
+// calledByKafkaGoGroup reports whether the caller dials such a connection.
+func calledByKafkaGoGroup() bool {
+	return strings.Contains(stacks.Current().Frames, "kafka-go.(*ConsumerGroup).")
+}
+
+// serialConn is a connection on which only one goroutine awaits a response. Writes must not be concurrent.
+type serialConn struct {
+	net.Conn
+	pending atomic.Pointer[pendingRequest]
+}
+
+type pendingRequest struct {
+	goroutine string // a request may take several writes, all from this one
+	sent      time.Time
+	responded chan struct{}
+}
+
+func (c *serialConn) Write(b []byte) (int, error) {
+	goroutine := stacks.Current().ID
+	if first := c.pending.Load(); first != nil && first.goroutine != goroutine && !first.await() {
+		_ = c.Close() // both requests fail
+	}
+
+	n, err := c.Conn.Write(b)
+	if err == nil {
+		c.pending.Store(&pendingRequest{goroutine: goroutine, sent: time.Now(), responded: make(chan struct{})})
+	}
+	return n, err
+}
+
+func (c *serialConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if request := c.pending.Load(); request != nil && request.goroutine == stacks.Current().ID {
+		c.pending.CompareAndSwap(request, nil)
+		close(request.responded)
+	}
+	return n, err
+}
+
+// await reports whether the response comes before it is overdue.
+func (r *pendingRequest) await() bool {
+	select {
+	case <-r.responded:
+		return true
+	case <-time.After(overdueAfter - time.Since(r.sent)):
+		return false
+	}
+}
