@@ -92,6 +92,7 @@ func TestJobQueueRecoversFromAnHourOfFailures(t *testing.T) {
 			})
 		}()
 		testwait.Sleep(time.Hour)
+		require.NotZero(t, log.Count("reached its limit of unfinished messages"))
 
 		recovered.Store(true)
 		require.NoError(t, q.Send(ctx, &Message{Value: []byte("fresh")}))

@@ -51,6 +51,11 @@ type QueueInfo struct {
 	Dying int64
 	// Dead counts the queue's dead letters that were neither redriven nor dropped.
 	Dead int64
+	// Dropped counts the messages that the queue has lost since it began or its offsets were reset: those that it gave
+	// up without a topic for dead letters, and the offsets that retention removed before it had finished them.
+	Dropped int64
+	// OldestLock is for how long the longest running delivery has lasted. It shows a handler that hangs.
+	OldestLock time.Duration
 	// Oldest is the age of the oldest message that is ready, locked, retrying or blocked, since it reached its topic.
 	Oldest time.Duration
 	// Estimated reports that the brokers have not yet read all of a long backlog. Later calls catch up.
@@ -112,6 +117,7 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 			info := QueueInfo{
 				Name: in.Name, DeadLetters: in.DeadLetters, Paused: in.Paused, Receivers: in.Receivers, Ready: in.Ready, Locked: in.Locked,
 				Retrying: in.Retrying, Blocked: in.Blocked, Delayed: in.Delayed, Dying: in.Dying, Dead: in.Dead,
+				Dropped: in.Dropped, OldestLock: time.Duration(in.LockMillis) * time.Millisecond,
 				Oldest: time.Duration(in.OldestMillis) * time.Millisecond, Estimated: in.Estimated, Err: manageError(what, in.Error),
 			}
 			info.Topics, info.Priorities = in.Bases()
@@ -320,31 +326,49 @@ func (q *Queue) deleteRedriven(ctx context.Context) error {
 	return err
 }
 
-// ListedMessage is a delayed message or a dead letter of a queue. It cannot be settled.
+// ListedMessage is a delayed, running or retrying message, or a dead letter, of a queue. It cannot be settled.
 type ListedMessage struct {
 	// Message has the Topic and Partition that a delayed message goes to, and in DeliverAt when. For a dead letter
 	// Topic, Partition and Offset say where the message was, Deliveries how often it was delivered, and Timestamp when
-	// it was given up.
+	// it was given up. A running or retrying message has its place and Deliveries too, and no Timestamp.
 	Message
-	// Ref names the message for CancelDelayed, or the letter for RedriveLetters and DropLetters, in any process.
+	// Ref names the message for CancelDelayed or RetryNow, or the letter for RedriveLetters and DropLetters, in any
+	// process.
 	Ref string
 	// Cause is the broker's sentence on why it gave the message up. Reason is the handler's error, if that is known.
 	Cause, Reason string
 }
 
+func listedMessage(ref string, in *queueadmin.Message) *ListedMessage {
+	m := &ListedMessage{Ref: ref, Reason: in.LastError, Message: Message{
+		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic),
+		DeliverAt: time.UnixMilli(in.Due), Deliveries: in.Deliveries,
+	}}
+	for _, h := range in.Headers {
+		m.readHeader(string(h.Key), h.Value)
+	}
+	return m
+}
+
 func refOf(partition int32, offset int64) string { return fmt.Sprintf("%d-%d", partition, offset) }
+
+// parseRef undoes refOf.
+func parseRef(ref string) (_ int32, _ int64, ok bool) {
+	left, right, _ := strings.Cut(ref, "-")
+	partition, errPartition := strconv.ParseUint(left, 10, 31)
+	offset, errOffset := strconv.ParseUint(right, 10, 62)
+	return int32(partition), int64(offset), errPartition == nil && errOffset == nil
+}
 
 // parseRefs returns the offsets of some values of ListedMessage.Ref by partition, ascending.
 func parseRefs(refs []string) (map[int32][]int64, error) {
 	offsets := map[int32][]int64{}
 	for _, ref := range refs {
-		left, right, _ := strings.Cut(ref, "-")
-		partition, errPartition := strconv.ParseUint(left, 10, 31)
-		offset, errOffset := strconv.ParseUint(right, 10, 62)
-		if errPartition != nil || errOffset != nil {
+		partition, offset, ok := parseRef(ref)
+		if !ok {
 			return nil, fmt.Errorf("%.40q is not the Ref of a listed message, such as 0-17: %w", ref, ErrInvalidRequest)
 		}
-		offsets[int32(partition)] = append(offsets[int32(partition)], int64(offset))
+		offsets[partition] = append(offsets[partition], offset)
 	}
 	for partition, list := range offsets {
 		slices.Sort(list)
@@ -376,13 +400,7 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 			for _, part := range r.Parts {
 				queue.Cursor[part.Index], more = part.Cursor, more || part.Cursor >= 0
 				for _, d := range part.Messages {
-					m := &ListedMessage{Ref: refOf(part.Index, d.First), Message: Message{
-						Key: d.Key, Value: d.Value, Topic: d.Topic, Partition: d.Index, Priority: levelOf(d.Topic), DeliverAt: time.UnixMilli(d.Due),
-					}}
-					for _, h := range d.Headers {
-						m.readHeader(string(h.Key), h.Value)
-					}
-					if !yield(m, nil) {
+					if !yield(listedMessage(refOf(part.Index, d.First), &d), nil) {
 						return
 					}
 				}

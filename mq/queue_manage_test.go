@@ -350,6 +350,7 @@ func TestManagingNeedsRights(t *testing.T) {
 			require.ErrorIs(t, errPurge, want)
 			require.ErrorIs(t, errCancel, want)
 			require.Error(t, errDelete)
+			requireAttemptsFail(t, q, want)
 			for m, err := range q.Delayed(ctx) {
 				require.Nil(t, m)
 				require.Error(t, err)
@@ -465,6 +466,7 @@ func TestManagingBesideAnEarlierRelease(t *testing.T) {
 			require.ErrorIs(t, err, errors.ErrUnsupported)
 			require.ErrorContains(t, err, what)
 		}
+		requireAttemptsFail(t, q, errors.ErrUnsupported)
 		require.Less(t, time.Since(began), time.Second, "in the bubble's time: nothing was retried")
 		t.changed(1)(q.DropLetters(t.ctx, "0-1"))
 		t.changed(1)(q.Redrive(t.ctx))

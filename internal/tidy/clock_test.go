@@ -25,6 +25,7 @@ var wallClockReaders = map[string]string{
 	"mq/internal/broker/metrics/broker.go":          "certificates go by the machine's clock, as crypto/tls does",
 	"mq/internal/storage/partition/salvage_scan.go": "dates a batch without records",
 	"mq/internal/protocol/sasl/oauth_client.go":     "dates an unsigned token",
+	"mq/console/queue_views.go":                     "dates the points of a plot",
 	"mq/periodic/periodic.go":                       "ticks follow the sender's clock, which is checked against the brokers'",
 	"mq/producer_sink.go":                           "aligns a timer",
 	"mq/queue_message.go":                           "the broker corrects the wait by its own clock",

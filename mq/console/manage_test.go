@@ -16,7 +16,7 @@ import (
 func TestManagingAQueue(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
 		const declaration = `{"name":"q","topic":"t","deadLetters":"dead","priorities":"2"}`
-		b.call("declare", `{"name":"q","topic":"t","priorities":"9"}`, http.StatusBadRequest)
+		b.call("declare", `{"name":"q","topic":"t","priorities":"17"}`, http.StatusBadRequest)
 		b.call("declare", declaration, http.StatusOK)
 		b.call("declare", declaration, http.StatusConflict)
 		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Priorities: 2}))
@@ -24,7 +24,7 @@ func TestManagingAQueue(t *testing.T) {
 		ctx, cancel := context.WithTimeout(b.Context(), 2*time.Second)
 		defer cancel()
 		require.NoError(b, q.Receive(ctx, func(context.Context, *mq.Message) error { return mq.Reject(errors.New("broken")) }))
-		b.watch("queues").until("detail", `^{'queues':\[{'name':'q','topics':\['t'\],'priorities':2,[^}]*'delayed':1,'dead':3}\]}$`)
+		b.watch("queues").until("detail", `^{'queues':\[{'name':'q','topics':\['t'\],'priorities':2,[^}]*'dead letters'[^}]*'delayed':1,'dead':3}\]}$`)
 
 		v := b.watch("queue&name=q")
 		page := decoded[queuePage](v.until("detail", `'soon'.*'broken'`))
@@ -43,6 +43,36 @@ func TestManagingAQueue(t *testing.T) {
 		do("delete", "", http.StatusOK)
 		v.until("detail", `'queue':null`)
 		do("resume", "", http.StatusNotFound)
+	})
+}
+
+func TestWhatIsWrongWithJobs(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Concurrency: 2, RetryBackoff: time.Hour}))
+		require.NoError(b, q.Declare(b.Context()))
+		list := b.watch("queues")
+		require.NotContains(b, list.until("detail", `'name':'q'`), "alerts")
+		b.cluster.Produce("t", "fail", "reject", "accept", "hang")
+		list.until("detail", `'alerts':\['no receiver'\]`)
+
+		go q.Receive(b.Context(), func(ctx context.Context, m *mq.Message) error {
+			if string(m.Value) == "hang" {
+				<-ctx.Done()
+			}
+			return map[string]error{"fail": fmt.Errorf("try %d", m.Deliveries), "reject": mq.Reject(nil)}[string(m.Value)]
+		})
+		list.until("detail", `'alerts':\['1 dropped','handler busy for 1\d s'\]`)
+		page := b.watch("queue&name=q")
+		page.until("detail", `'handled':1,'failed':2.*'running':.*'hang'.*'retrying':.*'t:0-0'.*'try 1'`)
+		b.call("queue", `{"queue":"q","action":"retry","refs":["0-0"]}`, http.StatusBadRequest)
+		require.JSONEq(b, `{"count":1}`, b.call("queue", `{"queue":"q","action":"retry","refs":["t:0-0"]}`, http.StatusOK))
+		page.until("detail", `'try 2'`)
+
+		groups := b.watch("groups")
+		require.NoError(b, q.Pause(b.Context()))
+		groups.until("group/q", `'cause':'paused'`)
+		require.NoError(b, q.Resume(b.Context()))
+		groups.until("group/q", `'cause':'lock held'`)
 	})
 }
 

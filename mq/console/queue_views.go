@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
 	"strconv"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -16,10 +18,9 @@ import (
 )
 
 const (
-	// listedMax bounds the delayed messages, and the dead letters, on a queue's page; listedBytesMax their keys and
-	// values.
+	// listedMax bounds each list of messages on a queue's page, and listedBytesMax their keys and values.
 	listedMax, listedBytesMax = 200, 256
-	// listingWait is how long that page waits for each of the two lists.
+	// listingWait is how long that page waits for a list.
 	listingWait = time.Second
 )
 
@@ -29,6 +30,7 @@ type queueRow struct {
 	Topics      []string `json:"topics,omitempty"`
 	Priorities  int      `json:"priorities"`
 	DeadLetters string   `json:"deadLetters,omitempty"`
+	Alerts      []string `json:"alerts,omitempty"`
 	Paused      bool     `json:"paused,omitempty"`
 	Receivers   int      `json:"receivers"`
 	queueadmin.Counts
@@ -63,11 +65,32 @@ func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Clust
 
 func rowOf(info *queueadmin.Info) *queueRow {
 	row := &queueRow{Name: legible(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
+	row.Alerts = alertsOf(info)
 	row.Topics, row.Priorities = info.Bases()
 	if info.Error != nil {
 		row.Problem = info.Error.Error()
 	}
 	return row
+}
+
+// alertsOf returns a short label for each thing that is wrong with a queue's messages.
+func alertsOf(info *queueadmin.Info) (alerts []string) {
+	if info.Dropped > 0 {
+		alerts = append(alerts, fmt.Sprintf("%d dropped", info.Dropped))
+	}
+	if info.Dead > 0 {
+		alerts = append(alerts, "dead letters")
+	}
+	if info.Receivers == 0 && info.Ready+info.Retrying+info.Blocked > 0 {
+		alerts = append(alerts, "no receiver")
+	}
+	if held := time.Duration(info.LockMillis) * time.Millisecond; held >= patience {
+		alerts = append(alerts, "handler busy for "+rounded(held))
+	}
+	if info.AtLimit {
+		alerts = append(alerts, "too many unfinished")
+	}
+	return alerts
 }
 
 // explainCount words the error of a count for a viewer.
@@ -96,10 +119,10 @@ func (v *visit) allQueues(ctx context.Context, _ url.Values) (any, error) {
 	return list, nil
 }
 
-// listedRow is a delayed message or a dead letter.
+// listedRow is an mq.ListedMessage.
 type listedRow struct {
 	Ref        string `json:"ref"`
-	Time       exact  `json:"time"` // when it is due, or was given up
+	Time       exact  `json:"time"` // when it is due, began to run, or was given up
 	Deliveries int    `json:"deliveries"`
 	Reason     *blob  `json:"reason"`
 	Key        *blob  `json:"key"`
@@ -122,8 +145,12 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 		if err != nil || len(out.Messages) == listedMax {
 			break
 		}
+		var reason *blob
+		if text := cmp.Or(m.Reason, m.Cause); text != "" {
+			reason = newBlob([]byte(text), 4*listedBytesMax)
+		}
 		out.Messages = append(out.Messages, listedRow{
-			m.Ref, exact(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, newBlob([]byte(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
+			m.Ref, exact(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, reason,
 			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax),
 		})
 	}
@@ -131,9 +158,12 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 }
 
 type queuePage struct {
-	Queue   *queueRow   `json:"queue"` // nil: there is none
-	Delayed messageList `json:"delayed"`
-	Dead    messageList `json:"dead"`
+	Queue    *queueRow   `json:"queue"` // nil: there is none
+	At       int64       `json:"at"`    // when it was counted, in milliseconds
+	Running  messageList `json:"running"`
+	Retrying messageList `json:"retrying"`
+	Delayed  messageList `json:"delayed"`
+	Dead     messageList `json:"dead"`
 }
 
 // openQueue counts a queue, and opens it unless it has no topic. The row is nil if there is no such queue.
@@ -158,10 +188,15 @@ func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Que
 
 func (v *visit) oneQueue(ctx context.Context, query url.Values) (any, error) {
 	row, q, err := v.openQueue(ctx, query.Get("name"))
-	page := queuePage{Queue: row}
+	page := queuePage{Queue: row, At: time.Now().UnixMilli()}
 	if q != nil {
 		defer q.Close()
-		page.Delayed, page.Dead = listOf(ctx, row.Delayed, q.Delayed), listOf(ctx, row.Dead, q.DeadLetters)
+		var listing sync.WaitGroup
+		listing.Go(func() { page.Running = listOf(ctx, row.Locked, q.Running) })
+		listing.Go(func() { page.Retrying = listOf(ctx, row.Retrying, q.Retrying) })
+		listing.Go(func() { page.Delayed = listOf(ctx, row.Delayed, q.Delayed) })
+		listing.Go(func() { page.Dead = listOf(ctx, row.Dead, q.DeadLetters) })
+		listing.Wait()
 	}
 	return page, err
 }
@@ -202,6 +237,7 @@ func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		defer v.endRedrive()
 	}
 	out, err := act(ctx, q, in.Action, in.Refs)
+	v.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
 		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, explain(err))
 	} else if err == nil {
@@ -221,6 +257,8 @@ func act(ctx context.Context, q *mq.Queue, action string, refs []string) (out qu
 		out.Count, err = q.Purge(ctx)
 	case "delete":
 		out.Kept, err = q.Delete(ctx)
+	case "retry":
+		n, err = q.RetryNow(ctx, refs...)
 	case "cancel":
 		n, err = q.CancelDelayed(ctx, refs...)
 	case "redrive":

@@ -24,7 +24,8 @@ type queue struct {
 	Dead     exact     `json:"dead"`
 	Settings []setting `json:"settings,omitempty"`
 
-	asked time.Time
+	paused bool
+	asked  time.Time
 }
 
 func (g *group) readShareMembers(ctx context.Context, client *mq.Client) error {
@@ -94,6 +95,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
 				})
 				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.asked = settingsOf(entries), deadLetterTopic(entries), s.at
+				g.Queue.paused = strings.EqualFold(valueOf(entries, share.KeyPaused), "true")
 			}
 		}
 	})

@@ -140,6 +140,9 @@ func (g *group) stall() *stall {
 	if g.err != nil {
 		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", explain(g.err))
 	}
+	if g.Queue != nil && g.Queue.paused {
+		return stalled("paused", "The queue delivers nothing until it is resumed.")
+	}
 	switch g.State {
 	case "PreparingRebalance":
 		return stalled("rebalancing", "The coordinator waits for all members to rejoin. A member that is busy or dead holds up the others.")

@@ -1,3 +1,4 @@
 // Package queuecli is the subcommand queues, which counts, declares, pauses, purges and deletes queues, and lists and
-// changes their delayed messages and dead letters. It stands on the exported API of package mq, and has no state.
+// changes their retries, delayed messages and dead letters. It stands on the exported API of package mq, and has no
+// state.
 package queuecli

@@ -47,6 +47,9 @@ var verbs = []verb{
 	{"resume", "NAME", "continue them", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Resume(c.ctx), "resumed") })},
 	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", placeFlags, onQueue((*call).purge)},
 	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", placeFlags, onQueue((*call).delete)},
+	{"running", "NAME", "list the messages that receivers hold", placeAnd("json", "limit"), onQueue((*call).running)},
+	{"retrying", "NAME", "list the messages that wait for a retry, with their last errors", placeAnd("json", "limit"), onQueue((*call).retrying)},
+	{"retry", withRefs, "retry them now", placeAnd("all"), onQueue((*call).retry)},
 	{"delayed", "NAME", "list delayed messages", placeAnd("json", "limit"), onQueue((*call).delayed)},
 	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", placeAnd("all"), onQueue((*call).cancel)},
 	{"dead", "NAME", "list dead letters with their reasons", placeAnd("json", "limit"), onQueue((*call).dead)},
@@ -110,9 +113,9 @@ func (c *call) flags() *flag.FlagSet {
 	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
 	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
-	set.BoolVar(&c.json, "json", false, "list, delayed, dead: print JSON, with whole keys and values")
-	set.UintVar(&c.limit, "limit", 0, "delayed, dead: print this many at most; 0: all")
-	set.BoolVar(&c.all, "all", false, "cancel, redrive, drop: all that the queue lists")
+	set.BoolVar(&c.json, "json", false, "list, running, retrying, delayed, dead: print JSON, with whole keys and values")
+	set.UintVar(&c.limit, "limit", 0, "running, retrying, delayed, dead: print this many at most; 0: all")
+	set.BoolVar(&c.all, "all", false, "retry, cancel, redrive, drop: all that the queue lists")
 	set.StringVar(&cfg.Topic, "topic", "", "the queue's topic; without it the brokers are asked for this and the next two")
 	set.IntVar(&cfg.Priorities, "priorities", 0, "with -topic: the number of priorities")
 	set.StringVar(&cfg.DeadLetters, "dead-letters", "", "with -topic: the `topic` for messages that are given up")

@@ -18,7 +18,7 @@ import (
 
 func TestWrongUse(t *testing.T) {
 	for line, why := range map[string]string{
-		"empty mail": "no verb", "purge": "purge NAME", "purge a b": "purge NAME", "drop mail": "REF", "drop mail 0-1 -all": "REF", "declare mail": "-topic",
+		"empty mail": "no verb", "purge": "purge NAME", "purge a b": "purge NAME", "drop mail": "REF", "retry mail": "REF", "drop mail 0-1 -all": "REF", "declare mail": "-topic",
 		"purge mail -json": "takes no -json", "dead mail -dead-letters d": "needs a -topic", "declare q -topic t -header x": "name=value",
 	} {
 		err := Run(t.Context(), strings.Fields(line), nil, nil)
@@ -77,6 +77,22 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		require.Equal(t, []any{1, []byte{0xff}}, []any{listed[0].Priority, listed[0].Value.Base64})
 		require.Equal(t, "cancelled 1", ok("cancel mail "+listed[0].Ref))
 		require.Equal(t, "purged 4", ok("purge mail"))
+
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("x")}, &mq.Message{Value: []byte("y")}))
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			require.Regexp(t, `SINCE .* orders:0-\d \S+ 1 - - - `+string(m.Value), ok("running mail"))
+			require.NoError(t, m.Settle(t.Context(), errors.New("no route")))
+			require.Regexp(t, `NEXT-TRY .* orders:0-5 \S+ 1 "no route" - - x`, ok("retrying mail"))
+			if string(m.Value) == "y" {
+				break
+			}
+		}
+		require.Equal(t, "retried 1", ok("retry mail orders:0-5"))
+		_, err = try("retry mail orders:0-5")
+		require.ErrorContains(t, err, "1 of the 1")
+		require.Equal(t, "retried 1", ok("retry mail -all"))
+
 		require.Equal(t, "deleted mail", ok("delete mail"))
 		_, err = try("purge mail")
 		require.ErrorContains(t, err, `there is no queue "mail"`)

@@ -88,6 +88,11 @@ func (c *call) cancel(q *mq.Queue) error {
 	return c.changedChosen("cancelled", n, err)
 }
 
+func (c *call) retry(q *mq.Queue) error {
+	n, err := q.RetryNow(c.ctx, c.words...) // with -all there are none
+	return c.changedChosen("retried", n, err)
+}
+
 var errNoLetters = errors.New("the queue has no topic for dead letters")
 
 func (c *call) redrive(q *mq.Queue) error {
@@ -116,22 +121,24 @@ func (c *call) drop(q *mq.Queue) error {
 
 // queueJSON is a queue in the output of list -json.
 type queueJSON struct {
-	Name        string   `json:"name"`
-	Topics      []string `json:"topics"`
-	Priorities  int      `json:"priorities"`
-	DeadLetters string   `json:"deadLetters,omitempty"`
-	Paused      bool     `json:"paused"`
-	Receivers   int      `json:"receivers"`
-	Ready       int64    `json:"ready"`
-	Locked      int64    `json:"locked"`
-	Retrying    int64    `json:"retrying"`
-	Blocked     int64    `json:"blocked"`
-	Delayed     int64    `json:"delayed"`
-	Dying       int64    `json:"dying"`
-	Dead        int64    `json:"dead"`
-	OldestMs    int64    `json:"oldestMs"`
-	Estimated   bool     `json:"estimated"`
-	Error       string   `json:"error,omitempty"`
+	Name         string   `json:"name"`
+	Topics       []string `json:"topics"`
+	Priorities   int      `json:"priorities"`
+	DeadLetters  string   `json:"deadLetters,omitempty"`
+	Paused       bool     `json:"paused"`
+	Receivers    int      `json:"receivers"`
+	Ready        int64    `json:"ready"`
+	Locked       int64    `json:"locked"`
+	Retrying     int64    `json:"retrying"`
+	Blocked      int64    `json:"blocked"`
+	Delayed      int64    `json:"delayed"`
+	Dying        int64    `json:"dying"`
+	Dead         int64    `json:"dead"`
+	Dropped      int64    `json:"dropped"`
+	OldestLockMs int64    `json:"oldestLockMs"`
+	OldestMs     int64    `json:"oldestMs"`
+	Estimated    bool     `json:"estimated"`
+	Error        string   `json:"error,omitempty"`
 }
 
 func (c *call) list() error {
@@ -144,7 +151,8 @@ func (c *call) list() error {
 		for _, i := range infos {
 			out = append(out, queueJSON{
 				i.Name, append([]string{}, i.Topics...), i.Priorities, i.DeadLetters, i.Paused, i.Receivers,
-				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dying, i.Dead, i.Oldest.Milliseconds(), i.Estimated, "",
+				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dying, i.Dead, i.Dropped,
+				i.OldestLock.Milliseconds(), i.Oldest.Milliseconds(), i.Estimated, "",
 			})
 			if i.Err != nil {
 				out[len(out)-1].Error = i.Err.Error()
@@ -169,6 +177,9 @@ func stateOf(i *mq.QueueInfo) string {
 	state := "open"
 	if i.Paused {
 		state = "paused"
+	}
+	if i.Dropped > 0 {
+		state += fmt.Sprintf(", %d dropped", i.Dropped)
 	}
 	if i.Dying > 0 {
 		state += fmt.Sprintf(", %d dead letters not written yet", i.Dying)
@@ -228,7 +239,7 @@ type headerJSON struct {
 	Value *bytesJSON `json:"value"`
 }
 
-// messageJSON is a message in the output of delayed -json and dead -json.
+// messageJSON is a message in a list with -json. Due of a running one is when its delivery began.
 type messageJSON struct {
 	Ref        string       `json:"ref"`
 	Topic      string       `json:"topic"`
@@ -262,6 +273,18 @@ func messageOf(m *mq.ListedMessage) messageJSON {
 		out.Headers = append(out.Headers, headerJSON{h.Key, bytesOf(h.Value)})
 	}
 	return out
+}
+
+func (c *call) running(q *mq.Queue) error {
+	return c.printMessages(q.Running(c.ctx), "SINCE\tDELIVERIES\tLAST-ERROR", attemptCells)
+}
+
+func (c *call) retrying(q *mq.Queue) error {
+	return c.printMessages(q.Retrying(c.ctx), "NEXT-TRY\tDELIVERIES\tLAST-ERROR", attemptCells)
+}
+
+func attemptCells(m *mq.ListedMessage) string {
+	return fmt.Sprintf("%s\t%d\t%s", printable(m.DeliverAt).Format(time.RFC3339), m.Deliveries, clipped(m.Reason))
 }
 
 func (c *call) delayed(q *mq.Queue) error {

@@ -1,9 +1,10 @@
-// One queue: its counts, its delayed messages and its dead letters, and what can be done to them.
+// One queue: its counts, its messages by state, and what can be done to them.
 
 import { Action } from './action.js';
 import { inline } from './bytes.js';
 import { h, redraw } from './dom.js';
 import { age, count, plural, time } from './format.js';
+import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
 import { Table } from './table.js';
 import { queueState } from './view-queues.js';
@@ -23,7 +24,7 @@ function buttons(queue, outcome) {
   });
 }
 
-/** A list of messages that can be chosen. tools(button, refs, outcome) gives the buttons that act on the chosen ones. */
+/** A list of messages. If there is tools(button, refs, outcome), they can be chosen, and it gives the buttons for that. */
 function messageCard(queue, title, none, columns, tools) {
   const chosen = new Set();
   const outcome = new Action();
@@ -33,7 +34,7 @@ function messageCard(queue, title, none, columns, tools) {
       else chosen.delete(ref);
       redraw();
     };
-    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
+    return tools && offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
   };
   const table = new Table({
     key: m => m.ref,
@@ -42,15 +43,33 @@ function messageCard(queue, title, none, columns, tools) {
       { title: 'Ref', classes: 'whole', cell: box, order: (a, b) => a.time - b.time },
       ...columns,
       { title: 'Key', classes: 'wide name', cell: m => inline(m.key) },
-      { title: 'Value', classes: 'name', cell: m => inline(m.value) },
+      { title: 'Value', classes: columns.length > 1 ? 'wide name' : 'name', cell: m => inline(m.value) }, // a phone shows the error instead
     ],
   });
   return ({ messages = [], problem }, total = 0) => card(title,
-    offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
+    tools && offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
     h('div.outcomes', notice(problem), outcome.draw()),
     table.draw(messages),
     messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
 }
+
+/** The time between a message's own and that of the counts. The browser's clock may be wrong. */
+const span = (m, sign) => h('time', { title: time(m.time) }, age(Math.max(sign * (m.time - row('detail').at), 1)));
+
+const attemptColumns = [
+  { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
+  { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
+];
+
+const runningCard = queue => messageCard(queue, 'Running', 'No receiver holds a message.',
+  [{ title: 'For', classes: 'whole', cell: m => span(m, -1) }, ...attemptColumns]);
+
+const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No message waits for a retry.',
+  [{ title: 'Next try', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
+  (button, refs) => {
+    const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
+    return [button('Retry chosen now', 'retry', success, null, refs), button('Retry all now', 'retry', success)];
+  });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
   [{ title: 'Due', cell: m => time(m.time, true) }],
@@ -85,22 +104,43 @@ function tiles(q) {
   return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)));
 }
 
+/** Says what the alerts mean that no list explains. */
+function advice({ dropped, deadLetters, atLimit }) {
+  const cure = deadLetters ? '' : ' Give the queue a topic for dead letters to keep what it gives up.';
+  return [
+    dropped > 0 && notice(`The queue has lost ${plural(dropped, 'message')}: given up without a dead letter, or removed by retention.${cure}`, 'bad'),
+    atLimit && notice('A partition has reached its limit of unfinished messages. Newer ones wait until some are finished.', 'bad'),
+  ];
+}
+
 export function queue(query) {
   const name = query.get('name') ?? '';
   const outcome = new Action();
+  const history = new QueueHistory();
+  const running = runningCard(name);
+  const retrying = retryingCard(name);
   const delayed = delayedCard(name);
   const letters = lettersCard(name);
   watch({ view: 'queue', name });
   return () => {
     const page = row('detail');
     const shown = page?.queue;
+    if (shown) history.add(page.at, shown);
     return [
       heading(name, shown && [badge(plural(shown.receivers, 'receiver')), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
       notice(row('problem') || shown?.problem),
+      shown && advice(shown),
       shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
         shown.deadLetters && ['gives up into ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
       h('div', shown && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
-      shown && [tiles(shown), delayed(page.delayed, shown.delayed), shown.deadLetters && letters(page.dead, shown.dead)],
+      shown && [
+        tiles(shown),
+        history.draw(),
+        retrying(page.retrying, shown.retrying),
+        delayed(page.delayed, shown.delayed),
+        shown.deadLetters && letters(page.dead, shown.dead),
+        running(page.running, shown.locked), // last, since its height changes all the time
+      ],
       page ? !shown && empty('There is no such queue.') : !row('problem') && loading(),
     ];
   };

@@ -10,6 +10,7 @@ import { badge, card, heading, link, loading, notice } from './widgets.js';
 export function queueState(queue) {
   return [
     queue.paused && badge('paused', 'warn'),
+    ...(queue.alerts ?? []).map(text => badge(text, 'bad')),
     queue.dying > 0 && badge(`${count(queue.dying)} to become dead letters`, 'warn'),
     queue.estimated && badge('estimated'),
     queue.problem && badge('incomplete', 'bad'),

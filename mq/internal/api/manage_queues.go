@@ -82,6 +82,8 @@ func (a *access) needQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 	case queueadmin.PurgeDelayed, queueadmin.Purge: // any member could accept these messages unhandled
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.can(acl.Delete, acl.Topic, topic) })
+	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow: // the lists have the errors of its members
+		needs = append(needs, group(acl.Read), topics(acl.Read))
 	case queueadmin.MarkLetters:
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
 	case queueadmin.Users:

@@ -19,7 +19,7 @@ const (
 	requestBytesMax = 4 << 20
 	queuesMax       = 200
 	topicsMax       = 1000
-	// RefsMax bounds Queue.Cancel.
+	// RefsMax bounds Queue.Cancel and Queue.Chosen.
 	RefsMax = 50_000
 )
 
@@ -42,6 +42,11 @@ const (
 	// PurgeDelayed takes its delayed messages from the queue: it cancels those for Queue.Unused, and hides the others.
 	PurgeDelayed Op = "purgeDelayed"
 	Purge        Op = "purge"
+	// ListRunning and ListRetrying return a page of the locked messages, or of those that wait for a retry.
+	ListRunning  Op = "listRunning"
+	ListRetrying Op = "listRetrying"
+	// RetryNow ends the waits of Queue.Chosen.
+	RetryNow Op = "retryNow"
 	// MarkLetters adds Queue.Redriven to what the coordinator of the queue's redrive group has.
 	MarkLetters Op = "markLetters"
 	// Delete has the coordinator delete the group with its progress and its configuration.
@@ -83,8 +88,23 @@ type Queue struct {
 	// Cancel has delay.Entry.First of messages, by partition.
 	Cancel map[int32][]int64 `json:"cancel,omitempty"`
 	Unused []string          `json:"unused,omitempty"`
+	// From is like Cursor, for ListRunning and ListRetrying.
+	From ByPartition[int64] `json:"from,omitempty"`
+	// Chosen has the offsets for RetryNow. Empty: all.
+	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`
 	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
 	Deleting bool `json:"deleting,omitempty"`
+}
+
+// ByPartition has values by topic and partition.
+type ByPartition[T any] map[string]map[int32]T
+
+// Set sets the value of one partition.
+func (m ByPartition[T]) Set(topic string, index int32, value T) {
+	if m[topic] == nil {
+		m[topic] = map[int32]T{}
+	}
+	m[topic][index] = value
 }
 
 // Position is an encoded share.Redriven.
@@ -110,7 +130,7 @@ func ParseRequest(b []byte) (*Request, error) {
 	switch r.Op {
 	case Describe, CountDelayed, CountMessages, CountDead:
 		most = queuesMax
-	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, MarkLetters, Delete:
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete:
 	default:
 		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
 	}
@@ -204,10 +224,10 @@ type Part struct {
 	// Unfinished asks the caller to repeat the operation.
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Counts     Counts `json:"counts,omitzero"`
-	// Changed counts the messages that were purged or cancelled.
+	// Changed counts the messages that were purged, cancelled or retried.
 	Changed int64 `json:"changed,omitempty"`
-	// Messages and Cursor are a page of ListDelayed.
-	Messages []Delayed `json:"messages,omitempty"`
+	// Messages and Cursor are a page of a list.
+	Messages []Message `json:"messages,omitempty"`
 	Cursor   int64     `json:"cursor,omitempty"`
 }
 
@@ -222,23 +242,43 @@ type Counts struct {
 	Dead         int64 `json:"dead,omitempty"`
 	OldestMillis int64 `json:"oldestMs,omitempty"`
 	Estimated    bool  `json:"estimated,omitempty"`
+	// Earlier releases leave these out. See share.Tally.
+	Dropped    int64 `json:"dropped,omitempty"`
+	Handled    int64 `json:"handled,omitempty"`
+	Failed     int64 `json:"failed,omitempty"`
+	LockMillis int64 `json:"lockMs,omitempty"`
+	AtLimit    bool  `json:"atLimit,omitempty"`
 }
 
 func (c *Counts) add(d *Counts) {
-	*c = Counts{
-		c.Ready + d.Ready, c.Locked + d.Locked, c.Retrying + d.Retrying, c.Blocked + d.Blocked, c.Dying + d.Dying, c.Delayed + d.Delayed,
-		c.Dead + d.Dead, max(c.OldestMillis, d.OldestMillis), c.Estimated || d.Estimated,
-	}
+	c.Ready += d.Ready
+	c.Locked += d.Locked
+	c.Retrying += d.Retrying
+	c.Blocked += d.Blocked
+	c.Dying += d.Dying
+	c.Delayed += d.Delayed
+	c.Dead += d.Dead
+	c.Dropped += d.Dropped
+	c.Handled += d.Handled
+	c.Failed += d.Failed
+
+	c.OldestMillis = max(c.OldestMillis, d.OldestMillis)
+	c.LockMillis = max(c.LockMillis, d.LockMillis)
+	c.Estimated = c.Estimated || d.Estimated
+	c.AtLimit = c.AtLimit || d.AtLimit
 }
 
-// Delayed is a delayed message. Place is where it goes.
-type Delayed struct {
+// Message is a listed message. For a delayed one Place is where it goes, and First is delay.Entry.First. For any other
+// they are its partition and offset, and Due is share.Attempt.At.
+type Message struct {
 	Place
-	First   int64    `json:"first"`
-	Due     int64    `json:"due"`
-	Key     []byte   `json:"key"`
-	Value   []byte   `json:"value"`
-	Headers []Header `json:"headers,omitempty"`
+	First      int64    `json:"first"`
+	Due        int64    `json:"due"`
+	Key        []byte   `json:"key"`
+	Value      []byte   `json:"value"`
+	Headers    []Header `json:"headers,omitempty"`
+	Deliveries int      `json:"deliveries,omitempty"`
+	LastError  string   `json:"lastError,omitempty"`
 }
 
 // Header is a header of a message.

@@ -7,7 +7,7 @@
 // queues without a fetch (sweep.go, watch.go), and asks the other brokers what they still need (survey.go).
 // Another wakes waiting fetches when settings, rights or roles change (review.go), and a log with many filtered groups
 // has a dispatcher (dispatch.go). Requests of package queueadmin run on their own goroutines (manage.go,
-// manage_delays.go, index.go).
+// manage_attempts.go, manage_delays.go, index.go).
 //
 // Lock order: session.mu, Service.mu, partition.mu, waitQueue.mu. None is held during a read of a log or a request to
 // another broker. dispatcher.mu comes after session.mu, and before a replica's mutex and waitQueue.mu. A

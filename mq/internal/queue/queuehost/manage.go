@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -71,6 +72,11 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.count(ctx, r.Op) })
 	case queueadmin.Purge:
 		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.purge(ctx, rights) })
+	case queueadmin.ListRunning, queueadmin.ListRetrying:
+		var size atomic.Int64
+		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.listAttempts(ctx, r.Op, &size) })
+	case queueadmin.RetryNow:
+		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.retryNow(ctx, rights) })
 	case queueadmin.Users:
 		s.findUsers(img, queues[0])
 	default:
@@ -167,8 +173,8 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 		t.countDead()
 		return
 	}
-	tally, ok := t.tally(ctx)
-	if !ok {
+	var tally share.Tally
+	if !t.inspect(ctx, func(core *share.Partition, now int64) { tally = core.Tally(now, t.start) }) {
 		return
 	}
 	t.withIndex(t.set.Selection(), tally.Next, t.takes, func(x *recordIndex) {
@@ -179,6 +185,7 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 		t.part.Unfinished, t.part.Counts = false, queueadmin.Counts{
 			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
 			OldestMillis: t.ageOf(first), Estimated: x.next < t.end,
+			Dropped: tally.Dropped, Handled: tally.Handled, Failed: tally.Failed, LockMillis: tally.LockMillis, AtLimit: tally.AtLimit,
 		}
 	})
 }
@@ -193,22 +200,24 @@ func (t *task) countUnstable() int64 {
 	return n
 }
 
-// tally counts what the queue has read, from memory or else from the store. It starts no partition.
-func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
+// inspect calls read with the queue's state, from memory or else from the store, and reports whether it could. It
+// starts no partition. read must not block.
+func (t *task) inspect(ctx context.Context, read func(core *share.Partition, now int64)) bool {
 	t.s.mu.Lock()
 	p := t.s.mu.partitions[partitionKey{t.q.name, t.Part}]
 	t.s.mu.Unlock()
 	if p != nil && p.epoch == t.epoch {
-		var tally share.Tally
 		p.mu.Lock()
-		if ok = p.mu.core != nil && !p.ended.Load(); ok {
-			tally = p.mu.core.Tally(p.nowLocked(), t.start)
+		running := p.mu.core != nil && !p.ended.Load()
+		if running {
+			read(p.mu.core, p.nowLocked())
 		}
 		p.mu.Unlock()
-		if ok {
-			return tally, true
+		if running {
+			return true
 		}
 	}
+
 	a := share.Response{Code: kerr.UnknownTopicOrPartition}
 	if t.s.storeOf(t.q.name) >= 0 {
 		a = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
@@ -216,7 +225,12 @@ func (t *task) tally(ctx context.Context) (_ share.Tally, ok bool) {
 	if a.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
 		a = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
 	}
-	return share.NewPartition(t.s.now(), t.q.name, t.set, a.State).Tally(t.s.now(), t.start), a.Code == kerr.None && a.State.Next >= 0
+	if a.Code != kerr.None || a.State.Next < 0 {
+		return false
+	}
+	now := t.s.now()
+	read(share.NewPartition(now, t.q.name, t.set, a.State), now)
+	return true
 }
 
 // ageOf returns the age in milliseconds of the record at an offset, or 0.
@@ -256,17 +270,21 @@ func isLetterOf(r *share.Record, group string) (is bool) {
 	return is
 }
 
-// purge joins the queue's partition as a member that takes no records, and purges it.
 func (t *task) purge(ctx context.Context, rights backend.Rights) {
 	if t.end == 0 {
 		t.part.Unfinished = false
 		return
 	}
+	t.asGuest(ctx, rights, func(p *partition) { t.purgeIn(ctx, p) })
+}
+
+// asGuest joins the queue's partition as a member that takes no records, and calls change once that has its state.
+func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*partition)) {
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(true)
 	p, code := t.s.use(guest, t.Part, rights)
 	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }) {
-		t.purgeIn(ctx, p)
+		change(p)
 	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.refused.Load()) {
 		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
 	}

@@ -99,7 +99,7 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 			return false
 		}
 		a, _ := delay.AddressOf(&r.Record)
-		m := queueadmin.Delayed{
+		m := queueadmin.Message{
 			Place: queueadmin.Place{Topic: string(a.Topic), Index: a.Partition}, First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
 		}
 		for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {

@@ -42,6 +42,8 @@ type partition struct {
 	refused      atomic.Bool
 	// noLetterTopic is set while dead letters wait for their topic, which members are told so that they declare it.
 	noLetterTopic atomic.Bool
+	// limitReported is when reportLimit last wrote, or nil.
+	limitReported atomic.Pointer[time.Time]
 	// writeLetters owns these: the next ticket, the consecutive failures, and what noteSource has confirmed.
 	ticket         share.Ticket
 	letterFailures int
@@ -230,7 +232,11 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			if requeuing && !slices.Contains(p.mu.saving, w) {
 				p.mu.saving = append(p.mu.saving, w)
 			}
+			atLimit := p.mu.core.AtLimit()
 			p.mu.Unlock()
+			if atLimit {
+				p.reportLimit()
+			}
 			return !requeuing, kerr.None
 		}
 		g := p.pageLocked(offset, set.Committed, read)
@@ -262,6 +268,19 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	}
 	w.Wake()
 	return false, kerr.None
+}
+
+// limitReportPeriod is how often a partition that stays at its limit says so.
+const limitReportPeriod = 10 * time.Minute
+
+// reportLimit logs that the queue reads no new records here. Its members only see fetches without records.
+func (p *partition) reportLimit() {
+	last := p.limitReported.Load()
+	due := last == nil || time.Since(*last) >= limitReportPeriod
+	if due && p.limitReported.CompareAndSwap(last, new(time.Now())) {
+		p.s.cfg.Alerts.Warn("a queue has reached its limit of unfinished messages in a partition; newer ones wait until some are finished",
+			"queue", p.group, "topic", p.topicName(), "partition", p.Index, "limit", share.PendingMax)
+	}
 }
 
 // run is the partition's goroutine.

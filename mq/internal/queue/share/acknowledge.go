@@ -29,7 +29,7 @@ type Remark struct {
 	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
 	// ignore Wait.
 	Untouched bool
-	// Reason is for the dead letter.
+	// Reason is for the dead letter, and for Attempt.LastError.
 	Reason string
 }
 
@@ -154,6 +154,7 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 // judge ends a delivery as its member says.
 func (p *Partition) judge(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
+	p.outcomes.note(e.offset, v, &a.Remark)
 	e.suspect = e.suspect && v == Release && a.Untouched && a.Wait == 0 // otherwise its handler has returned
 	switch {
 	case v == Reject:

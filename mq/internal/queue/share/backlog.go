@@ -66,10 +66,13 @@ func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
 // tracked returns the number of entries, with one in reserve for each backlog: without that, none might continue.
 func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backlogs.byKey) }
 
+// AtLimit reports whether the group has as many unfinished records as it can keep track of.
+func (p *Partition) AtLimit() bool { return p.tracked() >= p.set.pendingMax() }
+
 // full reports whether the group reads no new records. Only the id of a record in a backlog tells whether that is a
 // duplicate, so it must not be pushed out of the window.
 func (p *Partition) full() bool {
-	return p.tracked() >= p.set.pendingMax() ||
+	return p.AtLimit() ||
 		(len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from)
 }
 

@@ -15,7 +15,7 @@ import (
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, marks
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	marks   window, end of the suspects, backlogged, and a byte for each run: 1 suspect, 2 more
+//	marks   window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 more), and dropped unless 0
 //
 // Marks end a value, a call or a response, where earlier releases ignore them. They are left out if all are zero.
 const format = "v1"
@@ -66,12 +66,15 @@ func (r Run) marks() (m byte) {
 }
 
 func appendMarks(b []byte, s *State) []byte {
-	if s.Window|s.SuspectsEnd|s.Backlogged == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.marks() != 0 }) {
+	if s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.marks() != 0 }) {
 		return b
 	}
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
 	for _, r := range s.Runs {
 		b = append(b, r.marks())
+	}
+	if s.Dropped > 0 {
+		b = appendNumbers(b, s.Dropped)
 	}
 	return b
 }
@@ -154,6 +157,9 @@ func (r *reader) marks(s *State) {
 	s.Window, s.SuspectsEnd, s.Backlogged = r.upTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.upTo(math.MaxInt64-PendingMax)
 	for i, m := range r.take(int64(len(s.Runs))) {
 		s.Runs[i].Suspect, s.Runs[i].More = m&markSuspect != 0, m&markMore != 0
+	}
+	if len(r.b) > 0 {
+		s.Dropped = r.int64()
 	}
 }
 

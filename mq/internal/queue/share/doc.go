@@ -27,6 +27,7 @@
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
+//	attempts.go     lists of running and retrying records, their last errors, and retries ahead of time
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
 //	redriven.go     which dead letters were sent back

@@ -70,6 +70,7 @@ type Partition struct {
 	lastOfKey   map[uint64]int64
 	backlogs    backlogs
 	exposure    exposure
+	outcomes    outcomes
 	selection   selection
 	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
@@ -91,6 +92,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		group: group, set: set, next: s.Next, sentNext: s.Next, recall: s.Recall, wakeAt: Never,
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
+	p.outcomes.dropped = s.Dropped
 	var heads []int64
 	for _, r := range s.Runs {
 		e := entry{due: r.Due, key: r.Key, count: r.Count, fate: r.Fate, suspect: r.Suspect, cohort: int32(r.Last - r.First + 1)}
@@ -146,6 +148,7 @@ func (p *Partition) place(now int64, e *entry) {
 		e.phase = gone
 		p.gone++
 		delete(p.reasons, e.offset)
+		delete(p.outcomes.lastErrors, e.offset)
 		if e.behind != 0 {
 			p.place(now, p.at(e.behind))
 		} else if e.key != 0 {
@@ -171,8 +174,12 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if fate == Open && e.count >= p.set.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
-	if fate > Done && e.fate == Open && (fate != Expired || !e.quiet) {
+	givenUp := fate > Done && (fate != Expired || !e.quiet)
+	if givenUp && e.fate == Open {
 		e.unjudged = fate
+	}
+	if givenUp && p.set.DeadLetters == "" {
+		p.outcomes.dropped++
 	}
 	if fate != Open && p.set.DeadLetters == "" {
 		fate = Done
@@ -222,6 +229,7 @@ func (p *Partition) Unsaved() bool { return p.wanted && p.sent == p.saved }
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
 	s := State{Next: p.next, Recall: p.ids.oldest(p.recall), Window: p.exposure.promise(p.next), Backlogged: p.backlogs.records}
+	s.Dropped = p.outcomes.dropped
 	if p.exposure.below > p.next {
 		s.SuspectsEnd = p.exposure.below
 	}

@@ -9,12 +9,18 @@ type Tally struct {
 	Ready, Locked, Retrying, Blocked, Dying int64
 	// First is the offset of the first of them that is not given up, or -1. The group has not read from Next on.
 	First, Next int64
+	// LockMillis is the age of the oldest lock.
+	LockMillis int64
+	// Handled and Failed count the verdicts since NewPartition. Dropped is State.Dropped.
+	Handled, Failed, Dropped int64
+	AtLimit                  bool
 }
 
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
 // verdict is not saved yet counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
-	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.next, logStart)}
+	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.next, logStart), AtLimit: p.AtLimit()}
+	t.Handled, t.Failed, t.Dropped = p.outcomes.handled, p.outcomes.failed, p.outcomes.dropped
 	for i := range p.entries {
 		e := &p.entries[i]
 		switch {
@@ -23,7 +29,10 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 		case e.fate > Done:
 			t.Dying++
 			continue
-		case e.phase == locked || e.phase == saving:
+		case e.phase == locked:
+			t.Locked++
+			t.LockMillis = max(t.LockMillis, now-e.since)
+		case e.phase == saving:
 			t.Locked++
 		case e.offset < logStart:
 			continue

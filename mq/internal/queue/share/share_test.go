@@ -38,6 +38,12 @@ func TestStoreBoundsGroups(t *testing.T) {
 func TestStoredFormat(t *testing.T) {
 	require.Equal(t, "7631"+"0167"+"09000000000000000000000000000000"+"0203", hex.EncodeToString(encodeKey("g", Part{zklayout.ID{9}, 2}, 3)))
 	require.Equal(t, "7631"+"010203"+"ac02a50202"+"05040002e80700"+"be01000200004d", hex.EncodeToString(encodeVersion(&version{1, 2, 3, sample})))
+
+	dropped := version{1, 2, 3, State{Next: 9, Recall: 9, Dropped: 5}}
+	require.Equal(t, "7631"+"010203"+"090000"+"000000"+"05", hex.EncodeToString(encodeVersion(&dropped)))
+	parsed, err := parseVersion(encodeVersion(&dropped))
+	require.NoError(t, err)
+	require.Equal(t, dropped, parsed)
 }
 
 func TestLargestStateFitsABatch(t *testing.T) {

@@ -57,6 +57,8 @@ type State struct {
 	Window, SuspectsEnd int64
 	// Backlogged is about how many records Run.More stands for.
 	Backlogged int64
+	// Dropped counts the records that were given up without a dead letter, or left the log unfinished.
+	Dropped int64
 }
 
 // Start is the offset of the first unfinished record.
@@ -78,7 +80,10 @@ func (s *State) Pending() int64 {
 
 // cut returns the state without the records from an offset on.
 func (s *State) cut(end int64) State {
-	return s.changed(&State{Next: end, Recall: min(s.Recall, end), Window: s.Window, SuspectsEnd: min(s.SuspectsEnd, end), Backlogged: s.Backlogged})
+	change := *s
+	change.Next, change.Runs = end, nil
+	change.Recall, change.SuspectsEnd = min(s.Recall, end), min(s.SuspectsEnd, end)
+	return s.changed(&change)
 }
 
 // says returns what is known of the run's records.

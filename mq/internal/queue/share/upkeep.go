@@ -112,6 +112,7 @@ func (p *Partition) Removed(logStart int64) (lost int64) {
 		lost, p.next, p.wanted = lost+logStart-p.next, logStart, true
 	}
 	p.recall = max(p.recall, logStart)
+	p.outcomes.dropped += lost
 	return lost
 }
 

@@ -1,0 +1,104 @@
+package queuehost
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The bounds of a response that lists running or retrying messages.
+const (
+	// attemptsMax is for each partition.
+	attemptsMax = 500
+	// attemptsBytesMax is for all partitions together. Each task that runs may exceed it by one message.
+	attemptsBytesMax = 512 << 10
+	// attemptBytes is about what a message takes besides its record.
+	attemptBytes = 400
+)
+
+// listAttempts lists a page of the running or the retrying messages. size counts the bytes of the whole response.
+func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.Int64) {
+	t.part.Cursor = t.q.From[t.topic][t.Index]
+	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax {
+		t.part.Unfinished = false
+		return
+	}
+
+	list := (*share.Partition).Retrying
+	if op == queueadmin.ListRunning {
+		list = (*share.Partition).Running
+	}
+	var attempts []share.Attempt
+	known := t.inspect(ctx, func(core *share.Partition, _ int64) { attempts = list(core, t.part.Cursor, attemptsMax) })
+	t.part.Unfinished = !known || !t.readAttempts(attempts, size)
+}
+
+// readAttempts adds as many messages to the result as fit, and moves its cursor. It reports whether the log was
+// readable.
+func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
+	var g *page
+	for _, a := range attempts {
+		if !g.covers(a.Offset) {
+			g, _ = readPage(t.log, t.epoch, a.Offset, spanBytes, false)
+		}
+		if g == nil {
+			return false
+		}
+		if r := g.At(a.Offset); r != nil { // retention or compaction may have removed it
+			t.part.Messages = append(t.part.Messages, listedAttempt(t.part.Place, a, r))
+			size.Add(int64(len(r.Raw) + attemptBytes))
+		}
+
+		t.part.Cursor = a.Offset + 1
+		if size.Load() >= attemptsBytesMax || time.Now().After(t.deadline) {
+			return true
+		}
+	}
+
+	if len(attempts) < attemptsMax {
+		t.part.Cursor = -1
+	}
+	return true
+}
+
+func listedAttempt(place queueadmin.Place, a share.Attempt, r *share.Record) queueadmin.Message {
+	m := queueadmin.Message{
+		Place: place, First: a.Offset, Due: a.At, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
+		Deliveries: a.Deliveries, LastError: a.LastError,
+	}
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		m.Headers = append(m.Headers, queueadmin.Header{Key: queueadmin.Name(k), Value: slices.Clone(v)})
+	}
+	return m
+}
+
+// retryNow ends the waits of the chosen messages. It starts the queue's partition only if some message waits there.
+func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
+	waits := false
+	if !t.inspect(ctx, func(core *share.Partition, _ int64) { waits = len(core.Retrying(0, 1)) > 0 }) {
+		return
+	}
+	if !waits {
+		t.part.Unfinished = false
+		return
+	}
+
+	named := slices.Sorted(slices.Values(t.q.Chosen[t.topic][t.Index]))
+	chosen := func(offset int64) bool {
+		_, found := slices.BinarySearch(named, offset)
+		return found || len(t.q.Chosen) == 0
+	}
+	t.asGuest(ctx, rights, func(p *partition) {
+		p.lock()
+		retried, change := p.mu.core.RetryNow(p.nowLocked(), chosen)
+		p.unlock()
+
+		t.part.Changed = retried
+		t.part.Unfinished = !p.await(ctx, func(core *share.Partition) bool { return core.Has(change) })
+	})
+}

@@ -1,0 +1,91 @@
+package share
+
+import (
+	"slices"
+	"strings"
+	"unique"
+)
+
+// lastErrorBytesMax bounds the error that is kept for each unfinished record.
+const lastErrorBytesMax = 256
+
+// outcomes is what a Partition remembers of past deliveries, for administrators.
+type outcomes struct {
+	dropped         int64 // see State.Dropped
+	handled, failed int64 // verdicts since NewPartition
+	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
+	lastErrors map[int64]unique.Handle[string]
+}
+
+// note records a member's verdict on a record.
+func (o *outcomes) note(offset int64, verdict int8, remark *Remark) {
+	if verdict == Accept {
+		o.handled++
+		return
+	}
+	if verdict == Gap || remark.Untouched {
+		return
+	}
+
+	o.failed++
+	if o.lastErrors == nil {
+		o.lastErrors = map[int64]unique.Handle[string]{}
+	}
+	text := remark.Reason
+	if len(text) > lastErrorBytesMax {
+		text = strings.ToValidUTF8(text[:lastErrorBytesMax], "") + "…"
+	}
+	o.lastErrors[offset] = unique.Make(text)
+}
+
+func (o *outcomes) lastError(offset int64) string {
+	if text, ok := o.lastErrors[offset]; ok {
+		return text.Value()
+	}
+	return ""
+}
+
+// Attempt is the present or the next delivery of a record.
+type Attempt struct {
+	Offset int64
+	// At is when the delivery began, or is due.
+	At int64
+	// Deliveries counts those that have begun.
+	Deliveries int
+	// LastError is "" unless a member has told it to this Partition.
+	LastError string
+}
+
+// Running returns the first n locked records from an offset on.
+func (p *Partition) Running(from int64, n int) (list []Attempt) {
+	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
+		if e := &p.entries[i]; e.phase == locked {
+			list = append(list, Attempt{e.offset, e.since, int(e.count) + 1, p.outcomes.lastError(e.offset)})
+		}
+	}
+	return list
+}
+
+// Retrying returns the first n records from an offset on that wait for their next delivery.
+func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
+	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
+		if e := &p.entries[i]; e.phase == waiting {
+			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.count), p.outcomes.lastError(e.offset)})
+		}
+	}
+	return list
+}
+
+// RetryNow ends the waits of the chosen records. It returns their number, and the change that saves this.
+func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
+	for i := range p.entries {
+		if e := &p.entries[i]; e.phase == waiting && chosen(e.offset) {
+			e.due = 0
+			p.held = append(p.held, e.offset)
+			p.place(now, e)
+			retried++
+		}
+	}
+	slices.Sort(p.free)
+	return retried, p.Confirm()
+}
