@@ -35,7 +35,8 @@ type QueueConfig struct {
 	DeleteFinished bool
 	// Priorities is the number of levels of Message.Priority, 16 at most. Level 0 is in Topic, level n in Topic +
 	// ".priority" + n, and level 7+n in Topic + ".priority7--plus" + n. While several levels have messages, each leaves
-	// one turn in nine to lower levels. A receiver reads every level that has a topic, whatever this says. 0: 1.
+	// one turn in nine to lower levels. A receiver reads every level that has a topic, whatever this field says. 0: one
+	// level.
 	Priorities int
 	// StrictPriorities makes a receiver leave no turn to a level while a higher one has messages.
 	StrictPriorities bool
@@ -44,8 +45,9 @@ type QueueConfig struct {
 	Filter Filter
 	// OrderByKey holds a message back until the previous one with the same Key and Priority is handled or given up.
 	OrderByKey bool
-	// DuplicateWindow skips a message if one with the same ID, Key and Priority was sent less than this long from it,
-	// by the brokers' clocks and whatever their delays. The copy that is due first is taken. 0: no deduplication.
+	// DuplicateWindow skips a message if one with the same ID, Key and Priority was sent less than this long before or
+	// after it, by the brokers' clocks and whatever their delays. The copy that is due first is taken. 0: no
+	// deduplication.
 	DuplicateWindow time.Duration
 	// DuplicateWindowFixed counts the window from the copy that was taken, as SQS and JetStream do. Otherwise skipped
 	// copies count too, so an ID that keeps coming is not taken again.
@@ -82,8 +84,9 @@ type QueueConfig struct {
 	// message that is released without a wait comes again before any later one of its partition. Set at most one of
 	// Credit and InFlightMax. 0: no such limit.
 	Credit int
-	// WaitMax makes Messages yield ErrNoMessage when the loop has waited this long, and each broker, asked after that,
-	// has none. Negative: the brokers are asked at once. Receive refuses it. 0: the loop waits without limit.
+	// WaitMax makes Messages yield ErrNoMessage when the loop has waited this long, and every broker then reports that
+	// it has no message. Negative: the brokers are asked at once. 0: the loop waits without limit. Receive fails if
+	// WaitMax is set.
 	WaitMax time.Duration
 	// IgnoreSuspects makes a receiver take the messages that were in flight during a crash like any others, not one at
 	// a time, and count each delivery that a crash cuts short. It suits a receiver that only passes messages on.
@@ -142,10 +145,11 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	}
 	setDefault(&cfg.Priorities, 1)
 	setDefault(&cfg.Concurrency, 1)
+lockOutOfRange := cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond
 	switch {
 	case cfg.DeliveriesMax < -1 || cfg.DeliveriesMax > share.Unlimited:
 		return cfg, fmt.Errorf("mq: QueueConfig.DeliveriesMax is %d, want 1 to %d, or -1 for no limit", cfg.DeliveriesMax, share.Unlimited)
-	case cfg.LockDuration != 0 && (cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond):
+	case cfg.LockDuration != 0 && lockOutOfRange:
 		return cfg, fmt.Errorf("mq: QueueConfig.LockDuration is %v, want 1 s to 24 days", cfg.LockDuration)
 	case cfg.Credit > 0 && cfg.InFlightMax > 0:
 		return cfg, errors.New("mq: QueueConfig.Credit and QueueConfig.InFlightMax are both set")
@@ -156,7 +160,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):
 		return cfg, fmt.Errorf("mq: QueueConfig.DeadLetters is %q, which the queue itself reads", cfg.DeadLetters)
 	}
-	setDefault(&cfg.InFlightMax, cfg.Credit) // what all brokers may hand out, each may
+	setDefault(&cfg.InFlightMax, cfg.Credit) // a single broker may use the whole credit
 	return cfg, cfg.checkNames()
 }
 
@@ -185,16 +189,17 @@ type Queue struct {
 	cancel   context.CancelFunc
 	open     context.Context // ends when Close, or the Shutdown of the queue or its client, begins
 	drain    context.CancelFunc
-	abandon  chan struct{}  // closed when receivers are to wait for their handlers no longer
+	abandon  chan struct{}  // closed when receivers must stop waiting for their handlers
 	wg       sync.WaitGroup // receivers
 	handlers callback
 	end      ending
 	created  onceOK    // the topics exist
 	tracked  sync.Once // the client follows the topics, from the first Send on
 	delays   onceOK    // the cluster supports delays
-	// stagedDelays: it also supports them in transactions.
+	// stagedDelays: succeeds if the cluster supports delays in transactions too.
 	stagedDelays onceOK
-	// deletesFinished: this Queue has declared QueueConfig.DeleteFinished, so topics that it creates again get that.
+	// deletesFinished: is set once this Queue has declared QueueConfig.DeleteFinished. Topics that it recreates then
+	// get the setting too.
 	deletesFinished atomic.Bool
 	// verdictsLost is set if a message was handled during the client's Shutdown, and no broker confirmed its verdict.
 	verdictsLost atomic.Bool
@@ -235,14 +240,14 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	return q, nil
 }
 
-// Config returns the queue's configuration, with the defaults of NewQueue filled in. The caller must not change what it
-// refers to.
+// Config returns the queue's configuration, with the defaults of NewQueue filled in. The caller must not change its
+// slices and maps.
 func (q *Queue) Config() QueueConfig { return q.cfg }
 
 const (
 	// handlerGrace is how long a handler has to return after Close or its time limit has ended its context.
 	handlerGrace = 5 * time.Second
-	// shutdownGrace is the same after the deadline of Shutdown, whose caller has little time left.
+	// shutdownGrace replaces handlerGrace after the deadline of Shutdown, whose caller has little time left.
 	shutdownGrace = 500 * time.Millisecond
 )
 

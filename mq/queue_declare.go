@@ -24,6 +24,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// Receivers of one queue may have different configurations, as during a deploy, but the share group has only one. A
+// receiver that starts must not lower a limit on which a running receiver depends.
+//
+//  1. enroll creates the topics and stores the settings. It keeps the larger limits of the registered receivers.
+//  2. Heartbeats carry the receiver's configuration to the coordinator, which knows which receivers run.
+//  3. The coordinator responds with the combined configuration, and agree stores it if it has changed.
+//
+// Apache Kafka and earlier releases combine nothing, so there the last receiver to start decides.
+
 // Declare creates the queue's topics and stores its configuration, without receiving. Receive does both too, but a
 // declaration goes further. Its OrderByKey, DuplicateWindow and DurableLocks hold until the next declaration, whatever
 // receivers ask for. And the filters of receivers that are not running end at once, so messages that waited for those
@@ -109,8 +118,8 @@ func (cfg QueueConfig) wish() share.Wish {
 	}
 }
 
-// within returns the configuration with the limits and the priorities of other receivers, where those are larger. It
-// leaves alone what it does not set itself.
+// within returns the configuration with the limits and the priorities of other receivers, where those are larger.
+// Limits that cfg does not set stay unset.
 func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
 	all := cfg.wish().With(others)
 	if cfg.DeliveriesMax != 0 {
@@ -126,7 +135,8 @@ func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
 	return cfg
 }
 
-// declareAs is declare for a variant of the queue's configuration. If current is nil, it reads the group's first.
+// declareAs is declare for a variant of the queue's configuration. If current is nil, it reads the group's settings
+// first.
 func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (_ configsByName, err error) {
 	if current == nil {
 		if current, err = q.groupSettings(ctx); err != nil {
@@ -146,7 +156,8 @@ func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsB
 	return configs, err
 }
 
-// deleteFinished turns share.KeyDeleteFinished on for a topic. It needs no AlterConfigs if that is done.
+// deleteFinished turns share.KeyDeleteFinished on for a topic. If the setting is already on, the client needs no
+// AlterConfigs permission.
 func (c *Client) deleteFinished(ctx context.Context, topic string) error {
 	return c.retry(ctx, func() error {
 		entries, err := c.DescribeTopicConfigs(ctx, topic)
@@ -161,7 +172,7 @@ func (c *Client) deleteFinished(ctx context.Context, topic string) error {
 }
 
 // enroll is declare for a receiver that is about to join, and also returns the limits that it has set. It lowers no
-// limit of a listed receiver: only the coordinator knows whether that still runs.
+// limit of a listed receiver: only the coordinator knows whether that receiver still runs.
 func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error) {
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
@@ -227,7 +238,9 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	}
 	r.agreed = a
 	undone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
-	if (told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)) || a.Levels > max(last.Levels, len(q.topics)) {
+changed := told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
+moreLevels := a.Levels > max(last.Levels, len(q.topics))
+	if changed || moreLevels {
 		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels), nil); {
 		case err == nil:
 			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
@@ -255,7 +268,7 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	return complete
 }
 
-// brokerClock is the receiver's estimate of the brokers' time, which is never ahead of it.
+// brokerClock estimates the brokers' time. The estimate is never ahead of their clocks.
 type brokerClock struct {
 	tells   bool  // the brokers tell their time
 	brokers int64 // milliseconds, at the moment local; 0 until the first heartbeat
@@ -265,8 +278,8 @@ type brokerClock struct {
 // expired reports whether a fetched message's time to live is over.
 func (c *brokerClock) expired(m *Message) bool { return m.TTL > 0 && c.age(m) > m.TTL }
 
-// age returns the age of a fetched message, or 0 until the brokers have told their time. Brokers that tell no time
-// leave only the clocks of the sender and the receiver.
+// age returns the age of a fetched message, or 0 until the brokers have reported their time. With brokers that never
+// report it, age compares the sender's timestamp with the local clock.
 func (c *brokerClock) age(m *Message) time.Duration {
 	switch {
 	case c.brokers == 0 && c.tells:
@@ -401,7 +414,7 @@ func (q *Queue) metadataChanged() {
 	}
 }
 
-// missing reports whether the client's metadata says of one of the topics that it does not exist.
+// missing reports whether any of the topics does not exist, according to the client's metadata.
 func (c *Client) missing(topics ...string) bool {
 	view := c.cluster.View()
 	return slices.ContainsFunc(topics, func(name string) bool {
@@ -486,10 +499,11 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 // bystanderWait is how long a queue waits for a broker that leads none of its partitions.
 const bystanderWait = 500 * time.Millisecond
 
-// bystanders lets a queue do without such a broker. One that is cut off from the others resigns but stays registered,
-// and the clients on their machines cannot reach it. It reads the queue's settings before it can lead again.
+// bystanders lets a queue skip unresponsive brokers that lead none of its partitions. A broker that is cut off from the
+// others resigns but stays registered, and clients on the other machines cannot reach it. Skipping that broker is safe,
+// because it reads the queue's settings before it can lead again.
 type bystanders struct {
-	leaders func() []int32 // nil if they are not known, or no broker may be passed over
+	leaders func() []int32 // returns nil if the leaders are unknown, or no broker may be skipped
 	passed  atomic.Pointer[error]
 }
 
@@ -520,7 +534,8 @@ func (c *Client) leadersOf(ctx context.Context, topics []string) (ids []int32) {
 	return ids
 }
 
-// ask returns the context for a broker's requests, and a function that ends them and returns the error that counts.
+// ask returns the context for the requests to one broker, and a function to call with their result. That function
+// returns the error, or nil if the broker can be skipped.
 func (b *bystanders) ask(ctx context.Context, id int32) (context.Context, func(err error, responded bool) error) {
 	spared := func() bool { return b.leaders() != nil && !slices.Contains(b.leaders(), id) }
 	asking, cancel := context.WithCancel(ctx)

@@ -15,6 +15,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A broker locks each message that it delivers, and redelivers the message when the lock expires. A lease tracks one
+// such lock in the client, so that a handler's context ends before the lock expires. A lease is in its session's held
+// map exactly while it is in one of the first three states below. The states only advance.
+//
+//  1. leaseFetched: the message waits for a handler.
+//  2. leaseHanded: the application has the message. The session renews the lock after a third of its duration.
+//  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
+//  4. leaseJudged or leaseLost: a verdict is queued for the broker, or the lock is gone.
+
 type leaseState uint8
 
 const (
@@ -53,7 +62,7 @@ type verdict struct {
 	kind int8
 	share.Remark
 	renews *lease
-	// failed and failure are set for a failure that counts.
+	// failed and failure are set for a failure that uses up a delivery.
 	failed  *lease
 	failure error
 	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
@@ -61,7 +70,7 @@ type verdict struct {
 	ctx    *leaseContext
 }
 
-// joins reports whether v can stand for next too: both accept adjacent offsets, and nobody waits for next.
+// joins reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
 func (v *verdict) joins(next *verdict) bool {
 	return v.kind == share.Accept && next.kind == share.Accept && next.result == nil && v.last+1 == next.offset && v.Part == next.Part
 }
@@ -76,8 +85,8 @@ func (v *verdict) finish(err error) {
 // expiredLocked reports whether a fetched message's time to live is over.
 func (s *shareSession) expiredLocked(m *Message) bool { return s.clockLocked().expired(m) }
 
-// clockLocked returns the clock of the leader that has dated the session's messages. If that has told no time, it
-// returns the coordinator's.
+// clockLocked returns the clock of the leader that has timestamped the session's messages. If the leader has not
+// reported its time, clockLocked returns the coordinator's clock.
 func (s *shareSession) clockLocked() *brokerClock {
 	if s.clock.brokers != 0 {
 		return &s.clock
@@ -198,8 +207,11 @@ func (l *lease) verdictOf(failure error) verdict {
 		return verdict{kind: share.Accept}
 	}
 	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
-	// The stop may have caused the failure, whatever its type. Reject counts unless it names the stop.
-	if postponed(failure) || (!reject && (r.interrupted() || r.stopped())) || (r.interrupted() && r.namesStop(failure)) {
+	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
+	// Reject still counts, unless it wraps the error of the stop.
+failedInStop := !reject && (r.interrupted() || r.stopped())
+causedByStop := failedInStop || (r.interrupted() && r.namesStop(failure))
+if postponed(failure) || causedByStop {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
 		}
@@ -222,10 +234,12 @@ func (r *receiver) namesStop(failure error) bool {
 
 func (l *lease) givenUp(v *verdict) bool {
 	most := int(l.s.r.deliveriesMax.Load())
-	return v.kind == share.Reject || (!v.Untouched && most > 0 && l.deliveries >= most)
+lastDelivery := most > 0 && l.deliveries >= most
+	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
 
-// reportLocked logs a message that a confirmed verdict has given up. The response has told the limit that applied.
+// reportLocked logs the message if the verdict has given it up. It runs after the broker's response, which carries the
+// delivery limit that applied.
 func (l *lease) reportLocked(v *verdict) {
 	q := l.s.r.q
 	if l.givenUp(v) {
@@ -239,6 +253,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 	if postponed && l == r.alone.lease { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
+clientMustWait := !r.vivarium || (v.Untouched && !l.s.notices)
 	switch {
 	case postponed && !r.vivarium:
 		v.finish(unsupported("Postpone"))
@@ -246,10 +261,10 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		l.judgeLocked(verdict{kind: share.Release})
 	case l.givenUp(&v):
 		l.judgeLocked(v)
-		if !l.s.notices { // this broker does not say if the letter finds no topic
+		if !l.s.notices { // this broker does not report a missing dead-letter topic
 			r.declareLettersAgain()
 		}
-	case v.Wait > 0 && (!r.vivarium || (v.Untouched && !l.s.notices)):
+	case v.Wait > 0 && clientMustWait:
 		l.setLocked(leaseBackoff)
 		l.retryAt = time.Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
 		l.unattended, l.uncounted = false, v.Untouched
@@ -330,7 +345,7 @@ func (l *lease) tickLocked(now time.Time) {
 	case l.overdue(now):
 		forgotten, left := l.state == leaseHanded && l.unattended, l.s.lock-now.Sub(l.locked)
 		l.loseLocked()
-		if forgotten && l.s.notices && left > 0 { // a lock that runs out would pass for a crash, and not count
+		if forgotten && l.s.notices && left > 0 { // the broker would take an expired lock for a crash, and not count the delivery
 			remark := share.Remark{Wait: millisUp(left), Reason: errUnsettled.Error()}
 			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
 		}
@@ -401,8 +416,8 @@ func (c *leaseContext) Err() error {
 	return c.Context.Err()
 }
 
-// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further ones
-// keep their places, so that handlers that never return cannot use up the memory.
+// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further
+// handlers are not replaced, so that handlers that never return cannot use up the memory.
 const abandonedMax = 100
 
 // workers are the goroutines that run the handlers of one Receive.

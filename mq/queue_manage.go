@@ -35,8 +35,8 @@ type QueueInfo struct {
 	// Receivers counts the running calls of Receive and Messages. A killed one counts until its session ends.
 	Receivers int
 
-	// Ready messages wait for a receiver. Until one has come to them, that includes duplicates, and messages that will
-	// wait behind their key.
+	// Ready messages wait for a receiver. The count includes duplicates and messages that will be blocked by their key,
+	// until a fetch reaches them.
 	Ready int64
 	// Locked messages are being handled, or were fetched ahead.
 	Locked int64
@@ -60,7 +60,7 @@ type QueueInfo struct {
 	Oldest time.Duration
 	// Estimated reports that the brokers have not yet read all of a long backlog. Later calls catch up.
 	Estimated bool
-	// Err says why the counts lack a part, or is nil.
+	// Err says why the counts are incomplete, or is nil.
 	Err error
 }
 
@@ -102,7 +102,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	return infos[0], q.failed("count", cmp.Or(infos[0].Err, err))
 }
 
-// asConfigured returns the queue for a request that fills in what the cluster does not know yet.
+// asConfigured describes the queue by its local configuration, which brokers use where they have none stored.
 func (q *Queue) asConfigured() queueadmin.Queue {
 	return queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: q.topics[:1], DeadLetters: q.cfg.DeadLetters, Assumed: (*share.Filter)(&q.cfg.Filter)}
 }
@@ -137,8 +137,9 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 	return infos, err
 }
 
-// manage calls attempt with the present brokers until it succeeds or fails for good. what names the feature. If the
-// attempt only reads, the first one is brief: a broker that is cut off has resigned, and is not needed.
+// manage calls attempt with the current brokers until it succeeds or fails permanently. what names the feature in
+// errors. Read-only callers set brief, which shortens the first attempt's timeout: a broker that is cut off has
+// resigned, so its response is not needed.
 func (c *Client) manage(ctx context.Context, what string, brief bool, attempt func(context.Context, *queueadmin.Cluster) error) error {
 	return c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
@@ -176,7 +177,7 @@ func manageError(what string, err error) error {
 	}
 }
 
-// everywhere has all brokers do their parts of an operation, until none is missing in one attempt. It returns that
+// everywhere sends an operation to all brokers, and retries until one attempt covers every partition. It returns that
 // attempt's result, and how many messages all attempts have changed.
 func (q *Queue) everywhere(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) (r *queueadmin.Result, changed int64, _ error) {
 	if q.producer.isClosed() {
@@ -196,7 +197,7 @@ func (q *Queue) everywhere(ctx context.Context, what string, op queueadmin.Op, q
 	return r, changed, err
 }
 
-// atCoordinator has the coordinator of a group do an operation.
+// atCoordinator sends an operation to the coordinator of a group.
 func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queueadmin.Op, queue queueadmin.Queue) (r queueadmin.Result, _ error) {
 	k := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
 	err := k.do(ctx, (&queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}).Message(), func(resp kmsg.Response) error {
@@ -210,8 +211,8 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queuea
 	return r, err
 }
 
-// lookUp returns the queue with the topics that the cluster knows it by. If there are none, they are those of its
-// configuration, and known is false.
+// lookUp returns the queue with the topics that the cluster has stored for it. If the cluster has none, lookUp uses the
+// topics of the local configuration, and known is false.
 func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue, known bool, _ error) {
 	queue = q.asConfigured()
 	r, _, err := q.everywhere(ctx, what, queueadmin.Describe, queueadmin.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
@@ -243,7 +244,7 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 	}
 	total := int64(0)
 	queue.Unused = users.Unused
-	for _, op := range []queueadmin.Op{queueadmin.PurgeDelayed, queueadmin.Purge} { // a message that becomes due meets the second
+	for _, op := range []queueadmin.Op{queueadmin.PurgeDelayed, queueadmin.Purge} { // Purge catches a message that becomes due meanwhile
 		if err == nil {
 			var n int64
 			_, n, err = q.everywhere(ctx, what, op, queue)
@@ -291,7 +292,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if _, _, err := q.everywhere(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
 		return nil, err
 	}
-	// The group goes last, since a repeated call finds the topics by it.
+	// The group is deleted last, because a repeated call needs it to find the topics.
 	for _, topic := range users.Unused {
 		if base, ok := strings.CutSuffix(topic, relay.RepliesSuffix); ok && slices.Contains(users.Used, base) && !slices.Contains(queue.Topics, topic) {
 			continue
@@ -413,8 +414,9 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 }
 
 // CancelDelayed cancels delayed messages of the queue by their ListedMessage.Ref, and returns how many were still
-// waiting. They never reach their topic, and so no other queue on it either. After a failure of a broker the number
-// may be too low. Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// waiting. They never reach their topic, so no other queue on the topic gets them either. After a failure of a broker
+// the number may be too low. Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for
+// Client.Queues.
 func (q *Queue) CancelDelayed(ctx context.Context, refs ...string) (int, error) {
 	const what = "cancelling delayed messages"
 	var queue queueadmin.Queue

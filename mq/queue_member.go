@@ -20,6 +20,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A receiver must stay in its share group to be assigned partitions, and a client may have thousands of idle receivers.
+// A member's heartbeats come either from its own goroutine or from the client's renewals, never from both.
+//
+//  1. run joins the group, and routes each assigned partition to the session with its leader.
+//  2. Once the member has applied a whole response, run passes the member to renewals and returns.
+//  3. If a renewal is not granted, run starts again. When the receiver stops, the member leaves the group.
+
 // shareMember is a member of a share group that subscribes to the topic of one priority.
 type shareMember struct {
 	r           *receiver
@@ -28,7 +35,7 @@ type shareMember struct {
 	class       transport.Class
 	coordinator groupClient
 	epoch       int32  // belongs to run
-	stamp       uint64 // likewise: the share.Agreement.Stamp of the last heartbeat, if the member has acted on all of that
+	stamp       uint64 // belongs to run: the last heartbeat's share.Agreement.Stamp, or 0 if that agreement is not fully applied
 
 	assigned []share.Part
 	sessions map[int32]*shareSession
@@ -302,7 +309,7 @@ func (c *Client) renew(ctx context.Context, coordinator string, list []share.Ren
 	return share.ParseRenewed(renewed, len(list))
 }
 
-// setClock records the time that a coordinator has just told.
+// setClock records the time that a coordinator has just reported.
 func (r *receiver) setClock(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -148,7 +148,7 @@ func Reject(err error) error {
 	return &verdictError{err: err, reject: true}
 }
 
-// judge decides what follows a failure of the n-th delivery. first and most are RetryBackoff and RetryBackoffMax.
+// judge decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.
 func judge(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
 	if v, ok := errors.AsType[*verdictError](failure); ok {
 		return v.reject, v.wait
@@ -184,7 +184,7 @@ func (m *Message) appendWait(headers []Header) []Header {
 	return append(headers, Header{delay.HeaderWait, delay.WaitText(at - time.Now().UnixMilli())}, numberHeader(delay.HeaderAt, at))
 }
 
-// messageBytesMax bounds a message as a batch of its own. It is the default of ProducerConfig.BatchBytesMax.
+// messageBytesMax bounds the size of a batch that holds one message. It is the default of ProducerConfig.BatchBytesMax.
 const messageBytesMax = 1_000_000
 
 func checkMessageSize(r *Record) error {
@@ -333,7 +333,7 @@ func (q *Queue) checkStagedDelays(ctx context.Context) error {
 	for id := range q.c.cluster.View().Brokers {
 		g.Go(func() error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			if err == nil && !configs.combinesWishes() { // both came in one release
+			if err == nil && !configs.combinesWishes() { // both features came in one release
 				return unsupported("Message.Delay and Message.DeliverAt in a transaction")
 			}
 			return nil
@@ -375,7 +375,7 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
 	}
 	q.c.warnOfUnit("Message.TTL", m.TTL)
-	if m.Delay < time.Microsecond { // a longer one may be what is left until some time
+	if m.Delay < time.Microsecond { // a longer delay may be the result of time.Until
 		q.c.warnOfUnit("Message.Delay", m.Delay)
 	}
 	return m.record(q.topics[m.Priority])

@@ -10,10 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A receiver fetches in one of two ways. While its handlers are quick, each session keeps its share of what share.Pace
-// allows waiting for them. While they are slow, or not measured yet, the sessions fetch for idle handlers only, and
-// take turns in that. An idle receiver waits at every broker, so it can get more than it has handlers for; it gives the
-// surplus back, which uses up no delivery. A receiver with QueueConfig.Credit always fetches in the second way.
+// A receiver must keep its handlers busy without locking messages that other receivers could handle sooner. It fetches
+// in one of two ways. While its handlers are quick, share.Pace says how many messages to prefetch, and the sessions
+// divide that number. While the handlers are slow or not yet measured, the sessions take turns to fetch for idle
+// handlers only. A receiver with QueueConfig.Credit always fetches in the second way.
+//
+// An idle receiver has a fetch waiting at every broker, so it can get more messages than it has handlers. It releases
+// the surplus, which uses up no delivery.
 
 // fetchedWaitMax bounds how long a message waits for a handler within an explicit QueueConfig.InFlightMax.
 const fetchedWaitMax = 20 * time.Second
@@ -40,10 +43,12 @@ func (r *receiver) aheadLocked() int {
 	return ahead
 }
 
-// Grant lets each receiver of this Queue hand out messages only until it has handed out total of them since its start,
-// and fetch no more than that. It is for a program that passes messages on, and learns only over time how many it can
-// place. The last call counts, also for later receivers; what was fetched beyond a lowered total goes back within
-// 200 ms, uncounted. Grant does not block. Its only error is that QueueConfig.Credit, which still applies, is not set.
+// Grant limits each receiver of this Queue to fetching and handing out total messages, counted from the receiver's
+// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The last call
+// applies, also to later receivers. Messages fetched beyond a lowered total are released within 200 ms, without using
+// up a delivery.
+//
+// Grant does not block. It fails only if QueueConfig.Credit is not set; that limit still applies.
 func (q *Queue) Grant(total int64) error {
 	if q.cfg.Credit == 0 {
 		return errors.New("mq: Grant needs QueueConfig.Credit")
@@ -108,7 +113,11 @@ func (s *shareSession) budgetLocked() int {
 	if r.alone.on {
 		return btoi(s.asksAloneLocked())
 	}
-	if s.conn == nil || s.fetch != nil || s.paused || s.lazy || r.stalled || len(s.wanted)+len(s.known) == 0 || r.stopped() {
+suspended := s.paused || s.lazy || r.stalled
+cannotSend := s.conn == nil || s.fetch != nil
+nothingToFetch := len(s.wanted)+len(s.known) == 0
+blocked := cannotSend || suspended
+	if blocked || nothingToFetch || r.stopped() {
 		return 0
 	}
 	if r.q.cfg.WaitMax < 0 && r.q.granted.Load() < math.MaxInt64 && !s.polledLocked() {
@@ -164,7 +173,8 @@ func (s *shareSession) planLocked() int {
 // The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
 func (s *shareSession) gatherLocked(took time.Duration) {
 	wait := s.r.pace.Gather(took.Microseconds())
-	if wait == 0 || s.r.q.cfg.InFlightMax > 0 || !s.r.vivarium || s.r.alone.on || awaited(s.verdicts) {
+neverGathers := s.r.q.cfg.InFlightMax > 0 || !s.r.vivarium || s.r.alone.on
+	if wait == 0 || neverGathers || awaited(s.verdicts) {
 		return
 	}
 	var timer *time.Timer
@@ -196,8 +206,8 @@ func (s *shareSession) passTurnLocked() {
 	}
 }
 
-// askedLocked reports whether a receiver with slow handlers is about to learn if this priority has messages. It
-// chooses among the priorities only when it knows that of all, so that each gets its turns.
+// askedLocked reports whether a receiver with slow handlers is about to learn if this priority has messages. It chooses
+// among the priorities only when it has learned this for all of them, so that each priority gets its turns.
 func (m *shareMember) askedLocked() bool {
 	if m.r.aheadLocked() > 0 {
 		return false
@@ -216,7 +226,11 @@ func (s *shareSession) unwantedFetchLocked() bool {
 	if s.fetch.cut || !s.r.vivarium || s.r.alone.asked == s {
 		return false
 	}
-	return s.r.stopped() || s.r.alone.on || s.turn < s.r.poll.from || (s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0)
+predatesPoll := s.turn < s.r.poll.from
+if s.r.stopped() || s.r.alone.on || predatesPoll {
+return true
+}
+return s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0
 }
 
 // giveBackLocked runs at each tick. It releases the newest messages that no handler will take soon, once they have
@@ -248,11 +262,11 @@ func (s *shareSession) giveBackLocked() {
 // hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue.
 var ErrNoMessage = errors.New("mq: the queue has no message ready")
 
-// poll is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session has to report it for a
-// fetch that was sent after the wait, or a message that was sent before might be missed.
+// poll is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session must get an empty response
+// to a fetch that it sent after the wait. An earlier fetch could miss a message that was sent during the wait.
 type poll struct {
 	timer *time.Timer // runs during the wait
-	from  int         // the first number of a fetch that counts; 0 until the wait is over
+	from  int         // the number of the first fetch that counts; 0 until the wait is over
 }
 
 // emptyLocked starts or continues the poll of a loop that finds no message, and reports whether the poll has ended.
@@ -298,7 +312,8 @@ func (m *shareMember) emptyLocked() bool {
 			return false
 		}
 	}
-	return m.refused || (len(m.ready) == 0 && len(m.assigned) > 0 && m.unrouted == nil)
+fullyRouted := len(m.assigned) > 0 && m.unrouted == nil
+	return m.refused || (len(m.ready) == 0 && fullyRouted)
 }
 
 // polledLocked reports whether a poll waits for this session.
@@ -313,8 +328,9 @@ func (s *shareSession) polledLocked() bool { return s.emptyIn < s.r.poll.from }
 type isolation struct {
 	on    bool
 	since time.Time
-	// able is when the receiver last had a suspect or an idle handler. If that is long ago it is stuck, and leaves the
-	// turn to the Client's other receivers until a handler asks for a message.
+	// able is when the receiver last had a suspect or an idle handler. After companyWaitMax without either, the
+	// receiver is stuck. It then lets the Client's other receivers isolate, until one of its handlers asks for a
+	// message.
 	able  time.Time
 	stuck bool
 	asked *shareSession // its fetch of a suspect is in flight
@@ -335,13 +351,16 @@ func (r *receiver) yieldsToSuspects() bool {
 	return since != nil && time.Since(*since) < othersPauseMax
 }
 
-// isolateLocked begins, continues or ends the isolation, after anything that it may have waited for.
+// isolateLocked begins, continues or ends the isolation. It is called after every event for which the isolation may
+// wait.
 func (r *receiver) isolateLocked() {
 	a, now := &r.alone, time.Now()
 	if a.lease != nil || r.idle > 0 {
 		a.able = now
 	}
-	if l := a.lease; l != nil && l.state >= leaseJudged && len(l.s.verdicts) == 0 && l.s.ack == nil {
+l := a.lease
+judged := l != nil && l.state >= leaseJudged
+if judged && len(l.s.verdicts) == 0 && l.s.ack == nil {
 		a.lease = nil
 	}
 	if a.lease != nil || a.asked != nil {
@@ -399,8 +418,12 @@ func (s *shareSession) asksAloneLocked() bool {
 	r, a := s.r, &s.r.alone
 	waited := time.Since(a.since)
 	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
-	quiet := (r.idle == r.pace.Handlers && r.handed == 0 && !others) || (r.idle > 0 && waited >= companyWaitMax)
-	return quiet && a.lease == nil && a.asked == nil && s.conn != nil && s.fetch == nil && !s.paused && !r.stopped() && r.suspiciousLocked() == s
+allIdle := r.idle == r.pace.Handlers && r.handed == 0 && !others
+waitedEnough := r.idle > 0 && waited >= companyWaitMax
+	quiet := allIdle || waitedEnough
+ready := quiet && a.lease == nil && a.asked == nil
+canFetch := s.conn != nil && s.fetch == nil && !s.paused
+	return ready && canFetch && !r.stopped() && r.suspiciousLocked() == s
 }
 
 // modeLocked returns the mode of the fetch that the session is about to send.

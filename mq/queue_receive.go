@@ -129,8 +129,8 @@ type receiver struct {
 	wg                sync.WaitGroup
 	stopping          chan struct{} // closed when no more verdicts come
 	stop              func() error
-	// These are set before stopping is closed: the receiver was stopped, as opposed to a loop that was left; handlers
-	// are still running.
+	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
+	// Messages. abandoned is true if handlers are still running.
 	wasStopped, abandoned     bool
 	topicsAgain, lettersAgain redeclarer
 
@@ -140,7 +140,8 @@ type receiver struct {
 	unsettled []error
 	turns     share.Turns
 	clock     brokerClock
-	// stalled is set when fetched messages were released because no handler took them. Fetching stops until one asks.
+	// stalled is set when fetched messages were released because no handler took them. Fetching stops until a handler
+	// asks for a message.
 	stalled    bool
 	idle       int   // goroutines that wait for a message
 	handed     int   // leases in leaseHanded
@@ -153,7 +154,7 @@ type receiver struct {
 	started    time.Time // the origin of pace's clock
 }
 
-// receive starts a receiver from which so many goroutines take messages. It returns nil, nil if ctx has ended.
+// receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
 func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
 	if q.open.Err() != nil {
@@ -246,7 +247,8 @@ func (r *receiver) watch() {
 func (r *receiver) settlingLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			if awaited(s.verdicts) || (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts)) {
+inFlight := (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts))
+			if awaited(s.verdicts) || inFlight {
 				return true
 			}
 		}

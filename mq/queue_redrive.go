@@ -24,6 +24,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// Dead letters stay in their topic, so a queue must record which of them it has resent or dropped. These marks
+// (share.Redriven) are the committed offset and metadata of a consumer group. A letter without a mark is open. A resent
+// letter is marked only after its topic has accepted it, so a crash can repeat a letter but not lose one.
+//
+// For each partition, a redriver reads a batch of open letters, resends or drops them, and saves the marks.
+
 const (
 	// redriveBytes is roughly how much Redrive sends between two commits.
 	redriveBytes = 1 << 20
@@ -32,7 +38,8 @@ const (
 	// metadataBytesMax is the default bound on the metadata of an offset. It holds for a queue's marks on Apache Kafka
 	// and earlier releases.
 	metadataBytesMax = 4096
-	// spareBytes is how much of the bound chosen letters must leave free, so that Redrive can go on.
+	// spareBytes is how much metadata RedriveLetters and DropLetters must leave free, so that Redrive can still save
+	// its progress.
 	spareBytes = 596
 )
 
@@ -55,8 +62,9 @@ func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error)
 	return n, q.failed("redrive", err)
 }
 
-// DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many were
-// not before. The queue no longer lists, counts or redrives them. They stay in their topic until its retention ends.
+// DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many of them
+// were still open. The queue no longer lists, counts or redrives them. They stay in their topic until its retention
+// ends.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
 // be split into more than about 8,000 runs, or 800 on Apache Kafka.
@@ -168,8 +176,8 @@ type keptCommit struct{ kmsg.OffsetCommitRequest }
 
 func (r *keptCommit) SetVersion(v int16) { r.Version = min(v, 4) }
 
-// save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Our brokers join them with
-// what concurrent calls have stored.
+// save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Vivarium brokers merge the marks
+// with those that concurrent calls have stored.
 func (d *redriver) save(caller context.Context) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(caller))
 	defer cancel()
@@ -221,7 +229,7 @@ type redriver struct {
 	done    share.Redriven
 	sent    int   // or dropped
 	refusal error // about the first letter that its topic has refused
-	// marksBytesMax bounds done as metadata. It is 0 until the first save.
+	// marksBytesMax limits the encoded size of done. It is 0 until the first save.
 	marksBytesMax int
 }
 
@@ -240,7 +248,7 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 		return nil
 	}
 	d.end = min(d.end, chosen[len(chosen)-1]+1)
-	from := int64(0) // the queue has no other open letter from here on, so the records between them count as dealt with
+	from := int64(0) // the offset after the previous open letter; a mark covers the records from here on
 	return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
 		var picked []*Record
 		var marks share.Redriven
@@ -277,8 +285,8 @@ func (d *redriver) settle(ctx context.Context, letters []*Record, marks *share.R
 	return d.save(ctx)
 }
 
-// scan passes the queue's open letters to take, some at a time with the offsets between which they were found, until
-// take returns false or an error.
+// scan passes the queue's open letters to take in batches, each with the range of offsets that was read for it. It
+// stops when take returns false or an error.
 func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (bool, error)) error {
 	at := d.done.Next(0)
 	if at >= d.end {
@@ -345,8 +353,8 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 	return letters, ctx.Err()
 }
 
-// resend sends letters, and saves marks without the offsets of those that do not arrive. It passes over letters that
-// lack their message.
+// resend sends letters, removes the failed ones from marks, and saves the marks. It skips letters whose message was
+// already gone when they were written.
 func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.Redriven) (failure error) {
 	letters = slices.DeleteFunc(slices.Clone(letters), func(r *Record) bool { return headerText(r, share.LetterReason) == share.ReasonGone })
 	records := make([]*Record, len(letters))
@@ -373,7 +381,8 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 	return oneLine(failure, d.save(ctx))
 }
 
-// sendEach sends records in order, and returns the outcome of each. One beyond bytesMax goes through sendAnySize.
+// sendEach sends records in order, and returns the outcome of each. A record larger than bytesMax goes through
+// sendAnySize.
 func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int) []error {
 	outcomes, errs := make([]chan error, len(records)), make([]error, len(records))
 	for i, r := range records {
@@ -395,7 +404,7 @@ func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int
 		default:
 			errs[i] = unknownOutcome(ctx.Err())
 		}
-		if errors.Is(errs[i], ErrMessageTooLarge) && batch.HeaderLen+recordSizeBound(r) <= bytesMax { // its topic takes less
+		if errors.Is(errs[i], ErrMessageTooLarge) && batch.HeaderLen+recordSizeBound(r) <= bytesMax { // its topic has a lower limit
 			errs[i] = p.sendAnySize(ctx, r)
 		}
 	}
@@ -468,10 +477,18 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	}
 	defer c.Close()
 	for r, err := range c.Records(ctx) {
-		if errors.Is(err, ErrNoOffset) || (err == nil && (r.Offset != at || (letter.Value != nil && !bytes.Equal(r.Value, letter.Value)))) {
+if errors.Is(err, ErrNoOffset) {
+return letter, nil
+}
+if err != nil {
+return r, err
+}
+
+valueDiffers := letter.Value != nil && !bytes.Equal(r.Value, letter.Value)
+if r.Offset != at || valueDiffers {
 			return letter, nil
 		}
-		return r, err
+		return r, nil
 	}
 	return nil, ctx.Err()
 }

@@ -24,11 +24,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A stored request is an ordinary message with a reply address. The client reads from that address before it sends the
+// first request, so it misses no reply.
+//
+//  1. The client opens one inbox per topic, which reads a random partition of the reply topic from its end.
+//  2. A request carries that partition, the inbox's random name and a request id.
+//  3. A responder writes a reply or a rejection to the partition, and the inbox passes it to the waiting caller.
+//  4. The request fails once every running queue whose filter matches has rejected it.
+
 const (
 	// headerReplyID identifies the request that a reply belongs to.
 	headerReplyID = share.HeaderPrefix + "reply.id"
-	// headerRejected takes its place in a rejection, which clients of earlier releases therefore pass over. The key of
-	// that record is the name of the queue, and its value the reason.
+	// headerRejected replaces headerReplyID in a rejection, which clients of earlier releases therefore ignore. The key
+	// of that record is the name of the queue, and its value the reason.
 	headerRejected = share.HeaderPrefix + "reply.rejected"
 )
 
@@ -56,7 +64,7 @@ var errNotRequest = errors.New("the message was not sent with Request")
 //   - ctx's, joined with either of those; ErrClosed; those of Producer.Send.
 func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
 	w := newRequester()
-	if _, known := c.inboxes.Load(topic); !known { // or the client would forget a missing topic before it is named below
+	if _, known := c.inboxes.Load(topic); !known { // track the topic, so that c.missing below can report it
 		tracked, untrack := context.WithCancel(context.Background())
 		defer untrack()
 		c.cluster.Track(tracked, false, nil, topic)
@@ -217,7 +225,8 @@ type inbox struct {
 	again    redeclarer
 	lookups  singleflight.Group // of the topic's responders
 	requesters
-	// requesters.mu guards these: the calls that use the inbox, and whether it has ended for lack of a topic.
+	// requesters.mu guards these fields. uses counts the running calls. retired is set when the inbox has ended because
+	// a topic was deleted.
 	uses    int
 	retired bool
 }
@@ -261,7 +270,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 }
 
 // checkRequestTopic returns an error if the brokers say for responderGrace that a topic does not exist. It leaves other
-// failures to the producer, and also a topic that a queue of this client may be about to create.
+// failures to the producer. It also returns nil if a queue of this client may be about to create the topic.
 func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	if err := checkTopicNames(topic); err != nil {
 		return err
@@ -386,7 +395,8 @@ func (in *inbox) run() {
 	}
 }
 
-// noteRejection reports whether it is a queue's first rejection of a request that still waits for its first reply.
+// noteRejection records a queue's rejection of a request that still waits for its first reply. It reports whether the
+// rejection is new.
 func (in *inbox) noteRejection(id uint64, queue, reason string) bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -434,7 +444,7 @@ func encodedHeaders(headers []Header) batch.Headers {
 }
 
 // responders returns the share groups that have a member on a topic, as far as the client may see them, with their
-// filters. A group whose settings it may not read wants all.
+// filters. If the client may not read a group's settings, the group gets a filter that matches everything.
 func (c *Client) responders(ctx context.Context, topic string) (map[string]share.Filter, error) {
 	found := map[string]share.Filter{}
 	err := c.retry(ctx, func() error {
@@ -451,7 +461,7 @@ func (c *Client) responders(ctx context.Context, topic string) (map[string]share
 	return found, err
 }
 
-// addResponders adds those that one broker coordinates.
+// addResponders adds to found the responding groups that one broker coordinates.
 func (c *Client) addResponders(ctx context.Context, broker int32, topic string, found map[string]share.Filter) error {
 	resp, err := c.cluster.Request(ctx, broker, transport.QuickClass, &kmsg.ListGroupsRequest{TypesFilter: []string{"share"}, StatesFilter: []string{"Stable"}}, 0)
 	if err != nil {

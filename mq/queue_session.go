@@ -16,6 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A broker ties its locks to a share session, whose requests carry consecutive epochs. Client and broker must agree on
+// which locks the session holds, so after a failure the client drops them all and starts a new session.
+//
+//  1. serve opens a link, and the first fetch opens the session with epoch 0.
+//  2. After each event, nextLocked chooses a fetch, an acknowledgement or nothing. Verdicts travel with either.
+//  3. Each tick renews or expires locks, and releases surplus messages.
+//  4. When the receiver stops, closeLocked releases the held messages and closes the session with epoch -1.
+
 const (
 	// sessionTick is how often a session checks its locks.
 	sessionTick = 100 * time.Millisecond
@@ -50,7 +58,7 @@ type shareSession struct {
 	emptyIn              int           // the turn of its last fetch that found nothing
 	notices              bool          // the broker sends share.NoticeTag
 	suspects             bool          // the broker has reported suspects
-	mode                 share.Mode    // that of the broker's session
+	mode                 share.Mode    // the mode that the broker has for this session
 	trouble, partTrouble retry.Lasting // failures of the session, and of its partitions
 	verdicts             []verdict
 	lock                 time.Duration
@@ -77,9 +85,9 @@ type shareCall struct {
 	key, version int16
 	verdicts     []verdict
 	records      int
-	wait         time.Duration // that a fetch asks for
+	wait         time.Duration // how long the broker may hold a fetch
 	opens        bool          // the session's first fetch
-	cut          bool          // a fetch that an acknowledgement has followed
+	cut          bool          // an acknowledgement was sent behind this fetch, to end its wait
 	sent         time.Time
 }
 
@@ -212,11 +220,14 @@ func (s *shareSession) sendLocked() {
 
 // idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
 func (s *shareSession) idleLocked() bool {
-	return s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.cut && s.ack == nil && len(s.held)+len(s.m.ready)+s.r.handed == 0 &&
-		!s.paused && !s.lazy && !s.suspects && !s.r.stalled && !s.r.alone.on
+longPolling := s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.cut
+hasWork := s.ack != nil || len(s.held)+len(s.m.ready)+s.r.handed != 0
+suspended := s.paused || s.lazy || s.r.stalled
+needsTick := suspended || s.suspects || s.r.alone.on
+return longPolling && !hasWork && !needsTick
 }
 
-// keepTimeLocked starts the ticker when the session has work again. The first tick without any stops it.
+// keepTimeLocked starts the ticker when the session has work again. The first tick without work stops it.
 func (s *shareSession) keepTimeLocked() {
 	if !s.ticking && !s.idleLocked() {
 		s.ticking = true
@@ -241,7 +252,7 @@ func (s *shareSession) tick() {
 	if s.idleLocked() {
 		s.ticking = false
 		s.ticker.Stop()
-	} else if s.r.handed > 0 { // with busy handlers, the others may have to end their polls
+	} else if s.r.handed > 0 { // handlers are busy, so idle sessions may have to end their long polls
 		s.r.wakeIdleLocked()
 	}
 	now := time.Now()
@@ -255,7 +266,7 @@ func (s *shareSession) tick() {
 	}
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
 	s.paused, s.lazy = false, false
-	if len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // they may have waited long enough for higher priorities
+	if len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // handlers may have waited long enough for higher priorities
 		s.r.changed.Broadcast()
 	}
 }
@@ -271,11 +282,15 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	budget, moved := s.planLocked(), !slices.Equal(s.wanted, s.known)
 	fetch := budget > 0
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
-	piggyback := fetch && !moved && (!awaited(s.verdicts) || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
+plainFetch := fetch && !moved
+mayCarry := plainFetch && (!awaited(s.verdicts) || s.promptLocked())
+	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
+needsAck := len(s.verdicts) > 0 && !piggyback
+keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
 	switch {
-	case s.ack == nil && ((len(s.verdicts) > 0 && !piggyback) || (s.fetch != nil && (moved || s.unwantedFetchLocked()))):
+	case s.ack == nil && (needsAck || (s.fetch != nil && (moved || s.unwantedFetchLocked()))):
 		return s.acknowledgeLocked(s.nextEpoch()), false
-	case fetch && (piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0): // or the fetch would overtake a release
+	case fetch && keepsOrder: // or the fetch would overtake a release
 		return s.fetchLocked(budget, piggyback), false
 	}
 	return nil, false
@@ -292,7 +307,8 @@ func (s *shareSession) promptLocked() bool { return s.r.vivarium && !s.expecting
 // closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.held {
-		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || (l.state == leaseHanded && s.r.wasStopped)}
+interrupted := l.state == leaseHanded && s.r.wasStopped
+		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || interrupted}
 		if l.state == leaseHanded && s.r.abandoned && s.r.q.cfg.DurableLocks { // its handler is still running
 			remark.Wait = millisUp(s.lock)
 		}
