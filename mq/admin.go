@@ -231,7 +231,7 @@ func (c *Client) awaitTopics(ctx context.Context, names []string) error {
 	return c.awaitLeaders(ctx, names, func(TopicPartition) bool { return true })
 }
 
-// awaitLeaders waits until the cluster shows leaders for the topics' partitions that matters selects.
+// awaitLeaders waits until the cluster shows leaders for those partitions of the topics for which matters returns true.
 func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(TopicPartition) bool) error {
 	if len(names) == 0 {
 		return nil

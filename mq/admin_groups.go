@@ -130,7 +130,9 @@ func (k *groupClient) delete(ctx context.Context) error {
 		if lost != nil && errors.Is(err, ErrGroupIDNotFound) {
 			return nil // deleted by the attempt whose response was lost
 		}
-		if _, answered := errors.AsType[Error](err); err != nil && transport.WasSent(err) && (!answered || errors.Is(err, ErrUnknownOutcome)) {
+_, responded := errors.AsType[Error](err)
+inDoubt := !responded || errors.Is(err, ErrUnknownOutcome)
+if err != nil && transport.WasSent(err) && inDoubt {
 			lost = err
 		}
 		return err

@@ -14,8 +14,8 @@ import (
 )
 
 // RemoveNode takes a node, alive or dead, out of a cluster of nodes, and returns when that is done: its partitions move
-// to the others, then its vote goes, and the node stops with ErrNodeRemoved. A partition gets fewer replicas if too few
-// nodes remain. It needs the right to alter the cluster.
+// to the others, then it loses its vote, and the node stops with ErrNodeRemoved. A partition gets fewer replicas if too
+// few nodes remain. It needs the right to alter the cluster.
 //
 // Once begun, a removal goes on by itself, also after ctx has ended or any node was killed, and cannot be cancelled.
 // Calling again waits for it. If ctx ends first, the error says what is left to do.
@@ -78,7 +78,7 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 			moves[tp] = plan[tp]
 		}
 		err := c.Reassign(ctx, moves)
-		for ; errors.Is(err, ErrUnknownOutcome) || errors.Is(err, ErrNotController); err = c.Reassign(ctx, moves) { // it may be repeated
+		for ; errors.Is(err, ErrUnknownOutcome) || errors.Is(err, ErrNotController); err = c.Reassign(ctx, moves) { // Reassign is safe to repeat
 			if err := c.sleep(ctx, drainPeriod); err != nil {
 				return moved, &OpError{Op: "spread partitions", Err: err}
 			}

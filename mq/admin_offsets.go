@@ -144,9 +144,9 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 	return failed
 }
 
-// eachLeader calls ask with each leader's partitions of the topic, restricted to only unless that is nil, and retries
-// after temporary errors, so ask must be idempotent. It fails if the topic is recreated meanwhile. A leaderless
-// partition does not delay the others, and is awaited for the request timeout.
+// eachLeader calls ask with each leader's partitions of the topic. If only is not nil, it limits the partitions.
+// eachLeader retries after temporary errors, so ask must be idempotent. It fails if the topic is recreated meanwhile. A
+// leaderless partition does not delay the others, and is awaited for the request timeout.
 func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask func(leader int32, partitions []int32) error) error {
 	var unknown, leaderless time.Time
 	var id [16]byte
@@ -204,7 +204,8 @@ func firstFinal(errs []error) error {
 	return oneLine(errs...)
 }
 
-// leadersOf groups a topic's partitions by leader, restricted to only unless that is nil. missing names the leaderless.
+// leadersOf groups a topic's partitions by leader. If only is not nil, it limits the partitions. missing names those
+// without a leader.
 func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missing, err error) {
 	leaders = make(map[int32][]int32)
 	unknown := slices.Clone(only)

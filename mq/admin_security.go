@@ -239,7 +239,7 @@ func appendChangeError(errs []error, op, subject string, code int16, detail *str
 	return errs
 }
 
-// queryController sends a read to the controller, as controllerChange does a write, so a client sees its own changes.
+// queryController sends a read to the controller, which also takes the writes, so that a client sees its own changes.
 func queryController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (result T, err error) {
 	err = c.retry(ctx, func() error {
 		c.cluster.Confirm(ctx)

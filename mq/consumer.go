@@ -29,10 +29,10 @@ type ConsumerConfig struct {
 	Topics []string
 	// Partitions maps each partition to its start: an offset, OffsetEarliest, OffsetLatest or OffsetCommitted.
 	Partitions map[TopicPartition]int64
-	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. The
-	// consumer commits that position at once, even without AutoCommitInterval, unless it has uncommitted records, so
-	// that a restart continues from there. A partition or topic that is created after the consumer is read from its
-	// start, even under ResetLatest.
+	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. Unless
+	// the consumer has uncommitted records, it commits that position at once, even without AutoCommitInterval, so that
+	// a restart continues from there. A partition or topic that is created after the consumer is read from its start,
+	// even under ResetLatest.
 	AutoOffsetReset Reset
 	// Isolation says whether records of open and aborted transactions are yielded.
 	Isolation Isolation
@@ -42,8 +42,8 @@ type ConsumerConfig struct {
 	Rack string
 	// AutoCommitInterval is how often the consumer calls Commit in the background. It also commits before partitions
 	// are revoked, and in Close. These commits exclude a record whose loop body was left by break or return; only an
-	// explicit Commit covers that. 0: off, and the caller must commit or use Handle; the log warns of one that never
-	// does.
+	// explicit Commit covers that. 0: off, and the caller must commit or use Handle; the log warns of a caller that
+	// never does.
 	AutoCommitInterval time.Duration
 
 	// GroupProtocol selects the rebalance protocol. 0: GroupProtocolAuto.
@@ -53,8 +53,8 @@ type ConsumerConfig struct {
 	// HeartbeatInterval is how often the member sends a heartbeat, and so how soon it learns of a rebalance. 0: 1 s, or
 	// a third of SessionTimeout if that is less.
 	HeartbeatInterval time.Duration
-	// RebalanceTimeout is how long the group waits for this member to rejoin in a rebalance. Half of it is how long a
-	// rebalance waits for the loop body that is running. 0: 60 s.
+	// RebalanceTimeout is how long the group waits for this member to rejoin in a rebalance. The member waits half of
+	// this time for a running loop body. 0: 60 s.
 	RebalanceTimeout time.Duration
 	// InstanceID makes this a static member (KIP-345): it may be away for a session timeout without a rebalance, and
 	// Close does not leave the group. Empty: a dynamic member.
@@ -84,7 +84,7 @@ type ConsumerConfig struct {
 	// BatchBytesMax bounds one batch after decompression. 0: 64 MiB.
 	BatchBytesMax int
 
-	// DisableHooks keeps this consumer's records from ClientConfig.OnHandle, as for one that only fills a cache.
+	// DisableHooks turns ClientConfig.OnHandle off for this consumer, for example because it only fills a cache.
 	DisableHooks bool
 }
 
@@ -104,7 +104,8 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 		return cfg, fmt.Errorf("mq: ConsumerConfig.Isolation: %d is neither ReadUncommitted nor ReadCommitted", cfg.Isolation)
 	}
 	for tp, offset := range cfg.Partitions {
-		if offset < 0 && offset != OffsetEarliest && offset != OffsetLatest && (offset != OffsetCommitted || cfg.Group == "") {
+noLogPosition := offset < 0 && offset != OffsetEarliest && offset != OffsetLatest
+		if noLogPosition && (offset != OffsetCommitted || cfg.Group == "") {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}
 	}
@@ -162,18 +163,18 @@ type Consumer struct {
 		revoking   bool // partitions are being revoked: transactions get no records
 		partitions map[TopicPartition]*consumerPartition
 		former     map[TopicPartition]*consumerPartition // revoked before their start offset was committed
-		topics     map[string]topicBegin                 // of the configuration, once seen
+		topics     map[string]topicBegin                 // the configured topics that the consumer has seen
 		fetchers   map[int32]*consumerFetcher
 		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		buffered   int                // bytes of chunks, those of the one being yielded included
 		errs       []error            // to be yielded
 		refused    time.Time          // when an authorization error was last reported
-		left       *consumerPartition // whose last loop body was left by break or return
+		left       *consumerPartition // the partition whose last loop body was left by break or return
 		leftNext   int64              // the offset after that record
 	}
 	txn        consumerTxn   // guarded by mu, too
 	committing chan struct{} // a lock: holds a value while no commit is in progress
-	callback   callback      // of the configuration's functions
+	callback   callback      // marks the goroutines that run the configuration's callbacks
 	reminder   commitReminder
 	end        ending
 }
@@ -379,11 +380,12 @@ func (cfg *ConsumerConfig) checkNames() error {
 // under ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer.
 // Prefetched records count, as do transaction markers and gaps left by compaction.
 //
-// A partition that the consumer has yet to begin counts from where it would start. A member without partitions, as
-// while it joins, reports those that no other member has settled on, from the group's committed offsets. So the result
-// is empty only if the topics do not exist, or if a stable group has given all their partitions to other members.
+// A partition that the consumer has yet to begin counts from where it would start. A member without partitions, such as
+// one that is still joining, reports the partitions that a stable group has not given to others, and counts from the
+// committed offsets. So the result is empty only if the topics do not exist, or if a stable group has given all their
+// partitions to other members.
 //
-// An error, as of Client.ListOffsets, comes with a partial result.
+// With an error, Lag returns a partial result. The errors are those of Client.ListOffsets.
 func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	if c.ctx.Err() != nil {
 		return nil, &OpError{Op: "lag", Err: ErrClosed}

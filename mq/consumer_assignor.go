@@ -13,7 +13,8 @@ import (
 // Assignor divides the partitions of a group's topics among its members (the "protocol" of a classic group). The
 // member that the broker elects leader runs it. It must be deterministic.
 type Assignor interface {
-	// Name identifies the assignor in the group. This package's have Kafka's names, "range" and "roundrobin".
+	// Name identifies the assignor in the group. The assignors of this package have Kafka's names, "range" and
+	// "roundrobin".
 	Name() string
 	// Assign returns the partitions of each member, by member id. partitions holds the number of partitions of each
 	// topic that exists; members are in order of their instance ids, or else of their ids.

@@ -18,9 +18,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A consumer commits from several goroutines: for the caller, on a timer, after a reset, and to keep offsets from
+// expiring. An older commit must never overtake a newer one, and offsets must not be committed in a later generation
+// than the one in which they were read. So every commit follows these steps:
+//
+//  1. Take Consumer.committing.
+//  2. Read the membership, and only then the offsets.
+//  3. Send the offsets, and record those that the coordinator has accepted.
+
 const (
-	// renewalsPerRetention is how often a consumer renews offsets within the time for which the coordinator keeps them,
-	// but at least every renewalMax and at most every renewalMin.
+	// renewalsPerRetention is how many times a consumer renews its offsets within the coordinator's retention. The
+	// period stays between renewalMin and renewalMax.
 	renewalsPerRetention   = 4
 	renewalMin, renewalMax = 100 * time.Millisecond, time.Hour
 	// retentionAssumed stands in for a retention that the coordinator does not report. Apache Kafka allows no less.
@@ -185,8 +193,8 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 }
 
 // keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start
-// offsets as soon as a reset has found them, and the offsets that would expire. It renews those as soon as it has the
-// partitions, since the consumer may not live for a whole interval.
+// offsets as soon as a reset has found them, and the offsets that would expire. It renews the latter as soon as it has
+// the partitions, since the consumer may not live for a whole interval.
 func (c *Consumer) keepCommits() {
 	auto := time.Tick(c.cfg.AutoCommitInterval) // nil without an interval
 	r := renewal{succeeded: time.Now()}
@@ -228,8 +236,8 @@ func (c *Consumer) startsCommitted(err error) {
 	}
 }
 
-// renewal is the state of keepCommits for offsets that expire although the consumer runs: those of a consumer that is
-// no member of its group, and before Kafka 2.1 all.
+// renewal is the state of keepCommits for offsets that expire although the consumer runs. That happens if the consumer
+// is not a member of its group, and always before Kafka 2.1.
 type renewal struct {
 	due      <-chan time.Time
 	seen     map[TopicPartition]CommittedOffset // what the group had last time; nil: unknown
@@ -248,8 +256,9 @@ func (k *groupClient) offsetRetention() time.Duration {
 	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
 }
 
-// lapsed reports whether renewals have stopped for so long that an offset may have expired. The last one may have
-// passed over an offset that was a period old. Offsets expire by the wall clock, also while this machine sleeps.
+// lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
+// period, because the last renewal skipped recently committed offsets. Offsets expire by the wall clock, also while
+// this machine sleeps.
 func (r *renewal) lapsed(retention time.Duration) bool {
 	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
 }
@@ -284,10 +293,10 @@ func (c *Consumer) renew(r *renewal) {
 	r.due = time.After(wait)
 }
 
-// recommit commits once more what the group has stored, and returns that. It takes the offsets from the coordinator so
-// as not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
-// unknown outcome. It skips offsets that differ from r.seen, which are recent. It restores a missing offset only if
-// that may have expired; otherwise somebody has deleted it.
+// recommit commits the group's stored offsets again, and returns them. It takes the offsets from the coordinator so as
+// not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
+// unknown outcome. It skips offsets that differ from r.seen, which are recent. It restores a missing offset only if the
+// offset may have expired; otherwise somebody has deleted it.
 func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition]CommittedOffset, error) {
 	select {
 	case <-c.committing:

@@ -20,7 +20,7 @@ type groupClient struct {
 	group        string
 	transactions bool // group is a TransactionalID
 	class        transport.Class
-	// expiresOffsets: the coordinator lets offsets expire even while members subscribe to the topic.
+	// expiresOffsets: is set if the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
 	// retention is the time.Duration for which the coordinator keeps offsets, or 0 if it has not said so.
 	retention atomic.Int64
@@ -33,7 +33,8 @@ type groupClient struct {
 	}
 }
 
-// coordinatorCheckPeriod is how often a client asks other brokers who the coordinator is, while that holds a request.
+// coordinatorCheckPeriod is how often a client asks other brokers who the coordinator is, while the known coordinator
+// holds a request.
 const coordinatorCheckPeriod = 2 * time.Second
 
 var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it held the request")
@@ -62,7 +63,7 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	return addr, nil
 }
 
-// lookUp asks a broker for the coordinator: with other, preferably not the one at former.
+// lookUp asks a broker for the coordinator. If other is set, it avoids the broker at the address former.
 func (k *groupClient) lookUp(ctx context.Context, other bool, former string) (broker int32, addr string, err error) {
 	build := func() kmsg.Request {
 		req := kmsg.NewPtrFindCoordinatorRequest()
@@ -167,7 +168,8 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	err = k.c.retry(ctx, func() error {
 		err := k.once(attempt, 0, req, check)
 		code, responded := errors.AsType[Error](err)
-		lost = err != nil && (lost || (!responded && transport.WasSent(err)))
+unanswered := err != nil && !responded && transport.WasSent(err)
+		lost = err != nil && (lost || unanswered)
 		if code != last {
 			last, since = code, time.Now()
 		}

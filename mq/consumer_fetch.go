@@ -17,6 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A consumer fetches ahead of its loop, while seeks, rebalances and leader changes move its partitions. A response
+// counts for a partition only if the partition's version, offset and source broker are still those of the request. Each
+// broker's fetcher repeats these steps:
+//
+//  1. locate resolves symbolic offsets, and checks for truncation after a leader change.
+//  2. plan selects the partitions that have buffer space and no backoff.
+//  3. fetch sends the request, and queues each partition's whole batches as a chunk for Records.
+
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
 	partitionChunksMax = 2
@@ -110,7 +118,7 @@ func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.notBefore = time.Now().Add(c.c.backoff(pp.failures))
 }
 
-// retryLocked is backOffLocked after an error that the caller does not see. It logs one that lasts.
+// retryLocked is backOffLocked after an error that the caller does not see. It logs the error if it persists.
 func (c *Consumer) retryLocked(pp *consumerPartition, err error) {
 	if pp.failures == 0 {
 		pp.trouble = retry.Lasting{}
@@ -167,7 +175,8 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
 	moved := pp.leader != id
-	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
+newLeader := moved || pp.leaderEpoch != epoch
+	if pp.replica.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
 		pp.replica, moved = readReplica{}, true
 	}
 	pp.leader, pp.leaderEpoch = id, epoch
@@ -271,8 +280,9 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	for _, pp := range c.mu.partitions {
+suspended := pp.held || pp.stuck
 		switch {
-		case pp.source() != f.broker || pp.held || pp.stuck || pp.revoked.Load():
+		case pp.source() != f.broker || suspended || pp.revoked.Load():
 			continue
 		case now.Before(pp.notBefore):
 			if d := pp.notBefore.Sub(now); pause == 0 || d < pause {
@@ -369,7 +379,9 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 		return nil
 	}
 	it := items[i]
-	if pp := it.pp; pp.version == it.version && pp.next == it.offset && pp.source() == f.broker && !pp.revoked.Load() {
+pp := it.pp
+samePosition := pp.version == it.version && pp.next == it.offset
+if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
 		return pp
 	}
 	return nil
@@ -379,8 +391,9 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (stale bool) {
 	c := f.c
 	code := Error(part.ErrorCode)
+redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
 	switch {
-	case code == 0 && c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker && !pp.replica.chosen:
+	case code == 0 && redirected && !pp.replica.chosen:
 		return !c.referLocked(pp, part.PreferredReadReplica)
 	case code == 0:
 		c.renewLocked(pp, len(part.RecordBatches) > 0)

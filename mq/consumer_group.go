@@ -18,9 +18,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing:
-// join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join
-// again. With ConsumerConfig.Partitions the consumer never joins and only commits.
+// The members of a group must divide its partitions so that no two consume the same one. In the classic protocol a
+// member therefore owns no partition while it joins.
+//
+//  1. The member sends JoinGroup. The member that the coordinator names as leader computes the assignment.
+//  2. SyncGroup returns the member's partitions, which the consumer starts to fetch.
+//  3. The member sends heartbeats until the group rebalances or removes it.
+//  4. It revokes all its partitions, and joins again.
+
+// consumerGroup is the consumer's membership in its group. With ConsumerConfig.Partitions the consumer never joins and
+// only commits.
 type consumerGroup struct {
 	untrack context.CancelFunc // see track; may be nil
 	trouble retry.Lasting      // guarded by Consumer.mu
@@ -167,10 +174,11 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	sync.Group, sync.Generation, sync.MemberID = cfg.Group, joined.Generation, joined.MemberID
 	sync.InstanceID, sync.ProtocolType, sync.Protocol = req.InstanceID, new("consumer"), joined.Protocol
 	g.counts, g.returned = nil, nil
+restartedStatic := member == "" && cfg.InstanceID != ""
 	switch leads := joined.LeaderID == joined.MemberID; {
 	case joined.SkipAssignment:
 		_, g.returned = g.members(ctx, joined)
-	case !leads && req.Version < joinTellsLeader && member == "" && cfg.InstanceID != "":
+	case !leads && req.Version < joinTellsLeader && restartedStatic:
 		g.returned = cfg.Topics
 	case leads:
 		if sync.GroupAssignment, err = g.assignAll(ctx, joined); err != nil {
@@ -251,9 +259,9 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 // joinTellsLeader is the first JoinGroup version that tells a restarted static member that it is the leader (KIP-814).
 const joinTellsLeader = 9
 
-// resumeLead makes a restarted static member watch the partition counts, as a leader does. It is the leader, or may be:
-// older coordinators hide that, to keep it from assigning. When the topics have unassigned partitions the member joins
-// again, which starts a rebalance if it is the leader.
+// resumeLead makes a restarted static member watch the partition counts, as a leader does. The member may be the leader
+// without knowing it, because older coordinators hide that fact to keep it from assigning. When the topics have
+// unassigned partitions the member joins again, which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
 	defer cancel()
@@ -276,7 +284,7 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 	_ = g.c.c.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
 }
 
-// track has the client follow the topics of all members, in place of those of the last call.
+// track makes the client follow the metadata of all members' topics, instead of the topics of the previous call.
 func (g *consumerGroup) track(topics []string) {
 	if g.untrack != nil {
 		defer g.untrack()
@@ -441,7 +449,8 @@ func (cfg *ConsumerConfig) assignors() []Assignor {
 func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
-		return new(wire.ClassicRange), len(cfg.Assignors) == 0 && cfg.InstanceID == "" && cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
+noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
+		return new(wire.ClassicRange), len(cfg.Assignors) == 0 && cfg.InstanceID == "" && noCallbacks
 	case len(cfg.Assignors) > 0:
 		name = new(RangeAssignor.Name())
 	}

@@ -124,7 +124,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
-	failure := guarded(ctx, h.c.c, func(ctx context.Context, r *Record) error { // against the hook's panic
+	failure := guarded(ctx, h.c.c, func(ctx context.Context, r *Record) error { // the hook may panic too
 		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
 	}, r)
 	if failure == nil {
@@ -133,7 +133,8 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	uncounted := postponed(failure) || ctx.Err() != nil
 	f.deliveries += btoi(!uncounted)
 	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
-	if uncounted || (!reject && (h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5))) {
+deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
+	if uncounted || (!reject && deliveriesLeft) {
 		f.due = time.Now().Add(wait)
 		h.retry(tp, f)
 		return nil

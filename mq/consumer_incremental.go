@@ -33,7 +33,8 @@ type incrementalMember struct {
 	id       string
 	assignor *string
 	epoch    int32
-	// known: the coordinator may have the member. informed: it has the subscription and the owned partitions.
+	// known: is set if the coordinator may know the member. informed is set if the coordinator has the current
+	// subscription and owned partitions.
 	known, informed bool
 	// session and interval are the values in effect. renewed is when the last successful heartbeat was sent.
 	session, interval time.Duration
@@ -108,9 +109,10 @@ func (m *incrementalMember) probe(ctx context.Context) error {
 func (m *incrementalMember) failed(ctx context.Context, err error, failures int) time.Duration {
 	client := m.c.c
 	code, _ := errors.AsType[Error](err)
+joinRefused := func() bool { return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err)) }
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
-		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))):
+		joining && joinRefused():
 		m.quitting = err
 		m.lose(ctx)
 	case code == ErrInconsistentGroupProtocol:
@@ -130,7 +132,8 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 // pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	var news chan struct{}
-	if m.informed && m.stepped == nil && (!m.reached || len(m.owned) == 0) {
+awaitsTopics := !m.reached || len(m.owned) == 0
+	if m.informed && m.stepped == nil && awaitsTopics {
 		news = m.c.topicsNew
 	}
 	select {
@@ -180,7 +183,8 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
 		return codeError(r.ErrorCode)
 	})
-	m.informed, m.known = err == nil, m.known || err == nil || (transport.WasSent(err) && transport.Temporary(err))
+mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
+m.informed, m.known = err == nil, m.known || mayHaveJoined
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
 		m.renewed = sent
 	}

@@ -19,8 +19,8 @@ import (
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
-// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine, or while that is not
-// iterating over this partition. Consumer.mu guards the other fields.
+// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine. Other goroutines
+// write them to seek or to revoke. Consumer.mu guards the other fields.
 type consumerPartition struct {
 	tp       TopicPartition
 	revoked  atomic.Bool  // no more of its records are yielded
@@ -29,8 +29,8 @@ type consumerPartition struct {
 	covered  atomic.Int64 // what Commit commits: the offset after the last record whose body ended; negative: nothing
 	epoch    atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	origin      int64           // where an aborted transaction rewinds to; negative: to what next resolves to
-	committed   CommittedOffset // by this consumer, or found; negative: nothing
+	origin      int64           // where an aborted transaction rewinds to; negative until next is resolved
+	committed   CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
 	deleted     bool            // a renewal found that somebody has deleted the committed offset
 	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
 	inDoubt     bool            // a transaction with an unknown outcome may have committed beyond start

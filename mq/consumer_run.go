@@ -217,8 +217,8 @@ func (c *Consumer) awaitBody(ctx context.Context) {
 	}
 }
 
-// A position counts as soon as it is known: the offset that a reset found is committed at once, before any other.
-// Otherwise a restart or a rebalance would resolve "latest" again and skip the records written meanwhile.
+// The offset that a reset finds is committed at once, before any other offset. Otherwise a restart or a rebalance would
+// resolve "latest" again and skip the records written meanwhile.
 
 var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: -1}
 
@@ -228,12 +228,17 @@ type topicBegin struct {
 	partitions int      // partitions from this number on were created later; 0: all were
 }
 
-// noteTopicsLocked records which partitions the topics began with. A missing topic will be new, as is a recreated one.
-// But if the view is old, it may lack a topic that was created before the consumer.
+// noteTopicsLocked records which partitions the topics began with. All partitions of a missing or recreated topic count
+// as new. If old is set, the view predates the consumer and may lack an existing topic, so missing topics are not
+// recorded.
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
-		if tv == nil || (tv.ErrorCode != 0 && (old || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition)) {
+if tv == nil {
+continue
+}
+knownMissing := !old && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
+if tv.ErrorCode != 0 && !knownMissing {
 			continue
 		}
 		was, known := c.mu.topics[topic]
@@ -316,7 +321,8 @@ func (f *consumerFetcher) locate() bool {
 	now := time.Now()
 	c.mu.Lock()
 	for _, pp := range c.mu.partitions {
-		if pp.leader != f.broker || pp.held || pp.stuck || pp.revoked.Load() || now.Before(pp.notBefore) {
+suspended := pp.held || pp.stuck || pp.revoked.Load()
+		if pp.leader != f.broker || suspended || now.Before(pp.notBefore) {
 			continue
 		}
 		switch {
@@ -443,9 +449,9 @@ func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, par
 	return pp
 }
 
-// followerLease is how long a consumer stays with a follower that returns no records, and may be cut off without
-// knowing, before it asks the leader again. It is also how long the consumer stays with the leader after a follower has
-// failed.
+// followerLease is how long a consumer stays with a follower that returns no records before it asks the leader again,
+// since the follower may be cut off without knowing. followerLease is also how long the consumer stays with the leader
+// after a follower has failed.
 const followerLease = 30 * time.Second
 
 // readReplica is the follower in the consumer's rack that the leader has chosen (KIP-392). The zero value is none.

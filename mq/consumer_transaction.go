@@ -11,6 +11,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
+// A transaction commits a consumer's offsets together with the records that it writes. Whatever the outcome, the
+// consumer must continue right after the last record whose offset was committed.
+//
+//  1. enlist ties the consumer to the transaction.
+//  2. commitIn adds the positions to the transaction, and holds up other commits until the transaction ends.
+//  3. settled keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown, it
+//     reloads them from the coordinator.
+
 // consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) consumed() bool {
 	return pp.origin >= 0 && pp.position.Load() > pp.origin
@@ -211,7 +219,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 			for pp, version := range versions {
 				pp.held, pp.inDoubt = false, false
 				o, ok := committed[pp.tp]
-				if ok && (pp.start.Offset < 0 || o.Offset != pp.committed.Offset) { // not the one that a reset has left
+				if ok && (pp.start.Offset < 0 || o.Offset != pp.committed.Offset) { // not the old offset that a reset has abandoned
 					pp.committed, pp.start = o, noOffset
 				} else {
 					o = CommittedOffset{Offset: pp.origin, LeaderEpoch: -1}

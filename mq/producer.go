@@ -58,7 +58,7 @@ type ProducerConfig struct {
 	TransactionTimeout time.Duration
 	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set.
 	AutoCreateTopics bool
-	// DisableHooks keeps this producer's records from ClientConfig.OnSend, as for a producer that the hook itself uses.
+	// DisableHooks turns ClientConfig.OnSend off for this producer, for example because the hook itself uses it.
 	DisableHooks bool
 }
 
@@ -70,6 +70,7 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
 		return cfg, err
 	}
+timeoutOutOfRange := cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond
 	switch {
 	case cfg.Acks < AcksAll || cfg.Acks > AcksNone:
 		return cfg, fmt.Errorf("mq: ProducerConfig.Acks: %d is none of AcksAll, AcksLeader, AcksNone", cfg.Acks)
@@ -79,7 +80,7 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 		return cfg, fmt.Errorf("mq: ProducerConfig.BatchBytesMax: %d exceeds %d", cfg.BatchBytesMax, requestBytesMax)
 	case cfg.TransactionalID != "" && (cfg.Acks != AcksAll || cfg.DisableIdempotence):
 		return cfg, errors.New("mq: ProducerConfig.TransactionalID needs AcksAll and idempotence")
-	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond):
+	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || timeoutOutOfRange):
 		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
 	}
 	if err := wire.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
@@ -133,7 +134,7 @@ type Producer struct {
 		sinks     map[int32]*producerSink
 	}
 	requests atomic.Int64 // numbers the produce requests
-	// expiry runs while records wait, and once more.
+	// expiry calls expire periodically while records wait, and once more after the last has finished.
 	expiry struct {
 		timer *time.Timer
 		set   atomic.Bool

@@ -79,7 +79,8 @@ func (b *producerBatch) recycle() {
 	batchPool.Put(b)
 }
 
-// now returns the date in whole milliseconds. Within one it reads only the monotonic clock, which halves the cost.
+// now returns the wall time in whole milliseconds. Within a millisecond it reads only the monotonic clock, which halves
+// the cost.
 func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
@@ -106,7 +107,9 @@ func (b *producerBatch) append(r *Record, entry producerEntry, size int, headers
 func (b *producerBatch) encode(c Compression) error {
 	if b.bytes != nil {
 		if b.pid >= 0 {
-			if h, err := batch.ParseHeader(b.bytes); err != nil || h.ProducerID != b.pid || h.ProducerEpoch != b.epoch || h.BaseSequence != b.seq {
+h, err := batch.ParseHeader(b.bytes)
+changed := h.ProducerID != b.pid || h.ProducerEpoch != b.epoch || h.BaseSequence != b.seq
+if err != nil || changed {
 				batch.SetProducer(b.bytes, b.pid, b.epoch, b.seq)
 			}
 		}
@@ -119,7 +122,7 @@ func (b *producerBatch) encode(c Compression) error {
 	if b.pid >= 0 {
 		spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence = b.pid, b.epoch, b.seq
 	}
-	if c == CompressionNone || b.pp.topic.name == delay.Topic { // which takes no compressed batch
+	if c == CompressionNone || b.pp.topic.name == delay.Topic { // delay.Topic accepts no compressed batch
 		b.bytes = b.builder.Build(spec)
 		return nil
 	}
@@ -226,7 +229,8 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		var last *producerBatch
 		_, isBad := bad[k]
 		_, wasBad := bad[k-1]
-		if n := len(parts); n > 0 && !isBad && !wasBad && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
+bothValid := !isBad && !wasBad
+		if n := len(parts); n > 0 && bothValid && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
 			last = parts[n-1]
 		} else {
 			last = newProducerBatch(pp)

@@ -10,12 +10,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
+// Several batches of a partition may be in flight, and any of them may fail. An idempotent producer must still write
+// each batch at most once, and in order. The comment on producerPartition has the invariants.
+//
+//  1. add appends a record to the last queued batch.
+//  2. take gives the first batch its sequence number, and moves it from queue to sent.
+//  3. handleResult finishes the batch, or starts a recovery.
+//  4. Once nothing is in flight, settleLocked returns the failed batches to the front of the queue. If the sequence has
+//     a gap, it starts a new epoch.
+
 // producerPartition is a producer's queue for one partition.
 //
 // Invariants: sent and queue together hold the unfinished batches in the order of Send; sequenced batches come before
 // all others; sent holds at most inFlightMaxLocked batches; nothing is sent while recovering. A resent batch keeps its
-// sequence number, so that the broker can deduplicate it, unless the epoch was bumped once it was certainly not in the
-// log.
+// sequence number, so that the broker can deduplicate it. The epoch is bumped, and the batch renumbered, only if the
+// batch is certainly not in the log.
 type producerPartition struct {
 	p      *Producer
 	topic  *producerTopic
@@ -31,7 +40,7 @@ type producerPartition struct {
 	inFlight    int              // how many of sent are batchInFlight
 	scheduled   bool             // in sink's ready list
 	recovering  bool             // something failed: nothing is sent until nothing is in flight
-	bump        bool             // after the recovery, once no queued batch can be in the log
+	bump        bool             // bump the epoch after the recovery, once no queued batch can be in the log
 	split       bool             // the recovery is only for a split batch: no backoff
 	held        bool             // a backoff is running
 	hold        *time.Timer      // ends the backoff, or the linger of the first batch
@@ -126,13 +135,15 @@ func (pp *producerPartition) scheduleLocked() {
 
 // sendableLocked reports whether the first batch may be sent, its linger aside.
 func (pp *producerPartition) sendableLocked() bool {
-	return pp.closed == nil && !pp.recovering && !pp.held && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
+running := pp.closed == nil && !pp.recovering && !pp.held
+	return running && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
 }
 
 // lingerLocked returns how much longer the first batch waits for more records.
 func (pp *producerPartition) lingerLocked() time.Duration {
 	first := pp.queue[0]
-	if pp.p.cfg.Linger == 0 || first.sealed || len(pp.queue) > 1 || pp.p.flushing.Load() > 0 {
+complete := first.sealed || len(pp.queue) > 1
+	if pp.p.cfg.Linger == 0 || complete || pp.p.flushing.Load() > 0 {
 		return 0
 	}
 	return time.Until(first.created.Add(pp.p.cfg.Linger))
@@ -175,7 +186,8 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	if !pp.sendableLocked() {
 		return nil
 	}
-	if pp.pid < 0 && pid >= 0 && pp.p.txns == nil && !pp.p.identity.is(pid) { // given up since the sink obtained it
+adoptsID := pp.pid < 0 && pid >= 0 && pp.p.txns == nil
+	if adoptsID && !pp.p.identity.is(pid) { // the id was given up since the sink obtained it
 		pp.scheduleLocked()
 		return nil
 	}
@@ -277,9 +289,10 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	pp.lastCode = r.code
 	if r.code != ErrUnknownTopicOrPartition {
 		pp.unknown = time.Time{}
-	} else if pp.topic.name == delay.Topic { // the topic that a message is for may be the missing one
+	} else if pp.topic.name == delay.Topic { // the missing topic may be a delayed message's destination
 		pp.p.c.cluster.RefreshSoon()
 	}
+tooLarge := r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge
 	switch {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0
@@ -293,7 +306,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {
 			pp.suspectLeaderLocked()
 		}
-	case (r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge) && len(b.entries) > 1 && !b.maybeWritten:
+	case tooLarge && len(b.entries) > 1 && !b.maybeWritten:
 		limit := b.builder.Size() / 2
 		pp.bytesMax = min(pp.bytesMax, limit)
 		pp.splitLocked(i, limit, nil)
@@ -302,7 +315,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	default:
 		pp.rejectLocked(i, r)
 	}
-	pp.recovering = pp.recovering || pp.bump // what the bump waits for may be over
+	pp.recovering = pp.recovering || pp.bump // the batch that delayed the bump may have finished
 	pp.settleLocked()
 	pp.scheduleLocked()
 }

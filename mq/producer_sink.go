@@ -69,7 +69,9 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 			if len(tv.Partitions) > 0 {
 				return p.addTopic(name, v)
 			}
-			if code := Error(tv.ErrorCode); fresh && code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable() {
+code := Error(tv.ErrorCode)
+permanent := code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable()
+if fresh && permanent {
 				return nil, code
 			}
 		}
@@ -288,7 +290,7 @@ type producerSink struct {
 
 	mu struct {
 		sync.Mutex
-		ready    []*producerPartition // with something to send; twice if its leader left and returned
+		ready    []*producerPartition // partitions with something to send; one is listed twice if its leader left and returned
 		more     chan struct{}        // capacity 1: draining has become true; nil: there is no goroutine
 		draining bool
 		closed   bool
@@ -316,7 +318,9 @@ func (s *producerSink) push(pp *producerPartition) {
 }
 
 func (s *producerSink) startLocked() {
-	if s.mu.draining || s.mu.closed || s.mu.inFlight >= s.p.cfg.InFlightMax || len(s.mu.ready) == 0 {
+windowFull := s.mu.inFlight >= s.p.cfg.InFlightMax
+cannotSend := s.mu.closed || windowFull
+	if s.mu.draining || cannotSend || len(s.mu.ready) == 0 {
 		return
 	}
 	s.mu.draining = true
@@ -326,7 +330,7 @@ func (s *producerSink) startLocked() {
 		s.p.wg.Go(func() {
 			var spare []*producerPartition
 			for range more {
-				if s.p.cfg.AwaitCallbacks { // what the callbacks have set off may join the batch
+				if s.p.cfg.AwaitCallbacks { // records sent in reaction to the callbacks may join the batch
 					nowait.Gather()
 				}
 				spare = s.drain(spare)

@@ -17,7 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// This file turns a QueueConfig into the settings of its share group, and brings them to every broker.
+// This file turns a QueueConfig into the settings of its share group. Brokers learn of a change at different times, and
+// every leader must have the settings before the first fetch. So declare creates the topics, sends the missing settings
+// to the controller, and then polls the brokers until they all report those settings.
 
 // configsByName is the configuration of a group or of a topic.
 type configsByName map[string]ConfigEntry
@@ -112,7 +114,7 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
 		missing = nil // the other brokers may not know these keys, so they are asked first
 	}
-	spare := configs.combinesWishes() // otherwise a bystander is needed, and must have its time however slow it is
+	spare := configs.combinesWishes() // otherwise every broker must respond, however slow it is
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
 		defer func() { missing = nil }()
@@ -145,7 +147,8 @@ const (
 )
 
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
-// broker up to asks times. With spare it passes over a bystander that does not respond.
+// broker up to asks times. If skipNonLeaders is set, it skips an unresponsive broker that leads none of the queue's
+// partitions.
 func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (configs configsByName, missing []ConfigChange, err error) {
 	brokers, err := q.c.brokerIDs()
 	if err != nil {
@@ -167,7 +170,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 					return err
 				}
 				if lacks[i], err = all[i].changes(q.settings(all[i])); len(lacks[i]) == 0 {
-					return final(err) // after an error, this broker runs an earlier release
+					return final(err) // an error means that this broker runs an earlier release
 				}
 			}
 			return nil
@@ -187,7 +190,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 		}
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
 	}
-	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // it may be of an earlier release
+	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // the skipped broker may run an earlier release
 		return nil, nil, *passed
 	}
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil
@@ -205,7 +208,8 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 	return byName(entries), err
 }
 
-// queueLimit is a field of QueueConfig that Kafka's key holds within its default bounds, and our key beyond them.
+// queueLimit is a numeric field of QueueConfig. A value within Kafka's default bounds is stored under kafkaKey, and any
+// other under wideKey.
 type queueLimit struct {
 	field, kafkaKey, wideKey string
 	value, least, most       int64

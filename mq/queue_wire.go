@@ -35,7 +35,8 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.last, AcknowledgeTypes: verdictKinds[v.kind:][:1]}
 		for verdicts = verdicts[1:]; len(verdicts) > 0; verdicts = verdicts[1:] {
 			next := &verdicts[0]
-			if next.Part != v.Part || next.offset != b.LastOffset+1 || next.kind != v.kind || next.Remark != v.Remark {
+apart := next.Part != v.Part || next.offset != b.LastOffset+1
+			if apart || next.kind != v.kind || next.Remark != v.Remark {
 				break
 			}
 			b.LastOffset = next.last
@@ -88,20 +89,23 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 // fetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
+takesTurns := s.r.sessions > 1 && s.r.aheadLocked() == 0
+responseAwaited := func() bool { return s.m.level > 0 || (piggyback && awaited(s.verdicts)) || takesTurns }
+mayIdle := len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1)
 	switch {
 	case s.r.alone.on || (s.polledLocked() && s.r.vivarium):
 		wait = 0
 	case s.polledLocked(): // Apache Kafka needs a moment to load a partition's state
 		wait = sessionTick
-	case s.promptLocked() && (s.m.level > 0 || (piggyback && awaited(s.verdicts)) || (s.r.sessions > 1 && s.r.aheadLocked() == 0)):
+	case s.promptLocked() && responseAwaited():
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
-	case !s.expecting.IsZero() && s.epoch > 0 && s.r.sessions > 1 && s.r.aheadLocked() == 0: // likewise on Apache Kafka
+	case !s.expecting.IsZero() && s.epoch > 0 && takesTurns: // likewise on Apache Kafka
 		wait = turnWait
 	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
-	case s.conn.Shared() && len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1) &&
-		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // the response confirms it for the log
+	case s.conn.Shared() && mayIdle &&
+		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // a failure is logged only after the response
 		wait = idleWait
 	}
 	req := &s.fetchRequest
@@ -191,7 +195,8 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 	return nil
 }
 
-// leasesPresizedMax bounds what is allocated on the word of a response, before its records are read.
+// leasesPresizedMax bounds the leases that are allocated from a response's counts, before its records confirm those
+// counts.
 const leasesPresizedMax = 4096
 
 // countAcquired returns how many offsets a response has locked, up to leasesPresizedMax.
@@ -206,8 +211,8 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 	return min(n, leasesPresizedMax)
 }
 
-// holdsSingly reports whether the receiver passes messages on to others, who may hold any of them for long. Each
-// message then gets memory of its own, or it would keep its whole fetch.
+// holdsSingly reports whether the receiver forwards messages to peers, who may hold any of them for long. Each message
+// then gets memory of its own, so that it does not keep the whole fetch response alive.
 func (cfg *QueueConfig) holdsSingly() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
 
 // fetchedLocked applies the result of a fetch.
@@ -225,15 +230,19 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		return err
 	}
 	s.trouble = (retry.Lasting{})
-	if len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // it has tried every partition
+	if len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // the broker has tried every partition
 		s.partTrouble = retry.Lasting{}
 	}
 	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
+searchedAll := len(h.failed) == 0 && !h.withheld
+noSuspects := func() bool { return !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s }
+ranToEnd := !call.cut || !s.r.vivarium
+provesEmpty := func() bool { return searchedAll && noSuspects() && slices.Equal(s.wanted, s.known) && ranToEnd }
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
-	} else if len(h.failed) == 0 && !h.withheld && !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
+	} else if provesEmpty() {
 		s.emptyIn = s.turn
 		if s.r.poll.from > 0 {
 			s.r.changed.Broadcast()

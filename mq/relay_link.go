@@ -17,6 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A relay must follow its topic's leader, and the broker keeps subscriptions only for the life of a connection.
+// Messages may be lost between two connections, so the relay reports each possible gap with ErrMessagesLost.
+//
+//  1. connect opens a link to the leader of partition 0, and sends an empty request.
+//  2. After the first response, the link registers all subscriptions and accepts messages.
+//  3. At least one request is always in flight, so that the broker can deliver messages in the response.
+//  4. When the link fails or the leader changes, waiting requests fail, and run connects again.
+
 const (
 	// Publishers block at relayUnsentBytes. While relayInFlightMax requests are in flight, messages are batched.
 	relayUnsentBytes = 1 << 20
@@ -118,7 +126,8 @@ type relayLink struct {
 	done     func([]byte, error) // handleResponse, bound once
 	next     relay.Request
 	refusals relay.Refusals
-	// Requests are numbered from 1. published is the last one that carries a message, and may be the unsent next.
+	// Requests are numbered from 1. published is the last one that carries a message, and may be the request that is
+	// still being built in next.
 	sent, responded, published int64
 	err                        error
 }
@@ -133,7 +142,9 @@ func (l *relayLink) addLocked(op relay.Op) {
 
 // sendLocked sends the queued operations, or a poll if no request is in flight.
 func (l *relayLink) sendLocked() {
-	if inFlight := l.sent - l.responded; l.err != nil || inFlight == relayInFlightMax || (inFlight > 0 && len(l.next.Ops) == 0) {
+inFlight := l.sent - l.responded
+nothingToSend := inFlight > 0 && len(l.next.Ops) == 0
+if l.err != nil || inFlight == relayInFlightMax || nothingToSend {
 		return
 	}
 	err := l.conn.SendNow(&l.next, relayPoll, l.done)
