@@ -102,8 +102,8 @@ func (b *Backlog) Skip(start int64) {
 	}
 }
 
-// Complete reports whether the log has been read up to end, and on to a point with no pending batch. There each message
-// either waits or is in its topic.
+// Complete reports whether the log has been read up to end, and on to a point with no pending batch. At that point each
+// message either waits or is in its topic.
 func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledger.plan.Pending) == 0 }
 
 // Messages returns the waiting messages in offset order.

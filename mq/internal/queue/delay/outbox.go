@@ -8,11 +8,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A leader may fail between appending a due message to its topic and recording that. The Outbox prevents both loss and
+// duplicates: no batch is sent before it is saved with its ticket, by which the target deduplicates it.
+//
+//  1. Add packs messages into pending batches.
+//  2. The caller saves the Plan.
+//  3. SendQueue.Send appends each target's batches in order.
+//  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
+
 // Times are in milliseconds.
 const (
 	// refusedWait is the extra delay of a message that its partition did not accept.
 	refusedWait = 1000
-	// culpritWait is that of the first message of a refused batch.
+	// culpritWait replaces refusedWait for the first message of a refused batch, which may have caused the refusal.
 	culpritWait = 11 * refusedWait
 	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
@@ -66,7 +74,7 @@ type Outbox struct {
 	pending []*PendingBatch // each sender's batches are in ticket order
 	next    share.Ticket
 	triedAt int64 // of the last failure
-	// Unsaved is for the caller to clear.
+	// Unsaved is set when the Plan has changed. The caller clears it after saving.
 	Unsaved bool
 }
 
@@ -158,8 +166,8 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 	return queues
 }
 
-// Send appends the batches in order, and stops at the first failure. Because every leader does so, a later ticket of an
-// earlier leader proves that its earlier ones have arrived.
+// Send appends the batches in order, and stops at the first failure. Every leader does the same, so if an inherited
+// batch is fenced by a later ticket, the batch has already arrived.
 func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	for _, s := range l.pending {
 		if l.outcome = attempt(s); l.outcome != Arrived && (l.outcome != Fenced || !s.inherited) {
@@ -181,9 +189,11 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 			} else if failed && s.doubted == 0 && (l.outcome == Unknown || s.Topic == "") {
 				s.doubted = now
 			}
+			forOwnLog := s.Topic == "" && l.outcome != Fenced
+			keepInDoubt := s.doubted != 0 && now-s.doubted < patience && doubted < doubtedMax
 			switch {
 			case i < l.arrived:
-			case (s.Topic == "" && l.outcome != Fenced) || (s.doubted != 0 && now-s.doubted < patience && doubted < doubtedMax):
+			case forOwnLog || keepInDoubt:
 				o.triedAt, doubted = now, doubted+len(s.Offsets)
 				continue
 			default:

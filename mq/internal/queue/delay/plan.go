@@ -63,7 +63,9 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	b, ok := r.Value[n:], err == nil
 	between := func(least, most int64) int64 {
 		v, n := binary.Varint(b)
-		if ok = ok && n > 0 && least <= v && v <= most; !ok {
+		ok = ok && n > 0
+		ok = ok && least <= v && v <= most
+		if !ok {
 			return 0
 		}
 		b = b[n:]

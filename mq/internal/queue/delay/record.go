@@ -38,7 +38,7 @@ type Address struct {
 	Due       int64
 }
 
-// AddressOf reads a record's headers; false if one is missing or no number.
+// AddressOf reads the address from a record's headers. It returns false if a header is missing or malformed.
 func AddressOf(r *batch.Record) (a Address, ok bool) { return addressOf(r, HeaderWait) }
 
 func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
@@ -57,7 +57,7 @@ func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
 	return a, wait >= 0 && partition >= 0 && len(a.Topic) > 0
 }
 
-// WaitDigits is the length of a HeaderWait that leaves SetWait room for any time.
+// WaitDigits is the width of a HeaderWait that SetWait can overwrite in place with any wait.
 const WaitDigits = 16
 
 // SetWait overwrites the HeaderWait of a record that has a HeaderAt with the time that is left by the broker's clock,

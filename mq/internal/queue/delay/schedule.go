@@ -7,16 +7,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// Limits bound what a Schedule takes.
+// A log may hold more delayed messages than fit into memory, due in any order. A Schedule therefore keeps only spans of
+// offsets. Every indexed message that still waits lies in a span that is due no later than the message.
+//
+//  1. Index adds new messages to the spans.
+//  2. Begin starts a round, which takes the messages that are due by now.
+//  3. Wants and Read visit the due spans page by page, and advance Progress.
+//  4. The last call of Wants drops the empty spans, and ends the round.
+
+// Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
-	// Spans is how many are kept, 32 bytes each; 4 or more.
+	// Spans is the maximum number of spans, which take 32 bytes each. It must be at least 4.
 	Spans int
 	// Slack is how many records the log may have beyond twice those that wait.
 	Slack int64
 }
 
-// clockSlack is how long a clock that is behind the last cut is waited for, in milliseconds. Further behind, the cut is
-// made void by moving all messages.
+// clockSlack is how long a Schedule waits for a clock that is behind the last cut, in milliseconds. If the clock is
+// further behind, a round moves all messages beyond the cut instead.
 const clockSlack = 10_000
 
 // span has the messages that wait from offset first to before end.
@@ -33,7 +41,7 @@ func (s *span) add(t span) {
 // Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
 type Schedule struct {
 	Progress
-	// Strikes are those of the log. The caller adds the ones that are there before it indexes.
+	// Strikes holds the log's strikes. The caller adds the existing ones before it calls Index.
 	Strikes Strikes
 	limits  Limits
 	spans   []span // ascending
@@ -73,8 +81,8 @@ func (s *Schedule) Index(page *share.Page) {
 	s.indexed = page.To
 }
 
-// coarsen joins neighbours until half of the spans are left, keeping them about equally wide: a span is read whole for
-// one message.
+// coarsen joins neighbours until half of the spans are left, keeping them about equally wide, because a round reads a
+// whole span even for one due message.
 func (s *Schedule) coarsen() {
 	for width := int64(2); len(s.spans) > s.limits.Spans/2; width *= 2 {
 		out := s.spans[:1]
@@ -89,7 +97,7 @@ func (s *Schedule) coarsen() {
 	}
 }
 
-// WakeAt is when Begin has a round at the earliest.
+// WakeAt returns the earliest time at which Begin can start a round.
 func (s *Schedule) WakeAt(now int64) int64 {
 	if s.redate {
 		return now
@@ -151,7 +159,7 @@ type Leaving struct {
 	Gain int
 }
 
-// Read takes the page that Wants has asked for, and appends to out what leaves.
+// Read processes the page that Wants has asked for, and appends the departing messages to out.
 func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 	t := &s.spans[s.visit]
 	records := page.Since(s.cursor)

@@ -56,7 +56,7 @@ func (s Sendings) Oldest(topic string, now int64) int64 {
 	return now
 }
 
-// DeliveredBefore returns a time before which no message that is still on its way was due.
+// DeliveredBefore returns a time such that all messages that were due before it have been delivered.
 func DeliveredBefore(s *Schedule, o *Outbox) int64 {
 	if len(o.pending) > 0 {
 		return 0

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// HeaderStaged takes the place of HeaderWait in a message of a transaction. Without a HeaderWait the record is no
-// message to a Schedule, a Backlog, or a broker of an earlier release. Both names have the same length.
+// HeaderStaged takes the place of HeaderWait in a message of a transaction. A Schedule, and a broker of an earlier
+// release, ignore a record without a HeaderWait. Both names have the same length.
 const HeaderStaged = HeaderPrefix + "tx"
 
 // adoptedKey is the key of the record that saves a Staging. It has no headers, and its value is an offset, big-endian.
@@ -80,7 +80,7 @@ func (s *Staging) Index(page *share.Page) {
 // must be kept from that offset on.
 func (s *Staging) Wants() (int64, bool) { return s.next, s.next < s.end }
 
-// Since returns a time before which no staged message that waits was appended.
+// Since returns a lower bound on the append times of the waiting staged messages.
 func (s *Staging) Since() int64 { return s.since }
 
 // Adopt takes a page of committed records, and appends its staged messages to out, for the Outbox.

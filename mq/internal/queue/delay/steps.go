@@ -11,18 +11,20 @@ import (
 // never change. So after such a step a round moves all messages, which get new timestamps and what is left of their
 // waits.
 
-// Levels remembers at which level of the clock, the sum of its steps, messages were appended. The zero value is empty.
+// Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
+// steps. The zero value is empty.
 type Levels struct {
 	known bool
 	level int64 // at the last Observe
-	// Every message below an end, and not below the one before it, was appended before the clock left that level.
+	// Each element covers the offsets from the previous element's end to its own. Those messages were appended before
+	// the clock left the element's level.
 	past []pastLevel
 }
 
 type pastLevel struct{ end, level int64 }
 
 // Observe takes the clock's level, and reports whether the clock has stepped back. The messages below the offset end
-// were appended before the last call. None below floor is asked about any more.
+// were appended before the last call. The levels of offsets below floor are dropped.
 func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
 	if l.known && level != l.level {
@@ -32,8 +34,8 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	return back
 }
 
-// Left returns how long a message still has to wait, at a date and level of the clock. That is never more than its
-// whole wait, unless it is due at a date, which follows the clock.
+// Left returns how long a message still has to wait, at a date and level of the clock. The result never exceeds the
+// message's original wait, unless the message has a HeaderAt, which follows the clock.
 func (l *Levels) Left(r *batch.Record, now, level int64) int64 {
 	due := DueOf(r)
 	if hasDate(r) {

@@ -19,8 +19,8 @@ const strikeKey = "strike.v1"
 // StrikeOffsetsMax bounds the offsets of a Strike, so that its record fits a batch.
 const StrikeOffsetsMax = 100_000
 
-// Strike cancels waiting messages, or hides them from one queue. Its record follows theirs in the log, and so lasts
-// for as long as they do.
+// Strike cancels waiting messages, or hides them from one queue. Its record comes after those messages in the log, so
+// it is kept for as long as they are.
 type Strike struct {
 	// Queue is empty if the messages are cancelled. Otherwise they leave with a share.HeaderSkip.
 	Queue   string
@@ -97,7 +97,7 @@ func (k *Strikes) struck(offset int64, queue string) bool {
 	return k.cancelled[offset] || slices.Contains(k.skips[offset], queue)
 }
 
-// Uncancelled removes the cancelled ones from adopted messages.
+// Uncancelled returns the adopted messages in out that are not cancelled.
 func (k *Strikes) Uncancelled(out []Leaving) []Leaving {
 	return slices.DeleteFunc(out, func(l Leaving) bool { return k.cancelled[l.Offset] })
 }
@@ -144,8 +144,8 @@ func FirstOf(r *batch.Record) (first int64, moved bool) {
 	return r.Offset, false
 }
 
-// Prepare returns a strike for those of some messages, in offset order, that are indexed and have not left. The caller
-// appends its record and then calls Strike, between rounds.
+// Prepare returns a strike of the given messages that are indexed and have not left. messages must be in offset order.
+// Between rounds, the caller appends the strike's record and then calls Cancel.
 func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Strike {
 	strike := &Strike{Queue: queue}
 	for _, m := range messages {
@@ -153,16 +153,17 @@ func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *St
 		if m.Staged {
 			left = m.Offset < staging.next
 		}
-		if m.Offset < s.indexed && !left && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
+		waiting := m.Offset < s.indexed && !left
+		if waiting && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
 			strike.Offsets = append(strike.Offsets, m.Offset)
 		}
 	}
 	return strike
 }
 
-// Strike applies a strike that is in the log. The spans of cancelled messages become due, so that the next round lets
+// Cancel applies a strike that is in the log. The spans of cancelled messages become due, so that the next round lets
 // the log shrink.
-func (s *Schedule) Strike(strike *Strike) {
+func (s *Schedule) Cancel(strike *Strike) {
 	s.Strikes.Add(strike)
 	if strike.Queue != "" {
 		return
@@ -193,8 +194,8 @@ func (l *Ledger) Note(r *batch.Record) {
 	}
 }
 
-// Waits reports whether a message is still on its way to a queue. One that is being sent counts, so it may be in its
-// topic, or at a later offset, too. The ledger does not know whether a transaction was aborted.
+// Waits reports whether a message is still on its way to a queue. A message in a pending batch counts, although it may
+// already be in its topic or at a later offset. The ledger does not know whether a transaction was aborted.
 func (l *Ledger) Waits(m Entry, queue string) bool {
 	if l.pending == nil {
 		l.pending = map[int64]bool{}

@@ -41,8 +41,8 @@ func Results(resp kmsg.Response) ([]Result, error) {
 	return r.Results, nil
 }
 
-// Cluster makes one attempt at an operation. It asks a broker that has failed no more. It is not safe for concurrent
-// use.
+// Cluster makes one attempt at an operation. Once a broker has failed, later requests skip it. It is not safe for
+// concurrent use.
 type Cluster struct {
 	Brokers []int32
 	// Send sends a request to a broker, without retries. It is called concurrently for different brokers.
@@ -79,7 +79,8 @@ func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Res
 	return merged, nil
 }
 
-// broadcast waits for half of the time that is left, so that a broker that hangs leaves some for later requests.
+// broadcast sends a request to all brokers. It waits for half of ctx's remaining time, so that a hanging broker leaves
+// time for later requests.
 func (c *Cluster) broadcast(ctx context.Context, r *Request) ([]Result, error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -134,7 +135,7 @@ func (r *Result) merge(other *Result) {
 
 // finish sorts a result's parts, joins those that two brokers claim, and notes the first that is missing.
 func (c *Cluster) finish(r *Result) {
-	// The last claim counts, and that must not be the one of a leader that is cut off and has been replaced.
+	// The last part of a partition wins. Sorting by epoch keeps a deposed leader from winning.
 	slices.SortStableFunc(r.Parts, func(a, b Part) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	parts := map[Place]Part{}
 	for _, p := range r.Parts {
@@ -155,7 +156,7 @@ func (c *Cluster) finish(r *Result) {
 	}
 }
 
-// Info is a queue with its counts. If Error is set, they lack a part.
+// Info is a queue with its counts. If Error is set, the counts are incomplete.
 type Info struct {
 	Name string
 	Definition

@@ -6,8 +6,8 @@
 // broker. A broker responds for what it leads or coordinates, under the caller's ACLs, and says how many partitions
 // there are. The caller merges the responses, and knows from that whether a part is missing.
 //
-// Count goes the way of a message: delayed messages first, then the partitions, then the dead letters. A message that
-// moves on meanwhile may be counted twice, but is not missed.
+// Count follows the path of a message: delayed messages first, then the partitions, then the dead letters. A message
+// that moves on meanwhile may be counted twice, but is not missed.
 //
 // Requests and responses are JSON in a tagged field of DescribeShareGroupOffsets. Brokers serve them once all have the
 // feature Management.

@@ -30,7 +30,7 @@ type Op string
 const (
 	// Describe returns the Definition of the queues that the broker coordinates. The empty name stands for all.
 	Describe Op = "describe"
-	// CountDelayed also returns Result.Redriven, from the coordinator of that.
+	// CountDelayed also returns Result.Redriven, from the coordinator of the queue's redrive group.
 	CountDelayed  Op = "countDelayed"
 	CountMessages Op = "countMessages"
 	CountDead     Op = "countDead"
@@ -79,7 +79,7 @@ type Queue struct {
 	// cluster knows.
 	Topics      []string `json:"topics,omitempty"`
 	DeadLetters string   `json:"deadLetters,omitempty"`
-	// Assumed is the filter of a caller that will declare the queue, and counts while nobody has.
+	// Assumed is the filter of a caller that will declare the queue. It applies while the queue is undeclared.
 	Assumed *share.Filter `json:"assumed,omitempty"`
 	// Redriven is by partition of DeadLetters.
 	Redriven map[int32]Position `json:"redriven,omitempty"`
@@ -180,7 +180,7 @@ func Refusal(code kerr.Code, format string, args ...any) *Error {
 
 func (e *Error) Error() string { return e.Text + ": " + e.Code.String() }
 
-// Result is what one broker, or all, have for a queue.
+// Result is one broker's result for a queue, or the merged results of all brokers.
 type Result struct {
 	Name       Name        `json:"name"`
 	Error      *Error      `json:"error,omitempty"`

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// Queues go by the date, since their times are stored and compared with timestamps. This file has what partitions and
-// the sweeper do when the date steps; package delay has the same for delayed messages.
+// Queues use the wall clock (the date), since their times are stored and compared with timestamps. This file has what
+// partitions and the sweeper do when the date steps; package delay has the same for delayed messages.
 
 // now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
@@ -29,7 +29,7 @@ func (s *Service) awaitClock() {
 	}
 }
 
-// ClockStepped wakes all that wait for a date. It does not block.
+// ClockStepped wakes the goroutines that wait for a date. It does not block.
 func (s *Service) ClockStepped() {
 	s.sweepWork.Wake()
 	s.mu.Lock()
@@ -42,7 +42,7 @@ func (s *Service) ClockStepped() {
 	}
 }
 
-// nowLocked returns the date for a call of the core, which it first tells of any step.
+// nowLocked returns the date to pass to the core. If the clock has stepped, it tells the core first.
 func (p *partition) nowLocked() int64 {
 	now := p.s.cfg.Clock.Read()
 	if now.Level != p.mu.level {
@@ -73,8 +73,8 @@ func (k *sweeper) followStep(now clock.Reading) {
 // expiry is an unfinished message with a time to live.
 type expiry struct {
 	offset int64
-	// date is when the message expires by its timestamp. steadyEnd, plus the clock's level, is when it has lived that
-	// long under the sweeper's eyes: earlier than date if the clock was set back after the append.
+	// date is when the message expires by its timestamp. steadyEnd plus the clock's level is one time to live after the
+	// sweeper first saw the message. That can be earlier than date if the clock was set back after the append.
 	date, steadyEnd int64
 	quiet           bool
 }

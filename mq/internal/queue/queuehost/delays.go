@@ -15,6 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A mover runs package delay against a real log. The log is the only durable state, so after an error or a leader
+// change a new mover rebuilds its memory from the log.
+//
+//  1. The mover waits until its log is replicated, and scans it for the last plan and the strikes.
+//  2. It sends the pending batches, and indexes new messages.
+//  3. It serves a strike, adopts the messages of committed transactions, and trims the log.
+//  4. It runs a round if a message is due, or else waits. Then it repeats from step 2.
+
 var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
 
 const (
@@ -116,7 +124,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 			break
 		}
 		m.followClock(indexed)
-		if err = m.strike(); err != nil {
+		if err = m.serveCancel(); err != nil {
 			break
 		}
 		m.publish(began)
@@ -137,8 +145,8 @@ func (m *mover) run(grown *backend.Waiter) error {
 	return err
 }
 
-// followClock has the waiting messages dated anew if the clock was set back. indexed is how far the log was indexed at
-// the last call.
+// followClock schedules new timestamps for the waiting messages if the clock was set back. indexed is how far the log
+// was indexed at the last call.
 func (m *mover) followClock(indexed int64) {
 	now := m.s.cfg.Clock.Read()
 	if m.levels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
@@ -162,8 +170,8 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
 }
 
-// adopt appends the staged messages of committed transactions again, as ordinary ones. It leaves a long log to later
-// calls, for which it wakes again.
+// adopt appends the staged messages of committed transactions again, as ordinary ones. After heldBytesMax it stops, and
+// wakes the waiter so that the next call continues.
 func (m *mover) adopt(again *backend.Waiter) error {
 	var out []delay.Leaving
 	held := 0

@@ -12,6 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// If many filtered groups each read every new record of a log, an append costs work for all of them. A dispatcher reads
+// the record once instead. A sleeping group wants no record between its own offset and the dispatcher's.
+//
+//  1. sleep registers a group whose fetch has reached the end of the log.
+//  2. dispatch reads new records, and wakes the groups that may want one, or whose settings have changed.
+//  3. catchUp moves a woken group past the records that it has slept through.
+
 // dispatchFrom is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
 const dispatchFrom = 8
 
@@ -20,9 +27,7 @@ type dispatcherKey struct {
 	epoch int32
 }
 
-// dispatcher reads a log once for all the groups with filters that wait at its end. Such a group sleeps: it does not
-// watch the log, and the dispatcher wakes it for a record that it may want. Then it passes over the records before that
-// one without reading them.
+// dispatcher reads a log once for all the groups with filters that wait at its end.
 type dispatcher struct {
 	dispatcherKey
 	s     *Service
@@ -89,7 +94,7 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	return g, code
 }
 
-// sleep lets a partition sleep whose fetch has found nothing below the offset from, if that is worthwhile.
+// sleep puts a partition to sleep, if that is worthwhile. Its fetch has found nothing below the offset from.
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
 	worthwhile := d.users.Load() >= dispatchFrom || p.settings.of(d.s.cfg.Cluster, p.group).KeyPattern != ""
@@ -101,7 +106,9 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	img := d.s.cfg.Cluster.Image() // first, so that the settings are no older
 	set := p.settings.of(d.s.cfg.Cluster, p.group)
 	in, selective := set.Interest(f.Filter)
-	if !selective || !set.Committed || p.ended.Load() || d.mu.sleepers[p.group] != nil || (len(d.mu.sleepers) > 0 && d.mu.next > from) {
+	ineligible := !selective || !set.Committed || p.ended.Load()
+	behind := len(d.mu.sleepers) > 0 && d.mu.next > from
+	if ineligible || d.mu.sleepers[p.group] != nil || behind {
 		return
 	}
 	if len(d.mu.sleepers) == 0 {
@@ -141,7 +148,7 @@ func (d *dispatcher) wake(p *partition) {
 	}
 }
 
-// wakeLocked ends a sleep in which no record below an offset was wanted.
+// wakeLocked ends a sleep. The group wants no record from z.from to before offset.
 func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 	delete(d.mu.sleepers, z.p.group)
 	delete(d.mu.byFilter, z)
@@ -169,13 +176,13 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 	}
 }
 
-// rouseLocked is wakeLocked that also makes the partition's fetches look.
+// rouseLocked is wakeLocked that also wakes the partition's waiting fetches.
 func (d *dispatcher) rouseLocked(z *sleeper, offset int64) {
 	d.wakeLocked(z, offset)
 	z.p.waitQueue.wakeAll()
 }
 
-// unwanted returns the offsets that a sleeping partition has been spared so far. The range is empty if it is awake.
+// unwanted returns the offsets that a sleeping partition has skipped so far. The range is empty if it is awake.
 func (d *dispatcher) unwanted(p *partition) passed {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -299,7 +306,7 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	return asleep && wants && offset >= spared.from
 }
 
-// catchUp ends the partition's sleep, and moves the group past the records that it has been spared.
+// catchUp ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.
 func (p *partition) catchUp() {
 	if p.asleep.Load() {
 		p.dispatcher.wake(p)

@@ -10,6 +10,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// An exchange is one ShareFetch or ShareAcknowledge request. Its response must not confirm a verdict, or hand out a
+// record whose lock has to be stored, before the store has saved that change.
+//
+//  1. Begin finds the session, and applies the acknowledgements.
+//  2. Fetch acquires records. The caller repeats it while the request waits for some.
+//  3. Settled reports whether the outcomes of the request's changes are known.
+//  4. End withdraws the records whose locks are still unsaved, and returns the results.
+
 // exchange implements backend.ShareExchange.
 type exchange struct {
 	*backend.ShareRequest
@@ -18,11 +26,12 @@ type exchange struct {
 	parts    []share.Part
 	queuedIn []*partition // for each of parts, the partition in whose wait queue the request is
 	results  []backend.ShareResult
-	named    int // the first so many results, ascending, are for partitions that the request names
+	named    int // results[:named] are for the partitions that the request names, ascending
 	unsaved  []unsaved
-	refused  bool // an acknowledgement was, which the member should learn soon
-	// released is set if a delivery has failed. The member needs the limit to tell whether that was the last one, and
-	// the response that has told it may be one to a later request, which ended first.
+	refused  bool // an acknowledgement was refused, which the member should learn soon
+	// released is set if the request reports a failed delivery. The response then repeats the delivery limit, which the
+	// member needs to tell whether that delivery was the last. The limit may so far be only in the response to a later
+	// request, which ended first.
 	released bool
 }
 
@@ -110,7 +119,8 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		return 0, false, true
 	}
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
-	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax && !x.Notice.Suspects; n++ {
+	hasBudget := func() bool { return records > 0 && bytes < bytesMax }
+	for n := 0; n < len(x.parts) && hasBudget() && !x.Notice.Suspects; n++ {
 		i := (turn + n) % len(x.parts)
 		out := packer{ranges: x.Batch}
 		p, code := x.use(x.parts[i])

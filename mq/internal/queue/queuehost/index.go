@@ -23,7 +23,7 @@ const (
 	markedMax = 1 << 27
 )
 
-// indexCache lends indexes to one request at a time. A concurrent request builds its own.
+// indexCache gives each index to one request at a time. A concurrent request builds its own.
 type indexCache[K comparable, V any] struct {
 	mu      sync.Mutex
 	entries map[K]cachedIndex[V]
@@ -70,7 +70,7 @@ type led struct {
 	log        backend.Partition
 	epoch      int32
 	start, end int64
-	high       int64 // the high watermark, before which end lies while a transaction is open
+	high       int64 // the high watermark; end may be lower while a transaction is open
 	committed  bool
 }
 
@@ -98,7 +98,7 @@ func (l *led) abortions() func(offset int64) bool {
 	}
 }
 
-// recordIndex marks the records of a log that something selects, from the offset from to before next.
+// recordIndex is a bitmap of a log's selected records, from the offset from to before next.
 type recordIndex struct {
 	epoch      int32
 	selection  string
@@ -108,7 +108,8 @@ type recordIndex struct {
 
 // update drops what lies below an offset, and marks new records.
 func (x *recordIndex) update(l *led, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
-	if x.epoch != l.epoch || x.selection != selection || from < x.from || from >= x.next {
+	outdated := x.epoch != l.epoch || x.selection != selection
+	if outdated || from < x.from || from >= x.next {
 		*x = recordIndex{epoch: l.epoch, selection: selection, from: from, next: from}
 	}
 	x.words, x.from = x.words[min(int(from/64-x.from/64), len(x.words)):], from
@@ -128,8 +129,8 @@ func (x *recordIndex) update(l *led, selection string, from int64, deadline time
 
 func (x *recordIndex) full() bool { return x.next-x.from >= markedMax }
 
-// count returns how many records from an offset to before another are marked, and the first of them or -1. Offsets
-// that are not indexed count as marked.
+// count returns how many records in [from, to) are marked, and the first such offset or -1. Offsets that are not
+// indexed count as marked.
 func (x *recordIndex) count(from, to int64) (n, first int64) {
 	from, first = max(from, x.from), -1
 	for at := from; at < min(to, x.next) && int(at/64-x.from/64) < len(x.words); at = at | 63 + 1 {
@@ -218,7 +219,8 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 		list := x.queues[q.name]
 		list.next = max(list.next, reached)
 		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool {
-			return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) || (e.Staged && aborted(e.Offset))
+			gone := e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name)
+			return gone || (e.Staged && aborted(e.Offset))
 		})
 	}
 	x.ledger.Trim(l.start)

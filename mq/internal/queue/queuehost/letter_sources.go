@@ -20,8 +20,8 @@ type sourceList struct {
 	sources string
 }
 
-// noteSource closes a dead-letter topic to the clients that may not read the source topic, which may hold dead letters
-// itself. A handler's error counts as a payload, since it often quotes the message.
+// noteSource denies a dead-letter topic to clients that may not read the source topic, or that topic's own sources. A
+// handler's error is protected like a payload, since it often quotes the message.
 //
 // Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
 // noteSource does not wrap errors, since no batch was refused.
@@ -134,5 +134,6 @@ func (p *partition) vouch(set *share.Settings) {
 // vouched reports whether the first or the second rule has admitted the partition under the group's present settings.
 func (p *partition) vouched(set *share.Settings) bool {
 	last := p.vouchedUnder.Load()
-	return set.DeadLetters == "" || (last != nil && last.DeadLetters == set.DeadLetters) || p.s.listed(set, p.Topic)
+	byMember := last != nil && last.DeadLetters == set.DeadLetters
+	return set.DeadLetters == "" || byMember || p.s.listed(set, p.Topic)
 }

@@ -16,11 +16,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A dead letter and its record's state are in different partitions, and a leader may fail between the two writes. A
+// record is finished only after its letter is written, and a ticket lets the topic drop a repeated batch.
+//
+//  1. writeLetters counts how many pending letters fit into a batch, and gives them a ticket.
+//  2. The partition saves the ticket with its state.
+//  3. writeLetters appends the batch, and finishes the records.
+
 const (
 	// lettersMax bounds the dead letters in one batch. heldBytesMax bounds their memory, and that of delayed messages.
 	lettersMax   = 1000
 	heldBytesMax = 8 << 20
-	// requestBytesMax is the default bound on a request, beyond which no setting of a topic lets a letter in.
+	// requestBytesMax is the default bound on a request. A larger letter cannot be written, whatever its topic allows.
 	requestBytesMax = 100 << 20
 )
 
@@ -123,7 +130,8 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 }
 
 // sendLetters appends a batch of dead letters. A letter that is too large for its topic is compressed, as its record
-// may have been. If that is not enough, a queue's topic of dead letters is made to take what the source topic takes.
+// may have been. If that is not enough, and LetterTopicGrows is set, sendLetters raises the topic's max.message.bytes
+// to fit the letter and the source topic's limit.
 func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, ticket share.Ticket, from, to *metadata.Topic) (err error) {
 	img, records := p.s.cfg.Cluster.Image(), b.Build(ticket.Spec(0))
 	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax

@@ -31,7 +31,7 @@ type managed struct {
 	*queueadmin.Queue
 	name     string
 	settings []*share.Settings // by topic
-	// kept reports that the queue has a configuration. Others get no place in the caches, which max.groups then bounds.
+	// kept reports that the queue has a configuration. Only such queues are cached, so max.groups bounds the caches.
 	kept   bool
 	result *queueadmin.Result
 }
@@ -85,7 +85,7 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 	return results
 }
 
-// ledOf returns the partitions of a topic that the broker leads, and the number of all.
+// ledOf returns the partitions of a topic that the broker leads, and the topic's partition count.
 func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out []*led, size int32) {
 	t := img.Topics.Get(topic)
 	if t == nil {
@@ -103,7 +103,7 @@ func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out 
 		offset := func(at share.Start, committed bool) backend.ListedOffset {
 			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
 		}
-		// In this order a record between end and high is one of an open transaction, or behind one.
+		// high is read before end, so a record between end and high is in an open transaction, or behind one.
 		start, high, end := offset(share.Earliest, false), offset(share.Latest, false), offset(share.Latest, committed)
 		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
 			out = append(out, &led{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
@@ -161,7 +161,8 @@ func (t *task) withIndex(selection string, from int64, selects func(*share.Recor
 	if x.update(t.led, selection, from, t.deadline, selects) == kerr.None {
 		use(x)
 	}
-	if t.q.kept && x.next > x.from && (!t.compacts || x.next < t.end) { // compaction removes marked records
+	reusable := !t.compacts || x.next < t.end
+	if t.q.kept && x.next > x.from && reusable { // compaction removes marked records
 		t.s.recordIndexes.put(key, x)
 	}
 }
@@ -195,7 +196,7 @@ func (t *task) countUnstable() int64 {
 	var x recordIndex
 	all := *t.led
 	all.end, all.committed = t.high, false
-	x.update(&all, "", t.end, t.deadline, t.takes) // what it cannot read counts
+	x.update(&all, "", t.end, t.deadline, t.takes) // offsets that cannot be read count as messages
 	n, _ := x.count(t.end, all.end)
 	return n
 }
@@ -278,7 +279,8 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 	t.asGuest(ctx, rights, func(p *partition) { t.purgeIn(ctx, p) })
 }
 
-// asGuest joins the queue's partition as a member that takes no records, and calls change once that has its state.
+// asGuest joins the queue's partition as a member that takes no records, and calls change once the partition has its
+// state.
 func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*partition)) {
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(true)
@@ -315,14 +317,15 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 	t.part.Unfinished = !purged
 }
 
-// await polls until the partition has its state and a condition holds, which runs under the mutex. It gives up after
-// requestTimeout, and when the partition ends.
+// await polls until the partition has its state and holds returns true. It calls holds under the mutex. It gives up
+// after requestTimeout, and when the partition ends.
 func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool) bool {
 	for pause, deadline := time.Millisecond, time.Now().Add(requestTimeout); ; pause = min(2*pause, retryPause) {
 		p.mu.Lock()
 		ok := p.mu.core != nil && holds(p.mu.core)
 		p.mu.Unlock()
-		if ok || p.ended.Load() || !time.Now().Before(deadline) || retry.Sleep(ctx, pause) != nil {
+		over := ok || p.ended.Load()
+		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, pause) != nil {
 			return ok
 		}
 	}
@@ -332,14 +335,16 @@ func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool
 // whoever created it may read it without a group.
 func (s *Service) findUsers(img *metadata.Image, q *managed) {
 	survey := &share.Survey{Positions: q.Topics, Except: []byte(q.name)}
-	needs := s.survey(img, survey)
+	needs := s.queryNeeds(img, survey)
 	s.surveyConfigs(img, survey, needs)
 	if len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
 		return
 	}
 	for _, topic := range q.Topics {
-		if t := img.Topics.Get(topic); len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || (t != nil && !share.Owned(t.Config)) {
+		t := img.Topics.Get(topic)
+		foreign := t != nil && !share.Owned(t.Config)
+		if len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || foreign {
 			q.result.Used = append(q.result.Used, topic)
 		} else {
 			q.result.Unused = append(q.result.Unused, topic)

@@ -112,9 +112,9 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 	return true
 }
 
-// chooser returns the function that says whether an operation strikes a message, and whether it cancels it for all
-// readers. A purge spares the messages that are sent after it has begun.
-func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (strikes, cancels bool) {
+// chooser returns a function that reports whether an operation affects a message, and whether it cancels the message
+// for all readers or only for this queue. A purge spares the messages that are sent after it has begun.
+func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (affected, forAll bool) {
 	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {
 		if op == queueadmin.CancelDelayed {
@@ -125,15 +125,15 @@ func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (strikes, c
 	}
 }
 
-// strikeAll has the mover strike the chosen messages, until the log shows none. One that is being sent or moved cannot
-// be struck: a later pass finds it gone, or at its new offset.
-func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (strikes, cancels bool), deadline time.Time) (struck int64, unfinished bool) {
+// strikeAll asks the mover to cancel the chosen messages, until the log shows none. A message that is being sent or
+// moved cannot be cancelled: a later pass finds it gone, or at its new offset.
+func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (struck int64, unfinished bool) {
 	for x.catchUp(l, q, deadline) {
 		chosen := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
-			if strikes, cancels := choose(&e); strikes && cancels {
+			if affected, forAll := choose(&e); affected && forAll {
 				chosen[""] = append(chosen[""], e.Entry)
-			} else if strikes {
+			} else if affected {
 				chosen[q.name] = append(chosen[q.name], e.Entry)
 			}
 		}
@@ -151,7 +151,7 @@ func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *manag
 	return struck, true
 }
 
-// strikeCall asks a mover to strike messages. The mover replies how many it has struck.
+// strikeCall asks a mover to cancel messages. The mover replies how many it has cancelled.
 type strikeCall struct {
 	queue    string
 	messages []delay.Entry
@@ -180,8 +180,8 @@ func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struc
 	}
 }
 
-// strike serves the next strikeCall, if there is one. The mover is between rounds.
-func (m *mover) strike() error {
+// serveCancel serves the next strikeCall, if there is one. The mover is between rounds.
+func (m *mover) serveCancel() error {
 	var call *strikeCall
 	select {
 	case call = <-m.sendings.strikes:
@@ -201,7 +201,7 @@ func (m *mover) strike() error {
 		err = m.appendOwn(b.Build(batch.NewSpec()))
 	}
 	if err == nil {
-		m.Strike(strike)
+		m.Cancel(strike)
 		call.reply <- len(strike.Offsets)
 	}
 	return err

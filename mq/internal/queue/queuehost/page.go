@@ -96,7 +96,8 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	if h.IsControl() {
 		*aborted = slices.DeleteFunc(*aborted, begun)
 	}
-	if h.IsControl() || h.Count == 0 || (h.IsTransactional() && slices.ContainsFunc(*aborted, begun)) {
+	noRecords := h.IsControl() || h.Count == 0
+	if noRecords || (h.IsTransactional() && slices.ContainsFunc(*aborted, begun)) {
 		g.To = h.NextOffset()
 		return nil
 	}
@@ -150,7 +151,7 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 	return nil
 }
 
-// dropPages frees the cache, for which a partition whose fetches wait for minutes has no other occasion.
+// dropPages frees the cache. Otherwise only a fetch does so, and fetches may wait for minutes.
 func (p *partition) dropPages() {
 	p.dispatcher.backlog.Store(nil)
 	p.mu.Lock()
@@ -214,7 +215,8 @@ func (k *packer) list(d share.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]
 		full := firstOfBatch && k.ranges > 0 && d.Offset-last.FirstOffset >= int64(k.ranges)
-		if last.LastOffset+1 == d.Offset && last.DeliveryCount == d.Count && d.Suspect == (last.UnknownTags.Len() > 0) && !full {
+		sameDelivery := last.DeliveryCount == d.Count && d.Suspect == (last.UnknownTags.Len() > 0)
+		if last.LastOffset+1 == d.Offset && sameDelivery && !full {
 			last.LastOffset++
 			return
 		}

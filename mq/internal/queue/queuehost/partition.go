@@ -15,6 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A group's locks live on the leader of the topic partition, but its progress is stored in __share_group_state,
+// possibly on another broker. Only the latest claimant may save that progress, with one change in flight at a time.
+//
+//  1. claim gets the state from the store, which fences the previous owner.
+//  2. Fetches and acknowledgements change the core under the mutex.
+//  3. serve saves each change, and wakes the requests that wait for it.
+//  4. When the leader epoch ends, handOver tries to save that the records in flight are not suspects.
+
 type partitionKey struct {
 	group string
 	share.Part
@@ -36,11 +44,12 @@ type partition struct {
 	dispatcher *dispatcher
 	asleep     atomic.Bool
 	passed     atomic.Pointer[passed]
-	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
-	// ended because nobody did. See letter_sources.go.
+	// vouchedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
+	// refused is set if the partition ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
 	refused      atomic.Bool
-	// noLetterTopic is set while dead letters wait for their topic, which members are told so that they declare it.
+	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
+	// topic.
 	noLetterTopic atomic.Bool
 	// limitReported is when reportLimit last wrote, or nil.
 	limitReported atomic.Pointer[time.Time]
@@ -101,7 +110,15 @@ func (p *partition) lock() *share.Settings {
 
 // unlock unlocks the mutex, and wakes run if it has something new to do.
 func (p *partition) unlock() {
-	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || (!p.mu.writingLetters && c.HasLetters()) || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+	c := p.mu.core
+	if c == nil {
+		p.mu.Unlock()
+		return
+	}
+
+	hasWrites := c.Unsaved() || p.mu.failed
+	hasWrites = hasWrites || (!p.mu.writingLetters && c.HasLetters())
+	if hasWrites || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0 {
 		p.work.Wake()
 	}
 	p.mu.Unlock()
@@ -219,7 +236,8 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	p.catchUp()
 	for range pagesPerFetch {
 		set := p.lock()
-		if c := p.mu.core; c == nil || !c.Has(p.mu.confirmed) || !p.mu.users[f.Holder] || p.ended.Load() {
+		confirmed := p.mu.core != nil && p.mu.core.Has(p.mu.confirmed)
+		if !confirmed || !p.mu.users[f.Holder] || p.ended.Load() {
 			p.mu.Unlock()
 			if p.ended.Load() {
 				w.Wake()
@@ -335,7 +353,8 @@ func (p *partition) claim() bool {
 		if start < 0 {
 			start = p.s.startOf(p.log, p.epoch, set)
 		}
-		if end := logEnd(p.log, p.epoch); admitted == kerr.None && topic != "" && start >= 0 && end.Code == kerr.None {
+		ready := admitted == kerr.None && topic != "" && start >= 0
+		if end := logEnd(p.log, p.epoch); ready && end.Code == kerr.None {
 			owner := random() | 1
 			a := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},

@@ -11,7 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A leader that ends without a word leaves suspects (share/suspects.go). This file has the word.
+// After a leader has crashed, the records that it had in flight become suspects and run one at a time
+// (share/suspects.go). A leader that stops in an orderly way avoids that cost. It first ends all deliveries, and then
+// saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
@@ -80,8 +82,8 @@ func (p *partition) retire() (change int64) {
 	return p.mu.core.Retire()
 }
 
-// awaitHandOver delays a claim that would make suspects, by 100 ms at most. The last leader learns of the election no
-// sooner than this one, and the claim would fence its handOver.
+// awaitHandOver delays a claim that would make suspects, by 100 ms at most. The previous leader may learn of the
+// election later than this one, and the claim would fence its handOver.
 func (p *partition) awaitHandOver() {
 	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
@@ -114,7 +116,7 @@ func (p *partition) has(change int64) bool {
 	return p.mu.core.Has(change)
 }
 
-// inheritedEnd returns the offset from which on the records were appended under this leader, or else end.
+// inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.
 func (p *partition) inheritedEnd(end int64) int64 {
 	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
 		return offset

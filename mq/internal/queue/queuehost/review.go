@@ -11,7 +11,7 @@ import (
 // long.
 const reviewPause = 50 * time.Millisecond
 
-// Demoted tells the service that a replica does not lead, or no longer. It does not block.
+// Demoted tells the service that a replica of the topic is not the leader. It does not block.
 func (s *Service) Demoted(topic zklayout.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

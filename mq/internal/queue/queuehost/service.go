@@ -43,8 +43,8 @@ type Cluster interface {
 	// RaiseBatchBytesMax sets a topic's max.message.bytes.
 	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
 	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given.
-	// It returns the partitions of backend.OffsetsTopic for which it has done so. If except names a queue, one call
-	// is left out for each position of that queue's redrive group.
+	// It returns the partitions of backend.OffsetsTopic for which it has done so. If except names a queue, the
+	// positions of that queue's redrive group are left out.
 	Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32)
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
@@ -274,7 +274,7 @@ type message struct {
 	headers    []batch.RecordHeader
 }
 
-// messageOf copies a record's key and value, and the headers whose names do not have the prefix without.
+// messageOf copies a record's key and value, and its headers except those with the given prefix.
 func messageOf(r *share.Record, without string) message {
 	m := message{key: r.Key, value: r.Value}
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {

@@ -23,7 +23,7 @@ type session struct {
 	settings settings
 	ended    atomic.Bool
 	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish, and heldBack is
-	// the last fetch that has found it so.
+	// the last fetch that had to wait for it.
 	filter     atomic.Pointer[share.Filter]
 	catchingUp atomic.Bool
 	heldBack   atomic.Pointer[backend.Waiter]
@@ -63,7 +63,8 @@ func (c *settings) of(cluster Cluster, group string) *share.Settings {
 	}
 	t := img.TopicByID(c.topic)
 	next := &settingsAt{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), named: t != nil}
-	if last != nil && last.brokers == next.brokers && last.version == next.version && last.named == next.named {
+	sameConfig := last != nil && last.brokers == next.brokers && last.version == next.version
+	if sameConfig && last.named == next.named {
 		next.Settings = last.Settings
 	} else {
 		next.Settings = cluster.Settings(img, group)
@@ -103,7 +104,7 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 }
 
 // adopt gives a session its member's filter. The coordinator has stored the wish before the member got partitions, so
-// an image without it is behind, and the session takes no records until that has caught up.
+// an image without it is behind, and the session takes no records until the image has caught up.
 func (s *Service) adopt(m *session, wish *share.Wish) {
 	if wish == nil {
 		m.filter.Store(nil)
@@ -233,7 +234,8 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 }
 
 // end releases the session's records. closed reports that the member closed the session itself. It returns the changes
-// after which a crash makes no suspects of what the member might have fetched.
+// of share.Partition.Rest. Once they are saved, a crash no longer makes suspects of records that the member never
+// fetched.
 func (m *session) end(closed bool) (rests []unsaved) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

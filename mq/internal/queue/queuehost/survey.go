@@ -16,10 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// Before a leader deletes finished records or forgets ids, it must know what other groups and delayed messages still
+// need. That knowledge is spread over the leaders of the internal topics. queryNeeds asks them all, and each says which
+// partitions its response covers. Callers act only if every partition is covered.
+
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
 
-// sendings is what a mover shows to surveys and administrators.
+// sendings is the part of a mover's state that surveys and administrative requests use.
 type sendings struct {
 	epoch   int32
 	strikes chan *strikeCall // the sender then wakes work
@@ -29,10 +33,10 @@ type sendings struct {
 	delay.Sendings
 	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
 	indexed, indexedAt int64
-	delivered, pruneAt int64 // see delay.DeliveredBefore; when that is next applied
+	delivered, pruneAt int64 // delivered is delay.DeliveredBefore; pruneAt is when publish next applies it
 }
 
-// register shows the mover to surveys, until the result is called.
+// register makes the mover visible to surveys, until unregister is called.
 func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s := m.s
 	s.mu.Lock()
@@ -139,8 +143,9 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }
 
-// survey asks the leaders of the internal topics that a survey concerns. Those that do not respond leave it incomplete.
-func (s *Service) survey(img *metadata.Image, q *share.Survey) *share.Needs {
+// queryNeeds asks the leaders of the internal topics that a survey concerns. Those that do not respond leave it
+// incomplete.
+func (s *Service) queryNeeds(img *metadata.Image, q *share.Survey) *share.Needs {
 	leaders := map[int32]bool{}
 	for name, asked := range map[string][]string{backend.OffsetsTopic: q.Positions, backend.ShareTopic: q.Positions, delay.Topic: q.Delays} {
 		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {

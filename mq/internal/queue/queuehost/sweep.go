@@ -18,10 +18,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// Messages must expire, and finished records must be deleted, even if no receiver fetches. The sweeper does that work
+// in rounds, and deletes no record that a queue or a consumer group still needs.
+//
+//  1. findLogs lists the partitions that this broker leads and that have declared queues.
+//  2. tend reads each queue's progress, and gives up its expired messages (watch.go).
+//  3. release asks the cluster what is still needed, and then deletes records and forgets ids.
+//  4. endRound computes when the next round is due.
+
 const (
 	// sweepPeriod is the shortest pause between two sweeps.
 	sweepPeriod = time.Second
-	// heldMillis is how long the sweeper leaves alone a partition whose deletion or ids something else has held back.
+	// heldMillis is how long the sweeper waits before it retries work that was held back, such as a deletion.
 	heldMillis = 5000
 	// sweepsAtOnce bounds the partitions that a sweep works on at a time.
 	sweepsAtOnce = 8
@@ -100,19 +108,20 @@ func (s *Service) ImageChanged() {
 // Lost returns how many unfinished offsets queues have found removed from their logs.
 func (s *Service) Lost() int64 { return s.lost.Load() }
 
-// sweeper does for the partitions that the broker leads what no fetch does: it gives up expired messages, reports those
-// that retention has removed, lets groups forget ids, and deletes what all queues have finished.
+// sweeper maintains the partitions that the broker leads: it gives up expired messages, reports those that retention
+// has removed, lets groups forget ids, and deletes what all queues have finished.
 //
 // Appends, changes of metadata and partitions at work wake it. Otherwise it sleeps until something is due, so that an
 // idle queue costs next to nothing.
 type sweeper struct {
 	s    *Service
 	logs map[share.Part]*sweptLog
-	// img is the image that logs goes by. findAt is when the sweeper looks for logs again even so.
+	// img is the image from which logs was built. findAt is when the sweeper rebuilds logs even if the image is
+	// unchanged.
 	img    *metadata.Image
 	findAt int64
 	level  int64 // of the clock in the last round
-	// disputed says that times to live went by an earlier date in the last round.
+	// disputed is set if the brokers' clocks disagreed in the last round, so that expiry used an earlier date.
 	disputed bool
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
@@ -175,7 +184,7 @@ func (s *Service) sweep() {
 	}
 }
 
-// doze waits for the next round of a test's cluster that dozes, but not beyond the expiry of a message.
+// doze delays the next round while a test's cluster is idle, but not beyond the expiry of a message.
 func (k *sweeper) doze() {
 	if !k.s.cfg.Pace.Dozing() {
 		return
@@ -237,7 +246,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 	return wakeAt
 }
 
-// tend tends the watches of some logs that have work.
+// tend runs the due watches of the logs, sweepsAtOnce at a time.
 func (k *sweeper) tend(logs []*sweptLog, now int64) {
 	var due []*watch
 	for _, l := range logs {
@@ -263,7 +272,7 @@ func (k *sweeper) tend(logs []*sweptLog, now int64) {
 	wg.Wait()
 }
 
-// endRound ends the visits in some logs and prunes the indexes. It returns when those have more to do.
+// endRound ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
 func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
 	wakeAt = share.Never
@@ -284,7 +293,7 @@ func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	return wakeAt
 }
 
-// rouseStirred rouses the watches of the partitions that have done something since the last round.
+// rouseStirred ends the backoffs of the watches whose partitions were marked dirty since the last round.
 func (k *sweeper) rouseStirred() {
 	k.s.stirred.Lock()
 	stirred := k.s.stirred.partitions
@@ -462,10 +471,10 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 		return wakeAt
 	}
 	needs := share.NewNeeds()
-	if img.Wishes() { // a broker of an earlier release would not answer, and its delayed messages tell no time of sending
+	if img.Wishes() { // a broker of an earlier release would not respond, and its delayed messages have no send time
 		slices.Sort(q.Positions)
 		slices.Sort(q.Delays)
-		needs = k.s.survey(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
+		needs = k.s.queryNeeds(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
 	}
 	for p, topic := range stale {
 		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
@@ -493,19 +502,20 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	}
 }
 
-// oldIDsAt returns from when on the group remembers ids beyond their window, and has not just been told to keep them.
-// It returns share.Never if the group remembers none.
+// oldIDsAt returns when the sweeper should next try to make the group forget ids whose window has ended. It returns
+// share.Never if the group remembers none.
 func (p *partition) oldIDsAt() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
-	if c == nil || p.ended.Load() || c.ForgetAt() == 0 || c.ForgetAt() >= share.Never-transitMillis {
+	stopped := c == nil || p.ended.Load()
+	if stopped || c.ForgetAt() == 0 || c.ForgetAt() >= share.Never-transitMillis {
 		return share.Never
 	}
 	return max(p.mu.forgetAt, c.ForgetAt()+transitMillis)
 }
 
-// forget lets the group forget the ids that no message sent from a time on can repeat.
+// forget lets the group forget the ids that no message sent at or after the time sent can repeat.
 func (p *partition) forget(now, sent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()

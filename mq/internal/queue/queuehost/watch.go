@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// busyOffsets is how far a group must have come since the last sweep for its backlog not to be searched. It meets
-	// its expired messages soon enough.
+	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
+	// busy group's backlog, because its fetches soon reach the expired messages.
 	busyOffsets = 1000
 	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
 	// from recallMillis to recallMillisMax, because each attempt writes to the store.
 	recallMillis, recallMillisMax = 60_000, 6 * 3_600_000
-	// restMillisMax is the longest time between two looks at the stored progress of a queue that nobody uses. Only an
-	// administrator can change that.
+	// restMillisMax is the longest time between two reads of the stored progress of a queue that nobody uses. Only an
+	// administrator can change that progress.
 	restMillisMax = 5 * 60_000
 )
 
@@ -29,7 +29,7 @@ type watch struct {
 	state   share.State
 	known   bool
 	retryAt int64 // after a failure
-	// rest is the last pause between two looks that found no change, and restUntil its end.
+	// rest is the current backoff between checks that find no change, and restUntil is its end.
 	rest, restUntil int64
 	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
 	// that the sweeper has not acted on.
@@ -37,7 +37,7 @@ type watch struct {
 	scanned, dueAt int64
 	checkedStart   int64 // the log start offset at the last look for lost messages
 	recallAt       int64
-	recallPause    int64 // the last one; 0 after any progress
+	recallPause    int64 // the last pause before ids were reread; 0 after any progress
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
 }
@@ -48,7 +48,9 @@ func (w *watch) workAt() int64 {
 	if w.end == 0 {
 		return at
 	}
-	if !w.known || w.scanned < w.end || w.start > w.checkedStart || (w.deletes && w.state.Needs() < w.end) {
+	logMoved := w.scanned < w.end || w.start > w.checkedStart
+	holdsDeletion := w.deletes && w.state.Needs() < w.end
+	if !w.known || logMoved || holdsDeletion {
 		at = w.restUntil
 	}
 	if w.known && w.dueAt < at {
@@ -60,10 +62,10 @@ func (w *watch) workAt() int64 {
 	return max(at, w.retryAt)
 }
 
-// rouse ends a rest, because the log, the group's progress or its settings may have changed.
+// rouse ends the backoff, because the log, the group's progress or its settings may have changed.
 func (w *watch) rouse() { w.rest, w.restUntil = 0, 0 }
 
-// tendAndRest tends the watch. For as long as that brings nothing new, the rests between two looks double.
+// tendAndRest tends the watch, and doubles its backoff if nothing has changed.
 func (w *watch) tendAndRest() {
 	needs, scanned := w.state.Needs(), w.scanned
 	w.tend()
@@ -109,7 +111,8 @@ func (w *watch) tend() {
 	live, code := w.look()
 	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
 	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.listed(set, w.Topic)
-	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && !unlisted && w.stillDeclared() { // a state is what shows later losses
+	needsState := code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest
+	if needsState && !unlisted && w.stillDeclared() { // only a stored state reveals later losses
 		w.visit(func(*partition) {})
 		live, code = w.look()
 	}
@@ -194,7 +197,8 @@ func (w *watch) scan(set *share.Settings) {
 	}
 }
 
-// due returns the unfinished messages that have expired, ascending, and whether some have since the last call.
+// due returns the unfinished messages that have expired, ascending, and whether any of them has expired since the last
+// call.
 func (w *watch) due(now clock.Reading) (offsets []int64, fresh bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
 	since := w.dueAt
@@ -228,7 +232,7 @@ func (w *watch) act(p *partition, due []int64) {
 	}
 	c.Expire(due)
 	now := w.s.now()
-	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished
+	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group tracks no more records until some are finished
 		w.dueAt = 0
 		if w.state.Next == before {
 			w.retryAt = now + heldMillis

@@ -24,7 +24,7 @@ type Ack struct {
 
 // Remark is what our client adds to verdicts, in the tagged field RemarkTag, which Apache's brokers ignore.
 type Remark struct {
-	// Wait is how long a released record stays away, in milliseconds.
+	// Wait is how long a released record waits for its next delivery, in milliseconds.
 	Wait int64
 	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
 	// ignore Wait.
@@ -36,8 +36,9 @@ type Remark struct {
 const (
 	// RemarkTag is far above the tags that Kafka uses.
 	RemarkTag = 10_000
-	// NoticeTag is a tagged field of ShareFetch. A broker responds with it if the request has it, and whenever it has
-	// something to report, then also to a ShareAcknowledge. In a response it holds an encoded Notice.
+	// NoticeTag is a tagged field of ShareFetch. A broker includes it in the response if the request has it. When the
+	// broker has something to report, it includes it in any response, also to a ShareAcknowledge. In a response it
+	// holds an encoded Notice.
 	NoticeTag = 10_040
 	// ReasonBytesMax bounds Remark.Reason.
 	ReasonBytesMax = 1024
@@ -92,7 +93,8 @@ func CheckAcks(acks []Ack, renews bool) error {
 			return fmt.Errorf("%d acknowledge types for offsets %d to %d", n, a.First, a.Last)
 		}
 		for _, v := range a.Verdicts {
-			if v < Gap || v > Renew || (v == Renew && !renews) {
+			unknown := v < Gap || v > Renew
+			if unknown || (v == Renew && !renews) {
 				return fmt.Errorf("acknowledge type %d is not allowed in this request", v)
 			}
 		}
@@ -101,8 +103,8 @@ func CheckAcks(acks []Ack, renews bool) error {
 	return nil
 }
 
-// Acknowledge takes all of some acknowledgements that CheckAcks has passed, or none. The member is answered once the
-// Partition Has the change.
+// Acknowledge applies all of the acknowledgements, or none. They must have passed CheckAcks. The caller responds to the
+// member once Has reports the returned change as saved.
 func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, code kerr.Code, why string) {
 	p.Tick(now)
 	for i := range acks {
@@ -128,8 +130,8 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 
 func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
 
-// refusal says why a member may not give these verdicts. It may call anything a gap: that counts for its own records
-// only.
+// refusal returns why a member may not give these verdicts, or "". A member may report any offset as a gap, but that
+// affects only the records that it holds.
 func (p *Partition) refusal(h Holder, a *Ack) string {
 	if len(a.Verdicts) == 1 && a.Verdicts[0] == Gap {
 		return ""
@@ -155,7 +157,8 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 func (p *Partition) judge(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
 	p.outcomes.note(e.offset, v, &a.Remark)
-	e.suspect = e.suspect && v == Release && a.Untouched && a.Wait == 0 // otherwise its handler has returned
+	unhandled := v == Release && a.Untouched && a.Wait == 0
+	e.suspect = e.suspect && unhandled // otherwise its handler has returned
 	switch {
 	case v == Reject:
 		p.unlock(e, Rejected, 0)
@@ -195,8 +198,8 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.decide(e, fate, due)
 }
 
-// Leave releases the records of a session that has ended. If its member has not closed it, that may still be at work on
-// them, and durable locks are left to run out.
+// Leave releases the records of a session that has ended. If the member has not closed the session, it may still be
+// handling the records, so durable locks are left to expire.
 func (p *Partition) Leave(h Holder, closed bool) {
 	if p.set.DurableLocks && !closed {
 		return

@@ -8,6 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+// A Partition does no I/O, so a fetch alternates between it and the caller. A record is locked by at most one member,
+// and in an ordered group only the first unfinished record of a key can be locked.
+//
+//  1. Wants names the offset that the Partition needs next.
+//  2. The caller reads a Page that covers the offset.
+//  3. Acquire uses the page to restore ids, to refill a backlog, or to lock records: free entries before new ones.
+//  4. The caller repeats these steps until Wants returns false.
+
 // Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
 // was aborted, compacted or deleted.
 type Page struct {
@@ -41,7 +49,7 @@ type Fetch struct {
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
 	Mode   Mode
-	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun
+	// Records and Bytes are what the fetch may still take. Unless it is Strict it finishes the batch that it has begun
 	// (KIP-1206).
 	Records, Bytes int
 	Strict         bool
@@ -51,12 +59,13 @@ type Fetch struct {
 	Change int64
 	// Suspects reports that a Careful fetch has stopped at a suspect.
 	Suspects bool
-	// Expiring reports that the member has got a record with a time to live. A Relaying one may apply its own.
+	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
+	// which may apply a time to live of its own.
 	Expiring bool
 
 	from  int64
 	taken int
-	limit int // of taken, because of records that have failed often; 0: none
+	limit int // bounds taken, see throttle; 0: no limit
 	over  bool
 }
 
@@ -69,7 +78,8 @@ type Delivery struct {
 
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
 func (p *Partition) Wants(f *Fetch) (int64, bool) {
-	if f.over || !p.room(f) || p.set.Paused || p.Requeuing() {
+	suspended := p.set.Paused || p.Requeuing()
+	if f.over || !p.room(f) || suspended {
 		return 0, false
 	}
 	if p.recall < p.next {
@@ -89,7 +99,8 @@ func (p *Partition) Wants(f *Fetch) (int64, bool) {
 func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
 
 func (p *Partition) room(f *Fetch) bool {
-	return f.Records > 0 && f.Bytes > 0 && p.locks < p.set.LocksMax && !p.exposure.retired
+	hasBudget := f.Records > 0 && f.Bytes > 0
+	return hasBudget && p.locks < p.set.LocksMax && !p.exposure.retired
 }
 
 // Acquire locks records of the page that Wants has just asked for: first those that come again, then new ones.
@@ -177,7 +188,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 }
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
-// the member which reads it wants it.
+// the record matches the filter of the fetching member.
 func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint64, ok bool) {
 	if l.queue == nil && !p.set.KeyPattern.matches(r) {
 		return 0, false
@@ -190,7 +201,8 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 	if l.queue != nil {
 		ok = string(l.queue) == p.group
 	} else if !l.skips || !Skips(r, p.group, p.Topic) {
-		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(now, r, l, g))
+		noDedup := g.DuplicateWindow == 0 || len(l.id) == 0
+		ok = mine && (noDedup || !p.ids.repeats(now, r, l, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -198,7 +210,7 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 	return key, ok
 }
 
-// recallIDs learns again the ids that the last leader knew.
+// recallIDs rebuilds the previous leader's duplicate window from a page.
 func (p *Partition) recallIDs(now int64, page *Page) {
 	records := page.Since(p.recall)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
@@ -207,7 +219,8 @@ func (p *Partition) recallIDs(now int64, page *Page) {
 	p.recall = min(page.To, p.next)
 }
 
-// keyOf is what orders a record. Two keys with the same hash merely wait for each other.
+// keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
+// for each other.
 func keyOf(r *Record) uint64 {
 	if r.Key == nil {
 		return 0
@@ -219,14 +232,18 @@ func keyOf(r *Record) uint64 {
 
 // fits says whether the fetch takes one more record.
 func (p *Partition) fits(f *Fetch, r *Record) bool {
-	if (f.limit > 0 && f.taken >= f.limit) || (f.Mode == Alone && f.taken > 0) {
+	throttled := f.limit > 0 && f.taken >= f.limit
+	if throttled || (f.Mode == Alone && f.taken > 0) {
 		return false
 	}
-	return (p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes)) || (!f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch)
+	withinBudget := p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes)
+	finishesBatch := func() bool { return !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch }
+	return withinBudget || finishesBatch()
 }
 
-// throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their
-// deliveries records come in ever smaller company, and the last time alone. It says whether the fetch takes this one.
+// throttle reports whether the fetch may take the entry. It keeps a record that crashes its consumers from using up its
+// neighbours' deliveries: in the second half of its deliveries a record comes in ever smaller fetches, and for the last
+// delivery it comes alone.
 func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	most := p.set.DeliveriesMax
 	if most > 2 && e.count == most-1 {
@@ -239,7 +256,7 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	return true
 }
 
-// deliver locks a record, unless its time is over. The fetch has left so many lower entries free.
+// deliver locks a record, unless it has expired. left is the number of lower entries that the fetch has left free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
 	e.quiet = l.quiet
 	if l.ttl > 0 && now-p.ExpiryLag > l.expiresAt(&r.Record) {

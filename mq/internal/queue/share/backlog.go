@@ -6,9 +6,15 @@ import (
 	"slices"
 )
 
-// backlog stands for the unfinished records of one key that have no entries, so that a busy key leaves room for the
-// others. It begins when half of the entries are in use. Its records are all that the key has after its last entry, and
-// only Run.More of that entry is saved. The entry is starved until the log was read again for the next of them.
+// In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once half
+// of the entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
+// its key after the key's last entry, so saving Run.More on that entry is enough.
+//
+//  1. shelve starts or extends a backlog, instead of adding an entry.
+//  2. When the key's last entry reaches the front, it becomes starved instead of free.
+//  3. reread finds the key's next records in the log, gives them entries, and frees the starved entry.
+
+// backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
 	from, to int64 // the records lie in this range of offsets, which is not empty
 	entries  int   // about how many of the key's entries came from the backlog
@@ -22,8 +28,8 @@ type backlogs struct {
 	starving int
 	from     int64 // no backlog begins earlier
 	records  int64 // how many they hold; settings that change make it an estimate
-	// Every record with a key from the offset unordered on was ordered by it. A backlog follows no earlier entry,
-	// because the next leader would take the unordered records after that for a part of it.
+	// From the offset unordered on, every record with a key was ordered by that key. No backlog may follow an entry
+	// below that offset, because the next leader would mistake the unordered records for a part of the backlog.
 	unordered int64
 }
 
@@ -63,17 +69,20 @@ func (s *backlogs) load(state *State) {
 
 func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
 
-// tracked returns the number of entries, with one in reserve for each backlog: without that, none might continue.
+// tracked returns the number of entries, plus one in reserve for each backlog, so that reread can always give a
+// starving backlog an entry.
 func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backlogs.byKey) }
 
 // AtLimit reports whether the group has as many unfinished records as it can keep track of.
 func (p *Partition) AtLimit() bool { return p.tracked() >= p.set.pendingMax() }
 
-// full reports whether the group reads no new records. Only the id of a record in a backlog tells whether that is a
-// duplicate, so it must not be pushed out of the window.
+// full reports whether the group reads no new records. That is also the case if a new id would evict one that reread
+// needs to recognize a duplicate in a backlog.
 func (p *Partition) full() bool {
-	return p.AtLimit() ||
-		(len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from)
+	if p.AtLimit() {
+		return true
+	}
+	return len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from
 }
 
 // shelve puts a new record into its key's backlog, and reports whether it has. key is what admits has returned, or 0
@@ -103,7 +112,7 @@ func (p *Partition) shelve(r *Record, key uint64) bool {
 	return true
 }
 
-// starvedAt returns the offset from which the log has to be read again. Some backlog is starving.
+// starvedAt returns the offset from which the log has to be read again. At least one backlog must be starving.
 func (s *backlogs) starvedAt() int64 {
 	offset := int64(math.MaxInt64)
 	for _, b := range s.byKey {
@@ -123,8 +132,10 @@ func (p *Partition) reread(page *Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
 		key := keyOf(r)
-		switch b := s.byKey[key]; {
-		case b == nil || b.stopped || b.from < page.From || r.Offset < b.from || r.Offset >= b.to:
+		b := s.byKey[key]
+		served := b != nil && !b.stopped && b.from >= page.From
+		switch {
+		case !served || r.Offset < b.from || r.Offset >= b.to:
 		case !p.set.Takes(p.group, p.Topic, r) || p.ids.repeatedAt(r.Offset):
 		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.set.pendingMax()):
 			b.from, b.stopped = r.Offset, true

@@ -26,7 +26,7 @@ const (
 // in milliseconds, as a big-endian int64, so that the member measures the record's age on the clock that has dated it.
 const TimeTag = 10_141
 
-// Skewed reports whether a timestamp cannot stand for the time now.
+// Skewed reports whether a timestamp differs from now by more than SkewMax.
 func Skewed(timestamp, now int64) bool { return timestamp < now-SkewMax || timestamp > now+SkewMax }
 
 // AppendedAt returns the time of a record's append, given its HeaderAppended or nil. ok reports that the header counts.
@@ -71,8 +71,8 @@ func SentAt(r *Record) (at int64, hasID bool) {
 }
 
 // Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
-// decompressed and valid. A sender that brings the header, as a copy does, is believed. If that says that the timestamp
-// is right, it is removed.
+// decompressed and valid. Stamp trusts a header that the sender provides, as in a copied record, but removes one that
+// only repeats the timestamp.
 func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 	if !bytes.Contains(section, []byte(HeaderPrefix)) {
 		return nil, nil
@@ -88,7 +88,9 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		}
 		l := labelsOf(&rec, "")
 		at, given := AppendedAt(l.appended, rec.Timestamp)
-		if needs := !given && (l.ttl > 0 || len(l.id) > 0) && Skewed(rec.Timestamp, now); needs || (given && at == rec.Timestamp) {
+		timed := l.ttl > 0 || len(l.id) > 0
+		needs := !given && timed && Skewed(rec.Timestamp, now)
+		if needs || (given && at == rec.Timestamp) {
 			changed, headers = true, slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
 			if needs {
 				headers = append(headers, batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(append(strconv.AppendInt(nil, now, 10), '@'), rec.Timestamp, 10)})

@@ -243,8 +243,8 @@ const CallTag = 10_000
 // In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
 const StateTag = 10_001
 
-// Encode returns what ParseState reads. That has no marks, so it ends where the first backlog begins: the records
-// from there on count as unread.
+// Encode returns what ParseState reads. That format has no marks, so it ends where the first backlog begins: the
+// records from there on count as unread.
 func (s *State) Encode() []byte {
 	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.More }); i >= 0 {
 		s = new(s.cut(s.Runs[i].Last + 1))

@@ -26,10 +26,11 @@ type dedupEntry struct {
 	id                     [16]byte
 	offset, sent, appended int64
 	previous               int64 // the number of the last entry with this id that opens a window, or -1
-	// reach is the number of the last duplicate that has opened no window because of this entry. A leader that reread
-	// the duplicate without this entry would take it for the first copy.
+	// reach is the number of the last duplicate that fell into this entry's fixed window, or -1 in such a duplicate.
+	// Both must be dropped together: a leader that reread the duplicate without this entry would take it for the first
+	// copy.
 	reach int64
-	// ahead is by how much the clock that has dated the record is ahead of the present one, as far as that is known.
+	// ahead is how far the clock was set back since it dated the record, as far as that is known.
 	ahead     int64
 	duplicate bool
 }
@@ -84,7 +85,8 @@ func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	return dropped
 }
 
-// repeats adds a record's id, and reports whether an earlier record with that id was sent within the window of it.
+// repeats adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
+// window before or after it.
 func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (duplicate bool) {
 	if len(s.list) >= dedupEntriesMax {
 		s.drop(1)
@@ -136,7 +138,8 @@ func (p *Partition) ForgetAt() int64 {
 }
 
 // Forget drops the ids that no record can repeat any more. The caller knows that no record from the offset end on was
-// sent before the time sent. A delayed message that still waits was sent in the past, and so holds the ids of its time.
+// sent before the time sent. A delayed message that still waits was sent in the past, so the ids from around its send
+// time must stay.
 func (p *Partition) Forget(end, sent int64) {
 	s := &p.ids
 	if len(p.backlogs.byKey) > 0 { // its records will be judged by these ids

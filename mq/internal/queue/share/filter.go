@@ -47,7 +47,9 @@ func (f *Filter) Text() (string, error) {
 	for _, pattern := range f.Subjects {
 		words := strings.Split(pattern, ".")
 		for i, w := range words {
-			if w == "" || !utf8.ValidString(w) || (strings.ContainsAny(w, "*>") && w != "*" && (w != ">" || i < len(words)-1)) {
+			notWildcard := w != "*" && (w != ">" || i < len(words)-1)
+			strayWildcard := strings.ContainsAny(w, "*>") && notWildcard
+			if w == "" || !utf8.ValidString(w) || strayWildcard {
 				return "", fmt.Errorf("subject pattern %.100q: want words between dots, * for one word, > at the end for the rest", pattern)
 			}
 		}

@@ -5,9 +5,9 @@ import "slices"
 // eagerRuns is the size up to which a State takes each change at once.
 const eagerRuns = 64
 
-// history is a State, as an earlier one and the changes since. Applying a change copies all runs, and a group that
-// keeps order has a run for each record, of which a change names a few. So changes gather until they are as large as
-// the State, or somebody reads it.
+// history stores a State as a base and the changes since. Applying a change copies all runs, which is costly in an
+// ordered group: it has a run for each record, while a change names only a few. So changes accumulate until they are as
+// large as the base, or the State is read.
 type history struct {
 	base    State
 	changes []State
@@ -29,7 +29,7 @@ func (h *history) add(change State) {
 	h.changes = append(h.changes, change)
 }
 
-// within reports whether the State is known to have no more than so many runs.
+// within reports whether the State is known to have at most the given number of runs.
 func (h *history) within(runs int) bool { return len(h.changes) == 0 && len(h.base.Runs) <= runs }
 
 // now returns the State after all changes.

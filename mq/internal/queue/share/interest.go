@@ -7,15 +7,16 @@ import (
 
 // Interest says which records a group may want, so that one reader of a log can stand in for many groups that wait.
 type Interest struct {
-	// Subjects select all records with one of these subjects, and Filters the others.
+	// Subjects select all records with one of these subjects. Filters holds the filters that need more than a lookup by
+	// subject.
 	Subjects []string
 	Filters  []*Filter
 	// KeyPattern replaces both, unless it is empty.
 	KeyPattern KeyPattern
 }
 
-// Interest returns the interest of a group that is fetched from with a member's filter, which may be nil. It returns
-// false if the group may want any record.
+// Interest returns the interest of a group. member is the filter of the fetching member, or nil. It returns false if
+// the group may want any record.
 func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 	if s.KeyPattern != "" {
 		return Interest{KeyPattern: s.KeyPattern}, true

@@ -8,20 +8,20 @@ import (
 
 // The headers that mean something to queues. Their values are text, so that any client can write them.
 const (
-	// HeaderPrefix begins them all.
+	// HeaderPrefix is the prefix of all these headers.
 	HeaderPrefix = "vivarium."
 	// HeaderSubject is what Filter.Subjects are matched with.
 	HeaderSubject = HeaderPrefix + "subject"
-	// HeaderID tells duplicates.
+	// HeaderID identifies duplicates.
 	HeaderID = HeaderPrefix + "id"
 	// HeaderTTL is for how many milliseconds after its append a record is delivered.
 	HeaderTTL = HeaderPrefix + "ttl.ms"
-	// HeaderQuiet, with any value, says that a record is meant to expire, so that nobody reports that.
+	// HeaderQuiet, with any value, says that a record is meant to expire, so its expiry is not reported.
 	HeaderQuiet = HeaderPrefix + "ttl.quiet"
 	// HeaderQueue names the only group that a record is for.
 	HeaderQueue = HeaderPrefix + "queue"
-	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which that counts: programs copy records with
-	// their headers.
+	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which HeaderQueue applies, because programs
+	// copy records with their headers.
 	HeaderQueueTopic = HeaderQueue + ".topic"
 	// HeaderSkip names a group that a record is not for, because the group was purged or deleted while the record was
 	// delayed. HeaderQueueTopic follows it too.
@@ -81,7 +81,7 @@ func (f Fate) Message() string {
 	return "Offset delivery count exceeded the threshold."
 }
 
-// labels are what a record's headers say to a queue. A time to live that is no number says nothing.
+// labels are the parsed queue headers of a record. A time to live that is not a number is ignored.
 type labels struct {
 	subject, id, queue []byte
 	appended           []byte

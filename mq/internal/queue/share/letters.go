@@ -39,8 +39,8 @@ func tally(counts []GivenUp, e *entry) []GivenUp {
 const ReasonExpired = "the time to live has passed"
 
 // Letters returns the next dead letters. If they have a ticket, the caller writes them as one batch and calls
-// LettersWritten. Otherwise they are the oldest n at most, and the caller stamps as many as fit into a batch. Only one
-// batch has a ticket at a time.
+// LettersWritten. Otherwise Letters returns up to n of the oldest, and the caller calls Stamp for as many as fit into a
+// batch. Only one batch has a ticket at a time.
 func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 	offsets := p.stamped
 	if len(offsets) == 0 && p.HasLetters() {

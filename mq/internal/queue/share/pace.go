@@ -8,7 +8,7 @@ const (
 )
 
 // Pace decides how many messages a receiver fetches ahead: as many as its handlers finish in paceWindow. It divides the
-// time for which handlers were busy by the messages that they finished, so it reads no clock for a single message.
+// time for which handlers were busy by the messages that they finished, so it need not read the clock for each message.
 // Times are in microseconds.
 type Pace struct {
 	// Handlers is how many messages the receiver works on at a time.
@@ -42,8 +42,9 @@ func (p *Pace) Update(now int64) {
 	p.ahead = int(min(int64(min(p.ahead, max(aheadMax, p.Handlers))), int64(p.Handlers)*paceWindow/max(p.each, 1)))
 }
 
-// Gather returns how long a receiver's verdicts may wait for its next fetch, after a full one that took so long. It is
-// 0 unless the handlers finish all that they fetch ahead in less time, so that round trips bound the rate.
+// Gather returns how long a receiver's verdicts may wait for its next fetch. took is the duration of the last full
+// fetch. The result is 0 unless the handlers finish all that they fetch ahead in less time, so that round trips bound
+// the rate.
 func (p *Pace) Gather(took int64) int64 {
 	if p.ahead == 0 || took <= int64(p.ahead)*p.each/int64(p.Handlers) {
 		return 0

@@ -6,6 +6,13 @@ import (
 	"sort"
 )
 
+// Members finish records in any order, and a new leader must continue from what was saved. So an entry's fate takes
+// effect only when the Store has it. The package documentation has the diagram of an entry's phases.
+//
+//  1. decide gives an entry its fate, and the phase saving.
+//  2. Change collects the decided entries into the next numbered change. At most one change is in flight.
+//  3. Saved calls place for each of them, which frees, delays, dead-letters or removes the entry.
+
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
 
@@ -48,12 +55,12 @@ type entry struct {
 	unjudged Fate
 }
 
-// Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
-// safe for concurrent use.
+// Partition is one group's progress in one partition, while one broker leads the partition. Times are in milliseconds.
+// It is not safe for concurrent use.
 type Partition struct {
 	// Topic is the name of the partition's topic. The caller sets it before the first fetch.
 	Topic string
-	// ExpiryLag is by how much the date that ends times to live is behind now. It is 0 unless clocks are in dispute.
+	// ExpiryLag is subtracted from now when times to live are checked. It is 0 unless the brokers' clocks disagree.
 	ExpiryLag int64
 
 	group string
@@ -250,7 +257,8 @@ func (p *Partition) Change() (State, int64) {
 	return s, p.sent
 }
 
-// run encodes a lock as if its delivery had been cut short. A durable one allows no other before its end.
+// run returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A durable lock
+// also saves its end, before which the next leader does not redeliver.
 func (p *Partition) run(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate == Done {
@@ -295,7 +303,8 @@ func (p *Partition) Has(change int64) bool { return change <= p.saved }
 
 // Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
 func (p *Partition) Idle() bool {
-	return p.locks == 0 && !p.wanted && p.sent == p.saved && len(p.dying)+len(p.stamped) == 0
+	allSaved := !p.wanted && p.sent == p.saved
+	return p.locks == 0 && allSaved && len(p.dying)+len(p.stamped) == 0
 }
 
 // CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks about the partitions that the broker

@@ -51,9 +51,9 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 }
 
 // Purge finishes, without dead letters, every record that the group has read or that lies below end, except those that
-// are locked or given up. It returns how many of the former there were, and the offset from which the group had not
-// read. The purge is saved once a change from Confirm is saved, and then another: a record whose release is being saved
-// is finished only after that.
+// are locked or given up. It returns the number of purged records that the group had read, and the first offset that it
+// had not read. To save the purge, the caller calls Confirm and waits for that change, twice: a record whose release is
+// being saved is finished only after that.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
 	purged = p.trimBacklogs(p.next)
 	for i := range p.entries {

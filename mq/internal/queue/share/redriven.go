@@ -73,7 +73,7 @@ func (r *Redriven) Next(offset int64) int64 {
 // Has reports whether an offset is in the set.
 func (r *Redriven) Has(offset int64) bool { return r.Next(offset) != offset }
 
-// Add adds the offsets from from to before to.
+// Add adds the offsets in [from, to).
 func (r *Redriven) Add(from, to int64) {
 	if from = max(from, r.start); from >= to {
 		return
@@ -102,7 +102,7 @@ func (r *Redriven) Remove(offset int64) {
 	}
 }
 
-// Count returns how many offsets from from to before to are in the set.
+// Count returns how many offsets in [from, to) are in the set.
 func (r *Redriven) Count(from, to int64) int64 {
 	n := max(min(r.start, to)-from, 0)
 	for i := 0; i < len(r.bounds); i += 2 {
@@ -111,7 +111,7 @@ func (r *Redriven) Count(from, to int64) int64 {
 	return n
 }
 
-// Gaps yields the ranges from from to before to that are not in the set, each as its first offset and the one after its
+// Gaps yields the ranges within [from, to) that are not in the set, each as its first offset and the one after its
 // last.
 func (r *Redriven) Gaps(from, to int64) iter.Seq2[int64, int64] {
 	return func(yield func(int64, int64) bool) {

@@ -62,7 +62,10 @@ func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 // Settled reports whether Update has nothing to do, however much time passes, while the attendance stays as it is.
 func (s *Settings) Settled(a Attendance) bool {
 	r, keys := s.Roster, s.Keys()
-	if r == nil || r.Plain || r.Keys != keys.ID() || r.rest() != nil || a.Plain || a.Unknown {
+	if r == nil || a.Plain || a.Unknown {
+		return false
+	}
+	if r.Plain || r.Keys != keys.ID() || r.rest() != nil {
 		return false
 	}
 	listed := map[uint64]bool{}

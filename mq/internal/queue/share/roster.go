@@ -8,15 +8,24 @@ import (
 	"strings"
 )
 
+// The receivers of a queue may have different filters and guarantees, and come and go during a deploy. A message must
+// not be skipped merely because its receiver is restarting. So a wish stays in the Roster for a grace period after its
+// last receiver has left. At a heartbeat, Update takes these steps:
+//
+//  1. It adds the member's wish.
+//  2. It counts for how long each wish has had no member while other receivers ran.
+//  3. It drops an absent one if its grace period is over or revoked, or if a running filter covers its filter.
+//  4. If the roster is too large, it merges the newest entries into one overflow entry.
+
 const (
-	// restTopic is the Topic of the wish that stands for those which a full Roster has no room for.
+	// restTopic is the Topic of the overflow entry, which stands for the wishes that do not fit into a Roster.
 	restTopic = "(others)"
-	// rosterBytesMax is when a Roster is full. The caller of Update may still set its Cluster.
+	// rosterBytesMax is the size at which a Roster is full. The caller of Update may still set its Cluster.
 	rosterBytesMax = SourcesBytesMax - 200
 	// settleMillis is how long the coordinator leaves the keys as somebody else has set them. A receiver of an earlier
 	// release sets them, reads them back, and only then joins.
 	settleMillis = 10_000
-	// graceSteps is in how many writes the period of grace is counted off.
+	// graceSteps is the number of writes in which the coordinator counts off a grace period.
 	graceSteps = 10
 )
 
@@ -41,13 +50,13 @@ type Roster struct {
 // Listed is a wish in a Roster.
 type Listed struct {
 	Wish
-	// Away is 0 unless other receivers have run without this one. Then it is for how many milliseconds they had, as of
-	// the time CountedAt. Time in which no receiver runs does not count.
+	// Away is for how many milliseconds other receivers had run without this one at the time CountedAt, or 0 if it is
+	// present. Time in which no receiver runs does not count.
 	Away      int64 `json:"awayMs,omitempty"`
 	CountedAt int64 `json:"countedAt,omitempty"`
 	// Revoked denies the period of grace to a wish that may still have had a receiver when the queue was declared.
 	Revoked bool `json:"revoked,omitempty"`
-	// Partial says that other wishes for the topic may be in the rest. See restTopic.
+	// Partial says that other wishes for the topic may be in the overflow entry. See restTopic.
 	Partial bool `json:"partial,omitempty"`
 }
 
@@ -102,8 +111,8 @@ type Attendance struct {
 	Since int64
 }
 
-// Update returns the roster after a heartbeat, and the keys to store with it. The roster in set may be nil, if own is
-// not. own is nil for a member that is plain or leaves. lapsed lists the wishes whose messages no longer wait.
+// Update returns the roster after a heartbeat, and the keys to store with it. s.Roster may be nil only if own is not.
+// own is nil for a member that is plain or leaves. lapsed lists the wishes whose messages no longer wait.
 func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys Wish, lapsed []Wish) {
 	keys = s.Keys()
 	r := Roster{Keys: keys.ID(), Plain: a.Used || !keys.Selects(&Wish{})}
@@ -125,9 +134,11 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 	r.noteAbsences(now, a, s.Grace)
 	running := r.running()
 	r.Wishes = slices.DeleteFunc(r.Wishes, func(l Listed) bool {
-		covered := (r.Plain && a.Plain && keys.Filter.covers(&l.Filter)) ||
+		keysCover := r.Plain && a.Plain && keys.Filter.covers(&l.Filter)
+		covered := keysCover ||
 			slices.ContainsFunc(running, func(w Wish) bool { return w.Topic == l.Topic && w.Filter.covers(&l.Filter) })
-		if l.Away == 0 || (!covered && !l.Revoked && l.Away <= s.Grace) {
+		inGrace := !l.Revoked && l.Away <= s.Grace
+		if l.Away == 0 || (!covered && inGrace) {
 			return false
 		}
 		if !covered {
@@ -151,7 +162,7 @@ func (r *Roster) add(l Listed) {
 	}
 }
 
-// rest returns the wish that stands for those without room, or nil.
+// overflow returns the overflow entry, or nil. See restTopic.
 func (r *Roster) rest() *Listed {
 	if len(r.Wishes) > 0 && r.Wishes[0].Topic == restTopic {
 		return &r.Wishes[0]
@@ -159,8 +170,8 @@ func (r *Roster) rest() *Listed {
 	return nil
 }
 
-// shrink merges the newest wishes into the rest until the roster fits into a setting. The rest asks for all that they
-// have, for every topic that may have a wish in it.
+// shrink merges the newest wishes into the overflow entry until the roster fits into a setting. That entry combines
+// their filters, guarantees and limits, and applies to every topic that may have a merged wish.
 func (r *Roster) shrink() {
 	for len(r.Wishes) > 1 && len(JSON(r)) > rosterBytesMax {
 		last := r.Wishes[len(r.Wishes)-1]
@@ -179,10 +190,11 @@ func (r *Roster) shrink() {
 	}
 }
 
-// restHas reports whether the rest asks for all that a wish does.
+// restHas reports whether the overflow entry asks for all that a wish does.
 func (r *Roster) restHas(w *Wish) bool {
 	rest := r.rest()
-	return rest != nil && rest.Away == 0 && rest.Filter.covers(&w.Filter) && rest.with(w.Guarantees) == rest.Guarantees
+	present := rest != nil && rest.Away == 0
+	return present && rest.Filter.covers(&w.Filter) && rest.with(w.Guarantees) == rest.Guarantees
 }
 
 // declare applies an explicit declaration. It leaves the wishes for the queue's other topics alone.
@@ -311,7 +323,7 @@ func (s *Settings) Knows(w *Wish) bool {
 	return selects && limits.With(w.Limits) == limits
 }
 
-// Honors reports whether a wish is listed or in the rest, and not away.
+// Honors reports whether a wish is listed or in the overflow entry, and not away.
 func (s *Settings) Honors(w *Wish) bool {
 	if s.Roster == nil {
 		return false
@@ -320,7 +332,7 @@ func (s *Settings) Honors(w *Wish) bool {
 		(s.Roster.restHas(w) && slices.ContainsFunc(s.For(w.Topic).wishes, func(l Listed) bool { return l.Topic == restTopic }))
 }
 
-// Agreement returns what the receivers of a topic are told, without Levels and Now. letters is the group's topic of
+// Agreement returns the Agreement for the receivers of a topic, without Levels and Now. letters is the group's topic of
 // dead letters.
 func (r *Roster) Agreement(topic string, keys Wish, letters string) (a Agreement) {
 	var wishes []Wish

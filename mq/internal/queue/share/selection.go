@@ -107,8 +107,9 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	return 0, false
 }
 
-// leave handles a free entry that a fetch does not take, and reports whether it stays free for another member. If
-// nobody wants it any more it is passed over, but work that has begun leaves a dead letter.
+// leave handles a free entry that a fetch does not take, and reports whether it stays free for another member. If no
+// receiver wants the record any more it is skipped, but one that was delivered before or redriven becomes a dead
+// letter.
 func (p *Partition) leave(f *Fetch, e *entry, r *Record, l labels) bool {
 	switch _, wanted := p.set.wants(r, l); {
 	case wanted:

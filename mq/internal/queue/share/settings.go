@@ -39,7 +39,7 @@ const (
 )
 
 // KeyQueueLocks likewise overrides share.partition.max.record.locks, up to PendingMax. Brokers describe and accept it
-// only when all have the feature LargeQueues, so clients tell that feature by it.
+// only when all have the feature LargeQueues, so clients use the key to detect that feature.
 const KeyQueueLocks = "queue.locks.max"
 
 const (
@@ -82,7 +82,7 @@ type Settings struct {
 	DuplicateWindow int64
 	FixedWindow     bool // the window counts from the copy that was taken
 	Paused          bool
-	// LetterTopicGrows has the max.message.bytes of DeadLetters raised for a letter that does not fit.
+	// LetterTopicGrows lets the broker raise max.message.bytes of DeadLetters for a letter that does not fit.
 	LetterTopicGrows bool
 	// Roster is nil for a group whose members have sent no Wish. Grace is how long a wish outlasts its receivers.
 	Roster *Roster
@@ -108,7 +108,8 @@ func LetterTopics(value func(key string) string) (topics []string) {
 	return topics
 }
 
-// Start is where a group begins in a partition: at Latest, at Earliest, or so many milliseconds ago.
+// Start is where a group begins in a partition: at Latest, at Earliest, or, if it is not negative, that many
+// milliseconds ago.
 type Start int64
 
 // The values are those of ListOffsets.

@@ -34,7 +34,7 @@ const (
 	Expired
 )
 
-// Run is the records from First to Last, of which the same is known.
+// Run is a range of records, from First to Last, that all have the same state.
 type Run struct {
 	First, Last int64
 	Fate        Fate
@@ -49,7 +49,7 @@ type Run struct {
 // State too, whose Runs name the records that differ.
 type State struct {
 	Next int64
-	// Recall is the offset from which on ids still count for duplicates; Next at most.
+	// Recall is the first offset whose id still counts for duplicates. It is at most Next.
 	Recall int64
 	Runs   []Run // ascending
 	// Window is how many more records the leader may have handed out. The records from Next to before SuspectsEnd
@@ -86,19 +86,19 @@ func (s *State) cut(end int64) State {
 	return s.changed(&change)
 }
 
-// says returns what is known of the run's records.
-func (r Run) says() Run {
+// attributes returns the run without its offsets.
+func (r Run) attributes() Run {
 	r.First, r.Last = 0, 0
 	return r
 }
 
-// add appends the part of r that is below Next, joined with the last run if that says the same.
+// add appends the part of r that is below Next, joined with the last run if their attributes are equal.
 func (s *State) add(r Run) {
 	if r.Last = min(r.Last, s.Next-1); r.Last < r.First {
 		return
 	}
 	if n := len(s.Runs); n > 0 {
-		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.says() == r.says() {
+		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.attributes() == r.attributes() {
 			last.Last = r.Last
 			return
 		}
@@ -109,7 +109,7 @@ func (s *State) add(r Run) {
 // changed returns the state after a change. It modifies neither.
 func (s *State) changed(change *State) State { return s.overlaid(change, false) }
 
-// overlaid is changed, and keeps the runs that are Done if the result is to be a change itself.
+// overlaid is like changed. With keepDone it keeps the runs that are Done, so that the result can serve as a change.
 func (s *State) overlaid(change *State, keepDone bool) State {
 	out := *change
 	out.Runs = make([]Run, 0, len(s.Runs))

@@ -2,14 +2,15 @@ package share
 
 import "slices"
 
-// A Partition goes by the date, since its times are stored and compared with timestamps. When the date steps, its
-// caller says so. A lock then lasts as long as it would have. A wait for a retry or a duplicate window counts a forward
-// step, which may be time asleep, and is never lengthened by a backward one.
+// A Partition uses the wall clock (the date), since its times are stored and compared with timestamps. When the date
+// steps, the caller calls Step. Locks keep their remaining duration. Retry waits and duplicate windows are shortened by
+// a forward step, since the machine may have been suspended, and are never lengthened by a backward step.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
 
-// Step tells the partition that the date has stepped by so many milliseconds. It comes before any call with a new date.
+// Step tells the partition that the date has stepped by the given number of milliseconds. The caller calls Step before
+// it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
 	p.level += by
 	p.ids.step(by)
@@ -21,15 +22,16 @@ func (p *Partition) Step(by int64) {
 		if e.phase == locked || e.phase == waiting {
 			p.wakeAt = min(p.wakeAt, p.dueOf(e))
 		}
-		stored := e.phase == waiting || e.phase == saving || (e.phase == locked && p.set.DurableLocks)
+		durableLock := e.phase == locked && p.set.DurableLocks
+		stored := e.phase == waiting || e.phase == saving || durableLock
 		if stored && e.fate == Open && e.due != 0 {
 			p.held, p.wanted = append(p.held, e.offset), true
 		}
 	}
 }
 
-// dueOf returns an entry's Run.Due by the present clock. The entry keeps its own, which holds again if the clock is
-// set forward to where it was.
+// dueOf returns an entry's Run.Due by the present clock. The entry keeps its original due time, which applies again if
+// the clock is set forward to where it was.
 func (p *Partition) dueOf(e *entry) int64 {
 	if e.phase == locked || e.fate != Open || e.due == 0 {
 		return e.due
@@ -37,7 +39,7 @@ func (p *Partition) dueOf(e *entry) int64 {
 	return max(e.due+min(p.level-e.since, 0), 1)
 }
 
-// earlier returns the state with its locks and retries due so many milliseconds earlier.
+// earlier returns the state with its locks and retries due the given number of milliseconds earlier.
 func (s *State) earlier(by int64) State {
 	out := *s
 	out.Runs = slices.Clone(s.Runs)

@@ -10,6 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// After an election, the old and the new leader of a partition may both try to save a group's state, and their calls
+// may be repeated or delayed. The Store accepts changes from one owner only, and only in order.
+//
+//  1. A leader sends Claim with its leader epoch and a random owner id. That fences the previous owner.
+//  2. The owner sends Save with consecutive numbers. The Store accepts the next number, or the last one again.
+//  3. Reset, Delete or another Claim ends the ownership, and further saves fail with FencedStateEpoch.
+
 // Op is the operation of a Call. The numbers are part of the inter-broker protocol.
 type Op uint8
 
@@ -71,7 +78,7 @@ type kept struct {
 	orphan      bool     // the next sweep deletes it unless the topic exists
 }
 
-// replaceOwner fences the owner, unless that is the same.
+// replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
 func (k *kept) replaceOwner(owner uint64) {
 	if owner == k.owner {
 		return
@@ -187,10 +194,12 @@ func (s *Store) Tick(now int64) {
 
 // Serve handles a call. The reply is a Response.
 func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
+	creates := c.Op == Claim || c.Op == Reset
+	full := s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax
 	switch {
 	case s.Flying() >= flyingMax:
 		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
-	case (c.Op == Claim || c.Op == Reset) && s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax && s.groups[c.Group] == nil:
+	case creates && full && s.groups[c.Group] == nil:
 		s.Respond(token, Response{Code: kerr.PolicyViolation})
 	case c.Op == Claim:
 		s.claim(now, token, c)
@@ -225,7 +234,8 @@ func (s *Store) parts(group string) []Part {
 	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
 }
 
-// claim never starts an owner's numbers again: a late copy of its first change would then rewind the state.
+// claim serves a Claim. A repeated claim does not reset the owner's change number, because a late copy of its first
+// change would then rewind the state.
 func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	k := s.find(c.Group, c.Part)
 	if c.LeaderEpoch < k.leaderEpoch {
@@ -253,7 +263,8 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	k := s.groups[c.Group][c.Part]
-	if k == nil || k.gone || k.owner != c.Owner || (c.Number != k.number && c.Number != k.number+1) {
+	fenced := k == nil || k.gone || k.owner != c.Owner
+	if fenced || (c.Number != k.number && c.Number != k.number+1) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}

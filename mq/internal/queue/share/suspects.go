@@ -5,7 +5,7 @@ import (
 	"sort"
 )
 
-// A suspect is a record that may have been in flight when its receiver or its leader ended without a word, and so may
+// A suspect is a record that may have been in flight when its receiver or its leader ended without warning, and so may
 // be what ended the process. That delivery does not count. The record then goes only to a receiver that runs nothing
 // else, after its count was saved, so a second crash counts against it alone.
 //
@@ -22,7 +22,7 @@ const (
 	Plain Mode = iota
 	// Careful stops at a suspect and reports it.
 	Careful
-	// Beside passes suspects by.
+	// Beside skips suspects.
 	Beside
 	// Alone takes one suspect, and nothing else.
 	Alone
@@ -62,7 +62,10 @@ type promise struct{ next, window, taken int64 }
 
 // passes reports whether a fetch leaves a free entry to others because of its mode.
 func (f *Fetch) passes(e *entry) bool {
-	return (f.Mode == Alone && !e.suspect) || (f.Mode == Beside && e.suspect)
+	if e.suspect {
+		return f.Mode == Beside
+	}
+	return f.Mode == Alone
 }
 
 // Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
@@ -72,13 +75,14 @@ func (p *Partition) Recover(s State, end int64) {
 		return
 	}
 	p.exposure.below, p.wanted = max(p.exposure.below, min(s.Next+s.Window, end)), true
-	// A leader hands out the lowest free offset. So an entry has not been reached if a whole window of lower ones was
-	// due no later than it.
-	var dues []int64 // the earliest of the lower entries, ascending
+	// A leader hands out the lowest free offset first. So it cannot have reached an entry if at least s.Window lower
+	// entries were due no later than that entry.
+	var dues []int64 // the earliest due times of the lower entries, ascending
 	for i := range p.entries {
 		e := &p.entries[i]
 		ahead := sort.Search(len(dues), func(i int) bool { return dues[i] > e.due })
-		if e.suspect || int64(ahead) >= s.Window || (e.phase != free && e.phase != starved) {
+		undeliverable := e.phase != free && e.phase != starved
+		if e.suspect || int64(ahead) >= s.Window || undeliverable {
 			continue
 		}
 		e.suspect, p.held = true, append(p.held, e.offset)
@@ -89,8 +93,8 @@ func (p *Partition) Recover(s State, end int64) {
 	}
 }
 
-// expose prepares for a crash during the delivery that is about to begin. The fetch has left so many lower entries
-// free. It returns the change that has to be saved before the member gets the record, or 0.
+// expose prepares for a crash during the delivery that is about to begin. left is the number of lower entries that the
+// fetch has left free. It returns the change that has to be saved before the member gets the record, or 0.
 func (p *Partition) expose(f *Fetch, e *entry, left int) (change int64) {
 	if f.Mode == Plain || p.set.DurableLocks {
 		return 0

@@ -16,13 +16,14 @@ const epochBits = 14
 // FirstProducerID is the lowest producer id that a ticket yields. Clients are given lower ones.
 const FirstProducerID = 1 << 62
 
-// FirstTicket makes a ticket of a random number.
+// FirstTicket derives a sender's first ticket from a random number.
 func FirstTicket(random uint64) Ticket { return Ticket(random>>3) + 1 }
 
-// Skip returns a later ticket that is of another producer.
+// Skip returns a later ticket with a different producer id.
 func (t Ticket) Skip() Ticket { return t + 1<<epochBits }
 
-// Spec is that of the ticket's batch. Batches of different streams, 0 or more, may overtake each other.
+// Spec returns the producer id, epoch and sequence of the batch. Each stream, numbered from 0, has its own producer id,
+// so batches of different streams may overtake each other.
 func (t Ticket) Spec(stream int32) batch.Spec {
 	s := batch.NewSpec()
 	s.ProducerID, s.ProducerEpoch, s.BaseSequence = FirstProducerID|(int64(t)>>epochBits^int64(stream)<<31), int16(t%(1<<epochBits)), 0

@@ -23,8 +23,8 @@ func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 		case below && t[level] >= turnsMax:
 		case ready&bit != 0:
 			t[level]++
-			// Only now have the levels above left their turn: one that is lost to a wait would be owed again only after
-			// eight more.
+			// Reset the higher levels only now that a lower one has really had its turn. If the turn were lost to a
+			// wait, the lower level would get its next one only after turnsMax more messages.
 			for above := level + 1; above < len(t); above++ {
 				if t[above] >= turnsMax {
 					t[above] = 0

@@ -97,8 +97,8 @@ func (p *Partition) Expire(offsets []int64) {
 	p.dropCondemned()
 }
 
-// Removed finishes the records below the start of the log, and returns how many offsets that were unfinished. It does
-// not count a locked record, whose member may still handle it.
+// Removed finishes the records below the start of the log, and returns how many of those offsets were unfinished. It
+// does not count a locked record, whose member may still handle it.
 func (p *Partition) Removed(logStart int64) (lost int64) {
 	for i := range p.entries[:p.index(logStart)] {
 		if e := &p.entries[i]; e.phase != locked && e.fate == Open && e.doom != Done {
@@ -149,10 +149,10 @@ func DeletesFinished(config map[string]string) bool {
 // SurveyTag is the tagged field of WriteShareGroupState in which a leader sends a JSON Survey to every broker.
 const SurveyTag = 10_021
 
-// Survey asks a broker what the parts of the cluster that it runs still need of some topics.
+// Survey asks a broker which records and ids of some topics its groups and delayed messages still need.
 type Survey struct {
-	// Positions are the topics for which the groups' positions are wanted, and Delays those for which delayed messages
-	// are.
+	// Positions lists the topics whose group positions the sender asks for. Delays lists those whose delayed messages
+	// it asks for.
 	Positions []string `json:"positions,omitempty"`
 	Delays    []string `json:"delays,omitempty"`
 	// Except names a queue whose own positions do not count. The survey then asks only whether the topics are used at
@@ -166,7 +166,7 @@ type Needs struct {
 	Covered map[string][]int32 `json:"covered"`
 	// Offsets has, by topic and partition, the first offset that a group still needs.
 	Offsets map[string]map[int32]int64 `json:"offsets"`
-	// Sent has, by topic, a time before which no delayed message with an id that still waits was sent.
+	// Sent has, by topic, a lower bound on the send times of the waiting delayed messages that have an id.
 	Sent map[string]int64 `json:"sent"`
 }
 

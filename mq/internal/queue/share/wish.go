@@ -41,7 +41,9 @@ type Guarantees struct {
 // with returns the guarantees that satisfy both. A sliding window detects every duplicate that a fixed one does.
 func (g Guarantees) with(h Guarantees) Guarantees {
 	window := max(g.DuplicateWindow, h.DuplicateWindow)
-	fixed := window > 0 && (g.FixedWindow || g.DuplicateWindow == 0) && (h.FixedWindow || h.DuplicateWindow == 0)
+	gAllowsFixed := g.FixedWindow || g.DuplicateWindow == 0
+	hAllowsFixed := h.FixedWindow || h.DuplicateWindow == 0
+	fixed := window > 0 && gAllowsFixed && hAllowsFixed
 	return Guarantees{g.Ordered || h.Ordered, g.DurableLocks || h.DurableLocks, window, fixed}
 }
 
@@ -63,7 +65,8 @@ func (l Limits) With(m Limits) Limits {
 
 // Below reports whether the settings allow fewer deliveries or shorter locks than the limits ask for.
 func (s *Settings) Below(l Limits) bool {
-	return (l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited) || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
+	lacksUnlimited := l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited
+	return lacksUnlimited || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
 }
 
 // Agreement is what the coordinator tells a receiver about its queue.
@@ -190,8 +193,11 @@ func (f *Filter) equal(g *Filter) bool { return f.covers(g) && g.covers(f) }
 // covers reports whether f is sure to match whatever g matches.
 func (f *Filter) covers(g *Filter) bool {
 	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
-	return (len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))) &&
-		(len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader))
+	coversSubjects := len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))
+	if !coversSubjects {
+		return false
+	}
+	return len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
 }
 
 // widened returns a filter that matches at least what f or g matches.

@@ -166,7 +166,7 @@ func (d *delays) strike() {
 	strike := d.s.Prepare(&d.staging, []string{"", group}[d.r.IntN(2)], asked)
 	key, value := strike.Encode()
 	d.log.add(d.clock(), key, value)
-	d.s.Strike(strike)
+	d.s.Cancel(strike)
 	for _, offset := range strike.Offsets {
 		m := d.messages[string(d.log[offset].Key)]
 		d.want(m.arrivals == 0, "message %s is struck after it has arrived", d.log[offset].Key)
