@@ -37,8 +37,8 @@ type reader struct {
 	next      []int64            // by partition: rows has the records below this offset
 	changed   chan struct{}      // closed when next changes; nil unless a caller waits
 	interrupt context.CancelFunc // ends the loop over the consumer's records
-	current   time.Time          // rows has all that was stable at this time
-	skipped   bool               // an offset without a record was passed since
+	current   time.Time          // rows has every record that was stable at this time
+	skipped   bool               // an offset without a record was passed since the time current
 	stray     time.Time          // of the latest tombstone outside its key's partition, which rows may have forgotten
 	err       error              // the consumer's last one
 	errTime   time.Time
@@ -76,9 +76,9 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 
 // run applies records until the reader stops.
 //
-// The consumer passes markers, aborted transactions and compacted records without yielding anything. Its position tells
-// of them, but also counts a record that is about to be applied. So run looks at positions only between two loops, and
-// a caller that waits for one of them interrupts the loop.
+// The consumer passes markers, aborted transactions and compacted records without yielding anything. Its position
+// reflects them, but also counts a record that is about to be applied. So run looks at positions only between two
+// loops, and a caller that waits for such an offset interrupts the loop.
 func (r *reader) run() {
 	defer r.consumer.Close()
 	for r.ctx.Err() == nil {
@@ -162,7 +162,7 @@ func (r *reader) storeLocked(record *mq.Record) {
 	}
 }
 
-// passLocked advances a partition to next. No record was found below from.
+// passLocked advances a partition to next. The offsets between its old position and from had no record.
 func (r *reader) passLocked(p int32, from, next int64) {
 	if next <= r.next[p] {
 		return
@@ -207,8 +207,8 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	return r.checkGaps(ctx, began)
 }
 
-// checkGaps notes that the rows have all that was stable at a time. It stops the reader instead if that has skipped
-// offsets, and was behind for long enough that one of them may have held a tombstone.
+// checkGaps notes that the rows have all that was stable at a time. It stops the reader instead if the reader has
+// skipped offsets, and was behind for long enough that one of them may have held a tombstone.
 func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	s := r.s
 	s.mu.Lock()
@@ -233,7 +233,7 @@ func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	return nil
 }
 
-// await waits until the rows have the records below the ends, and removes from ends the partitions that have.
+// await waits until the rows have the records below the ends, and removes from ends the partitions that have caught up.
 func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 	poll, began := time.NewTicker(pollPeriod), time.Now()
 	defer poll.Stop()

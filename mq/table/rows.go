@@ -77,8 +77,9 @@ func (r row) with(v version, n int) row {
 	return row{r.key, versions}
 }
 
-// records returns what gives the key a value, or deletes it if value is nil, in a topic of n partitions. The first
-// record is newer than the key's other versions, and than stray, which stands for tombstones that the row has lost.
+// records returns the records that set the key's value, or delete the key if value is nil, in a topic of n partitions.
+// The first record is newer than the key's other versions, and than stray, which stands for tombstones that the row has
+// lost.
 func (r row) records(topic string, n int, value []byte, stray time.Time) []*mq.Record {
 	key := []byte(r.key)
 	out := []*mq.Record{{Topic: topic, Partition: home(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}

@@ -14,6 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A table's rows can diverge from the topic in ways that no later record repairs, such as a truncated log or a missed
+// tombstone. The store then replaces its reader. Reads always use the rows of one reader that has caught up.
+//
+//  1. A check stops the outdated reader. Its rows keep serving reads.
+//  2. reload starts a new reader, and waits until it has reached the end of the topic.
+//  3. publish switches to the new rows, and watchers get the difference.
+
 const (
 	// A table compares itself with its topic in each checkPeriod, and reports a failure after checkTimeout.
 	checkPeriod, checkTimeout = 5 * time.Second, 10 * time.Second
@@ -91,7 +98,7 @@ func (s *store) follow() {
 			err = s.reload(s.ctx, r)
 			slow.Stop()
 		}
-		if errors.Is(err, mq.ErrClosed) { // the client is, and no reader may be left to notice
+		if errors.Is(err, mq.ErrClosed) { // the client is closed, and no reader may be left to notice
 			s.cancel(mq.ErrClosed)
 		}
 		s.report(r, err)

@@ -17,11 +17,12 @@ type watcher struct {
 	prefix  string
 	wake    chan struct{}
 	pending []row
-	// base is set while changes are not collected. It is the state that the loop has seen once it has had pending.
+	// base is set while changes are not collected. It is the state that the loop will have seen after the changes in
+	// pending.
 	base *rows
 }
 
-// noteLocked tells the watcher of a change that is about to be made to all.
+// noteLocked tells the watcher of a change. all holds the rows before that change.
 func (w *watcher) noteLocked(all *rows, change row) {
 	switch {
 	case w.base != nil || !strings.HasPrefix(change.key, w.prefix):
@@ -33,7 +34,8 @@ func (w *watcher) noteLocked(all *rows, change row) {
 	}
 }
 
-// skipLocked stops collecting changes at the state all. The loop will get the difference to that.
+// skipLocked stops collecting changes, and keeps a snapshot of the rows. The loop later gets the difference from that
+// snapshot.
 func (w *watcher) skipLocked(all *rows) {
 	if w.base == nil {
 		w.base = all.Clone()
