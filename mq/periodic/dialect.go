@@ -24,7 +24,8 @@ var cronFields = [fieldCount]struct {
 	values int
 }{{"second", 60}, {"minute", 60}, {"hour", 24}, {"day of the month", 31}, {"month", 12}, {"day of the week", 7}}
 
-// checkDialect returns an error for an expression that the parser would read otherwise than its author means.
+// checkDialect returns an error for an expression that the parser would interpret differently from what its author
+// means.
 func checkDialect(text string) error {
 	fields := strings.Fields(text)
 	switch len(fields) {

@@ -17,23 +17,24 @@ import (
 
 // Config describes a schedule. It needs a Name, and either Every or Cron.
 type Config struct {
-	// Name identifies the schedule in the cluster. It has the characters of a topic's name, and 240 at most. Two
-	// different schedules with one Name take ticks from each other, and the log says so.
+	// Name identifies the schedule in the cluster. It consists of up to 240 characters that are valid in a topic name.
+	// Two different schedules with one Name take ticks from each other, and the log says so.
 	Name string
 	// Every is an interval of 100 ms or more. Its ticks are its multiples since 1970, so restarts do not shift them.
 	Every time.Duration
 	// Cron is an expression of minute, hour, day of the month, month and day of the week, such as "30 2 * * MON-FRI",
 	// optionally with seconds before them; or @hourly, @daily, @weekly, @monthly or @yearly.
 	//
-	// If it names hours, a time that the clock skips is sent when the clock jumps, and one that the clock repeats is
-	// sent the first time. If it matches every hour, it goes on through both changes.
+	// If the expression names hours, a time that the clock skips is sent when the clock jumps, and one that the clock
+	// repeats is sent the first time. If it matches every hour, its ticks continue through both changes of daylight
+	// saving time.
 	Cron string
 	// Location is the time zone of Cron. Nil: UTC.
 	Location *time.Location
 	// Missed says what is sent when a tick is over a minute late, because no process ran or the cluster was down.
 	Missed Missed
-	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. Give it a TTL if ticks
-	// must not pile up while no receiver runs. It needs no ID, with which a DuplicateWindow would skip later ticks.
+	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. Give it a TTL if ticks must
+	// not pile up while no receiver runs. Leave its ID empty, or a DuplicateWindow would skip later ticks.
 	Message mq.Message
 	// Logger reports missed ticks, doubtful settings, and failures that are retried. Nil: slog.Default.
 	Logger *slog.Logger
@@ -60,7 +61,8 @@ func Tick(m *mq.Message) (time.Time, bool) {
 }
 
 const (
-	// standby is how long after a tick the other processes look for it, and up to as much again at random.
+	// standby is how long the other processes wait after a tick before they check that it was sent. Jitter can double
+	// the wait.
 	standby = time.Second
 	// attemptTimeout bounds a transaction, and so how long a killed process can hold up the queue's partition.
 	attemptTimeout = 10 * time.Second
@@ -126,7 +128,7 @@ type runner struct {
 	store    store
 	log      *slog.Logger
 	started  time.Time
-	// loggedAhead is the last tick that the log has said to lie ahead.
+	// loggedAhead is the last tick that was logged as being ahead of the clock.
 	loggedAhead time.Time
 	job         string       // see state.Job
 	rival       string       // the other schedule of this name that was last logged
@@ -200,7 +202,8 @@ func (r *runner) resign() {
 	}
 }
 
-// attempt sends the ticks that are due, unless another process has, and returns the time up to which none is left.
+// attempt sends the ticks that are due, unless another process has sent them. It returns the time up to which all ticks
+// are sent or skipped.
 func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -245,7 +248,7 @@ func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	return last, !dueBy(r.schedule.next(last), asked.Add(-standby))
 }
 
-// check gives the queue the message in a transaction that it aborts before anything is written.
+// check validates the message by sending it in a transaction, which it aborts before anything is written.
 func (r *runner) check(ctx context.Context) error {
 	cfg := r.store.producerConfig()
 	cfg.DisableHooks = true
@@ -267,8 +270,8 @@ func (r *runner) check(ctx context.Context) error {
 	return err
 }
 
-// resumeAfter returns the time after which ticks are still to be sent. A schedule that has changed has missed nothing
-// before its process began.
+// resumeAfter returns the time after which ticks are still to be sent. If the schedule has changed, its ticks from well
+// before this process started do not count as missed.
 func (r *runner) resumeAfter(stored *state) time.Time {
 	if begin := r.started.Add(-lateMax / 2); stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
 		return begin

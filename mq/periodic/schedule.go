@@ -144,7 +144,8 @@ func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, t
 	return ticks, last, false
 }
 
-// latest returns the last tick that is due, given one that is. It searches backwards: an outage may have millions.
+// latest returns the last tick that is due, given one that is. It searches backwards: an outage may span millions of
+// ticks.
 func (s *schedule) latest(tick, now time.Time) time.Time {
 	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
 		if later := s.next(now.Add(-back)); dueBy(later, now) {

@@ -29,8 +29,8 @@ func jobOf(topic string, m *mq.Message) string {
 	return fmt.Sprintf("message %08x to %s", hash.Sum32(), topic)
 }
 
-// warnOfRival logs it if a different schedule of the same name has sent a tick since this one started. It logs each
-// rival once in a row.
+// warnOfRival warns if a different schedule of the same name has sent a tick since this one started. It does not warn
+// of the same schedule twice in a row.
 func (r *runner) warnOfRival(stored *state) {
 	if stored == nil || !stored.Through.After(r.started) {
 		return
