@@ -163,7 +163,8 @@ func (jsonCodec[T]) checkNull(data []byte) error {
 		return nil
 	}
 	kind := reflect.TypeFor[T]().Kind()
-	if kind == reflect.Map || kind == reflect.Slice || kind == reflect.Interface || reflect.TypeFor[*T]().Implements(reflect.TypeFor[json.Unmarshaler]()) {
+	nullable := kind == reflect.Map || kind == reflect.Slice || kind == reflect.Interface
+	if nullable || reflect.TypeFor[*T]().Implements(reflect.TypeFor[json.Unmarshaler]()) {
 		return nil
 	}
 	return errors.New("the value is null")
