@@ -17,6 +17,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
 )
 
+// Brokers keep appending while a backup reads, so an attempt first fixes an end offset for every log: the cut. It
+// accepts the cut only if each partition's leader epoch matches the snapshot of the znodes.
+//
+//  1. Begin: the brokers pin their logs.
+//  2. Hold: the leaders pause appends.
+//  3. Snapshot: one broker takes a snapshot of the znodes.
+//  4. Cut: the leaders report their log ends, and resume appends.
+//  5. The attempt copies the znodes, and then each log up to its end in the cut.
+
 // attempt takes one cut and reads it. Package backupwire has the steps, and why they give a consistent cut.
 type attempt struct {
 	client *mq.Client
@@ -24,7 +33,7 @@ type attempt struct {
 	cfg    *Config
 	number int
 
-	brokers  []*broker // those that have begun
+	brokers  []*broker // the brokers that have pinned their logs
 	catalog  *restore.Catalog
 	accepted bool // the cut is consistent, and its records are being read
 }
@@ -36,7 +45,7 @@ type section struct {
 	log    backupwire.Log
 }
 
-// run closes its connections when it returns, and so ends whatever the brokers hold for it.
+// run writes one cut. It closes its connections when it returns, which releases what the brokers hold for it.
 func (a *attempt) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -89,7 +98,8 @@ func askAll(brokers []*broker, ask func(*broker) error) []error {
 	return errs
 }
 
-// begin has the brokers pin their logs, and returns those that lead partitions. It does without any other.
+// begin asks the brokers to pin their logs, and returns those that lead partitions. A broker that leads none may be
+// unreachable.
 func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	cfg := a.client.Config()
 	asking, cancel := context.WithTimeout(ctx, cfg.RequestTimeout)
@@ -144,7 +154,7 @@ func (a *attempt) broker(id int32) *broker {
 	return nil
 }
 
-// output marks an error of the stream's writer.
+// output makes an error of the stream's writer fatal.
 func output(err error) error {
 	if err != nil {
 		return fatal{err}
@@ -168,8 +178,8 @@ func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
 	}
 }
 
-// match finds each partition of the znodes in the cut of its leader. The internal topics come first, since they lose
-// most by not being compacted.
+// match finds each partition of the znodes in the cut of its leader. The internal topics come first, because a pinned
+// log is not compacted, and they need compaction most.
 func (a *attempt) match() ([]section, error) {
 	var internal, others []section
 	for _, name := range slices.Sorted(maps.Keys(a.catalog.Topics)) {
@@ -203,7 +213,7 @@ func (a *attempt) match() ([]section, error) {
 	return append(internal, others...), nil
 }
 
-// copySection writes a partition. done is how many offsets the earlier ones have.
+// copySection writes a partition. done is the number of offsets in the partitions that are already written.
 func (a *attempt) copySection(s *section, done int64) (err error) {
 	described := s.Section
 	if s.log.HasProducers {

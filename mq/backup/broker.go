@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
-// broker is an attempt's connection to a broker, and what that has reported.
+// broker is an attempt's connection to a broker, and what the broker has reported.
 type broker struct {
 	mq.BrokerInfo
 	conn  *peer.Conn

@@ -24,17 +24,18 @@ var ErrDamaged = backupfile.ErrDamaged
 
 // Info describes a backup.
 type Info struct {
-	Cluster string    // the id of the original
+	Cluster string    // the id of the original cluster
 	Time    time.Time // of the cut
-	// Chroot is where the brokers' znodes are. Mostly empty. Restored nodes and clusters find it by themselves; a
-	// broker of mq.StartBroker needs it in Config.Zookeeper.
+	// Chroot is where the brokers' znodes are. It is usually empty. Restored nodes and clusters find it by themselves;
+	// a broker of mq.StartBroker needs it in Config.Zookeeper.
 	Chroot string
-	// Warning tells people what a backup of brokers without a ZooKeeper server in their process lacks, such as the
-	// znodes outside the chroot that their login may not read. Mostly empty.
+	// Warning says what the backup lacks, and is usually empty. Brokers without a ZooKeeper server in their process may
+	// be unable to read some znodes, such as those outside the chroot.
 	Warning string
 	// The counts include the brokers' own znodes and the internal topics.
 	Znodes, Topics, Partitions int
-	// Offsets is the sum of the distances from each log's start to its end, in which compacted records count too.
+	// Offsets is the sum of the distances from each log's start to its end. It includes records that compaction has
+	// removed.
 	Offsets int64
 	// BatchBytes is the size of all record batches, and StreamBytes that of the backup.
 	BatchBytes, StreamBytes int64
@@ -58,7 +59,7 @@ type RestoreConfig struct {
 	DataDir string
 	// FS is the disk. Nil: the operating system's.
 	FS vfs.FS
-	// Nodes is how many nodes the new cluster has, whatever the original had. Their ids are 1, 2, … 0: 1.
+	// Nodes is how many nodes the new cluster has, whatever the original had. Their ids count from 1. 0: one node.
 	Nodes int
 	// Node is the one node to restore here. The other machines restore theirs from the same backup, with the same Nodes
 	// and Name. 0: all nodes.
@@ -99,8 +100,8 @@ func (c *RestoreConfig) complete() error {
 // Restore reads a backup to the end of r, and writes the data directories of a new cluster, which it does not start. It
 // holds the znodes in memory, as a server does.
 //
-// Replicas are placed anew. A partition keeps their number as far as there are nodes, and one that was on every broker
-// gets up to three.
+// Replicas are placed anew. A partition keeps its replication factor, up to the number of nodes. A partition that was
+// on every broker gets up to three replicas.
 //
 // If the stream is refused, DataDir is left empty. After any other failure, or a kill, no broker starts on what is
 // left.

@@ -27,7 +27,7 @@ type Config struct {
 	// Progress is called by the goroutine of Write, with how many offsets have been read and how many the cut has. It
 	// starts over if the backup does. Nil: no calls.
 	Progress func(done, total int64)
-	// Logger is told why a backup begins again, and Info.Warning. Nil: the client's.
+	// Logger reports why a backup restarts, and logs Info.Warning. Nil: the client's logger.
 	Logger *slog.Logger
 }
 
