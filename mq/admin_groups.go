@@ -130,9 +130,9 @@ func (k *groupClient) delete(ctx context.Context) error {
 		if lost != nil && errors.Is(err, ErrGroupIDNotFound) {
 			return nil // deleted by the attempt whose response was lost
 		}
-_, responded := errors.AsType[Error](err)
-inDoubt := !responded || errors.Is(err, ErrUnknownOutcome)
-if err != nil && transport.WasSent(err) && inDoubt {
+		_, responded := errors.AsType[Error](err)
+		inDoubt := !responded || errors.Is(err, ErrUnknownOutcome)
+		if err != nil && transport.WasSent(err) && inDoubt {
 			lost = err
 		}
 		return err

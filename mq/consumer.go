@@ -104,7 +104,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 		return cfg, fmt.Errorf("mq: ConsumerConfig.Isolation: %d is neither ReadUncommitted nor ReadCommitted", cfg.Isolation)
 	}
 	for tp, offset := range cfg.Partitions {
-noLogPosition := offset < 0 && offset != OffsetEarliest && offset != OffsetLatest
+		noLogPosition := offset < 0 && offset != OffsetEarliest && offset != OffsetLatest
 		if noLogPosition && (offset != OffsetCommitted || cfg.Group == "") {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}

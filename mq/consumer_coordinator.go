@@ -168,7 +168,7 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	err = k.c.retry(ctx, func() error {
 		err := k.once(attempt, 0, req, check)
 		code, responded := errors.AsType[Error](err)
-unanswered := err != nil && !responded && transport.WasSent(err)
+		unanswered := err != nil && !responded && transport.WasSent(err)
 		lost = err != nil && (lost || unanswered)
 		if code != last {
 			last, since = code, time.Now()

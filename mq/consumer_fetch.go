@@ -175,7 +175,7 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
 	moved := pp.leader != id
-newLeader := moved || pp.leaderEpoch != epoch
+	newLeader := moved || pp.leaderEpoch != epoch
 	if pp.replica.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
 		pp.replica, moved = readReplica{}, true
 	}
@@ -280,7 +280,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	for _, pp := range c.mu.partitions {
-suspended := pp.held || pp.stuck
+		suspended := pp.held || pp.stuck
 		switch {
 		case pp.source() != f.broker || suspended || pp.revoked.Load():
 			continue
@@ -379,9 +379,9 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 		return nil
 	}
 	it := items[i]
-pp := it.pp
-samePosition := pp.version == it.version && pp.next == it.offset
-if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
+	pp := it.pp
+	samePosition := pp.version == it.version && pp.next == it.offset
+	if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
 		return pp
 	}
 	return nil
@@ -391,7 +391,7 @@ if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
 func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (stale bool) {
 	c := f.c
 	code := Error(part.ErrorCode)
-redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
+	redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
 	switch {
 	case code == 0 && redirected && !pp.replica.chosen:
 		return !c.referLocked(pp, part.PreferredReadReplica)

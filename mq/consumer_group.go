@@ -174,7 +174,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	sync.Group, sync.Generation, sync.MemberID = cfg.Group, joined.Generation, joined.MemberID
 	sync.InstanceID, sync.ProtocolType, sync.Protocol = req.InstanceID, new("consumer"), joined.Protocol
 	g.counts, g.returned = nil, nil
-restartedStatic := member == "" && cfg.InstanceID != ""
+	restartedStatic := member == "" && cfg.InstanceID != ""
 	switch leads := joined.LeaderID == joined.MemberID; {
 	case joined.SkipAssignment:
 		_, g.returned = g.members(ctx, joined)
@@ -449,7 +449,7 @@ func (cfg *ConsumerConfig) assignors() []Assignor {
 func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
-noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
+		noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
 		return new(wire.ClassicRange), len(cfg.Assignors) == 0 && cfg.InstanceID == "" && noCallbacks
 	case len(cfg.Assignors) > 0:
 		name = new(RangeAssignor.Name())

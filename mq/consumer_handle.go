@@ -133,7 +133,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	uncounted := postponed(failure) || ctx.Err() != nil
 	f.deliveries += btoi(!uncounted)
 	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
-deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
+	deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
 	if uncounted || (!reject && deliveriesLeft) {
 		f.due = time.Now().Add(wait)
 		h.retry(tp, f)

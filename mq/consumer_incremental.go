@@ -109,7 +109,9 @@ func (m *incrementalMember) probe(ctx context.Context) error {
 func (m *incrementalMember) failed(ctx context.Context, err error, failures int) time.Duration {
 	client := m.c.c
 	code, _ := errors.AsType[Error](err)
-joinRefused := func() bool { return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err)) }
+	joinRefused := func() bool {
+		return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))
+	}
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
 		joining && joinRefused():
@@ -132,7 +134,7 @@ joinRefused := func() bool { return code == ErrGroupIDNotFound || code == ErrUns
 // pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	var news chan struct{}
-awaitsTopics := !m.reached || len(m.owned) == 0
+	awaitsTopics := !m.reached || len(m.owned) == 0
 	if m.informed && m.stepped == nil && awaitsTopics {
 		news = m.c.topicsNew
 	}
@@ -183,8 +185,8 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
 		return codeError(r.ErrorCode)
 	})
-mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
-m.informed, m.known = err == nil, m.known || mayHaveJoined
+	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
+	m.informed, m.known = err == nil, m.known || mayHaveJoined
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
 		m.renewed = sent
 	}

@@ -234,11 +234,11 @@ type topicBegin struct {
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
-if tv == nil {
-continue
-}
-knownMissing := !old && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
-if tv.ErrorCode != 0 && !knownMissing {
+		if tv == nil {
+			continue
+		}
+		knownMissing := !old && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
+		if tv.ErrorCode != 0 && !knownMissing {
 			continue
 		}
 		was, known := c.mu.topics[topic]
@@ -321,7 +321,7 @@ func (f *consumerFetcher) locate() bool {
 	now := time.Now()
 	c.mu.Lock()
 	for _, pp := range c.mu.partitions {
-suspended := pp.held || pp.stuck || pp.revoked.Load()
+		suspended := pp.held || pp.stuck || pp.revoked.Load()
 		if pp.leader != f.broker || suspended || now.Before(pp.notBefore) {
 			continue
 		}

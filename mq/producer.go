@@ -70,7 +70,7 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
 		return cfg, err
 	}
-timeoutOutOfRange := cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond
+	timeoutOutOfRange := cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond
 	switch {
 	case cfg.Acks < AcksAll || cfg.Acks > AcksNone:
 		return cfg, fmt.Errorf("mq: ProducerConfig.Acks: %d is none of AcksAll, AcksLeader, AcksNone", cfg.Acks)

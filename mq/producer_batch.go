@@ -107,9 +107,9 @@ func (b *producerBatch) append(r *Record, entry producerEntry, size int, headers
 func (b *producerBatch) encode(c Compression) error {
 	if b.bytes != nil {
 		if b.pid >= 0 {
-h, err := batch.ParseHeader(b.bytes)
-changed := h.ProducerID != b.pid || h.ProducerEpoch != b.epoch || h.BaseSequence != b.seq
-if err != nil || changed {
+			h, err := batch.ParseHeader(b.bytes)
+			changed := h.ProducerID != b.pid || h.ProducerEpoch != b.epoch || h.BaseSequence != b.seq
+			if err != nil || changed {
 				batch.SetProducer(b.bytes, b.pid, b.epoch, b.seq)
 			}
 		}
@@ -229,7 +229,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		var last *producerBatch
 		_, isBad := bad[k]
 		_, wasBad := bad[k-1]
-bothValid := !isBad && !wasBad
+		bothValid := !isBad && !wasBad
 		if n := len(parts); n > 0 && bothValid && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
 			last = parts[n-1]
 		} else {

@@ -135,14 +135,14 @@ func (pp *producerPartition) scheduleLocked() {
 
 // sendableLocked reports whether the first batch may be sent, its linger aside.
 func (pp *producerPartition) sendableLocked() bool {
-running := pp.closed == nil && !pp.recovering && !pp.held
+	running := pp.closed == nil && !pp.recovering && !pp.held
 	return running && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
 }
 
 // lingerLocked returns how much longer the first batch waits for more records.
 func (pp *producerPartition) lingerLocked() time.Duration {
 	first := pp.queue[0]
-complete := first.sealed || len(pp.queue) > 1
+	complete := first.sealed || len(pp.queue) > 1
 	if pp.p.cfg.Linger == 0 || complete || pp.p.flushing.Load() > 0 {
 		return 0
 	}
@@ -186,7 +186,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	if !pp.sendableLocked() {
 		return nil
 	}
-adoptsID := pp.pid < 0 && pid >= 0 && pp.p.txns == nil
+	adoptsID := pp.pid < 0 && pid >= 0 && pp.p.txns == nil
 	if adoptsID && !pp.p.identity.is(pid) { // the id was given up since the sink obtained it
 		pp.scheduleLocked()
 		return nil
@@ -292,7 +292,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	} else if pp.topic.name == delay.Topic { // the missing topic may be a delayed message's destination
 		pp.p.c.cluster.RefreshSoon()
 	}
-tooLarge := r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge
+	tooLarge := r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge
 	switch {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0

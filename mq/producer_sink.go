@@ -69,9 +69,9 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 			if len(tv.Partitions) > 0 {
 				return p.addTopic(name, v)
 			}
-code := Error(tv.ErrorCode)
-permanent := code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable()
-if fresh && permanent {
+			code := Error(tv.ErrorCode)
+			permanent := code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable()
+			if fresh && permanent {
 				return nil, code
 			}
 		}
@@ -318,8 +318,8 @@ func (s *producerSink) push(pp *producerPartition) {
 }
 
 func (s *producerSink) startLocked() {
-windowFull := s.mu.inFlight >= s.p.cfg.InFlightMax
-cannotSend := s.mu.closed || windowFull
+	windowFull := s.mu.inFlight >= s.p.cfg.InFlightMax
+	cannotSend := s.mu.closed || windowFull
 	if s.mu.draining || cannotSend || len(s.mu.ready) == 0 {
 		return
 	}

@@ -145,7 +145,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	}
 	setDefault(&cfg.Priorities, 1)
 	setDefault(&cfg.Concurrency, 1)
-lockOutOfRange := cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond
+	lockOutOfRange := cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond
 	switch {
 	case cfg.DeliveriesMax < -1 || cfg.DeliveriesMax > share.Unlimited:
 		return cfg, fmt.Errorf("mq: QueueConfig.DeliveriesMax is %d, want 1 to %d, or -1 for no limit", cfg.DeliveriesMax, share.Unlimited)

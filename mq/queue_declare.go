@@ -238,8 +238,8 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	}
 	r.agreed = a
 	undone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
-changed := told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
-moreLevels := a.Levels > max(last.Levels, len(q.topics))
+	changed := told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
+	moreLevels := a.Levels > max(last.Levels, len(q.topics))
 	if changed || moreLevels {
 		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels), nil); {
 		case err == nil:

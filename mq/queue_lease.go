@@ -209,9 +209,9 @@ func (l *lease) verdictOf(failure error) verdict {
 	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
 	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
 	// Reject still counts, unless it wraps the error of the stop.
-failedInStop := !reject && (r.interrupted() || r.stopped())
-causedByStop := failedInStop || (r.interrupted() && r.namesStop(failure))
-if postponed(failure) || causedByStop {
+	failedInStop := !reject && (r.interrupted() || r.stopped())
+	causedByStop := failedInStop || (r.interrupted() && r.namesStop(failure))
+	if postponed(failure) || causedByStop {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
 		}
@@ -234,7 +234,7 @@ func (r *receiver) namesStop(failure error) bool {
 
 func (l *lease) givenUp(v *verdict) bool {
 	most := int(l.s.r.deliveriesMax.Load())
-lastDelivery := most > 0 && l.deliveries >= most
+	lastDelivery := most > 0 && l.deliveries >= most
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
 
@@ -253,7 +253,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 	if postponed && l == r.alone.lease { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
-clientMustWait := !r.vivarium || (v.Untouched && !l.s.notices)
+	clientMustWait := !r.vivarium || (v.Untouched && !l.s.notices)
 	switch {
 	case postponed && !r.vivarium:
 		v.finish(unsupported("Postpone"))

@@ -113,10 +113,10 @@ func (s *shareSession) budgetLocked() int {
 	if r.alone.on {
 		return btoi(s.asksAloneLocked())
 	}
-suspended := s.paused || s.lazy || r.stalled
-cannotSend := s.conn == nil || s.fetch != nil
-nothingToFetch := len(s.wanted)+len(s.known) == 0
-blocked := cannotSend || suspended
+	suspended := s.paused || s.lazy || r.stalled
+	cannotSend := s.conn == nil || s.fetch != nil
+	nothingToFetch := len(s.wanted)+len(s.known) == 0
+	blocked := cannotSend || suspended
 	if blocked || nothingToFetch || r.stopped() {
 		return 0
 	}
@@ -173,7 +173,7 @@ func (s *shareSession) planLocked() int {
 // The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
 func (s *shareSession) gatherLocked(took time.Duration) {
 	wait := s.r.pace.Gather(took.Microseconds())
-neverGathers := s.r.q.cfg.InFlightMax > 0 || !s.r.vivarium || s.r.alone.on
+	neverGathers := s.r.q.cfg.InFlightMax > 0 || !s.r.vivarium || s.r.alone.on
 	if wait == 0 || neverGathers || awaited(s.verdicts) {
 		return
 	}
@@ -226,11 +226,11 @@ func (s *shareSession) unwantedFetchLocked() bool {
 	if s.fetch.cut || !s.r.vivarium || s.r.alone.asked == s {
 		return false
 	}
-predatesPoll := s.turn < s.r.poll.from
-if s.r.stopped() || s.r.alone.on || predatesPoll {
-return true
-}
-return s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0
+	predatesPoll := s.turn < s.r.poll.from
+	if s.r.stopped() || s.r.alone.on || predatesPoll {
+		return true
+	}
+	return s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0
 }
 
 // giveBackLocked runs at each tick. It releases the newest messages that no handler will take soon, once they have
@@ -312,7 +312,7 @@ func (m *shareMember) emptyLocked() bool {
 			return false
 		}
 	}
-fullyRouted := len(m.assigned) > 0 && m.unrouted == nil
+	fullyRouted := len(m.assigned) > 0 && m.unrouted == nil
 	return m.refused || (len(m.ready) == 0 && fullyRouted)
 }
 
@@ -358,9 +358,9 @@ func (r *receiver) isolateLocked() {
 	if a.lease != nil || r.idle > 0 {
 		a.able = now
 	}
-l := a.lease
-judged := l != nil && l.state >= leaseJudged
-if judged && len(l.s.verdicts) == 0 && l.s.ack == nil {
+	l := a.lease
+	judged := l != nil && l.state >= leaseJudged
+	if judged && len(l.s.verdicts) == 0 && l.s.ack == nil {
 		a.lease = nil
 	}
 	if a.lease != nil || a.asked != nil {
@@ -418,11 +418,11 @@ func (s *shareSession) asksAloneLocked() bool {
 	r, a := s.r, &s.r.alone
 	waited := time.Since(a.since)
 	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
-allIdle := r.idle == r.pace.Handlers && r.handed == 0 && !others
-waitedEnough := r.idle > 0 && waited >= companyWaitMax
+	allIdle := r.idle == r.pace.Handlers && r.handed == 0 && !others
+	waitedEnough := r.idle > 0 && waited >= companyWaitMax
 	quiet := allIdle || waitedEnough
-ready := quiet && a.lease == nil && a.asked == nil
-canFetch := s.conn != nil && s.fetch == nil && !s.paused
+	ready := quiet && a.lease == nil && a.asked == nil
+	canFetch := s.conn != nil && s.fetch == nil && !s.paused
 	return ready && canFetch && !r.stopped() && r.suspiciousLocked() == s
 }
 

@@ -247,7 +247,7 @@ func (r *receiver) watch() {
 func (r *receiver) settlingLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-inFlight := (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts))
+			inFlight := (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts))
 			if awaited(s.verdicts) || inFlight {
 				return true
 			}

@@ -477,15 +477,15 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	}
 	defer c.Close()
 	for r, err := range c.Records(ctx) {
-if errors.Is(err, ErrNoOffset) {
-return letter, nil
-}
-if err != nil {
-return r, err
-}
+		if errors.Is(err, ErrNoOffset) {
+			return letter, nil
+		}
+		if err != nil {
+			return r, err
+		}
 
-valueDiffers := letter.Value != nil && !bytes.Equal(r.Value, letter.Value)
-if r.Offset != at || valueDiffers {
+		valueDiffers := letter.Value != nil && !bytes.Equal(r.Value, letter.Value)
+		if r.Offset != at || valueDiffers {
 			return letter, nil
 		}
 		return r, nil

@@ -220,11 +220,11 @@ func (s *shareSession) sendLocked() {
 
 // idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
 func (s *shareSession) idleLocked() bool {
-longPolling := s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.cut
-hasWork := s.ack != nil || len(s.held)+len(s.m.ready)+s.r.handed != 0
-suspended := s.paused || s.lazy || s.r.stalled
-needsTick := suspended || s.suspects || s.r.alone.on
-return longPolling && !hasWork && !needsTick
+	longPolling := s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.cut
+	hasWork := s.ack != nil || len(s.held)+len(s.m.ready)+s.r.handed != 0
+	suspended := s.paused || s.lazy || s.r.stalled
+	needsTick := suspended || s.suspects || s.r.alone.on
+	return longPolling && !hasWork && !needsTick
 }
 
 // keepTimeLocked starts the ticker when the session has work again. The first tick without work stops it.
@@ -282,11 +282,11 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	budget, moved := s.planLocked(), !slices.Equal(s.wanted, s.known)
 	fetch := budget > 0
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
-plainFetch := fetch && !moved
-mayCarry := plainFetch && (!awaited(s.verdicts) || s.promptLocked())
+	plainFetch := fetch && !moved
+	mayCarry := plainFetch && (!awaited(s.verdicts) || s.promptLocked())
 	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
-needsAck := len(s.verdicts) > 0 && !piggyback
-keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
+	needsAck := len(s.verdicts) > 0 && !piggyback
+	keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
 	switch {
 	case s.ack == nil && (needsAck || (s.fetch != nil && (moved || s.unwantedFetchLocked()))):
 		return s.acknowledgeLocked(s.nextEpoch()), false
@@ -307,7 +307,7 @@ func (s *shareSession) promptLocked() bool { return s.r.vivarium && !s.expecting
 // closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.held {
-interrupted := l.state == leaseHanded && s.r.wasStopped
+		interrupted := l.state == leaseHanded && s.r.wasStopped
 		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || interrupted}
 		if l.state == leaseHanded && s.r.abandoned && s.r.q.cfg.DurableLocks { // its handler is still running
 			remark.Wait = millisUp(s.lock)

@@ -35,7 +35,7 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.last, AcknowledgeTypes: verdictKinds[v.kind:][:1]}
 		for verdicts = verdicts[1:]; len(verdicts) > 0; verdicts = verdicts[1:] {
 			next := &verdicts[0]
-apart := next.Part != v.Part || next.offset != b.LastOffset+1
+			apart := next.Part != v.Part || next.offset != b.LastOffset+1
 			if apart || next.kind != v.kind || next.Remark != v.Remark {
 				break
 			}
@@ -89,9 +89,9 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 // fetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
-takesTurns := s.r.sessions > 1 && s.r.aheadLocked() == 0
-responseAwaited := func() bool { return s.m.level > 0 || (piggyback && awaited(s.verdicts)) || takesTurns }
-mayIdle := len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1)
+	takesTurns := s.r.sessions > 1 && s.r.aheadLocked() == 0
+	responseAwaited := func() bool { return s.m.level > 0 || (piggyback && awaited(s.verdicts)) || takesTurns }
+	mayIdle := len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1)
 	switch {
 	case s.r.alone.on || (s.polledLocked() && s.r.vivarium):
 		wait = 0
@@ -236,10 +236,10 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
-searchedAll := len(h.failed) == 0 && !h.withheld
-noSuspects := func() bool { return !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s }
-ranToEnd := !call.cut || !s.r.vivarium
-provesEmpty := func() bool { return searchedAll && noSuspects() && slices.Equal(s.wanted, s.known) && ranToEnd }
+	searchedAll := len(h.failed) == 0 && !h.withheld
+	noSuspects := func() bool { return !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s }
+	ranToEnd := !call.cut || !s.r.vivarium
+	provesEmpty := func() bool { return searchedAll && noSuspects() && slices.Equal(s.wanted, s.known) && ranToEnd }
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
 	} else if provesEmpty() {

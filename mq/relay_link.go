@@ -142,9 +142,9 @@ func (l *relayLink) addLocked(op relay.Op) {
 
 // sendLocked sends the queued operations, or a poll if no request is in flight.
 func (l *relayLink) sendLocked() {
-inFlight := l.sent - l.responded
-nothingToSend := inFlight > 0 && len(l.next.Ops) == 0
-if l.err != nil || inFlight == relayInFlightMax || nothingToSend {
+	inFlight := l.sent - l.responded
+	nothingToSend := inFlight > 0 && len(l.next.Ops) == 0
+	if l.err != nil || inFlight == relayInFlightMax || nothingToSend {
 		return
 	}
 	err := l.conn.SendNow(&l.next, relayPoll, l.done)
