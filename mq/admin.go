@@ -41,12 +41,14 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 		if s.Replicas != 0 {
 			t.ReplicationFactor = int16(s.Replicas)
 		}
+
 		for i, replicas := range s.Assignment {
 			a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
 			a.Partition, a.Replicas = int32(i), replicas
 			t.ReplicaAssignment = append(t.ReplicaAssignment, a)
 			t.NumPartitions, t.ReplicationFactor = -1, -1
 		}
+
 		for _, name := range slices.Sorted(maps.Keys(s.Configs)) {
 			conf := kmsg.NewCreateTopicsRequestTopicConfig()
 			conf.Name, conf.Value = name, new(s.Configs[name])
@@ -54,6 +56,7 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
+
 	results := func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.CreateTopicsResponse).Topics {
 			if err := changeError(t.ErrorCode); err != nil {
@@ -84,6 +87,7 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 		}
 		return errs
 	})
+
 	c.awaitDeletion(ctx, deleted)
 	view := c.cluster.View()
 	if used := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics.Get(name) == nil }); len(used) > 0 {
@@ -103,6 +107,7 @@ func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, deletionWaitMax)
 	defer cancel()
+
 	shown := func(t kmsg.MetadataResponseTopic) bool { return len(t.Partitions) > 0 }
 	var wg sync.WaitGroup
 	for broker := range c.cluster.View().Brokers {
@@ -190,6 +195,7 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 	if _, ok := errors.AsType[*OpError](err); err != nil && !ok {
 		err = &OpError{Op: op, Err: err}
 	}
+
 	if len(settled) == 0 {
 		return err
 	}
@@ -366,6 +372,7 @@ func (c *Client) requestUpTo(ctx context.Context, broker int32, req kmsg.Request
 	if !known {
 		return nil, ErrBrokerNotAvailable
 	}
+
 	conn, err := c.pool.Get(ctx, addr, transport.ProduceClass)
 	if err != nil {
 		return nil, err
@@ -375,6 +382,7 @@ func (c *Client) requestUpTo(ctx context.Context, broker int32, req kmsg.Request
 	if !known || version < theirs.Min {
 		return nil, ErrVersion
 	}
+
 	req.SetVersion(version)
 	resp, err := conn.RoundTripAsIs(ctx, req, c.cfg.RequestTimeout)
 	if transport.WasSent(err) {

@@ -176,6 +176,7 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 		}
 		req.Topics = append(req.Topics, t)
 	}
+
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		return commitError(resp.(*kmsg.OffsetCommitResponse))
@@ -199,6 +200,7 @@ func (k *groupClient) describeOther(ctx context.Context, info *GroupInfo) error 
 	if err != nil || info.Type != "consumer" {
 		return err
 	}
+
 	req := kmsg.NewPtrConsumerGroupDescribeRequest()
 	req.Groups = []string{k.group}
 	err = k.do(ctx, req, func(resp kmsg.Response) error {

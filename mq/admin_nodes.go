@@ -31,6 +31,7 @@ func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 		if len(others) == 0 {
 			others = []int32{id}
 		}
+
 		req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
 		resp, err := c.cluster.Request(ctx, others[turn%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
 		r, _ := resp.(*kmsg.RemoveRaftVoterResponse)
@@ -39,6 +40,7 @@ func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 		} else {
 			c.cluster.RefreshSoon()
 		}
+
 		turn++
 		switch {
 		case err == nil:
@@ -72,6 +74,7 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	for batch := range slices.Chunk(slices.SortedFunc(maps.Keys(plan), compareTopicPartitions), spreadBatch) {
 		moves := map[TopicPartition][]int32{}
 		for _, tp := range batch {
@@ -86,6 +89,7 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 		if err != nil {
 			return moved, err
 		}
+
 		if err := c.awaitReassignments(ctx); err != nil {
 			return moved, err
 		}
@@ -109,6 +113,7 @@ func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, er
 			next[i] = append(next[i], slices.Clone(p.Replicas))
 		}
 	}
+
 	placement.Spread(next, slices.Sorted(maps.Keys(racks)), racks)
 	plan := map[TopicPartition][]int32{}
 	for i, t := range topics {

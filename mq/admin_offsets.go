@@ -49,11 +49,13 @@ func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, pa
 		rp.Partition, rp.Timestamp = p, at
 		t.Partitions = append(t.Partitions, rp)
 	}
+
 	req.Topics = append(req.Topics, t)
 	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, 0)
 	if err != nil {
 		return fmt.Errorf("partitions %v: %w", partitions, err)
 	}
+
 	var errs []error
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
@@ -113,6 +115,7 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 			}
 		}
 	}
+
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.TimeoutMillis = d.c.adminTimeoutMillis()
 	t := kmsg.NewDeleteRecordsRequestTopic()
@@ -125,12 +128,14 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 		}
 		t.Partitions = append(t.Partitions, rp)
 	}
+
 	req.Topics = append(req.Topics, t)
 	resp, err := d.c.cluster.Request(ctx, leader, transport.ProduceClass, req, d.c.cfg.RequestTimeout)
 	if err != nil {
 		d.lost = d.lost || transport.WasSent(err)
 		return err
 	}
+
 	var failed error
 	for _, t := range resp.(*kmsg.DeleteRecordsResponse).Topics {
 		for _, part := range t.Partitions {

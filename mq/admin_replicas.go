@@ -55,6 +55,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 	if err != nil {
 		return nil, err
 	}
+
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
 	held, plan := map[int32]int{}, map[TopicPartition][]int32{}
@@ -65,6 +66,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 			}
 		}
 	}
+
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			tp := TopicPartition{t.Name, p.Partition}
@@ -76,6 +78,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 				asked[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
 				continue
 			}
+
 			if asked[tp] == nil {
 				asked[tp] = slices.Clone(p.Replicas)
 			}
@@ -84,6 +87,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 			if at < 0 {
 				continue
 			}
+
 			id, ok := placement.LeastLoaded(others, plan[tp], racks, held)
 			if !ok {
 				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
@@ -92,6 +96,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 			held[id]++
 		}
 	}
+
 	if len(plan) == 0 {
 		return left, nil
 	}
@@ -135,6 +140,7 @@ func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int
 		}
 		req.Topics = append(req.Topics, t)
 	}
+
 	return c.controllerChange(ctx, "reassign", req, func(resp kmsg.Response) (errs []error) {
 		r := resp.(*kmsg.AlterPartitionAssignmentsResponse)
 		if err := changeError(r.ErrorCode); err != nil {
@@ -217,6 +223,7 @@ func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...T
 		t.Topic, t.Partitions = topic, numbers
 		req.Topics = append(req.Topics, t)
 	}
+
 	var elected []TopicPartition
 	err := c.controllerChange(ctx, "elect leaders", req, func(resp kmsg.Response) (errs []error) {
 		elected = nil
@@ -272,6 +279,7 @@ func (c *Client) LogDirs(ctx context.Context, broker int32) ([]LogDir, error) {
 	if err != nil {
 		return nil, &OpError{Op: "describe the directories of", Subject: fmt.Sprint("broker ", broker), Err: err}
 	}
+
 	dirs := make([]LogDir, len(r.Dirs))
 	for i, d := range r.Dirs {
 		dirs[i] = LogDir{Path: d.Dir, TotalBytes: d.TotalBytes, UsableBytes: d.UsableBytes, Replicas: map[TopicPartition]LogDirReplica{}}

@@ -111,12 +111,14 @@ func (f ACLFilter) wire() (acl.Filter, error) {
 		}
 		return c
 	}
+
 	given := func(s string) *string {
 		if s == "" {
 			return nil
 		}
 		return &s
 	}
+
 	out := acl.Filter{
 		ResourceName: given(f.Name), Principal: given(f.Principal), Host: given(f.Host),
 		ResourceType:        acl.Type(code(acl.Types, "type of resources", string(f.Resource))),
@@ -163,6 +165,7 @@ func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
 		}
 		req.Creations = append(req.Creations, one)
 	}
+
 	return c.controllerChange(ctx, "create ACLs", req, func(resp kmsg.Response) (errs []error) {
 		results := resp.(*kmsg.CreateACLsResponse).Results
 		if len(results) != len(acls) {
@@ -182,6 +185,7 @@ func (c *Client) DescribeACLs(ctx context.Context, filter ACLFilter) ([]ACL, err
 	if err != nil {
 		return nil, &OpError{Op: op, Err: err}
 	}
+
 	resp, err := queryController[*kmsg.DescribeACLsResponse](ctx, c, op, &kmsg.DescribeACLsRequest{
 		ResourceType: f.ResourceType, ResourceName: f.ResourceName, ResourcePatternType: f.ResourcePatternType,
 		Principal: f.Principal, Host: f.Host, Operation: f.Operation, PermissionType: f.PermissionType,
@@ -192,6 +196,7 @@ func (c *Client) DescribeACLs(ctx context.Context, filter ACLFilter) ([]ACL, err
 	if err := codeError(resp.ErrorCode); err != nil {
 		return nil, &OpError{Op: op, Detail: deref(resp.ErrorMessage), Err: err}
 	}
+
 	var found []ACL
 	for _, r := range resp.Resources {
 		for _, e := range r.ACLs {
@@ -213,6 +218,7 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 		}
 		req.Filters = append(req.Filters, f)
 	}
+
 	var deleted []ACL
 	err := c.controllerChange(ctx, op, req, func(resp kmsg.Response) (errs []error) {
 		for _, r := range resp.(*kmsg.DeleteACLsResponse).Results {
@@ -271,6 +277,7 @@ func (c *Client) AuthorizedOperations(ctx context.Context, principal, topic stri
 	if principal != "" {
 		req.UnknownTags.Set(wire.PrincipalTag, []byte(principal))
 	}
+
 	resp, err := queryController[*kmsg.MetadataResponse](ctx, c, op, req)
 	switch {
 	case err != nil:
@@ -280,6 +287,7 @@ func (c *Client) AuthorizedOperations(ctx context.Context, principal, topic stri
 	case len(resp.Topics) != 1:
 		return nil, &OpError{Op: op, Subject: topic, Err: ErrClusterAuthorizationFailed}
 	}
+
 	for _, o := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationCreate, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribe} {
 		if max(resp.Topics[0].AuthorizedOperations, 0)&(1<<o) != 0 {
 			allowed = append(allowed, ACLOperation(o.String()))
@@ -358,6 +366,7 @@ func (c *Client) SCRAMUsers(ctx context.Context) ([]SCRAMUser, error) {
 	if err := codeError(resp.ErrorCode); err != nil {
 		return nil, &OpError{Op: op, Detail: deref(resp.ErrorMessage), Err: err}
 	}
+
 	var users []SCRAMUser
 	for _, r := range resp.Results {
 		for _, info := range r.CredentialInfos {
@@ -366,6 +375,7 @@ func (c *Client) SCRAMUsers(ctx context.Context) ([]SCRAMUser, error) {
 			}
 		}
 	}
+
 	slices.SortFunc(users, func(a, b SCRAMUser) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Mechanism, b.Mechanism))
 	})
@@ -403,6 +413,7 @@ func (c *Client) Quotas(ctx context.Context) ([]Quota, error) {
 	if err := codeError(resp.ErrorCode); err != nil {
 		return nil, &OpError{Op: op, Detail: deref(resp.ErrorMessage), Err: err}
 	}
+
 	all := make([]Quota, len(resp.Entries))
 	for i, entry := range resp.Entries {
 		all[i].Limits = map[string]float64{}
@@ -416,6 +427,7 @@ func (c *Client) Quotas(ctx context.Context) ([]Quota, error) {
 			}
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Quota) int {
 		return cmp.Or(cmp.Compare(a.Entity.IP, b.Entity.IP), cmp.Compare(a.Entity.User, b.Entity.User), cmp.Compare(a.Entity.ClientID, b.Entity.ClientID))
 	})
@@ -440,6 +452,7 @@ func (c *Client) AlterQuotas(ctx context.Context, entity QuotaEntity, changes ..
 		}
 		entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: name})
 	}
+
 	subject := strings.Join(names, ", ")
 	for _, ch := range changes {
 		value, err := strconv.ParseFloat(strings.TrimSpace(ch.Value), 64)
@@ -448,6 +461,7 @@ func (c *Client) AlterQuotas(ctx context.Context, entity QuotaEntity, changes ..
 		}
 		entry.Ops = append(entry.Ops, kmsg.AlterClientQuotasRequestEntryOp{Key: ch.Name, Value: value, Remove: ch.Delete})
 	}
+
 	req := &kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{entry}}
 	return c.controllerChange(ctx, "alter quotas", req, func(resp kmsg.Response) (errs []error) {
 		for _, r := range resp.(*kmsg.AlterClientQuotasResponse).Entries {

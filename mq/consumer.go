@@ -103,6 +103,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 	case cfg.Isolation != ReadUncommitted && cfg.Isolation != ReadCommitted:
 		return cfg, fmt.Errorf("mq: ConsumerConfig.Isolation: %d is neither ReadUncommitted nor ReadCommitted", cfg.Isolation)
 	}
+
 	for tp, offset := range cfg.Partitions {
 		noLogPosition := offset < 0 && offset != OffsetEarliest && offset != OffsetLatest
 		if noLogPosition && (offset != OffsetCommitted || cfg.Group == "") {
@@ -112,6 +113,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 	if err := cmp.Or(cfg.checkNames(), cfg.checkProtocol()); err != nil {
 		return cfg, err
 	}
+
 	if cfg.OnLost == nil {
 		cfg.OnLost = cfg.OnRevoked
 	}
@@ -196,11 +198,13 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	k := &Consumer{
 		c: c, cfg: cfg, class: c.pool.NewClass(),
 		idle: make(chan struct{}, 1), more: make(chan struct{}, 1), topicsNew: make(chan struct{}, 1),
 		found: make(chan struct{}, 1), assigned: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
 	}
+
 	k.ctx, k.cancel = context.WithCancel(context.Background())
 	k.running, k.stop = context.WithCancel(k.ctx)
 	k.mu.partitions = make(map[TopicPartition]*consumerPartition)
@@ -213,6 +217,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	if cfg.Group != "" {
 		k.group = newConsumerGroup(k)
 	}
+
 	if err := c.adopt(k); err != nil {
 		k.cancel()
 		return nil, err
@@ -221,6 +226,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	for tp := range cfg.Partitions {
 		topics = append(topics, tp.Topic)
 	}
+
 	c.cluster.Track(k.ctx, false, k.metadataChanged, topics...)
 	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		c.cluster.RefreshSoon(topics...)
@@ -312,6 +318,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 		c.end.again()
 		return nil
 	}
+
 	c.mu.closed = true
 	for _, pp := range c.mu.partitions {
 		pp.revoked.Store(true)
@@ -394,6 +401,7 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	if err != nil {
 		err = &OpError{Op: "lag", Err: err}
 	}
+
 	lag, errs := map[TopicPartition]int64{}, []error{err}
 	for topic, partitions := range byTopic(slices.SortedFunc(maps.Keys(from), compareTopicPartitions)) {
 		starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
@@ -406,6 +414,7 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 		if err != nil {
 			errs = append(errs, &OpError{Op: "lag in", Subject: topic, Err: err})
 		}
+
 		for index, end := range ends {
 			tp := TopicPartition{topic, index}
 			at, err := c.Position(tp)
@@ -433,6 +442,7 @@ func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, er
 	if c.group != nil && len(from) > 0 {
 		return from, nil
 	}
+
 	awaited, err := c.awaitedPartitions(ctx)
 	if err != nil {
 		return from, err
@@ -442,6 +452,7 @@ func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, er
 	if err != nil {
 		return from, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, tp := range awaited {
@@ -468,6 +479,7 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 			partitions = append(partitions, TopicPartition{topic, p.Partition})
 		}
 	}
+
 	if c.group == nil || len(c.cfg.Topics) == 0 {
 		return partitions, nil
 	}
@@ -476,6 +488,7 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 	if err != nil || group.State != "Stable" || !slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self }) {
 		return partitions, err
 	}
+
 	taken := map[TopicPartition]bool{}
 	for _, m := range group.Members {
 		for _, tp := range m.Assigned {

@@ -53,6 +53,7 @@ func (rangeAssignor) Assign(members []GroupMember, partitions map[string]int32) 
 		if len(subscribed) == 0 {
 			continue
 		}
+
 		each, extra := int(partitions[topic])/len(subscribed), int(partitions[topic])%len(subscribed)
 		next := int32(0)
 		for i, id := range subscribed {

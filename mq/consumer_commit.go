@@ -122,6 +122,7 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 		if err != nil {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Detail: c.group.refusalDetail(ctx, err), Err: err}
 		}
+
 		c.mu.Lock()
 		for i := range n {
 			committedLocked(&items[i])
@@ -214,6 +215,7 @@ func (c *Consumer) keepCommits() {
 		case <-c.ctx.Done():
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.c.cfg.RequestTimeout))
 		err := c.commit(ctx, scope)
 		cancel()
@@ -270,6 +272,7 @@ func (c *Consumer) renew(r *renewal) {
 	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(c.ctx, c.c.cfg.RequestTimeout)
 	defer cancel()
 	began := time.Now()
@@ -277,12 +280,14 @@ func (c *Consumer) renew(r *renewal) {
 	if err == nil {
 		r.succeeded = began
 	}
+
 	wait := renewalPeriod(coordinator.offsetRetention())
 	r.seen = seen
 	if err == nil || rebalanced(err) || c.running.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
 		return
 	}
+
 	r.failures++
 	if r.failures == 1 {
 		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
@@ -310,6 +315,7 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 	if len(partitions) == 0 {
 		return nil, nil
 	}
+
 	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
 	fetching, cancel := context.WithTimeout(c.running, c.c.cfg.RequestTimeout)
 	defer cancel()
@@ -317,6 +323,7 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 	if err != nil {
 		return nil, err
 	}
+
 	var renewed, restored []commitItem
 	lapsed := r.lapsed(c.group.coordinator.offsetRetention())
 	c.mu.Lock()
@@ -335,6 +342,7 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 		}
 	}
 	c.mu.Unlock()
+
 	for _, items := range [][]commitItem{renewed, restored} {
 		if err := c.sendCommits(ctx, generation, member, items, func(*commitItem) {}); err != nil {
 			return nil, err
@@ -372,6 +380,7 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	if id := g.c.cfg.InstanceID; id != "" && req.Generation >= 0 {
 		req.InstanceID = &id
 	}
+
 	for _, it := range items {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
 			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: it.tp.Topic})
@@ -381,12 +390,14 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
+
 	if items[0].renews {
 		req.UnknownTags.Set(wire.RenewalTag, []byte{1})
 	}
 	if g.incremental.Load() != nil {
 		req.SetVersion(offsetCommitEpochs)
 	}
+
 	for failures := 1; ; failures++ {
 		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
 		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
@@ -426,6 +437,7 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 			req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: numbers})
 		}
 	}
+
 	found := make(map[TopicPartition]CommittedOffset)
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.OffsetFetchResponse)

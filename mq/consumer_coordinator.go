@@ -52,11 +52,13 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	if known {
 		return addr, nil
 	}
+
 	k.forget()
 	broker, addr, err := k.lookUp(ctx, again, addr)
 	if err != nil {
 		return "", err
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.known, k.mu.broker, k.mu.addr = true, broker, addr
@@ -73,6 +75,7 @@ func (k *groupClient) lookUp(ctx context.Context, other bool, former string) (br
 		}
 		return req
 	}
+
 	var resp kmsg.Response
 	if other {
 		resp, err = k.c.cluster.RequestOther(ctx, former, build)
@@ -82,6 +85,7 @@ func (k *groupClient) lookUp(ctx context.Context, other bool, former string) (br
 	if err != nil {
 		return 0, "", err
 	}
+
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := codeError(r.ErrorCode); err != nil {
 		return 0, "", nameCoordinatorLimit(err, k.group, k.transactions)
@@ -107,6 +111,7 @@ func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request
 		})
 	})
 	defer check.Stop()
+
 	err := request(ctx)
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), errCoordinatorMoved) {
 		if !transport.WasSent(err) {

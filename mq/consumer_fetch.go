@@ -167,6 +167,7 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		pp.leader = -1
 		return false
 	}
+
 	c.identifyLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
 	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.next >= 0 {
 		pp.validate = true
@@ -174,11 +175,13 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 	if pp.leader != id || pp.leaderEpoch != epoch {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
+
 	moved := pp.leader != id
 	newLeader := moved || pp.leaderEpoch != epoch
 	if pp.replica.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
 		pp.replica, moved = readReplica{}, true
 	}
+
 	pp.leader, pp.leaderEpoch = id, epoch
 	c.startFetcherLocked(id)
 	if moved {
@@ -222,11 +225,13 @@ func (f *consumerFetcher) run() {
 		if f.locate() {
 			continue
 		}
+
 		req, items, pause, starved := f.plan()
 		if len(items) == 0 {
 			f.idle(pause)
 			continue
 		}
+
 		err := f.fetch(req, items)
 		if err == nil && starved {
 			f.idle(starvedWait)
@@ -234,6 +239,7 @@ func (f *consumerFetcher) run() {
 		if err == nil || f.ctx.Err() != nil {
 			continue
 		}
+
 		c.mu.Lock()
 		if transport.AuthenticationFailed(err) {
 			c.reportDeniedLocked(err)
@@ -298,6 +304,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		}
 		items = append(items, fetchItem{pp, pp.version, pp.next})
 	}
+
 	if pause > 0 {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(pause/time.Millisecond, 1)))
 	}
@@ -305,6 +312,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	slices.SortFunc(items, func(a, b fetchItem) int { // those with less buffered first
 		return cmp.Or(cmp.Compare(a.pp.chunks, b.pp.chunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
+
 	topics := make(map[string]int) // the index in req.Topics
 	for _, it := range items {
 		rp := kmsg.NewFetchRequestTopicPartition()
@@ -349,6 +357,7 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	if err != nil {
 		return err
 	}
+
 	r := resp.(*kmsg.FetchResponse)
 	if err := codeError(r.ErrorCode); err != nil {
 		return err
@@ -363,6 +372,7 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 			}
 		}
 	}
+
 	if len(stale) > 0 {
 		c.c.cluster.RefreshSoon(stale...)
 	}
@@ -414,6 +424,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		c.reportLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: code})
 		return true
 	}
+
 	if part.DivergingEpoch.EndOffset >= 0 {
 		c.truncatedLocked(pp, part.DivergingEpoch.EndOffset)
 		return false
@@ -433,6 +444,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		pp.nextEpoch = h.LeaderEpoch
 		rest = after
 	}
+
 	chunk.bytes = chunk.bytes[:len(chunk.bytes)-len(rest)]
 	if len(chunk.bytes) == 0 {
 		if len(rest) == 0 {
@@ -440,6 +452,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		}
 		return false
 	}
+
 	for _, a := range part.AbortedTransactions {
 		chunk.aborted = append(chunk.aborted, abortedTxn{a.ProducerID, a.FirstOffset})
 	}
@@ -471,6 +484,7 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 	if pp.start.Offset >= 0 {
 		known = pp.start.Offset
 	}
+
 	untouched := pp.position.Load() == known // else the caller may hold records that it has yet to commit
 	if pp.position.Load() <= pp.origin {
 		pp.origin = -1

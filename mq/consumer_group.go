@@ -94,6 +94,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 			_ = retry.Sleep(ctx, g.c.c.longBackoff(failures))
 			continue
 		}
+
 		failures = 0
 		lost := g.keepSession(ctx)
 		if ctx.Err() != nil {
@@ -148,6 +149,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	if cfg.InstanceID != "" {
 		req.InstanceID = &cfg.InstanceID
 	}
+
 	if g.reason != "" {
 		req.Reason = &g.reason
 	}
@@ -156,6 +158,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 		p.Name, p.Metadata = a.Name(), encodeSubscription(cfg.Topics, nil)
 		req.Protocols = append(req.Protocols, p)
 	}
+
 	var joined *kmsg.JoinGroupResponse
 	err := g.coordinator.once(ctx, cfg.RebalanceTimeout, req, func(resp kmsg.Response) error {
 		joined = resp.(*kmsg.JoinGroupResponse)
@@ -185,6 +188,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 			return nil, err
 		}
 	}
+
 	var partitions []TopicPartition
 	err = g.coordinator.once(ctx, cfg.RebalanceTimeout, sync, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.SyncGroupResponse)
@@ -223,11 +227,13 @@ func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupRes
 	if err := g.c.c.cluster.Refresh(attempt, topics...); err != nil {
 		return nil, err
 	}
+
 	name := deref(joined.Protocol)
 	i := slices.IndexFunc(g.c.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
 	}
+
 	g.counts = g.partitionCounts(topics)
 	var assigned map[string][]TopicPartition
 	g.c.callback.run(func() { assigned = g.c.cfg.assignors()[i].Assign(members, existing(g.counts)) })
@@ -270,6 +276,7 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 		g.counts = g.partitionCounts(g.returned)
 		return
 	}
+
 	g.counts = make(map[string]int32)
 	for _, t := range g.returned {
 		g.counts[t] = 0
@@ -331,6 +338,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			continue
 		case <-timer.C:
 		}
+
 		if g.missingTopics() {
 			g.c.c.cluster.RefreshSoon(slices.Collect(maps.Keys(g.counts))...)
 		}

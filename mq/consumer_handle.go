@@ -59,6 +59,7 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 		return err
 	}
 	defer producer.Close()
+
 	h := &recordHandler{c: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
 	if c.cfg.Group == "" {
 		return h.run(ctx, running.intake)
@@ -70,6 +71,7 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 			_ = c.Commit(committing) // after a failure, the next commit covers the same records
 		}
 	})
+
 	err = h.run(ctx, running.intake)
 	stop()
 	wg.Wait()
@@ -124,12 +126,14 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
+
 	failure := guarded(ctx, h.c.c, func(ctx context.Context, r *Record) error { // the hook may panic too
 		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
 	}, r)
 	if failure == nil {
 		return nil
 	}
+
 	uncounted := postponed(failure) || ctx.Err() != nil
 	f.deliveries += btoi(!uncounted)
 	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
@@ -139,6 +143,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
+
 	if h.cfg.DeadLetters != "" {
 		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
 		if err == nil {
@@ -171,6 +176,7 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 		}
 		return err
 	}
+
 	if err := h.created.do(declare); err != nil {
 		return err
 	}
@@ -178,6 +184,7 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 	if rejected {
 		fate = share.Rejected
 	}
+
 	letter := &Record{Topic: h.cfg.DeadLetters, Key: r.Key, Value: r.Value, Headers: ownHeaders(r)}
 	about := share.Letter{Offset: r.Offset, Fate: fate, Count: deliveries, Reason: reasonOf(failure)}
 	about.Headers(h.c.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })

@@ -70,6 +70,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 		}
 	}
 	defer m.interrupt()
+
 	for failures := 0; ; {
 		err := m.beat(ctx)
 		wait := m.interval
@@ -112,6 +113,7 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	joinRefused := func() bool {
 		return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))
 	}
+
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
 		joining && joinRefused():
@@ -178,6 +180,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 	if m.epoch != joinEpoch {
 		limit = min(limit, m.session/2, m.session-sent.Sub(m.renewed))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	r := &kmsg.ConsumerGroupHeartbeatResponse{}
@@ -185,6 +188,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
 		return codeError(r.ErrorCode)
 	})
+
 	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
 	m.informed, m.known = err == nil, m.known || mayHaveJoined
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
@@ -193,6 +197,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 	if err != nil {
 		return &OpError{Op: "join", Subject: "group " + req.Group, Detail: deref(r.ErrorMessage), Err: err}
 	}
+
 	if millis, _ := wire.SessionTimeout(&r.UnknownTags); millis > 0 {
 		m.session = time.Duration(millis) * time.Millisecond
 	}
@@ -218,6 +223,7 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 			names[tv.ID] = topic
 		}
 	}
+
 	for tp, id := range m.owned { // a broker that has just started may know fewer topics than the coordinator
 		names[id] = tp.Topic
 	}
@@ -249,6 +255,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	if !all {
 		c.c.cluster.RefreshSoon(c.cfg.Topics...)
 	}
+
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
 	case len(revoked) > 0:
 		m.begin(ctx, func(ctx context.Context) []TopicPartition {

@@ -99,6 +99,7 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 		return
 	}
 	defer c.iterating.Store(false)
+
 	c.mu.Lock()
 	c.coverLeftLocked()
 	c.mu.Unlock()
@@ -146,12 +147,14 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			c.mu.Unlock()
 			return nil, ErrClosed
 		}
+
 		if len(c.mu.errs) > 0 {
 			err := c.mu.errs[0]
 			c.mu.errs = c.mu.errs[1:]
 			c.mu.Unlock()
 			return nil, err
 		}
+
 		for len(c.mu.chunks) > 0 && (!c.txn.on || !c.mu.revoking) {
 			chunk := c.mu.chunks[0]
 			c.mu.chunks[0] = nil
@@ -166,11 +169,13 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			c.mu.Unlock()
 			return chunk, nil
 		}
+
 		used := c.txn.used
 		c.mu.Unlock()
 		if transaction && used {
 			return nil, nil
 		}
+
 		select {
 		case <-c.more:
 		case <-ctx.Done():
@@ -205,6 +210,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 		c.mu.Unlock()
 		wake.Up(c.idle)
 	}()
+
 	rest := chunk.bytes
 	filter := abortFilter{aborted: chunk.aborted}
 	for len(rest) > 0 {
@@ -270,6 +276,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 	if err := h.VerifyCRC(b); err != nil {
 		return err
 	}
+
 	skip, err := filter.skips(&h, b)
 	if err != nil {
 		return err
@@ -294,6 +301,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 			return err
 		}
 	}
+
 	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
 	position, covered := y.pp.position.Load(), y.pp.covered.Load()
 	if y.pp.revoked.Load() || y.pp.moved.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
@@ -334,6 +342,7 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 		if len(slab) == 0 {
 			slab = make([]Record, min(recordSlab, max(left+1, 1)))
 		}
+
 		rec := &slab[0]
 		slab = slab[1:]
 		rec.Topic, rec.Partition, rec.Offset, rec.LeaderEpoch = y.pp.tp.Topic, y.pp.tp.Partition, in.Offset, h.LeaderEpoch
@@ -342,6 +351,7 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 		if h.IsLogAppendTime() {
 			ts, rec.LogAppendTime = h.MaxTimestamp, true
 		}
+
 		if ts != last {
 			stamp, last = time.UnixMilli(ts), ts
 		}
@@ -369,6 +379,7 @@ func (y *chunkYielder) one(rec *Record) error {
 	if !pp.position.CompareAndSwap(position, rec.Offset+1) { // another goroutine's Seek came between
 		return errOutOfDate
 	}
+
 	if !y.yield(rec, nil) {
 		y.c.mu.Lock()
 		if !pp.moved.Load() {
@@ -377,6 +388,7 @@ func (y *chunkYielder) one(rec *Record) error {
 		y.c.mu.Unlock()
 		return errLoopLeft
 	}
+
 	if !pp.moved.Load() {
 		pp.covered.CompareAndSwap(covered, rec.Offset+1) // unless a Seek came between
 	}

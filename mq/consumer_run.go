@@ -62,6 +62,7 @@ func (c *Consumer) runTopics() {
 			}
 			c.mu.Unlock()
 		}
+
 		if len(offsets) > 0 {
 			_ = c.assign(c.ctx, slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions), offsets)
 		}
@@ -69,6 +70,7 @@ func (c *Consumer) runTopics() {
 		if missing {
 			again = time.After(c.c.longBackoff(10))
 		}
+
 		select {
 		case <-c.topicsNew:
 		case <-again:
@@ -90,6 +92,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		c.mu.Unlock()
 		return ErrClosed
 	}
+
 	v := c.c.cluster.View()
 	for _, tp := range partitions {
 		pp := &consumerPartition{tp: tp, committed: noOffset, start: noOffset, leader: -1, leaderEpoch: -1, nextEpoch: -1, held: true}
@@ -98,6 +101,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		c.followLocked(v, pp)
 	}
 	c.mu.Unlock()
+
 	c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions assigned", slog.Any("partitions", partitions))
 	c.call(ctx, c.cfg.OnAssigned, partitions)
 	c.mu.Lock()
@@ -161,11 +165,13 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 			c.report(err)
 		}
 	}
+
 	c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", !commits))
 	callback := c.cfg.OnRevoked
 	if !commits {
 		callback = c.cfg.OnLost
 	}
+
 	c.call(ctx, callback, partitions)
 	c.mu.Lock()
 	for _, tp := range partitions {
@@ -241,6 +247,7 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 		if tv.ErrorCode != 0 && !knownMissing {
 			continue
 		}
+
 		was, known := c.mu.topics[topic]
 		switch {
 		case !known:
@@ -339,6 +346,7 @@ func (f *consumerFetcher) locate() bool {
 	if len(search)+len(validate) == 0 {
 		return false
 	}
+
 	sortByPartition(search)
 	sortByPartition(validate)
 	var err error
@@ -374,12 +382,14 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the protocol also uses -1 and -2
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
+
 	resp, err := f.request(req, 0)
 	if err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
 			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
@@ -406,6 +416,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 		rp.CurrentLeaderEpoch = -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
+
 	resp, err := f.request(req, 0)
 	if err != nil && !errors.Is(err, ErrVersion) {
 		return err
@@ -418,6 +429,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 		}
 		return nil
 	}
+
 	for _, t := range resp.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, part := range t.Partitions {
 			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {

@@ -61,6 +61,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	generation, member := c.group.membership() // before the offsets, as in commit
 	c.mu.Lock()
 	c.txn.committing = true
@@ -68,12 +69,14 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		c.mu.Unlock()
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
+
 	for tp, pp := range c.mu.partitions {
 		if pp.consumed() {
 			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.epoch.Load()}
 			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, start: pp.start})
 		}
 	}
+
 	items := c.txn.items
 	c.mu.Unlock()
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
@@ -82,6 +85,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}
 		}
 	}
+
 	for len(items) > 0 {
 		n := c.commitFit(items)
 		if err := c.group.commitIn(ctx, tx, generation, member, items[:n]); err != nil {
@@ -89,6 +93,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		}
 		items = items[n:]
 	}
+
 	// Meanwhile the member may have lost a partition, got it back in the same epoch, and fetched its offset before this
 	// commit arrived. From now on such a fetch waits for the transaction's end.
 	c.mu.Lock()
@@ -127,6 +132,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	if tx.implicit {
 		req.SetVersion(txnOffsetCommitJoins)
 	}
+
 	for _, it := range items {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
 			req.Topics = append(req.Topics, kmsg.TxnOffsetCommitRequestTopic{Topic: it.tp.Topic})
@@ -136,6 +142,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
+
 	return tx.request(ctx, &g.coordinator, req, func(resp kmsg.Response) error {
 		for _, t := range resp.(*kmsg.TxnOffsetCommitResponse).Topics {
 			for _, part := range t.Partitions {
@@ -171,6 +178,7 @@ func (c *Consumer) settled(outcome txnOutcome) {
 	case txnUnknown:
 		c.reloadOffsetsLocked()
 	}
+
 	if c.txn.committing {
 		c.committing <- struct{}{}
 	}
@@ -204,6 +212,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 			partitions = append(partitions, tp)
 		}
 	}
+
 	if len(partitions) == 0 {
 		return
 	}

@@ -83,12 +83,14 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || timeoutOutOfRange):
 		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
 	}
+
 	if err := wire.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
 		return cfg, err
 	}
 	if cfg.Partitioner == nil {
 		cfg.Partitioner = DefaultPartitioner
 	}
+
 	cfg.DisableIdempotence = cfg.DisableIdempotence || cfg.Acks != AcksAll
 	setDefault(&cfg.BatchBytesMax, 1_000_000)
 	setDefault(&cfg.BufferBytesMax, 64<<20)
@@ -162,6 +164,7 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	if cfg.TransactionalID != "" {
 		p.txns = newTransactor(p)
 	}
+
 	if err := c.adopt(p); err != nil {
 		p.cancel()
 		return nil, err
@@ -248,6 +251,7 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 			Detail: fmt.Sprintf("%d bytes; ProducerConfig.BatchBytesMax is %d", size, p.cfg.BatchBytesMax),
 		}
 	}
+
 	t, err := p.topic(ctx, r.Topic)
 	if err != nil {
 		return &OpError{Op: "send to", Subject: r.Topic, Err: err}
@@ -257,6 +261,7 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 			return &OpError{Op: "send to", Subject: r.Topic, Err: err}
 		}
 	}
+
 	if r.Partition > 0 {
 		p.warnOfPartition(r)
 	}
@@ -357,6 +362,7 @@ func (p *Producer) Close() error {
 		p.end.again()
 		return nil
 	}
+
 	p.mu.closed = true
 	sinks := slices.Collect(maps.Values(p.mu.sinks))
 	p.mu.Unlock()
@@ -370,6 +376,7 @@ func (p *Producer) Close() error {
 			pp.close(ErrClosed)
 		}
 	}
+
 	p.expiry.timer.Stop()
 	p.end.end([]*callback{&p.finisher.callback}, func() {
 		p.wg.Wait()
@@ -419,6 +426,7 @@ func murmur2(b []byte) uint32 {
 		k ^= k >> r
 		h = h*m ^ k*m
 	}
+
 	switch len(b) {
 	case 3:
 		h ^= uint32(b[2]) << 16
@@ -492,11 +500,13 @@ func (i *producerIdentity) obtain(ctx context.Context, c *Client) (int64, int16,
 	if id, epoch, ok := i.cached(); ok {
 		return id, epoch, nil
 	}
+
 	build := func() kmsg.Request {
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.TransactionTimeoutMillis = math.MaxInt32
 		return req
 	}
+
 	err := c.retry(ctx, func() error {
 		resp, err := c.cluster.RequestAny(ctx, build)
 		if err != nil {

@@ -115,6 +115,7 @@ func (b *producerBatch) encode(c Compression) error {
 		}
 		return nil
 	}
+
 	spec := batch.NewSpec()
 	if b.pp.p.txns != nil {
 		spec.Attributes = batch.Transactional
@@ -126,6 +127,7 @@ func (b *producerBatch) encode(c Compression) error {
 		b.bytes = b.builder.Build(spec)
 		return nil
 	}
+
 	bytes, err := b.builder.BuildCompressed(spec, batch.Codec(c), func(dst, src []byte) ([]byte, error) {
 		return codec.Compress(dst, src, batch.Codec(c), b.pp.p.level)
 	})
@@ -194,6 +196,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 		pp.finishLocked(i, -1, -1, pp.errorOf(r))
 		return
 	}
+
 	if pp.bump && r.code == ErrOutOfOrderSequenceNumber {
 		b.maybeWritten = false
 		return
@@ -238,17 +241,20 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 			last.sequenced, last.pid, last.epoch, last.seq = b.sequenced, b.pid, b.epoch, seq
 			parts, first = append(parts, last), append(first, k)
 		}
+
 		if err := last.append(&r, e, size, pp.headersOf(r.Headers)); err != nil {
 			panic(err) // unreachable: the record was in a batch before
 		}
 		seq = batch.AddSequence(seq, 1)
 	}
+
 	for _, part := range parts {
 		part.flushers = slices.Clone(b.flushers)
 		for _, w := range part.flushers {
 			w.left.Add(1)
 		}
 	}
+
 	for _, w := range b.flushers {
 		w.done()
 	}

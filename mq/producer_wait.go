@@ -193,6 +193,7 @@ func (f *producerFinisher) run() {
 			f.start()
 		}
 	}()
+
 	for {
 		f.mu.Lock()
 		clear(taken)
@@ -213,6 +214,7 @@ func (f *producerFinisher) run() {
 			continue
 		}
 		f.mu.Unlock()
+
 		for ; len(queue) > 0; queue = queue[1:] {
 			item := &queue[0]
 			if item.barrier != nil {

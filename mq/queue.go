@@ -143,6 +143,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 			return cfg, fmt.Errorf("mq: QueueConfig.%s is %d, want %d at most", v.name, v.value, v.most)
 		}
 	}
+
 	setDefault(&cfg.Priorities, 1)
 	setDefault(&cfg.Concurrency, 1)
 	lockOutOfRange := cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond
@@ -226,6 +227,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	if q.filter, err = cfg.Filter.text(); err != nil {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
+
 	if q.producer, err = c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}); err != nil {
 		return nil, err
 	}

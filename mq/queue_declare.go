@@ -45,6 +45,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if err != nil || !configs.combinesWishes() {
 		return q.failed("declare", q.nameField(err))
 	}
+
 	wish := q.cfg.wish()
 	wish.Declares = true
 	// Only the group's coordinator knows which receivers run, so the declaration travels as a member that joins and
@@ -58,6 +59,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 		agreed, _ = agreementOf(resp)
 		return codeErrorWithText(resp.ErrorCode, resp.ErrorMessage)
 	})
+
 	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
 	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
 	if err == nil {
@@ -82,6 +84,7 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	if err != nil {
 		return err
 	}
+
 	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
 	return q.c.retry(ctx, func() error {
 		var behind error
@@ -232,6 +235,7 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
 		r.noteDeliveriesMax(byName(entries).deliveriesMax())
 	}
+
 	a.Levels = min(a.Levels, share.PrioritiesMax)
 	if a.Differences != "" && a.Differences != last.Differences {
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
@@ -252,11 +256,13 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if told {
 		r.clock.brokers, r.clock.local = a.Now, heard
 	}
+
 	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
@@ -330,6 +336,7 @@ func (cfg QueueConfig) checkNames() error {
 		}
 		return fmt.Errorf("mq: QueueConfig.%s: topic %.60q: %s: %w", field, topic, why, ErrInvalidTopicException)
 	}
+
 	topics := cfg.topics()
 	err := cmp.Or(check("Topic", topics[0]), check("Topic with Priorities", topics[len(topics)-1]))
 	if err == nil && cfg.DeadLetters != "" {
@@ -484,6 +491,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}
+
 	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
@@ -544,6 +552,7 @@ func (b *bystanders) ask(ctx context.Context, id int32) (context.Context, func(e
 			cancel()
 		}
 	})
+
 	return asking, func(err error, responded bool) error {
 		defer cancel()
 		timer.Stop()

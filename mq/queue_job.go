@@ -118,6 +118,7 @@ func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
 			c.warnOnce(mistake("topic "+topic), "may lose jobs: it has a retention of its own", key, entry.Value)
 		}
 	}
+
 	if len(changes) == 0 {
 		return nil
 	}

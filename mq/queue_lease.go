@@ -176,6 +176,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
 		l.tellRequester(&v)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -190,6 +191,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	default:
 		l.judgeLocked(v)
 	}
+
 	if result != nil || failure != nil {
 		l.s.endGatheringLocked()
 	}
@@ -220,6 +222,7 @@ func (l *lease) verdictOf(failure error) verdict {
 	if errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout) && !errors.Is(failure, errHandlerTimeout) {
 		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
 	}
+
 	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failed: l, failure: failure}
 	if reject {
 		v.kind = share.Reject

@@ -238,6 +238,7 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 	if err == nil && !known {
 		err = q.Declare(ctx)
 	}
+
 	var users queueadmin.Result
 	if err == nil {
 		users, err = q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, queue)
@@ -273,6 +274,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
+
 	queue.Deleting = true
 	all := queue
 	all.Topics = slices.Clone(queue.Topics)
@@ -281,6 +283,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 			all.Topics = append(all.Topics, replies)
 		}
 	}
+
 	if queue.DeadLetters != "" {
 		all.Topics = append(all.Topics, queue.DeadLetters)
 	}
@@ -288,6 +291,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
+
 	queue.Unused = users.Unused
 	if _, _, err := q.everywhere(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
 		return nil, err
@@ -301,6 +305,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 			return nil, err
 		}
 	}
+
 	q.created.done.Store(false)
 	q.deletesFinished.Store(false)
 	// Without dead letters the client needs no right on the group of redrives.
@@ -490,6 +495,7 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 	if i := slices.IndexFunc(topics, func(t TopicInfo) bool { return t.Name == delay.Topic && t.Internal }); i >= 0 {
 		return int32(len(topics[i].Partitions)), nil
 	}
+
 	return 0, c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {

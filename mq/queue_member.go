@@ -81,6 +81,7 @@ func (m *shareMember) run() {
 			r.mu.Unlock()
 			return
 		}
+
 		if why := cmp.Or(err, m.unserved()); why != nil {
 			r.reportLasting(&trouble, why)
 		} else {
@@ -93,6 +94,7 @@ func (m *shareMember) run() {
 			failures++
 			interval = r.q.c.backoff(failures)
 		}
+
 		select {
 		case <-time.After(interval):
 		case <-r.stopping:
@@ -176,6 +178,7 @@ func (m *shareMember) routeLocked() {
 	if m.refused {
 		m.assigned = nil
 	}
+
 	m.unrouted = nil
 	for _, p := range m.assigned {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
@@ -191,6 +194,7 @@ func (m *shareMember) routeLocked() {
 			m.r.wg.Go(m.sessions[leader].run)
 		}
 	}
+
 	for broker, s := range m.sessions {
 		s.wanted = wanted[broker]
 		wake.Up(s.wake)
@@ -279,6 +283,7 @@ func (n *renewals) run(c *Client, key renewalKey) {
 		if len(members) == 0 {
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(c.ctx, min(coordinatorCheckPeriod, key.interval))
 		for from := 0; from < len(members); from += share.RenewalsMax {
 			to := min(from+share.RenewalsMax, len(members))

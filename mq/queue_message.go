@@ -207,11 +207,13 @@ func (m *Message) allHeaders() ([]Header, error) {
 	if m.Delay > 0 && !m.DeliverAt.IsZero() {
 		return nil, errors.New("Message.Delay and Message.DeliverAt are both set")
 	}
+
 	for _, h := range m.Headers {
 		if strings.HasPrefix(h.Key, share.HeaderPrefix) {
 			return nil, fmt.Errorf("header %.100q: names that begin with %s are those of the fields of Message", h.Key, share.HeaderPrefix)
 		}
 	}
+
 	all := m.Headers[:len(m.Headers):len(m.Headers)]
 	if m.Subject != "" {
 		all = append(all, Header{share.HeaderSubject, []byte(m.Subject)})
@@ -301,6 +303,7 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 	if tx.t.p.hasHook() {
 		messages, calls = q.beginSends(tx.hookContext(), messages)
 	}
+
 	err := ErrClosed
 	var records []*Record
 	if !q.producer.isClosed() {
@@ -311,6 +314,7 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 	if err == nil && slices.ContainsFunc(messages, (*Message).delayed) {
 		err = q.stagedDelays.do(func() error { return q.checkStagedDelays(tx.ctx) })
 	}
+
 	if err = q.failed("send to", err); err == nil {
 		err = tx.send(records, true, calls)
 	}
@@ -393,6 +397,7 @@ func (q *Queue) address(ctx context.Context, m *Message, r *Record) error {
 	if err != nil {
 		return err
 	}
+
 	t, err := q.producer.topic(ctx, r.Topic)
 	if err != nil {
 		return err

@@ -55,6 +55,7 @@ func (q *Queue) Grant(total int64) error {
 	}
 	total = max(total, 0)
 	lowered := q.granted.Swap(total) > total
+
 	q.mu.Lock()
 	receivers := q.mu.receivers
 	q.mu.Unlock()
@@ -120,6 +121,7 @@ func (s *shareSession) budgetLocked() int {
 	if blocked || nothingToFetch || r.stopped() {
 		return 0
 	}
+
 	if r.q.cfg.WaitMax < 0 && r.q.granted.Load() < math.MaxInt64 && !s.polledLocked() {
 		return 0 // a fetch that outlasted the poll could take a message that nobody wants
 	}
@@ -152,6 +154,7 @@ func (s *shareSession) planLocked() int {
 	if budget <= 0 || s.expecting.IsZero() {
 		return budget
 	}
+
 	// The brokers that may have messages are asked one at a time, or the nearest would win every time.
 	for _, other := range s.m.sessions {
 		switch {
@@ -246,6 +249,7 @@ func (s *shareSession) giveBackLocked() {
 	case r.q.cfg.InFlightMax == 0:
 		surplus = s.fetched - 2*ahead - r.idle
 	}
+
 	for _, l := range slices.Backward(s.m.ready) {
 		if l.s != s || l.state != leaseFetched {
 			continue
@@ -363,6 +367,7 @@ func (r *receiver) isolateLocked() {
 	if judged && len(l.s.verdicts) == 0 && l.s.ack == nil {
 		a.lease = nil
 	}
+
 	if a.lease != nil || a.asked != nil {
 		return
 	}
@@ -383,6 +388,7 @@ func (r *receiver) isolateLocked() {
 	default:
 		return
 	}
+
 	for _, m := range r.members {
 		m.giveAllBackLocked()
 		for _, s := range m.sessions {

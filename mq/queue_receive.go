@@ -43,6 +43,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	if q.cfg.WaitMax != 0 {
 		return errors.New("mq: QueueConfig.WaitMax is for Messages, and Receive waits without limit")
 	}
+
 	r, err := q.receive(ctx, q.cfg.Concurrency)
 	if r == nil {
 		return q.c.unlessShutDown(err)
@@ -52,6 +53,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	for range q.cfg.Concurrency {
 		go w.run()
 	}
+
 	select {
 	case <-w.done:
 	case <-q.abandon:
@@ -161,6 +163,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		q.mu.Unlock()
 		return nil, ErrClosed
 	}
+
 	q.wg.Add(1)
 	q.mu.Unlock()
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
@@ -183,6 +186,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		})
 		return ended
 	}
+
 	unhookDrain := context.AfterFunc(q.open, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)
 	unhookDrain()
@@ -190,6 +194,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		r.fail(q.nameField(err))
 		return nil, r.stop()
 	}
+
 	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.combinesWishes()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
@@ -198,6 +203,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
+
 	q.mu.Lock()
 	q.mu.receivers = append(slices.Clip(q.mu.receivers), r)
 	q.mu.Unlock()
@@ -205,6 +211,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
+
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
@@ -304,6 +311,7 @@ func (r *receiver) end() error {
 	r.mu.Lock()
 	r.cancel() // after this no session starts and no error is recorded
 	r.mu.Unlock()
+
 	close(r.stopping)
 	for _, m := range r.members {
 		r.q.c.renewals.resume(m)
@@ -313,11 +321,13 @@ func (r *receiver) end() error {
 		patience = max(patience, r.q.c.cfg.RequestTimeout)
 	}
 	defer time.AfterFunc(patience, r.cancelNet).Stop()
+
 	r.wg.Wait()
 	r.cancelNet()
 	if r.alone.on {
 		r.q.c.isolating.Store(nil)
 	}
+
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class)
 	}
@@ -364,6 +374,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 			r.stalled = false
 			r.routeLocked()
 		}
+
 		if r.fullLocked() {
 			r.changed.Wait()
 			continue
@@ -377,6 +388,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 			r.waitLocked()
 			continue
 		}
+
 		l := m.ready[0]
 		m.ready[0], m.ready = nil, m.ready[1:]
 		if l.beginLocked() {
@@ -415,6 +427,7 @@ func (r *receiver) turnLocked() *shareMember {
 	if r.yieldsToSuspects() {
 		return nil
 	}
+
 	var ready, expected uint
 	for level, m := range r.members {
 		if len(m.ready) > 0 {
@@ -425,6 +438,7 @@ func (r *receiver) turnLocked() *shareMember {
 			expected |= 1 << level
 		}
 	}
+
 	if r.q.cfg.StrictPriorities {
 		r.turns = share.Turns{}
 	}

@@ -126,6 +126,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 	case len(q.cfg.Name+share.RedriveSuffix) > backend.GroupNameMax:
 		return 0, fmt.Errorf("QueueConfig.Name has %d bytes, want %d at most", len(q.cfg.Name), backend.GroupNameMax-len(share.RedriveSuffix))
 	}
+
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return 0, err
@@ -134,6 +135,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 	if err != nil {
 		return 0, err
 	}
+
 	bytesMax := 0
 	if sends {
 		q.sending.Add(1)
@@ -143,6 +145,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 		}
 		bytesMax = min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
 	}
+
 	ends, err := q.c.ListOffsets(ctx, q.cfg.DeadLetters, OffsetLatest)
 	if len(ends) == 0 && errors.Is(err, ErrUnknownTopicOrPartition) { // no topic, no letters
 		return 0, nil
@@ -197,6 +200,7 @@ func (d *redriver) save(caller context.Context) error {
 			return err
 		}
 	}
+
 	req := &keptCommit{kmsg.OffsetCommitRequest{
 		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
 		Topics: []kmsg.OffsetCommitRequestTopic{{
@@ -297,6 +301,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 		return err
 	}
 	defer c.Close()
+
 	for at < d.end {
 		// Each refused letter splits a range. A batch is small enough that its outcome can always be saved.
 		most := math.MaxInt
@@ -307,6 +312,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 			}
 			most = free/16 - 2
 		}
+
 		if most <= 0 {
 			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
 		}
@@ -314,6 +320,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 		if err != nil {
 			return err
 		}
+
 		next, _ := c.Position(d.tp)
 		if next = min(next, d.end); next <= at {
 			continue
@@ -364,6 +371,7 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 			return err
 		}
 	}
+
 	for i, err := range d.q.producer.sendEach(ctx, records, d.bytesMax) {
 		if err == nil {
 			d.sent++
@@ -397,6 +405,7 @@ func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int
 			outcomes[i] <- err
 		}
 	}
+
 	_ = p.Flush(ctx) // if ctx ends, some outcomes are missing
 	for i, r := range records {
 		select {
@@ -471,11 +480,13 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	if ends, err := q.c.ListOffsets(ctx, topic, OffsetLatest); err != nil || at >= ends[tp.Partition].Offset {
 		return letter, err
 	}
+
 	c, err := q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{tp: at}, AutoOffsetReset: ResetNone, PartitionBytesMax: 1, DisableHooks: true})
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
+
 	for r, err := range c.Records(ctx) {
 		if errors.Is(err, ErrNoOffset) {
 			return letter, nil

@@ -105,6 +105,7 @@ func (s *shareSession) run() {
 		if s.epoch > 1 {
 			failures = 1
 		}
+
 		s.resetLocked(err)
 		retired := len(s.wanted) == 0
 		if retired {
@@ -119,6 +120,7 @@ func (s *shareSession) run() {
 		if retired || err == nil {
 			return
 		}
+
 		c.cluster.Suspect(addr)
 		if !transport.Temporary(err) {
 			r.fail(err)
@@ -162,6 +164,7 @@ func (s *shareSession) serve(addr string) (result error) {
 		return err
 	}
 	defer func() { conn.Close(r.q.cfg.Name, s.m.id, result != nil) }()
+
 	stopping, ticker := r.stopping, time.NewTicker(sessionTick)
 	defer ticker.Stop()
 	r.mu.Lock()
@@ -255,6 +258,7 @@ func (s *shareSession) tick() {
 	} else if s.r.handed > 0 { // handlers are busy, so idle sessions may have to end their long polls
 		s.r.wakeIdleLocked()
 	}
+
 	now := time.Now()
 	for _, l := range s.held {
 		l.tickLocked(now)
@@ -264,6 +268,7 @@ func (s *shareSession) tick() {
 	if s.suspects || s.r.alone.on {
 		s.r.isolateLocked()
 	}
+
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
 	s.paused, s.lazy = false, false
 	if len(s.m.ready) > 0 || s.r.stalled || s.r.alone.on { // handlers may have waited long enough for higher priorities
@@ -279,6 +284,7 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	if s.gathering != nil {
 		return nil, false
 	}
+
 	budget, moved := s.planLocked(), !slices.Equal(s.wanted, s.known)
 	fetch := budget > 0
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
@@ -346,6 +352,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 		h.withheld = call.opens && fetched.ThrottleMillis > 0
 		err = s.unpackAll(&h, fetched)
 	}
+
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
 	switch {
@@ -429,6 +436,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			}
 			continue
 		}
+
 		s.r.loseVerdict(v, cause)
 		if i == 0 || call.verdicts[i-1].Part != v.Part {
 			s.partitionFailedLocked(v.Part, cause)
@@ -440,6 +448,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
 	}
+
 	clear(call.verdicts)
 	if cap(s.verdicts) == 0 {
 		s.verdicts = call.verdicts[:0]

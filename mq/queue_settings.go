@@ -64,6 +64,7 @@ func (q *Queue) settings(configs configsByName) []queueSetting {
 	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}
+
 	out = append(out, q.limitSettings(configs)...)
 	switch {
 	case cfg.DeadLetters == "": // a receiver that names no dead-letter topic must not switch it off
@@ -108,12 +109,14 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if err := q.createTopics(ctx); err != nil {
 		return nil, err
 	}
+
 	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
 	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
 		missing = nil // the other brokers may not know these keys, so they are asked first
 	}
+
 	spare := configs.combinesWishes() // otherwise every broker must respond, however slow it is
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
@@ -176,6 +179,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 			return nil
 		})
 	}
+
 	if err := asking.Wait(); err != nil {
 		return nil, nil, err
 	}
@@ -190,6 +194,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 		}
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
 	}
+
 	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // the skipped broker may run an earlier release
 		return nil, nil, *passed
 	}

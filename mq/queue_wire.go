@@ -69,6 +69,7 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	if s.fetch != nil {
 		s.fetch.cut = true
 	}
+
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
@@ -108,6 +109,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // a failure is logged only after the response
 		wait = idleWait
 	}
+
 	req := &s.fetchRequest
 	*req = kmsg.ShareFetchRequest{
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
@@ -117,6 +119,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		s.r.addWish(&req.UnknownTags)
 		req.UnknownTags.Set(share.NoticeTag, []byte{0})
 	}
+
 	if mode := s.modeLocked(); mode != s.mode && s.r.vivarium {
 		s.mode = mode
 		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
@@ -137,6 +140,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		}
 		return s.fetch
 	}
+
 	for _, part := range s.wanted {
 		namePartition(&req.Topics, part)
 	}
@@ -180,6 +184,7 @@ func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) 
 			h.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
 		}
 	}
+
 	h.leases = make([]lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
@@ -222,6 +227,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
+
 	s.noticeLocked(h.notice)
 	if h.clock.brokers != 0 {
 		s.clock = h.clock
@@ -229,6 +235,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}
+
 	s.trouble = (retry.Lasting{})
 	if len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // the broker has tried every partition
 		s.partTrouble = retry.Lasting{}
@@ -236,6 +243,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
+
 	searchedAll := len(h.failed) == 0 && !h.withheld
 	noSuspects := func() bool { return !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s }
 	ranToEnd := !call.cut || !s.r.vivarium
@@ -254,6 +262,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 			s.expecting = expected
 		}
 	}
+
 	s.verdicts = append(s.verdicts, h.passed...)
 	for i := range h.leases {
 		l := &h.leases[i]
@@ -290,6 +299,7 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 			h.passed = append(h.passed, verdict{leaseKey: leaseKey{part, first}, last: last, kind: kind})
 		}
 	}
+
 	_, err := codec.EachBatch(records, 0, func(header *batch.Header, b []byte) (err error) {
 		if err := header.VerifyCRC(b); err != nil || header.IsControl() {
 			return err
@@ -324,6 +334,7 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 		}
 		return r.Err()
 	})
+
 	for i := 0; err == nil && i < len(locked); i++ {
 		pass(locked[i].FirstOffset, locked[i].LastOffset, share.Gap)
 	}

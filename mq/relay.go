@@ -114,6 +114,7 @@ func (r *Relay) Flush(ctx context.Context) error {
 			err = cmp.Or(err, ctx.Err())
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	err, r.mu.lost = cmp.Or(r.mu.lost, err), nil
@@ -190,6 +191,7 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 	if m.delayed() || m.Priority != 0 || m.TTL != 0 {
 		return nil, errors.New("relayed messages have no Delay, Priority or TTL")
 	}
+
 	all, err := m.allHeaders()
 	if err != nil {
 		return nil, err
@@ -198,6 +200,7 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 	if size := batch.SizeOf(m.Key, m.Value, headers); size > relay.MessageBytesMax {
 		return nil, fmt.Errorf("%w: %d bytes, want %d at most", ErrMessageTooLarge, size, relay.MessageBytesMax)
 	}
+
 	if err := r.lockConnected(ctx); err != nil {
 		return nil, err
 	}
@@ -232,6 +235,7 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		} else if err != nil {
 			return err
 		}
+
 		r.mu.Lock()
 		if r.mu.producer != nil || (r.mu.link != nil && len(r.mu.link.next.Ops) < relayUnsentBytes) {
 			return nil
@@ -239,11 +243,13 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		if r.mu.changed == nil {
 			r.mu.changed = make(chan struct{})
 		}
+
 		changed, why := r.mu.changed, r.mu.err
 		r.mu.Unlock()
 		if why != nil && !transport.Temporary(why) {
 			return why
 		}
+
 		select {
 		case <-changed:
 		case <-r.ctx.Done():
@@ -400,6 +406,7 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 	case handle == nil:
 		return nil, errors.New("mq: Subscribe needs a handler")
 	}
+
 	setDefault(&cfg.PendingBytesMax, 64<<20)
 	s := &Subscription{r: r, cfg: cfg, done: make(chan struct{}), result: make(chan error, 1)}
 	s.op = relay.Op{Kind: relay.Subscribe, ID: r.requesters.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
@@ -408,6 +415,7 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 	if err := s.start(ctx, handle); err != nil {
 		return nil, r.failed("subscribe to", err)
 	}
+
 	select {
 	case err = <-s.result:
 	case <-ctx.Done():
@@ -418,6 +426,7 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 	if err == nil {
 		return s, nil
 	}
+
 	_ = s.Close()
 	if errors.Is(err, ErrPolicyViolation) {
 		err = fmt.Errorf("%w: a relay has up to %d subscriptions, with %d bytes of filters and groups", err, relay.SubscriptionsMax, relay.SubscriptionBytesMax)

@@ -52,6 +52,7 @@ func (r *Relay) run() {
 				s.subscribedLocked(err)
 			}
 		}
+
 		r.changedLocked()
 		r.mu.Unlock()
 		c.cluster.RefreshSoon(r.topic)
@@ -61,6 +62,7 @@ func (r *Relay) run() {
 		if c.missing(r.topic) {
 			again.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
 		}
+
 		if r.ctx.Err() == nil {
 			c.reportLasting(&trouble, "a relay cannot connect, and keeps trying", r.topic, err)
 		}
@@ -96,6 +98,7 @@ func (r *Relay) connect() error {
 	if !conn.IsVivarium() {
 		return r.runStored()
 	}
+
 	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
 	l.done = l.handleResponse
 	r.mu.Lock()
@@ -181,6 +184,7 @@ func (l *relayLink) handleResponse(body []byte, err error) {
 			err = codeError(int16(resp.Code))
 		}
 	}
+
 	if resp.ThrottleMillis > 0 {
 		l.conn.Throttle(time.Duration(resp.ThrottleMillis) * time.Millisecond)
 	}
@@ -191,6 +195,7 @@ func (l *relayLink) handleResponse(body []byte, err error) {
 		l.failLocked(err)
 		return
 	}
+
 	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.published > l.responded {
 		r.mu.lost = oneLine(ErrMessagesLost, refused)
 	}
@@ -200,6 +205,7 @@ func (l *relayLink) handleResponse(body []byte, err error) {
 			l.next.Ops.Add(s.op)
 		}
 	}
+
 	l.sendLocked()
 	for op, ok := resp.Ops.Next(); ok; op, ok = resp.Ops.Next() {
 		if len(body) > 2*len(op.Body)+messageBytes { // a pending message must not pin the memory of many others
@@ -264,12 +270,14 @@ func (r *Relay) runStored() error {
 	}
 	r.c.disown(producer) // Client.Close would close it before the relay has flushed
 	defer producer.Close()
+
 	r.setProducer(producer)
 	defer r.setProducer(nil)
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	ctx, cancel := context.WithCancelCause(r.ctx)
 	defer cancel(nil)
+
 	ticker := time.NewTicker(relayPoll) // a leader that was upgraded in place looks the same in the metadata
 	defer ticker.Stop()
 	for reading := false; !r.leaderRelays(); {

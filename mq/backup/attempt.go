@@ -53,6 +53,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	source := a.brokers[a.number%len(a.brokers)]
 	for ready := !source.begun.Copies; !ready; {
 		if ready, err = askJSON[bool](source, backupwire.Args{Op: backupwire.Copy}); err != nil {
@@ -62,6 +63,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(backupwire.Args{Op: backupwire.Hold}); return err })...); err != nil {
 		return err
 	}
+
 	header, err := askJSON[backupfile.Header](source, backupwire.Args{Op: backupwire.Snapshot})
 	if err != nil {
 		return err
@@ -72,6 +74,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := a.copyZnodes(source, &header); err != nil {
 		return err
 	}
+
 	sections, err := a.match()
 	if err != nil {
 		return err
@@ -110,6 +113,7 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	var all []*broker
 	for _, b := range cluster.Brokers {
 		all = append(all, &broker{BrokerInfo: b})
@@ -121,6 +125,7 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 		}
 		return err
 	})
+
 	for i, b := range all {
 		if _, ends := errors.AsType[fatal](errs[i]); ends {
 			return nil, errs[i]
@@ -131,6 +136,7 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	if len(a.brokers) == 0 {
 		return nil, cmp.Or(errors.Join(errs...), errors.New("the cluster has no brokers"))
 	}
+
 	for _, b := range a.brokers {
 		if b.begun.Missing != "" {
 			return nil, fmt.Errorf("%s has no leader that serves it", b.begun.Missing)
@@ -193,6 +199,7 @@ func (a *attempt) match() ([]section, error) {
 				}
 				continue
 			}
+
 			s := section{leader: a.broker(state.Leader)}
 			if s.leader == nil || s.leader.logs == nil {
 				return nil, fmt.Errorf("%s-%d has no leader that took part in the cut", name, i)
@@ -201,6 +208,7 @@ func (a *attempt) match() ([]section, error) {
 			if s.log = s.leader.logs[part]; s.log.Problem != "" || s.log.Epoch != state.LeaderEpoch {
 				return nil, fmt.Errorf("%s-%d: %s", name, i, cmp.Or(s.log.Problem, "its leader has changed"))
 			}
+
 			s.Section = restore.Section{Topic: name, Partition: i, Start: s.log.Start, End: s.log.End}
 			a.catalog.AddSection(&s.Section)
 			if backend.InternalTopic(name) {
@@ -224,6 +232,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 	if err := backupfile.JSON(a.out, backupfile.KindPartition, &described); err != nil {
 		return output(err)
 	}
+
 	for next := s.Start; next < s.End; {
 		batches, err := s.leader.ask(backupwire.Args{Op: backupwire.Batches, Part: s.log.Part, From: next})
 		if err != nil {
@@ -235,11 +244,13 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		if next, err = s.Follow(next, batches); err != nil {
 			return err
 		}
+
 		free, err := a.out.Take(backupfile.KindBatches, batches)
 		s.leader.conn.SwapBuffer(free)
 		if err != nil {
 			return output(err)
 		}
+
 		a.catalog.Info.BatchBytes += int64(len(batches))
 		if a.cfg.Progress != nil {
 			a.cfg.Progress(done+next-s.Start, a.catalog.Info.Offsets)

@@ -35,12 +35,14 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 			err = fmt.Errorf("broker %d at %s: %w", b.ID, addr, err)
 		}
 	}()
+
 	dialing, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	plain, err := redial.Dial(dialing, cfg.Network.DialContext, addr)
 	if err != nil {
 		return err
 	}
+
 	context.AfterFunc(ctx, func() { _ = plain.Close() })
 	nc := plain
 	if cfg.TLS != nil {
@@ -48,6 +50,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 			return err
 		}
 	}
+
 	b.conn = peer.NewConn(nc, cfg.ClientID, backupfile.FrameBytesMax)
 	b.conn.Patience = cfg.RequestTimeout
 	_ = nc.SetDeadline(time.Now().Add(cfg.DialTimeout)) // on a closed connection the request fails too
@@ -57,6 +60,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	if err != nil {
 		return err
 	}
+
 	versions := resp.(*kmsg.ApiVersionsResponse)
 	if versions.ErrorCode != 0 {
 		return mq.Error(versions.ErrorCode)
@@ -67,6 +71,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	if cfg.SASL == nil {
 		return nil
 	}
+
 	err = b.conn.LogIn(dialing, sasl.NewClient((*sasl.Login)(cfg.SASL)))
 	if refused, ok := errors.AsType[*sasl.RefusedError](err); ok {
 		return fatal{fmt.Errorf("%w: %s", mq.Error(refused.Code), refused.Text)}

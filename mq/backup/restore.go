@@ -84,6 +84,7 @@ func (c *RestoreConfig) complete() error {
 	case c.Node > 0 && c.Nodes > 1 && c.Name == "":
 		return errors.New("nodes that are restored one by one need a name (Name, --name): the same on all of them, and a new one for each restore")
 	}
+
 	c.Name = cmp.Or(c.Name, rand.Text())
 	names, err := c.FS.ReadDir(c.DataDir)
 	for _, name := range names {
@@ -115,6 +116,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 			plan.Dirs[id] = restore.Dir{FS: cfg.FS, Path: filepath.Join(cfg.DataDir, fmt.Sprint("mq-", id))}
 		}
 	}
+
 	plan.Ensemble = func(znodes []byte) error {
 		for id := range plan.Dirs {
 			if err := restoreServer(id, cfg.FS, filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id)), znodes); err != nil {
@@ -123,6 +125,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 		}
 		return nil
 	}
+
 	give := owner.Keep(cfg.FS, cfg.DataDir)
 	info, err := restore.Run(ctx, r, plan)
 	if err = errors.Join(err, give()); err != nil {

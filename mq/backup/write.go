@@ -80,6 +80,7 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 			}
 			return Info(a.catalog.Info), nil
 		}
+
 		failures++
 		if a.accepted {
 			since, failures, restarts = time.Now(), 1, restarts+1

@@ -91,6 +91,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	case !cfg.Message.DeliverAt.IsZero():
 		return errors.New("periodic: Config.Message has a DeliverAt, which would hold for every tick")
 	}
+
 	r := &runner{
 		cfg: cfg, schedule: s, queue: queue, store: store{client, topicPrefix + cfg.Name}, started: time.Now(),
 		log: cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
@@ -217,11 +218,13 @@ func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
 			return last, nil
 		}
 	}
+
 	if r.producer == nil {
 		if r.producer, err = r.store.client.NewProducer(r.store.producerConfig()); err != nil {
 			return last, err
 		}
 	}
+
 	skipped := false
 	err = r.producer.Transact(ctx, func(tx *mq.Transaction) (err error) {
 		last, skipped, err = r.sendDue(ctx, tx)
@@ -296,6 +299,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 			return last, false, nil
 		}
 	}
+
 	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.job})
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
@@ -303,6 +307,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if err := checkWritten(record, end, through); err != nil {
 		return through, false, err
 	}
+
 	messages := make([]*mq.Message, len(ticks))
 	for i, tick := range ticks {
 		messages[i] = r.message(tick)

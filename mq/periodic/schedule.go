@@ -61,6 +61,7 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 	if err := checkDialect(text); err != nil {
 		return nil, err
 	}
+
 	parsed, err := parser.Parse(text)
 	if err != nil {
 		return nil, err
@@ -69,12 +70,14 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 	if !ok {
 		return nil, errors.New("it names no time of day; an interval belongs in Config.Every")
 	}
+
 	if slices.Contains(strings.Split(strings.ReplaceAll(text, " ", ","), ","), "") { // the parser accepts that
 		return nil, errors.New("a comma lacks a value")
 	}
 	if zone == nil {
 		zone = time.UTC
 	}
+
 	s := &schedule{text: text + " in " + zone.String(), spec: spec}
 	spec.Location = zone
 	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 {

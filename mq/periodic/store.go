@@ -74,6 +74,7 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	if err != nil {
 		return nil, 0, err
 	}
+
 	end = ends[0].Offset
 	// The log ends with the state and its marker, unless transactions were aborted since.
 	for from, span := end, int64(2); from > 0; span *= 16 {
@@ -101,6 +102,7 @@ func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err 
 		return nil, err
 	}
 	defer c.Close()
+
 	for at, wait := from, time.Millisecond; at < end; at, _ = c.Position(tp) {
 		poll, cancel := context.WithTimeout(ctx, wait)
 		for last, err = range c.Records(poll) {

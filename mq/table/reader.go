@@ -53,6 +53,7 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 	for p := range info.Partitions {
 		starts[mq.TopicPartition{Topic: s.topic, Partition: int32(p)}] = mq.OffsetEarliest
 	}
+
 	consumer, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: starts, Isolation: mq.ReadCommitted, DisableHooks: true})
 	if err != nil {
 		return nil, err
@@ -61,6 +62,7 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 		s: s, consumer: consumer, id: info.ID,
 		rows: newRows(), next: make([]int64, len(starts)), interrupt: func() {},
 	}
+
 	r.ctx, r.stop = context.WithCancelCause(s.ctx)
 	s.mu.Lock()
 	closed := s.ctx.Err() != nil
@@ -184,6 +186,7 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
+
 	listed, err := list(asking, s.topic, mq.OffsetLatest)
 	if err == nil {
 		var info mq.TopicInfo
@@ -191,6 +194,7 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 			r.stop(errOutdated)
 		}
 	}
+
 	ends := map[int32]int64{}
 	for p, end := range listed {
 		ends[p] = end.Offset
@@ -224,6 +228,7 @@ func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 			return errOutdated
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r.skipped = false
@@ -243,6 +248,7 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 			r.s.mu.Unlock()
 			return context.Cause(r.ctx)
 		}
+
 		maps.DeleteFunc(ends, func(p int32, end int64) bool { return r.next[p] >= end })
 		if r.changed == nil {
 			r.changed = make(chan struct{})
@@ -255,6 +261,7 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 		case failing:
 			return err
 		}
+
 		select {
 		case <-changed:
 		case <-r.ctx.Done():

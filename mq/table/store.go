@@ -60,6 +60,7 @@ func openStore(ctx context.Context, client *mq.Client, topic string) (*store, er
 	} else if err != nil {
 		return nil, err
 	}
+
 	producer, err := client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner})
 	if err != nil {
 		return nil, err
@@ -70,6 +71,7 @@ func openStore(ctx context.Context, client *mq.Client, topic string) (*store, er
 	if err := s.reload(ctx, nil); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
+
 	grace, cancel := context.WithTimeout(ctx, transactionWait)
 	defer cancel()
 	_ = s.sync(grace, client.ListOffsets) // the table has what was stable already
@@ -199,6 +201,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
 	}
+
 	if err := s.producer.SendSync(ctx, records...); err != nil {
 		s.reportDeletion(err)
 		return err
@@ -206,6 +209,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	if records[0].Offset < before {
 		r.stop(errOutdated)
 	}
+
 	ends := map[int32]int64{}
 	for _, record := range records {
 		ends[record.Partition] = record.Offset + 1
@@ -229,6 +233,7 @@ func (s *store) reload(ctx context.Context, old *reader) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	for s.reader() == old {
 		r, err := s.startReader(ctx)
 		if err != nil {
@@ -276,6 +281,7 @@ func (s *store) describe(ctx context.Context) (info mq.TopicInfo, retention time
 			break
 		}
 	}
+
 	retention = 24 * time.Hour
 	for _, c := range configs {
 		if c.Name == "cleanup.policy" && c.Value != "compact" {

@@ -54,6 +54,7 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 		defer s.mu.Unlock()
 		delete(s.mu.watchers, w)
 	}()
+
 	for ctx.Err() == nil && s.ctx.Err() == nil {
 		s.mu.Lock()
 		changes := slices.Values(w.pending)
@@ -62,6 +63,7 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 		} else if w.base != nil {
 			wake.Up(w.wake)
 		}
+
 		w.pending = nil
 		s.mu.Unlock()
 		for change := range changes {
@@ -69,12 +71,14 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 				return nil
 			}
 		}
+
 		select {
 		case <-w.wake:
 		case <-ctx.Done():
 		case <-s.ctx.Done():
 		}
 	}
+
 	if ctx.Err() != nil {
 		return nil
 	}

@@ -106,6 +106,7 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		*PendingBatch
 		free int
 	}
+
 	stuck, open := map[Target]bool{}, map[way]filling{}
 	for _, s := range o.pending {
 		stuck[s.Target] = true

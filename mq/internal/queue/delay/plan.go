@@ -71,6 +71,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 		b = b[n:]
 		return v
 	}
+
 	for ok && len(b) > 0 {
 		s := &PendingBatch{Ticket: share.Ticket(between(1, math.MaxInt64))}
 		s.Partition, s.NotBefore = int32(between(0, math.MaxInt32)), between(0, math.MaxInt64)

@@ -174,6 +174,7 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 			s.rest.add(span{r.Offset, r.Offset + 1, a.Due, 1})
 		}
 	}
+
 	s.cursor = min(page.To, t.end)
 	s.At = max(s.At, s.cursor)
 	if s.moving {

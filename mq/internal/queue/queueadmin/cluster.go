@@ -68,11 +68,13 @@ func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Res
 			}
 		}
 	}
+
 	for _, q := range queues {
 		if merged[q.Name] == nil {
 			merged[q.Name] = &Result{Name: q.Name, Error: c.missing(kerr.CoordinatorNotAvailable, "no broker has answered for the queue")}
 		}
 	}
+
 	for _, r := range merged {
 		c.finish(r)
 	}
@@ -87,6 +89,7 @@ func (c *Cluster) broadcast(ctx context.Context, r *Request) ([]Result, error) {
 		ctx, cancel = context.WithTimeout(ctx, max(time.Until(deadline)/2, time.Millisecond))
 		defer cancel()
 	}
+
 	results, errs := make([][]Result, len(c.Brokers)), make([]error, len(c.Brokers))
 	var wg sync.WaitGroup
 	for i, id := range c.Brokers {
@@ -142,6 +145,7 @@ func (c *Cluster) finish(r *Result) {
 		p.Changed += parts[p.Place].Changed
 		parts[p.Place] = p
 	}
+
 	r.Parts = r.Parts[:0]
 	for _, topic := range slices.Sorted(maps.Keys(r.Sizes)) {
 		for index := range r.Sizes[topic] {
@@ -186,6 +190,7 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 	if err != nil {
 		return nil, err
 	}
+
 	var queues []Queue
 	var counted []*Info
 	for _, name := range slices.Sorted(maps.Keys(described)) {
@@ -205,6 +210,7 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		}
 		queues, counted = append(queues, q), append(counted, info)
 	}
+
 	if err := c.count(ctx, queues, counted); err != nil {
 		return nil, err
 	}

@@ -122,6 +122,7 @@ func ParseRequest(b []byte) (*Request, error) {
 	if n := strings.Count(string(b), "{"); n > requestBytesMax/32 {
 		return nil, fmt.Errorf("%d objects", n)
 	}
+
 	r := new(Request)
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, err
@@ -134,6 +135,7 @@ func ParseRequest(b []byte) (*Request, error) {
 	default:
 		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
 	}
+
 	if len(r.Queues) == 0 || len(r.Queues) > most {
 		return nil, fmt.Errorf("%d queues, want 1 to %d", len(r.Queues), most)
 	}

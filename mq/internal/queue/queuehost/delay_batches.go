@@ -48,6 +48,7 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 			}
 			m.outbox.Unsaved = false
 		}
+
 		queues := m.outbox.SendQueues(m.s.now())
 		if len(queues) == 0 {
 			return nil
@@ -100,6 +101,7 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			return err
 		}
 	}
+
 	var b batch.Builder
 	reading := m.s.cfg.Clock.Read()
 	now := reading.Now
@@ -117,6 +119,7 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}
 		}
+
 		next.headers = append(next.headers, m.gains(read[offset])...)
 		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
@@ -126,6 +129,7 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			return err
 		}
 	}
+
 	// The requested partition selects the ticket's stream: if the topic has shrunk, two send queues share one
 	// partition.
 	records := b.Build(s.Ticket.Spec(s.Partition))

@@ -53,6 +53,7 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 	if s.mu.closed || s.mu.movers[leadership{log, epoch}] {
 		return
 	}
+
 	s.mu.movers[leadership{log, epoch}] = true
 	s.wg.Go(func() {
 		grown := backend.NewWaiter()
@@ -98,6 +99,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 	case <-m.s.ctx.Done():
 		return m.s.ctx.Err()
 	}
+
 	var last delay.Plan
 	var strikes delay.Strikes
 	err := m.scan(0, func(g *share.Page) {
@@ -110,11 +112,13 @@ func (m *mover) run(grown *backend.Waiter) error {
 			}
 		}
 	})
+
 	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstTicket(random()), last.Pending)
 	m.Strikes = strikes
 	defer m.register(grown)()
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
+
 	for err == nil {
 		if err = m.flush(nil); err != nil {
 			break
@@ -123,6 +127,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.scan(indexed, m.index); err != nil {
 			break
 		}
+
 		m.followClock(indexed)
 		if err = m.serveCancel(); err != nil {
 			break
@@ -131,11 +136,13 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.adopt(grown); err != nil {
 			break
 		}
+
 		wakeAt := min(m.trim(), m.WakeAt(m.s.now()), m.outbox.WakeAt(m.s.now()))
 		if m.Begin(m.s.now()) {
 			err = m.round()
 			continue
 		}
+
 		select {
 		case <-grown.Woken():
 		case <-timer.Reset(alarm, m.s.until(wakeAt)):
@@ -188,6 +195,7 @@ func (m *mover) adopt(again *backend.Waiter) error {
 		}
 		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
 	}
+
 	if out = m.Strikes.Uncancelled(out); len(out) == 0 {
 		return nil
 	}
@@ -249,6 +257,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 	if h.IsTransactional() && !s.cfg.Cluster.Image().StagedDelays() {
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be part of a transaction while a broker of an earlier release runs"}
 	}
+
 	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
 	}
@@ -273,6 +282,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 			}
 			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
 		}
+
 		_, moved := delay.FirstOf(&rec)
 		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, bytesMax); {
 		case !ok:
@@ -289,6 +299,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		res.Code, res.Records = kerr.InvalidRecord, []int32{i}
 		break
 	}
+
 	if changed {
 		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
 	}

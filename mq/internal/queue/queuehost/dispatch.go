@@ -101,6 +101,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	if !worthwhile || d.topic == "" {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	img := d.s.cfg.Cluster.Image() // first, so that the settings are no older
@@ -111,11 +112,13 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	if ineligible || d.mu.sleepers[p.group] != nil || behind {
 		return
 	}
+
 	if len(d.mu.sleepers) == 0 {
 		d.mu.next, d.mu.img = from, img
 		d.mu.sleepers, d.mu.bySubject, d.mu.byFilter = map[string]*sleeper{}, map[string]map[*sleeper]struct{}{}, map[*sleeper]struct{}{}
 		d.work.Wake() // for what has come since the fetch
 	}
+
 	z := &sleeper{in, p, from}
 	d.mu.sleepers[p.group] = z
 	for _, subject := range in.Subjects {
@@ -124,6 +127,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 		}
 		d.mu.bySubject[subject][z] = struct{}{}
 	}
+
 	if len(in.Filters) > 0 {
 		d.mu.byFilter[z] = struct{}{}
 	}
@@ -131,6 +135,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 		others, _ := d.mu.byKey.Get(pattern)
 		d.mu.byKey.Set(pattern, append(others, z))
 	}
+
 	p.asleep.Store(true)
 	d.log.Unwatch(&p.waitQueue)
 	if !d.mu.running {
@@ -158,6 +163,7 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 			delete(d.mu.bySubject, subject)
 		}
 	}
+
 	if pattern := string(z.KeyPattern); pattern != "" {
 		all, _ := d.mu.byKey.Get(pattern)
 		if others := slices.DeleteFunc(all, func(other *sleeper) bool { return other == z }); len(others) > 0 {
@@ -166,6 +172,7 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 			d.mu.byKey.Delete(pattern)
 		}
 	}
+
 	if offset > z.from {
 		z.p.passed.Store(&passed{z.from, offset})
 	}
@@ -211,6 +218,7 @@ func (d *dispatcher) run() {
 				continue
 			}
 		}
+
 		select {
 		case <-d.work.Woken():
 		case <-d.s.ctx.Done():
@@ -230,11 +238,13 @@ func (d *dispatcher) dispatch(g *page) {
 		}
 		return
 	}
+
 	for _, group := range img.ChangedGroups(d.mu.img) {
 		if z := d.mu.sleepers[group]; z != nil {
 			d.rouseLocked(z, d.mu.next)
 		}
 	}
+
 	d.mu.img = img
 	if g.From != d.mu.next { // all have woken during the read, and another has begun to sleep
 		return
@@ -251,17 +261,20 @@ func (d *dispatcher) dispatchLocked(r *share.Record) {
 			d.rouseLocked(z, r.Offset)
 		}
 	}
+
 	subject, group := share.Address(r, d.topic)
 	if group != nil {
 		offer(d.mu.sleepers[string(group)])
 		return
 	}
+
 	for z := range d.mu.bySubject[string(subject)] {
 		offer(z)
 	}
 	for _, z := range d.matchKeyLocked(r.Key) {
 		offer(d.mu.sleepers[z.p.group]) // nil the second time, if a key with a wildcard has matched twice
 	}
+
 	for z := range d.mu.byFilter {
 		for _, f := range z.Filters {
 			if f.Matches(subject, r.Headers) {

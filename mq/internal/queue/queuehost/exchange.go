@@ -56,6 +56,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		s.adopt(m, r.Wish)
 		m.told.Store(0)
 	}
+
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
 		m.mode.Store(int32(r.Mode))
 	}
@@ -64,11 +65,13 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if x == nil {
 		x = new(exchange)
 	}
+
 	*x = exchange{ShareRequest: r, s: s, m: m, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
 	if r.Adds && r.Epoch != backend.ShareClose {
 		x.parts = m.update(r, s.cfg.Cluster.Image())
 		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
 	}
+
 	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
 	for i, named := range r.Parts {
 		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
@@ -82,6 +85,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		}
 		x.results = append(x.results, result)
 	}
+
 	x.named = len(x.results)
 	if r.Epoch == backend.ShareClose {
 		x.unsaved = append(x.unsaved, m.end(true)...)

@@ -184,6 +184,7 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 		list  *delayList
 		topic int
 	}
+
 	now, from, readers := time.Now(), x.next, map[string][]reader{}
 	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
 	for _, q := range queues {
@@ -196,6 +197,7 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 			readers[topic] = append(readers[topic], reader{q, list, i})
 		}
 	}
+
 	reached := max(from, l.start)
 	code := l.scan(reached, deadline, func(g *share.Page) bool {
 		for i := range g.Records {
@@ -213,6 +215,7 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 		reached = g.To
 		return true
 	})
+
 	x.next = max(x.next, reached)
 	aborted := l.abortions()
 	for _, q := range queues {

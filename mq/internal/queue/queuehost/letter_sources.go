@@ -61,6 +61,7 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 		if code := kerr.Code(r.ErrorCode); code != kerr.None && code != kerr.TopicAuthorizationFailed {
 			return errorOf(code)

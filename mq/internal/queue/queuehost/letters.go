@@ -46,6 +46,7 @@ func (p *partition) writeLetters() {
 		if len(letters) == 0 {
 			return
 		}
+
 		n, err := p.write(set, letters, ticket)
 		p.lock()
 		switch c, outcome := p.mu.core, outcomeOf(err); {
@@ -59,11 +60,13 @@ func (p *partition) writeLetters() {
 			c.Postpone()
 			p.ticket = p.ticket.Skip()
 		}
+
 		p.mu.core.Confirm() // also after a failure: the group may have been deleted
 		p.unlock()
 		if err == nil {
 			continue
 		}
+
 		p.letterFailures++
 		wait := writeBackoff.Delay(p.letterFailures + 1)
 		if wait > time.Second {
@@ -83,6 +86,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 	if set.LettersFrom != "" && !p.vouched(set) { // the records were locked before the list was set
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
+
 	to, err := p.s.letterTopic(set)
 	if was := p.noLetterTopic.Swap(err != nil); err != nil && !was {
 		p.waitQueue.wakeAll()
@@ -92,11 +96,13 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 	if err != nil || from == nil {
 		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
 	}
+
 	if set.LetterCopies || slices.ContainsFunc(letters, func(l share.Letter) bool { return l.Reason != "" }) {
 		if err := p.noteSource(to, from); err != nil {
 			return 0, err
 		}
 	}
+
 	var b batch.Builder
 	var g *page
 	now, bytesMax := p.s.now(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
@@ -115,6 +121,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 				l.Reason = share.ReasonGone
 			}
 		}
+
 		l.Headers(p.group, from.Name, p.Index, m.add)
 		if ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
 			break
@@ -123,6 +130,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 			return 0, err
 		}
 	}
+
 	if ticket != 0 {
 		err = p.sendLetters(set, &b, ticket, from, to)
 	}

@@ -64,6 +64,7 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 	for i := range r.Queues {
 		queues[i] = s.managed(img, &r.Queues[i], &results[i])
 	}
+
 	deadline := time.Now().Add(changeTime)
 	switch r.Op {
 	case queueadmin.CountDelayed:
@@ -145,6 +146,7 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 			}
 		}
 	}
+
 	_ = running.Wait()
 	for _, t := range tasks {
 		t.q.result.Parts = append(t.q.result.Parts, t.part)
@@ -178,6 +180,7 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 	if !t.inspect(ctx, func(core *share.Partition, now int64) { tally = core.Tally(now, t.start) }) {
 		return
 	}
+
 	t.withIndex(t.set.Selection(), tally.Next, t.takes, func(x *recordIndex) {
 		unread, first := x.count(tally.Next, t.end)
 		if tally.First >= 0 {
@@ -308,6 +311,7 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 			t.part.Changed = read + unread
 		}
 	})
+
 	for range 2 { // see share.Partition.Purge
 		p.lock()
 		change := p.mu.core.Confirm()

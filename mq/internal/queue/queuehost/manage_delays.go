@@ -94,6 +94,7 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 				return false
 			}
 		}
+
 		r := g.At(e.Offset)
 		if r == nil { // it has just been delivered or moved
 			return false
@@ -102,6 +103,7 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 		m := queueadmin.Message{
 			Place: queueadmin.Place{Topic: string(a.Topic), Index: a.Partition}, First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
 		}
+
 		for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 			if !strings.HasPrefix(string(k), delay.HeaderPrefix) {
 				m.Headers = append(m.Headers, queueadmin.Header{Key: queueadmin.Name(k), Value: slices.Clone(v)})
@@ -165,6 +167,7 @@ func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struc
 	if w == nil || w.epoch != l.epoch {
 		return 0
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	select {
@@ -172,6 +175,7 @@ func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struc
 		w.work.Wake()
 	case <-ctx.Done():
 	}
+
 	select {
 	case n := <-call.reply:
 		return int64(n)
@@ -190,6 +194,7 @@ func (m *mover) serveCancel() error {
 		return nil
 	}
 	defer close(call.reply)
+
 	strike := m.Prepare(&m.staging, call.queue, call.messages)
 	if len(strike.Offsets) == 0 {
 		return nil

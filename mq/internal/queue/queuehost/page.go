@@ -56,6 +56,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	default:
 		return nil, kerr.NotLeaderOrFollower
 	}
+
 	if len(buf) == 0 {
 		return nil, kerr.None
 	}
@@ -101,6 +102,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 		g.To = h.NextOffset()
 		return nil
 	}
+
 	section := batch.Section(b)
 	if h.Codec() != batch.None {
 		if section, err = codec.Decompress(nil, section, h.Codec(), 0); err != nil {
@@ -108,6 +110,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 		}
 		g.bytes += cap(section)
 	}
+
 	records, to := slices.Grow(g.Records, min(int(h.Count), pageRecordsMax)), h.NextOffset()
 	r := batch.NewReader(h, section)
 	for ; r.Next(); section = r.Rest() {
@@ -120,6 +123,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 			records = append(records, share.Record{Record: rec, Raw: section[:len(section)-len(r.Rest())], Batch: len(g.batches)})
 		}
 	}
+
 	if r.Err() == nil {
 		g.Records, g.To, g.batches = records, to, append(g.batches, pageBatch{h, b})
 	}
@@ -138,6 +142,7 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 		p.keepPagesLocked(pagesMax)
 		return read
 	}
+
 	fresh := p.s.cfg.Clock.Steady() - pageAgeMax
 	for i, g := range p.mu.pages {
 		if g.covers(offset) && g.committed == committed && g.readAt > fresh {

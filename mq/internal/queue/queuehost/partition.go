@@ -171,6 +171,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.unlock()
 		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
 	}
+
 	now := p.nowLocked()
 	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
 		p.waitQueue.Wake()
@@ -180,6 +181,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.unlock()
 		return change, code, why
 	}
+
 	c := p.changeLocked()
 	p.unlock()
 	if unavailable := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.storeResponded); unavailable != kerr.None {
@@ -244,6 +246,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			}
 			return false, kerr.None
 		}
+
 		offset, wants := p.mu.core.Wants(f)
 		if !wants {
 			requeuing := p.mu.core.Requeuing()
@@ -257,12 +260,14 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			}
 			return !requeuing, kerr.None
 		}
+
 		g := p.pageLocked(offset, set.Committed, read)
 		if g != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &g.Page)
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
+
 		read = nil
 		if g != nil {
 			p.stir()
@@ -316,6 +321,7 @@ func (p *partition) serve() (owns bool) {
 	ok := p.claim()
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
+
 	for ok && p.alive() {
 		c, wakeAt := p.step()
 		if c != nil {
@@ -350,6 +356,7 @@ func (p *partition) claim() bool {
 			p.refused.Store(true)
 			break
 		}
+
 		if start < 0 {
 			start = p.s.startOf(p.log, p.epoch, set)
 		}
@@ -425,6 +432,7 @@ func (p *partition) step() (*share.Call, int64) {
 		p.mu.writingLetters = true
 		p.s.wg.Go(p.writeLetters)
 	}
+
 	p.mu.wakeAt = c.WakeAt()
 	if p.mu.failed {
 		p.mu.failed = false

@@ -27,6 +27,7 @@ func (s *Service) Retire(ctx context.Context) {
 			changes = append(changes, unsaved{p: p, change: change})
 		}
 	}
+
 	w := backend.NewWaiter()
 	for _, u := range changes {
 		for _, known := u.p.outcome(u.change, w); !known; _, known = u.p.outcome(u.change, w) {

@@ -30,18 +30,21 @@ func (s *Service) review() {
 		case <-s.ctx.Done():
 			return
 		}
+
 		img, groups := s.cfg.Cluster.Image(), map[string]bool{}
 		for _, group := range img.ChangedGroups(before) {
 			groups[group] = true
 		}
 		all := img.BrokersMark() != before.BrokersMark() || img.ACLs != before.ACLs || img.ACLsHidden != before.ACLsHidden
 		var due []*partition
+
 		s.mu.Lock()
 		for key, p := range s.mu.partitions {
 			if all || groups[key.group] || s.mu.demoted[key.Topic] {
 				due = append(due, p)
 			}
 		}
+
 		clear(s.mu.demoted)
 		s.mu.Unlock()
 		for _, p := range due {
@@ -49,6 +52,7 @@ func (s *Service) review() {
 			p.waitQueue.wakeAll()
 			p.stir() // its duplicate window may have changed
 		}
+
 		before = img
 		if retry.Sleep(s.ctx, reviewPause) != nil {
 			return

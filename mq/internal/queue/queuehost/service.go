@@ -210,12 +210,14 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
 		s.Serve(c, func(a share.Response) { response <- a })
 		return <-response // a store responds by its deadline, or when it closes
 	}
+
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	req.UnknownTags.Set(share.CallTag, c.Encode())
 	resp, err := s.requestLeader(ctx, backend.ShareTopic, index, req)
 	if err != nil {
 		return unavailable
 	}
+
 	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 	if err != nil {
 		return unavailable
@@ -325,12 +327,14 @@ func (s *Service) Counts(group string) map[share.Part]share.Counts {
 			served = append(served, p)
 		}
 	}
+
 	for key, m := range s.mu.sessions {
 		if key.group == group {
 			members[m.holder] = key.member
 		}
 	}
 	s.mu.Unlock()
+
 	out := map[share.Part]share.Counts{}
 	for _, p := range served {
 		p.mu.Lock()

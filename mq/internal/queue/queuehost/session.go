@@ -114,6 +114,7 @@ func (s *Service) adopt(m *session, wish *share.Wish) {
 	if m.settings.of(s.cfg.Cluster, m.group).Honors(wish) {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.mu.closed && !m.catchingUp.Swap(true) {
@@ -146,6 +147,7 @@ func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.P
 	if r.Epoch == backend.ShareOpen {
 		m.mu.parts = nil
 	}
+
 	parts := slices.Clip(m.mu.parts)
 	for _, named := range r.Parts {
 		if !contains(m.mu.parts, named.Part) {
@@ -155,6 +157,7 @@ func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.P
 			}
 		}
 	}
+
 	if len(parts) == len(m.mu.parts) && len(r.Forgotten) == 0 {
 		return parts
 	}
@@ -192,6 +195,7 @@ func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *pa
 	if !vouches && (refused || set.LettersFrom != "") {
 		return nil, deny(rights, set)
 	}
+
 	if p == nil || !p.alive() {
 		if p, code = s.open(m, part); code != kerr.None {
 			return nil, code
@@ -213,6 +217,7 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	if end.Code != kerr.None {
 		return nil, kerr.NotLeaderOrFollower
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s.mu.Lock()
@@ -220,6 +225,7 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	if s.mu.closed || m.ended.Load() {
 		return nil, kerr.NotLeaderOrFollower
 	}
+
 	key := partitionKey{m.group, part}
 	p := s.mu.partitions[key]
 	if p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {

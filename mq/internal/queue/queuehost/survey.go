@@ -92,6 +92,7 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
 		s.surveyStores(names, string(q.Except), n)
 	}
+
 	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
 		s.surveyConfigs(img, q, n)
 	}
@@ -127,6 +128,7 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 	if code != kerr.None || w == nil {
 		return
 	}
+
 	now, end := s.now(), logEnd(log, w.epoch)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -136,6 +138,7 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 	if w.indexed < end.Offset {
 		now = w.indexedAt
 	}
+
 	w.Delivered(w.delivered)
 	for _, topic := range topics {
 		n.Await(topic, w.Oldest(topic, now))
@@ -154,6 +157,7 @@ func (s *Service) queryNeeds(img *metadata.Image, q *share.Survey) *share.Needs 
 			}
 		}
 	}
+
 	delete(leaders, zklayout.NoLeader)
 	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 	defer cancel()
@@ -168,6 +172,7 @@ func (s *Service) queryNeeds(img *metadata.Image, q *share.Survey) *share.Needs 
 			}
 		})
 	}
+
 	all := share.NewNeeds()
 	for range leaders {
 		all.Add(<-answers)

@@ -50,6 +50,7 @@ func (s *Service) declared(img *metadata.Image) *declarations {
 	if last.img == img {
 		return last
 	}
+
 	groups := img.ChangedGroups(last.img)
 	added := map[string][]string{}
 	for _, group := range groups {
@@ -60,6 +61,7 @@ func (s *Service) declared(img *metadata.Image) *declarations {
 			added[topic] = append(added[topic], group)
 		}
 	}
+
 	queues := last.queues
 	for topic, list := range added {
 		for _, group := range last.queues.Get(topic) {
@@ -163,6 +165,7 @@ func (s *Service) sweep() {
 			k.keepLog(part, nil)
 		}
 	}()
+
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
@@ -228,6 +231,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
 		k.findLogs(img, now >= k.findAt)
 	}
+
 	k.rouseStirred()
 	var due []*sweptLog
 	wakeAt = k.findAt
@@ -238,6 +242,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 			wakeAt = min(wakeAt, l.workAt)
 		}
 	}
+
 	k.tend(due, now)
 	wakeAt = min(wakeAt, k.release(img, due), k.endRound(due, now))
 	if len(k.unready) > 0 {
@@ -260,6 +265,7 @@ func (k *sweeper) tend(logs []*sweptLog, now int64) {
 			}
 		}
 	}
+
 	var wg sync.WaitGroup
 	var taken atomic.Int64
 	for range min(len(due), sweepsAtOnce) {
@@ -324,12 +330,14 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 			topics[name] = false
 		}
 	}
+
 	bases := map[string]bool{}
 	for _, group := range img.ChangedGroups(before) {
 		for _, base := range slices.AppendSeq(slices.Collect(declaredTopics(before, group)), declaredTopics(img, group)) {
 			bases[base] = true
 		}
 	}
+
 	for base := range bases {
 		for level := range share.PrioritiesMax {
 			if name := share.LevelTopic(base, level); img.Topics.Get(name) != nil {
@@ -337,6 +345,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 			}
 		}
 	}
+
 	declared := k.s.declared(img)
 	for name, reconfigured := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
@@ -446,6 +455,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 			logs, q.Positions = append(logs, l), append(q.Positions, l.topic.Name)
 		}
 	}
+
 	stale := map[*partition]string{}
 	for _, l := range due {
 		for _, w := range l.watches {
@@ -457,6 +467,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 			}
 		}
 	}
+
 	wakeAt = share.Never
 	for p := range k.remembering {
 		at := p.oldIDsAt()
@@ -467,6 +478,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 			stale[p], q.Delays = t.Name, append(q.Delays, t.Name)
 		}
 	}
+
 	if len(logs)+len(stale) == 0 {
 		return wakeAt
 	}
@@ -476,12 +488,14 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 		slices.Sort(q.Delays)
 		needs = k.s.queryNeeds(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
 	}
+
 	for p, topic := range stale {
 		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
 		if !img.Wishes() || complete(img, needs, delay.Topic) {
 			p.forget(now, needs.Sent[topic]-transitMillis)
 		}
 	}
+
 	for _, l := range logs {
 		if complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finished()))

@@ -116,6 +116,7 @@ func (w *watch) tend() {
 		w.visit(func(*partition) {})
 		live, code = w.look()
 	}
+
 	if w.known = code == kerr.None; !w.known {
 		w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis
 		if code != kerr.UnknownTopicOrPartition {
@@ -126,6 +127,7 @@ func (w *watch) tend() {
 	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
 		w.expiring, w.scanned = nil, 0
 	}
+
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
 		w.scan(set)
 	}
@@ -136,6 +138,7 @@ func (w *watch) tend() {
 	if live {
 		w.recallAt = now + heldMillis
 	}
+
 	if w.state.Recall != before.Recall || w.state.Next != before.Next {
 		w.recallPause = 0
 	}
@@ -221,6 +224,7 @@ func (w *watch) act(p *partition, due []int64) {
 	if len(due) > 0 {
 		end = due[len(due)-1] + 1
 	}
+
 	p.readAhead(end)
 	p.lock()
 	defer p.unlock()
@@ -230,6 +234,7 @@ func (w *watch) act(p *partition, due []int64) {
 			c.NoteQuiet(e.offset)
 		}
 	}
+
 	c.Expire(due)
 	now := w.s.now()
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group tracks no more records until some are finished
@@ -238,6 +243,7 @@ func (w *watch) act(p *partition, due []int64) {
 			w.retryAt = now + heldMillis
 		}
 	}
+
 	w.recallAt = max(c.ForgetAt(), now) + transitMillis
 	if c.ForgetAt() <= now-transitMillis {
 		w.recallPause = min(max(2*w.recallPause, recallMillis), recallMillisMax)

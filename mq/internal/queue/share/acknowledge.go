@@ -112,6 +112,7 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 			return 0, kerr.InvalidRecordState, why
 		}
 	}
+
 	for i := range acks {
 		a := &acks[i]
 		for j := p.index(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
@@ -174,6 +175,7 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 		}
 		p.unlock(e, Open, due)
 	}
+
 	e.unjudged = Open
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason

@@ -114,6 +114,7 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 		p.reread(page)
 		return
 	}
+
 	p.takeFree(now, f, page)
 	switch next := p.next; {
 	case f.over || next >= page.To:
@@ -177,6 +178,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 			e.phase, p.free = free, append(p.free, e.offset)
 		}
 	}
+
 	added := p.entries[known:]
 	for i := range added {
 		added[i].cohort = int32(len(added))

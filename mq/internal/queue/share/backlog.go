@@ -96,12 +96,14 @@ func (p *Partition) shelve(r *Record, key uint64) bool {
 			return true
 		}
 	}
+
 	if key == 0 && r.Key != nil {
 		s.unordered = r.Offset + 1
 	}
 	if key == 0 || !p.set.Backlogs || p.tracked() < p.set.pendingMax()/2 {
 		return false
 	}
+
 	last, ok := p.lastOfKey[key]
 	if !ok || last < s.unordered || p.at(last).phase != blocked {
 		return false
@@ -145,6 +147,7 @@ func (p *Partition) reread(page *Page) {
 			s.setStarving(b, false)
 		}
 	}
+
 	p.insert(found)
 	s.records = max(s.records-int64(len(found)), 0)
 	for _, b := range s.byKey {

@@ -100,6 +100,7 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 			return nil, err
 		}
 	}
+
 	if !changed {
 		return nil, nil
 	}

@@ -96,6 +96,7 @@ func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (dup
 	if e.appended > now+AheadMax {
 		e.ahead = e.appended - now
 	}
+
 	if at, seen := s.newest[e.id]; seen {
 		e.previous = at
 	}
@@ -109,6 +110,7 @@ func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (dup
 		}
 		at = other.previous
 	}
+
 	if s.newest == nil {
 		s.newest = map[[16]byte]int64{}
 	}

@@ -54,6 +54,7 @@ func (f *Filter) Text() (string, error) {
 			}
 		}
 	}
+
 	for k, v := range f.Headers {
 		if !utf8.ValidString(k) || !utf8.ValidString(v) {
 			return "", errors.New("a header is not UTF-8")
@@ -62,6 +63,7 @@ func (f *Filter) Text() (string, error) {
 	if len(f.Subjects)+len(f.Headers) == 0 {
 		return "", nil
 	}
+
 	var b strings.Builder
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)

@@ -32,6 +32,7 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 	if member == nil {
 		member = &s.Filter
 	}
+
 	if !slices.ContainsFunc(filters, member.equal) {
 		return in, false
 	}

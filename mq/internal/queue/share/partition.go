@@ -109,6 +109,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 			}
 		}
 	}
+
 	p.exposure = exposure{saved: promise{next: s.Next}, sent: promise{next: s.Next}, below: s.SuspectsEnd}
 	p.backlogs.load(&s)
 	p.endBacklogs()
@@ -188,6 +189,7 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if givenUp && p.set.DeadLetters == "" {
 		p.outcomes.dropped++
 	}
+
 	if fate != Open && p.set.DeadLetters == "" {
 		fate = Done
 	}
@@ -240,6 +242,7 @@ func (p *Partition) Change() (State, int64) {
 	if p.exposure.below > p.next {
 		s.SuspectsEnd = p.exposure.below
 	}
+
 	slices.Sort(p.changed)
 	p.held = append(p.held, p.changed...)
 	slices.Sort(p.held)
@@ -248,6 +251,7 @@ func (p *Partition) Change() (State, int64) {
 			s.add(p.run(p.at(offset)))
 		}
 	}
+
 	for i := p.index(p.sentNext); i < len(p.entries); i++ {
 		s.add(p.run(&p.entries[i]))
 	}

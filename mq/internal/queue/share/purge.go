@@ -76,6 +76,7 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 			purged++
 		}
 	}
+
 	p.dropCondemned()
 	unread, p.next, p.wanted = p.next, max(p.next, end), true
 	if p.set.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read

@@ -68,6 +68,7 @@ func (s *Settings) Settled(a Attendance) bool {
 	if r.Plain || r.Keys != keys.ID() || r.rest() != nil {
 		return false
 	}
+
 	listed := map[uint64]bool{}
 	for _, l := range r.Wishes {
 		listed[l.ID()] = true
@@ -75,6 +76,7 @@ func (s *Settings) Settled(a Attendance) bool {
 			return false
 		}
 	}
+
 	held := map[uint64]bool{}
 	for _, id := range a.Wishes {
 		held[id] = true

@@ -123,6 +123,7 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 	if len(a.Wishes) == 0 && !a.Plain { // an idle queue stays as its last receivers left it
 		return &r, keys, nil
 	}
+
 	declares := own != nil && own.Declares
 	if own != nil {
 		r.add(Listed{Wish: *own})
@@ -130,6 +131,7 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 	if declares {
 		r.declare(own)
 	}
+
 	r.notePlain(now, keys, a, declares)
 	r.noteAbsences(now, a, s.Grace)
 	running := r.running()
@@ -146,6 +148,7 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 		}
 		return true
 	})
+
 	r.shrink()
 	if !r.Plain {
 		keys = r.combined()
@@ -235,6 +238,7 @@ func (r *Roster) noteAbsences(now int64, a Attendance, grace int64) {
 		read[l.Topic] = read[l.Topic] || held[i] || a.Plain
 		unlisted = slices.DeleteFunc(unlisted, func(other uint64) bool { return other == id })
 	}
+
 	if r.rest() != nil {
 		held[0], read[restTopic] = len(unlisted) > 0, true
 	}
@@ -345,11 +349,13 @@ func (r *Roster) Agreement(topic string, keys Wish, letters string) (a Agreement
 			wishes = append(wishes, w)
 		}
 	}
+
 	if len(wishes) > 0 {
 		declared := wishes[0]
 		declared.Guarantees = declared.with(r.Declared)
 		wishes = append(wishes, declared)
 	}
+
 	a.Plain = r.Plain
 	if r.Plain && r.SettleAt == 0 {
 		wishes = append(wishes, keys)
@@ -369,12 +375,14 @@ func (s *Settings) For(topic string) *Settings {
 			out.wishes = append(out.wishes, l)
 		}
 	}
+
 	if rest := s.Roster.rest(); rest != nil && (len(out.wishes) == 0 || slices.ContainsFunc(out.wishes, func(l Listed) bool { return l.Partial })) {
 		out.wishes = append(out.wishes, *rest)
 	}
 	if s.Roster.Plain || s.Roster.Keys != keys.ID() || len(out.wishes) == 0 {
 		out.wishes = append(out.wishes, Listed{Wish: keys})
 	}
+
 	for _, l := range out.wishes {
 		out.selection = out.selection*31 + l.ID()
 		if l.Away == 0 {

@@ -124,6 +124,7 @@ func (s *State) overlaid(change *State, keepDone bool) State {
 			}
 		}
 	}
+
 	for _, r := range change.Runs {
 		keepBelow(r.First)
 		if r.Fate != Done || keepDone {

@@ -163,6 +163,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 		s.forget(group, part)
 		return nil
 	}
+
 	v, err := parseVersion(value)
 	if err != nil {
 		return err
@@ -246,6 +247,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
+
 	if k.gone {
 		k.gone, k.state = false, history{base: c.State}
 	}
@@ -328,6 +330,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Par
 		}}
 		s.Send(last, records...)
 	}
+
 	if last != nil {
 		last.Token, last.Reply = token, func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
 	} else if token != 0 {

@@ -105,6 +105,7 @@ func (p *Partition) expose(f *Fetch, e *entry, left int) (change int64) {
 	if f.Mode == Alone {
 		return p.Confirm()
 	}
+
 	x := &p.exposure
 	x.demand = max(x.demand, int64(min(f.taken+f.Records, p.set.LocksMax)))
 	for _, m := range [...]promise{x.saved, x.sent} {
