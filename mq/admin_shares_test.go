@@ -27,7 +27,7 @@ func TestShareStates(t *testing.T) {
 			{Offset: 3, Deliveries: 2, DueMillis: 77, KeyHash: 1 << 63}, {Offset: 4}, {Offset: 5}, {Offset: 7, GivenUp: 2, DueMillis: 5},
 		}}
 		require.NoError(t, set(s.admin, state))
-		state.Unfinished[3].DueMillis = 0 // a client cannot choose the ticket of a dead letter
+		state.Unfinished[3].DueMillis = 0 // a client cannot choose the batch id of a dead letter
 		require.Equal(t, state, get(s.admin))
 		for _, bad := range []ShareState{
 			{Start: 1, Detailed: true, Next: 2},

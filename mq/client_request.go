@@ -190,19 +190,19 @@ func (c *Client) brokerIDs() ([]int32, error) {
 }
 
 // eachBroker calls ask for one broker after the other. It returns a final error at once, and otherwise the first one.
-// With spare it passes over a broker that does not respond and leads no partition of the topics. It then asks the
-// earlier ones again, which may have taken over from that broker after their responses.
-func (c *Client) eachBroker(ctx context.Context, topics []string, spare bool, ask func(ctx context.Context, id int32) error) error {
+// With skipNonLeaders it passes over a broker that does not respond and leads no partition of the topics. It then asks
+// the earlier ones again, which may have taken over from that broker after their responses.
+func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders bool, ask func(ctx context.Context, id int32) error) error {
 	ids, first := c.brokerIDs()
-	bystanders := c.newBystanders(ctx, topics, spare)
+	skipper := c.newBrokerSkipper(ctx, topics, skipNonLeaders)
 	for i := 0; i < len(ids); i++ {
-		asking, end := bystanders.ask(ctx, ids[i])
+		asking, end := skipper.ask(ctx, ids[i])
 		err := ask(asking, ids[i])
 		if err = end(err, isFinal(err)); isFinal(err) {
 			return err
 		}
 		first = cmp.Or(first, err)
-		if bystanders.passed.Swap(nil) != nil {
+		if skipper.skipped.Swap(nil) != nil {
 			ids, i = slices.Delete(ids, i, i+1), -1
 		}
 	}

@@ -104,7 +104,7 @@ func (d *fullDisk) read(t *testing.T, group string) {
 }
 
 func TestFullDisk(t *testing.T) {
-	for name, makeRoom := range map[string]func(*testing.T, *fullDisk){
+	for name, freeSpace := range map[string]func(*testing.T, *fullDisk){
 		"larger disk": func(t *testing.T, d *fullDisk) { d.capacity.Add(4 << 20) },
 		"retention": func(t *testing.T, d *fullDisk) {
 			require.NoError(t, d.client.AlterTopicConfigs(t.Context(), "t", mq.ConfigChange{Name: "retention.ms", Value: "1"}))
@@ -122,7 +122,7 @@ func TestFullDisk(t *testing.T) {
 				d := fillDisk(t, 1)
 				require.ErrorContains(t, d.send(t, 6*time.Second), "KAFKA_STORAGE_ERROR")
 				d.read(t, "group")
-				makeRoom(t, d)
+				freeSpace(t, d)
 				require.NoError(t, d.send(t, time.Minute))
 				ends, err := d.client.ListOffsets(t.Context(), "t", mq.OffsetLatest)
 				require.NoError(t, err)

@@ -73,7 +73,7 @@ func TestQueueRights(t *testing.T) {
 	})
 }
 
-func TestWishesRaiseNoLimitsWithoutTheRight(t *testing.T) {
+func TestReceiverConfigsRaiseNoLimitsWithoutTheRight(t *testing.T) {
 	withSecured(t, 1, SASLConfig{}, func(ctx context.Context, tt *testing.T, s *secured) {
 		t := &queueTest{tt, ctx, s.Cluster, s.as("alice")}
 		s.allow("alice", ACLAlterConfigs, ACLGroup, "mail")
@@ -85,7 +85,7 @@ func TestWishesRaiseNoLimitsWithoutTheRight(t *testing.T) {
 		bob := s.as("bob")
 		join := func(limits share.Limits) Error {
 			req := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail", MemberID: "bob", SubscribedTopicNames: []string{"orders"}}
-			req.UnknownTags.Set(share.WishTag, []byte(share.JSON(&share.Wish{Topic: "orders", Limits: limits})))
+			req.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(&share.ReceiverConfig{Topic: "orders", Limits: limits})))
 			resp, err := bob.RoundTrip(ctx, 1, req)
 			require.NoError(t, err)
 			return Error(resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)

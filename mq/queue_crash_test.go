@@ -369,7 +369,7 @@ func TestHotKeyHoldsUpNoOther(t *testing.T) {
 	})
 }
 
-func TestMembersThatDiedWithTheirCoordinatorMakeRoom(t *testing.T) {
+func TestMembersThatDiedWithTheirCoordinatorFreeTheirSlots(t *testing.T) {
 	withQueuesUnder(t, Config{Properties: map[string]string{"group.share.max.size": "2"}}, func(t *queueTest, _ *testlog.Buffer) {
 		q := t.queue(QueueConfig{})
 		require.NoError(t, q.Send(t.ctx, numbered(1)...))

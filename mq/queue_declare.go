@@ -42,17 +42,17 @@ func (q *Queue) Declare(ctx context.Context) error {
 		return ErrClosed
 	}
 	configs, _, err := q.enroll(ctx)
-	if err != nil || !configs.combinesWishes() {
+	if err != nil || !configs.hasRegistry() {
 		return q.failed("declare", q.nameField(err))
 	}
 
-	wish := q.cfg.wish()
-	wish.Declares = true
+	receiverConfig := q.cfg.receiverConfig()
+	receiverConfig.Declares = true
 	// Only the group's coordinator knows which receivers run, so the declaration travels as a member that joins and
 	// leaves.
 	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: q.cfg.Name, MemberID: rand.Text(), SubscribedTopicNames: q.topics[:1]}
-	req.UnknownTags.Set(share.WishTag, []byte(share.JSON(&wish)))
+	req.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(&receiverConfig)))
 	var agreed share.Agreement
 	err = coordinator.do(ctx, req, func(r kmsg.Response) error {
 		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
@@ -88,7 +88,7 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
 	return q.c.retry(ctx, func() error {
 		var behind error
-		err := q.c.eachBroker(ctx, q.topics, current.combinesWishes(), func(ctx context.Context, id int32) error {
+		err := q.c.eachBroker(ctx, q.topics, current.hasRegistry(), func(ctx context.Context, id int32) error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
 			switch e, known := configs[share.KeyPaused]; {
 			case err != nil:
@@ -107,12 +107,12 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	})
 }
 
-// combinesWishes reports whether a group's configuration comes from a cluster whose coordinators keep a share.Roster.
-func (c configsByName) combinesWishes() bool { return c[share.KeyReceivers].Name != "" }
+// hasRegistry reports whether a group's configuration comes from a cluster whose coordinators keep a share.Registry.
+func (c configsByName) hasRegistry() bool { return c[share.KeyReceivers].Name != "" }
 
-// wish returns what the queue's receivers ask for.
-func (cfg QueueConfig) wish() share.Wish {
-	return share.Wish{
+// receiverConfig returns what the queue's receivers ask for.
+func (cfg QueueConfig) receiverConfig() share.ReceiverConfig {
+	return share.ReceiverConfig{
 		Topic: cfg.Topic, Filter: share.Filter(cfg.Filter),
 		Guarantees: share.Guarantees{
 			Ordered: cfg.OrderByKey, DurableLocks: cfg.DurableLocks, DuplicateWindow: millisUp(cfg.DuplicateWindow), FixedWindow: cfg.DuplicateWindowFixed,
@@ -124,7 +124,7 @@ func (cfg QueueConfig) wish() share.Wish {
 // within returns the configuration with the limits and the priorities of other receivers, where those are larger.
 // Limits that cfg does not set stay unset.
 func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
-	all := cfg.wish().With(others)
+	all := cfg.receiverConfig().With(others)
 	if cfg.DeliveriesMax != 0 {
 		cfg.DeliveriesMax = all.DeliveriesMax
 	}
@@ -182,16 +182,17 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 		return nil, share.Limits{}, err
 	}
 	cfg := q.cfg
-	if roster, err := share.ParseRoster(configs[share.KeyReceivers].Value); roster != nil && err == nil {
-		cfg = cfg.within(roster.Agreement(cfg.Topic, share.Wish{}, "").Limits, 0)
+	if registry, err := share.ParseRegistry(configs[share.KeyReceivers].Value); registry != nil && err == nil {
+		cfg = cfg.within(registry.Agreement(cfg.Topic, share.ReceiverConfig{}, "").Limits, 0)
 	}
 	configs, err = q.declareAs(ctx, cfg, configs)
-	return configs, cfg.wish().Limits, err
+	return configs, cfg.receiverConfig().Limits, err
 }
 
-// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine wishes.
+// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine receiver
+// configs.
 func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
-	if configs.combinesWishes() {
+	if configs.hasRegistry() {
 		return nil
 	}
 	cfg := &q.cfg
@@ -206,15 +207,15 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 	}
 }
 
-// addWish adds the queue's wish to a request. Brokers that do not know the field ignore it.
-func (r *receiver) addWish(tags *kmsg.Tags) {
+// addReceiverConfig adds the queue's receiver config to a request. Brokers that do not know the field ignore it.
+func (r *receiver) addReceiverConfig(tags *kmsg.Tags) {
 	if r.vivarium {
-		tags.Set(share.WishTag, []byte(share.JSON(new(r.q.cfg.wish()))))
+		tags.Set(share.ReceiverConfigTag, []byte(share.JSON(new(r.q.cfg.receiverConfig()))))
 	}
 }
 
 func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok bool) {
-	err := json.Unmarshal(wire.Tagged(&resp.UnknownTags, share.WishTag), &a)
+	err := json.Unmarshal(wire.Tagged(&resp.UnknownTags, share.ReceiverConfigTag), &a)
 	return a, err == nil
 }
 
@@ -482,9 +483,9 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	if name == "" {
 		return nil
 	}
-	bystanders := q.c.newBystanders(ctx, q.topics, vivarium)
+	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
 	for id := range q.c.cluster.View().Brokers {
-		asking, end := bystanders.ask(ctx, id)
+		asking, end := skipper.ask(ctx, id)
 		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
 		_ = end(nil, configs != nil)
 		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
@@ -504,22 +505,22 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	})
 }
 
-// bystanderWait is how long a queue waits for a broker that leads none of its partitions.
-const bystanderWait = 500 * time.Millisecond
+// nonLeaderWait is how long a queue waits for a broker that leads none of its partitions.
+const nonLeaderWait = 500 * time.Millisecond
 
-// bystanders lets a queue skip unresponsive brokers that lead none of its partitions. A broker that is cut off from the
-// others resigns but stays registered, and clients on the other machines cannot reach it. Skipping that broker is safe,
-// because it reads the queue's settings before it can lead again.
-type bystanders struct {
+// brokerSkipper lets a queue skip unresponsive brokers that lead none of its partitions. A broker that is cut off from
+// the others resigns but stays registered, and clients on the other machines cannot reach it. Skipping that broker is
+// safe, because it reads the queue's settings before it can lead again.
+type brokerSkipper struct {
 	leaders func() []int32 // returns nil if the leaders are unknown, or no broker may be skipped
-	passed  atomic.Pointer[error]
+	skipped atomic.Pointer[error]
 }
 
-func (c *Client) newBystanders(ctx context.Context, topics []string, spare bool) *bystanders {
+func (c *Client) newBrokerSkipper(ctx context.Context, topics []string, skipNonLeaders bool) *brokerSkipper {
 	var once wake.Once
 	var leaders []int32
-	return &bystanders{leaders: func() []int32 {
-		if spare {
+	return &brokerSkipper{leaders: func() []int32 {
+		if skipNonLeaders {
 			once.Do(func() { leaders = c.leadersOf(ctx, topics) })
 		}
 		return leaders
@@ -544,11 +545,11 @@ func (c *Client) leadersOf(ctx context.Context, topics []string) (ids []int32) {
 
 // ask returns the context for the requests to one broker, and a function to call with their result. That function
 // returns the error, or nil if the broker can be skipped.
-func (b *bystanders) ask(ctx context.Context, id int32) (context.Context, func(err error, responded bool) error) {
-	spared := func() bool { return b.leaders() != nil && !slices.Contains(b.leaders(), id) }
+func (b *brokerSkipper) ask(ctx context.Context, id int32) (context.Context, func(err error, responded bool) error) {
+	skippable := func() bool { return b.leaders() != nil && !slices.Contains(b.leaders(), id) }
 	asking, cancel := context.WithCancel(ctx)
-	timer := time.AfterFunc(bystanderWait, func() {
-		if spared() {
+	timer := time.AfterFunc(nonLeaderWait, func() {
+		if skippable() {
 			cancel()
 		}
 	})
@@ -562,10 +563,10 @@ func (b *bystanders) ask(ctx context.Context, id int32) (context.Context, func(e
 		failure := err
 		if asking.Err() != nil {
 			failure = fmt.Errorf("broker %d does not respond: %w", id, ErrBrokerNotAvailable)
-		} else if !transport.Temporary(err) || !spared() {
+		} else if !transport.Temporary(err) || !skippable() {
 			return err
 		}
-		b.passed.Store(&failure)
+		b.skipped.Store(&failure)
 		return nil
 	}
 }

@@ -196,7 +196,7 @@ func TestMessagesThatWaitKeepTheirGuarantees(t *testing.T) {
 }
 
 // A receiver of an earlier release overwrites the group's keys, waits until it reads them back, and joins without a
-// wish.
+// receiver config.
 func TestReceiverOfAnEarlierRelease(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, log *lines) {
 		cfg := only("mail")
@@ -348,14 +348,14 @@ func TestQueueStaysDeclaredForOtherClients(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
 		t.pass(time.Second)
-		require.NotContains(t, t.setting(share.KeyReceivers), "orders", "the member has taken over from the declared wish")
+		require.NotContains(t, t.setting(share.KeyReceivers), "orders", "the member has taken over from the declared receiver config")
 		require.Equal(t, "orders", t.setting(share.KeyTopics))
 	})
 }
 
 func TestOneQueueOnManyTopics(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, _ *lines) {
-		for i := range 53 { // the last ones find the roster full
+		for i := range 53 { // the last ones find the registry full
 			cfg := only("mail", fmt.Sprint(strings.Repeat("x", i/49*10_000), i))
 			cfg.Topic = fmt.Sprint("orders", i)
 			q := t.queue(cfg)
@@ -387,7 +387,7 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 }
 
 func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
-	const farDelay = 4 * bystanderWait // there and back
+	const farDelay = 4 * nonLeaderWait // there and back
 	network := zk.NewMemoryNetwork()
 	withQueuesOn(t, 2, network, func(t *queueTest) {
 		for name, leader := range map[string]int32{"near": 1, "far": 2} {
@@ -402,9 +402,9 @@ func TestQueueWaitsForASlowBrokerOnlyIfItIsNeeded(t *testing.T) {
 		defer c.Close()
 		t.c = c
 		near, far := t.queue(QueueConfig{Name: "near", Topic: "near"}), t.queue(QueueConfig{Name: "far", Topic: "far"})
-		waits := func(q *Queue, spare bool) bool {
+		waits := func(q *Queue, skipNonLeaders bool) bool {
 			began := time.Now()
-			_, _, err := q.missingSettings(t.ctx, 1, spare)
+			_, _, err := q.missingSettings(t.ctx, 1, skipNonLeaders)
 			require.NoError(t, err)
 			return time.Since(began) >= farDelay
 		}

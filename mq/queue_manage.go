@@ -151,7 +151,7 @@ func (c *Client) manage(ctx context.Context, what string, brief bool, attempt fu
 		}
 		timeout := c.cfg.RequestTimeout
 		if brief && len(c.cluster.View().Brokers) > 1 {
-			timeout, brief = min(timeout, 2*bystanderWait), false
+			timeout, brief = min(timeout, 2*nonLeaderWait), false
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()

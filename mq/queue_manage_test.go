@@ -169,11 +169,11 @@ func TestCancelDelayed(t *testing.T) {
 		require.NoError(t, q.Send(t.ctx, messages...))
 		refs := t.refs(q.Delayed(t.ctx))
 		require.Len(t, refs, 1200)
-		var doomed []string
+		var toCancel []string
 		for _, m := range messages[3:] {
-			doomed = append(doomed, refs[string(m.Value)])
+			toCancel = append(toCancel, refs[string(m.Value)])
 		}
-		t.changed(1197)(q.CancelDelayed(t.ctx, doomed...))
+		t.changed(1197)(q.CancelDelayed(t.ctx, toCancel...))
 		t.restartAll()
 		t.changed(1)(q.CancelDelayed(t.ctx, refs["1"], refs["3"], "77-0"))
 		_, err := q.CancelDelayed(t.ctx, refs["0"], "x")
@@ -454,7 +454,7 @@ func TestManagingBesideAnEarlierRelease(t *testing.T) {
 		z, err := t.cluster.Ensemble().Connect(t.ctx)
 		require.NoError(t, err)
 		defer z.Close()
-		earlier := zklayout.Incarnation{Features: zklayout.Features{Queues: true, Wishes: true}}
+		earlier := zklayout.Incarnation{Features: zklayout.Features{Queues: true, ReceiverConfigs: true}}
 		_, err = z.Set(t.ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(earlier), zk.AnyVersion)
 		require.NoError(t, err)
 		t.elapse(time.Second)

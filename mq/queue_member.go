@@ -129,7 +129,7 @@ func (r *receiver) reportLasting(trouble *retry.Lasting, err error) {
 // heartbeat sends one heartbeat and returns the time until the next.
 func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, err error) {
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: m.coordinator.group, MemberID: m.id, MemberEpoch: m.epoch, SubscribedTopicNames: []string{m.topic}}
-	m.r.addWish(&req.UnknownTags)
+	m.r.addReceiverConfig(&req.UnknownTags)
 	err = m.coordinator.once(ctx, 0, req, func(r kmsg.Response) error {
 		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
 		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {

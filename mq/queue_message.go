@@ -337,7 +337,7 @@ func (q *Queue) checkStagedDelays(ctx context.Context) error {
 	for id := range q.c.cluster.View().Brokers {
 		g.Go(func() error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			if err == nil && !configs.combinesWishes() { // both features came in one release
+			if err == nil && !configs.hasRegistry() { // both features came in one release
 				return unsupported("Message.Delay and Message.DeliverAt in a transaction")
 			}
 			return nil

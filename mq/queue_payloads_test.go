@@ -127,7 +127,7 @@ func TestDelayedMessagesCannotPassForABrokers(t *testing.T) {
 			return codeError(resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode)
 		}
 		require.NoError(t, produce(batch.NewSpec()))
-		require.ErrorIs(t, produce(share.Ticket(7).Spec(0)), ErrInvalidRecord)
+		require.ErrorIs(t, produce(share.BatchID(7).Spec(0)), ErrInvalidRecord)
 	})
 }
 

@@ -195,7 +195,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 
-	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.combinesWishes()
+	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.hasRegistry()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())

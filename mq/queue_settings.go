@@ -113,23 +113,23 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
-	if !configs.combinesWishes() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
+	if !configs.hasRegistry() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
 		missing = nil // the other brokers may not know these keys, so they are asked first
 	}
 
-	spare := configs.combinesWishes() // otherwise every broker must respond, however slow it is
+	skipNonLeaders := configs.hasRegistry() // otherwise every broker must respond, however slow it is
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
 		defer func() { missing = nil }()
 		if len(missing) == 0 {
-			if configs, missing, err = q.missingSettings(ctx, 1, spare); err != nil || len(missing) == 0 {
+			if configs, missing, err = q.missingSettings(ctx, 1, skipNonLeaders); err != nil || len(missing) == 0 {
 				return err
 			}
 		}
 		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
 			return err
 		}
-		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax, spare); err != nil || len(missing) == 0 {
+		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax, skipNonLeaders); err != nil || len(missing) == 0 {
 			return err
 		}
 		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
@@ -152,17 +152,17 @@ const (
 // missingSettings returns the group's configuration, and the changes that one of the brokers lacks. It asks such a
 // broker up to asks times. If skipNonLeaders is set, it skips an unresponsive broker that leads none of the queue's
 // partitions.
-func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (configs configsByName, missing []ConfigChange, err error) {
+func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bool) (configs configsByName, missing []ConfigChange, err error) {
 	brokers, err := q.c.brokerIDs()
 	if err != nil {
 		return nil, nil, err
 	}
 	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
-	bystanders := q.c.newBystanders(ctx, q.topics, spare)
+	skipper := q.c.newBrokerSkipper(ctx, q.topics, skipNonLeaders)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
-			ctx, end := bystanders.ask(ctx, id)
+			ctx, end := skipper.ask(ctx, id)
 			defer func() { err = end(err, all[i] != nil) }()
 			for n := range asks {
 				if n > 0 {
@@ -195,7 +195,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, spare bool) (conf
 		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
 	}
 
-	if passed := bystanders.passed.Load(); passed != nil && !configs.combinesWishes() { // the skipped broker may run an earlier release
+	if passed := skipper.skipped.Load(); passed != nil && !configs.hasRegistry() { // the skipped broker may run an earlier release
 		return nil, nil, *passed
 	}
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil

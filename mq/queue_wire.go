@@ -116,7 +116,7 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
 	if req.ShareSessionEpoch == 0 && s.r.vivarium {
-		s.r.addWish(&req.UnknownTags)
+		s.r.addReceiverConfig(&req.UnknownTags)
 		req.UnknownTags.Set(share.NoticeTag, []byte{0})
 	}
 

@@ -383,14 +383,14 @@ func TestMutants(t *testing.T) {
 	sim.Mutants{Dir: ".", Tests: "Test(OneWrongClock|TimeToLiveIsMeasured|TransactionTimeoutIgnores|SleepHandsOut).*"}.Test(t)
 }
 
-// The next coordinator reads the roster, and its steady time has another origin.
-func TestRosterHoldsDates(t *testing.T) {
+// The next coordinator reads the registry, and its steady time has another origin.
+func TestRegistryHoldsDates(t *testing.T) {
 	withClocks(t, processes(1), func(t *clockTest) {
 		t.clocks[1].Set(time.Hour)
 		t.set(share.KeyOrdered, "true")
 		defer t.start(only("mail"), nil).stop()
-		roster, err := share.ParseRoster(t.setting(share.KeyReceivers))
+		registry, err := share.ParseRegistry(t.setting(share.KeyReceivers))
 		require.NoError(t, err)
-		require.WithinDuration(t, time.Now().Add(time.Hour+10*time.Second), time.UnixMilli(roster.SettleAt), 5*time.Second)
+		require.WithinDuration(t, time.Now().Add(time.Hour+10*time.Second), time.UnixMilli(registry.SettleAt), 5*time.Second)
 	})
 }

@@ -109,8 +109,8 @@ func (a *access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 		return kerr.None
 	}
 	topics := text(changes[share.KeyTopics])
-	if roster, _ := share.ParseRoster(text(changes[share.KeyReceivers])); roster != nil {
-		topics = strings.Join(append(roster.Topics(), topics), ",")
+	if registry, _ := share.ParseRegistry(text(changes[share.KeyReceivers])); registry != nil {
+		topics = strings.Join(append(registry.Topics(), topics), ",")
 	}
 	if code := a.needQueueTopics(of.Name, topics); code != kerr.None {
 		return code

@@ -18,21 +18,22 @@ func (a *access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denie
 		return true
 	}
 	code := a.needSubscription(req.GroupID, req.SubscribedTopicNames)
-	if wish, _ := wishOf(&req.UnknownTags); code == kerr.None && wish != nil {
-		code = a.needWish(req.GroupID, wish)
+	if receiverConfig, _ := receiverConfigOf(&req.UnknownTags); code == kerr.None && receiverConfig != nil {
+		code = a.needReceiverConfig(req.GroupID, receiverConfig)
 	}
 	return permits(&denied.ErrorCode, code)
 }
 
-// needWish authorizes a wish as the change of the group's configuration that it may be. Beside a broker of an earlier
-// release no wish is stored, and a receiver goes on when another overwrites the settings.
-func (a *access) needWish(group string, wish *share.Wish) kerr.Code {
-	if wish.Declares || (a.img.Wishes() && !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish)) {
+// needReceiverConfig authorizes a receiver config as the change of the group's configuration that it may be. Beside a
+// broker of an earlier release no receiver config is stored, and a receiver goes on when another overwrites the
+// settings.
+func (a *access) needReceiverConfig(group string, receiverConfig *share.ReceiverConfig) kerr.Code {
+	if receiverConfig.Declares || (a.img.ReceiverConfigs() && !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(receiverConfig)) {
 		if code := a.need(acl.AlterConfigs, acl.Group, group); code != kerr.None {
 			return code
 		}
 	}
-	return a.needQueueTopics(group, wish.Topic)
+	return a.needQueueTopics(group, receiverConfig.Topic)
 }
 
 // needQueueTopics authorizes a group as a declared queue of a list of topics. Brokers read those on its behalf.

@@ -37,12 +37,12 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		s.renewMembers(cl, renewals)
 		return
 	}
-	wish, malformed := wishOf(&req.UnknownTags)
+	receiverConfig, malformed := receiverConfigOf(&req.UnknownTags)
 	var agreement *share.Agreement
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 		if agreement != nil {
-			resp.UnknownTags.Set(share.WishTag, []byte(share.JSON(agreement)))
+			resp.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(agreement)))
 		}
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
 		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
@@ -65,24 +65,25 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		reply(consumergroup.HeartbeatReply{Code: kerr.InvalidRequest, Message: fmt.Sprintf("the rack is empty, or longer than %d bytes", shareIDMax)})
 	case req.MemberEpoch == consumergroup.JoinEpoch && !s.backend.Metadata.Image().Queues():
 		reply(consumergroup.HeartbeatReply{Code: kerr.UnsupportedVersion, Message: sharesNotYet})
-	case wish == nil && s.backend.Metadata.Image().GroupConfig(req.GroupID)[share.KeyReceivers] == "":
+	case receiverConfig == nil && s.backend.Metadata.Image().GroupConfig(req.GroupID)[share.KeyReceivers] == "":
 		cl.inline = false
 		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, hb, reply)
 	default:
 		cl.background(func() {
 			var r consumergroup.HeartbeatReply
-			r, agreement = s.heartbeatAndAgree(req.GroupID, hb, wish)
+			r, agreement = s.heartbeatAndAgree(req.GroupID, hb, receiverConfig)
 			reply(r)
 		})
 	}
 }
 
-// heartbeatAndAgree handles a heartbeat in a group with a roster. A member gets no assignment until its wish is stored.
-func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, wish *share.Wish) (consumergroup.HeartbeatReply, *share.Agreement) {
+// heartbeatAndAgree handles a heartbeat in a group with a registry. A member gets no assignment until its receiver
+// config is stored.
+func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, receiverConfig *share.ReceiverConfig) (consumergroup.HeartbeatReply, *share.Agreement) {
 	if hb.Epoch == consumergroup.LeaveEpoch {
-		wish = nil
-	} else if wish != nil {
-		hb.Wish = wish.ID()
+		receiverConfig = nil
+	} else if receiverConfig != nil {
+		hb.ReceiverConfig = receiverConfig.ID()
 	}
 	replied := make(chan consumergroup.HeartbeatReply, 1)
 	s.backend.ShareMembers.ShareHeartbeat(group, hb, func(r consumergroup.HeartbeatReply) { replied <- r })
@@ -95,11 +96,11 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, wis
 	if r.Code != kerr.None {
 		return r, nil
 	}
-	agreement, out := s.backend.ShareMembers.Agree(s.ctx, group, hb.MemberID, wish)
+	agreement, out := s.backend.ShareMembers.Agree(s.ctx, group, hb.MemberID, receiverConfig)
 	if out.Code != kerr.None {
 		return consumergroup.HeartbeatReply{Code: out.Code, Message: out.Text}, nil
 	}
-	if wish == nil {
+	if receiverConfig == nil {
 		return r, nil
 	}
 	if s.cfg.Hook != nil { // a test may want to see every heartbeat
@@ -125,17 +126,17 @@ func (s *Server) renewMembers(cl *call, encoded []byte) {
 	cl.reply(resp)
 }
 
-// wishOf returns the wish in a request, or nil, and why it is malformed, or "".
-func wishOf(tags *kmsg.Tags) (*share.Wish, string) {
-	b := wire.Tagged(tags, share.WishTag)
+// receiverConfigOf returns the receiver config in a request, or nil, and why it is malformed, or "".
+func receiverConfigOf(tags *kmsg.Tags) (*share.ReceiverConfig, string) {
+	b := wire.Tagged(tags, share.ReceiverConfigTag)
 	if b == nil {
 		return nil, ""
 	}
-	wish, err := share.ParseWish(b)
+	receiverConfig, err := share.ParseReceiverConfig(b)
 	if err != nil {
 		return nil, "the receiver's configuration is malformed: " + err.Error()
 	}
-	return wish, ""
+	return receiverConfig, ""
 }
 
 func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeRequest) {
@@ -174,14 +175,14 @@ func shareMessage(group string, code kerr.Code) *string {
 	return nil
 }
 
-// writeShareGroupState handles another broker's share.Call or share.Survey.
+// writeShareGroupState handles another broker's share.Call or share.NeedsQuery.
 func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
-	var survey share.Survey
-	if b := wire.Tagged(&req.UnknownTags, share.SurveyTag); b != nil && json.Unmarshal(b, &survey) == nil {
+	var query share.NeedsQuery
+	if b := wire.Tagged(&req.UnknownTags, share.NeedsQueryTag); b != nil && json.Unmarshal(b, &query) == nil {
 		cl.background(func() {
 			resp := response[*kmsg.WriteShareGroupStateResponse](cl)
-			needs, _ := json.Marshal(s.backend.ShareStates.Survey(&survey)) // maps of numbers always encode
-			resp.UnknownTags.Set(share.SurveyTag, needs)
+			needs, _ := json.Marshal(s.backend.ShareStates.QueryNeeds(&query)) // maps of numbers always encode
+			resp.UnknownTags.Set(share.NeedsQueryTag, needs)
 			cl.reply(resp)
 		})
 		return

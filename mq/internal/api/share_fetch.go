@@ -101,7 +101,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	}
 	var malformed string
 	if op.Epoch == backend.ShareOpen {
-		op.Wish, malformed = wishOf(&req.UnknownTags)
+		op.ReceiverConfig, malformed = receiverConfigOf(&req.UnknownTags)
 	}
 	switch {
 	case malformed != "":

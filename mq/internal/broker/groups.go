@@ -36,7 +36,7 @@ type groupCoordinator struct {
 	queues *queueHost // holds the progress of share groups
 	shards *coordinator.Coordinator[*consumergroup.Groups]
 
-	rosterTurns rosterTurns
+	registryTurns registryTurns
 
 	mu struct {
 		sync.RWMutex
@@ -53,7 +53,7 @@ type groupCoordinator struct {
 }
 
 func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
-	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source(), rosterTurns: newRosterTurns()}
+	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source(), registryTurns: newRegistryTurns()}
 	g.mu.deleted = map[string]int64{}
 	cfg := classicgroup.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),

@@ -141,7 +141,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
-			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true, Repairs: true,
+			Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
 			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
 			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,

@@ -152,7 +152,7 @@ func (g *groupCoordinator) redriven(q *queueadmin.Queue) (map[int32]queueadmin.P
 // none undoes another.
 func (g *groupCoordinator) markLetters(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name) + share.RedriveSuffix
-	turn := g.rosterTurns[classicgroup.PartitionFor(name, int32(len(g.rosterTurns)))]
+	turn := g.registryTurns[classicgroup.PartitionFor(name, int32(len(g.registryTurns)))]
 	select {
 	case turn <- struct{}{}:
 		defer func() { <-turn }()

@@ -15,10 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// rosterTurns lets one update of a roster run at a time. Groups share the slots by their hash.
-type rosterTurns [64]chan struct{}
+// registryTurns lets one update of a registry run at a time. Groups share the slots by their hash.
+type registryTurns [64]chan struct{}
 
-func newRosterTurns() (t rosterTurns) {
+func newRegistryTurns() (t registryTurns) {
 	for i := range t {
 		t[i] = make(chan struct{}, 1)
 	}
@@ -31,13 +31,13 @@ func (g *groupCoordinator) ShareSettings(name string) *share.Settings {
 }
 
 // Agree implements backend.ShareMembers.
-func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *share.Wish) (a share.Agreement, out backend.Outcome) {
+func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *share.ReceiverConfig) (a share.Agreement, out backend.Outcome) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
-	turn := g.rosterTurns[classicgroup.PartitionFor(name, int32(len(g.rosterTurns)))]
+	turn := g.registryTurns[classicgroup.PartitionFor(name, int32(len(g.registryTurns)))]
 	select {
 	case turn <- struct{}{}:
-		out = g.updateRoster(ctx, name, member, own)
+		out = g.updateRegistry(ctx, name, member, own)
 		<-turn
 	case <-ctx.Done():
 		out.Code = kerr.CoordinatorNotAvailable
@@ -51,14 +51,14 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 		return a, out
 	}
 	a.Limits = own.Limits
-	if set.Roster != nil {
-		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
+	if set.Registry != nil {
+		a = set.Registry.Agreement(own.Topic, set.Keys(), set.DeadLetters)
 	}
 	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
 	a.Now, a.Unset = g.cfg.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || (a.Plain && set.Below(a.Limits))
 	g.do(name, func(groups *consumergroup.Groups, now int64) {
 		epoch, steady := groups.SteadyShare(name, member, img)
-		if steady && set.Settled(share.Attendance(groups.ShareAttendance(now, name, member))) {
+		if steady && set.Settled(share.Membership(groups.ShareMembership(now, name, member))) {
 			a.Stamp = stampOf(img, name, own.Topic, epoch)
 		}
 	})
@@ -84,11 +84,11 @@ var stampSeed = maphash.MakeSeed()
 // stampOf returns the Stamp of a share.Agreement. epoch is that of the group, which changes with its members.
 func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
 	stamp := struct {
-		config                int64
-		epoch                 int32
-		levels                int
-		keepsFinished, wishes bool
-	}{config: img.GroupVersion(group), epoch: epoch, wishes: img.Wishes()}
+		config                         int64
+		epoch                          int32
+		levels                         int
+		keepsFinished, receiverConfigs bool
+	}{config: img.GroupVersion(group), epoch: epoch, receiverConfigs: img.ReceiverConfigs()}
 	stamp.levels, stamp.keepsFinished = levelsOf(img, topic)
 	return maphash.Comparable(stampSeed, stamp) | 1
 }
@@ -102,29 +102,29 @@ func (g *groupCoordinator) Renew(n share.Renewal) (granted bool) {
 	return granted
 }
 
-// rosterChange is the result of a heartbeat for a group's configuration.
-type rosterChange struct {
-	before  *share.Settings
-	roster  *share.Roster
-	keys    share.Wish
-	lapsed  []share.Wish
-	changes map[string]*string // empty if there is nothing to write
+// registryChange is the result of a heartbeat for a group's configuration.
+type registryChange struct {
+	before   *share.Settings
+	registry *share.Registry
+	keys     share.ReceiverConfig
+	lapsed   []share.ReceiverConfig
+	changes  map[string]*string // empty if there is nothing to write
 }
 
-func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c rosterChange, code kerr.Code) {
+func (g *groupCoordinator) planRegistry(name, member string, own *share.ReceiverConfig) (c registryChange, code kerr.Code) {
 	img := g.view.Image()
-	if c.before = g.cfg.ShareSettings(img, name); !img.Wishes() || (own == nil && c.before.Roster == nil) {
+	if c.before = g.cfg.ShareSettings(img, name); !img.ReceiverConfigs() || (own == nil && c.before.Registry == nil) {
 		return c, kerr.None
 	}
 	code = g.do(name, func(groups *consumergroup.Groups, now int64) {
-		a := groups.ShareAttendance(now, name, member)
-		a.Since = groups.Date(a.Since) // other coordinators read the roster, so its times are dates
-		c.roster, c.keys, c.lapsed = c.before.Update(groups.Date(now), own, share.Attendance(a))
+		a := groups.ShareMembership(now, name, member)
+		a.Since = groups.Date(a.Since) // other coordinators read the registry, so its times are dates
+		c.registry, c.keys, c.lapsed = c.before.Update(groups.Date(now), own, share.Membership(a))
 	})
 	if code != kerr.None {
 		return c, code
 	}
-	c.roster.Cluster = img.ClusterID
+	c.registry.Cluster = img.ClusterID
 	want, has := c.keys.Keys(), c.before.Keys()
 	c.changes = map[string]*string{}
 	for key, value := range has.Keys() {
@@ -133,11 +133,11 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 		}
 	}
 	declared := share.DeclaredTopics(img.GroupConfig(name), img.ClusterID)
-	if own != nil { // a full roster does not list it
+	if own != nil { // a full registry does not list it
 		declared += "," + own.Topic
 	}
-	topics := c.roster.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
-	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: topics} {
+	topics := c.registry.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
+	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.registry), share.KeyTopics: topics} {
 		if img.GroupConfig(name)[key] != value {
 			c.changes[key] = &value
 		}
@@ -145,12 +145,12 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 	return c, kerr.None
 }
 
-// updateRoster brings a group's roster up to date with its members. The caller has the group's turn.
-func (g *groupCoordinator) updateRoster(ctx context.Context, name, member string, own *share.Wish) backend.Outcome {
-	c, code := g.planRoster(name, member, own)
+// updateRegistry brings a group's registry up to date with its members. The caller has the group's turn.
+func (g *groupCoordinator) updateRegistry(ctx context.Context, name, member string, own *share.ReceiverConfig) backend.Outcome {
+	c, code := g.planRegistry(name, member, own)
 	if len(c.changes) > 0 { // the image may lack what another broker has written
 		g.admin.AwaitGroupConfig(ctx, name)
-		c, code = g.planRoster(name, member, own)
+		c, code = g.planRegistry(name, member, own)
 	}
 	if len(c.changes) == 0 {
 		return backend.Outcome{Code: code}
@@ -158,7 +158,7 @@ func (g *groupCoordinator) updateRoster(ctx context.Context, name, member string
 	out := g.admin.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, c.changes, false, false)
 	switch out.Code {
 	case kerr.None:
-		g.logRoster(name, &c)
+		g.logRegistry(name, &c)
 	case kerr.PolicyViolation, kerr.InvalidConfig:
 	default:
 		out.Code = kerr.CoordinatorNotAvailable
@@ -166,13 +166,13 @@ func (g *groupCoordinator) updateRoster(ctx context.Context, name, member string
 	return out
 }
 
-func (g *groupCoordinator) logRoster(name string, c *rosterChange) {
-	log, before := g.cfg.Logger.With("queue", name), c.before.Roster
+func (g *groupCoordinator) logRegistry(name string, c *registryChange) {
+	log, before := g.cfg.Logger.With("queue", name), c.before.Registry
 	if before == nil {
-		before = &share.Roster{}
+		before = &share.Registry{}
 	}
-	for _, topic := range c.roster.Topics() {
-		switch was, is := before.Agreement(topic, c.before.Keys(), "").Differences, c.roster.Agreement(topic, c.keys, "").Differences; {
+	for _, topic := range c.registry.Topics() {
+		switch was, is := before.Agreement(topic, c.before.Keys(), "").Differences, c.registry.Agreement(topic, c.keys, "").Differences; {
 		case is == was:
 		case is == "":
 			log.Info("the receivers of a queue agree again", "topic", topic)
@@ -180,9 +180,9 @@ func (g *groupCoordinator) logRoster(name string, c *rosterChange) {
 			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", is)
 		}
 	}
-	for _, l := range c.roster.Wishes {
+	for _, l := range c.registry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
-		if l.Away == 1 && c.before.Honors(&l.Wish) {
+		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
 		}
 	}

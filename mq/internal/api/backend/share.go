@@ -17,8 +17,9 @@ import (
 type ShareMembers interface {
 	// ShareHeartbeat calls done once, on any goroutine.
 	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
-	// Agree updates the group's share.Roster after a heartbeat has succeeded. own is the member's wish, or nil.
-	Agree(ctx context.Context, group, member string, own *share.Wish) (share.Agreement, Outcome)
+	// Agree updates the group's share.Registry after a heartbeat has succeeded. own is the member's receiver config, or
+	// nil.
+	Agree(ctx context.Context, group, member string, own *share.ReceiverConfig) (share.Agreement, Outcome)
 	// Renew extends a member's session, and returns true, if its heartbeat would change nothing and bring no news.
 	Renew(share.Renewal) bool
 	// ShareSettings returns a group's settings.
@@ -41,8 +42,8 @@ type ShareStates interface {
 	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead
 	// letters.
 	AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights Rights) kerr.Code
-	// Survey returns what the groups and delayed messages on this broker still need of some topics.
-	Survey(q *share.Survey) *share.Needs
+	// QueryNeeds returns what the groups and delayed messages on this broker still need of some topics.
+	QueryNeeds(q *share.NeedsQuery) *share.Needs
 	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
 	Counts(group string) map[share.Part]share.Counts
 }
@@ -84,8 +85,8 @@ type ShareRequest struct {
 	Group, Member string
 	Epoch         int32
 	Conn          any
-	// Wish is nil unless the request opens a session and has a share.WishTag.
-	Wish *share.Wish
+	// ReceiverConfig is nil unless the request opens a session and has a share.ReceiverConfigTag.
+	ReceiverConfig *share.ReceiverConfig
 	// Parts are added to the session if Adds is set. Forgotten are removed from it.
 	Parts     []ShareAcks
 	Adds      bool

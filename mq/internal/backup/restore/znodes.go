@@ -74,7 +74,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		w.hasIDs = true
 		z.Data, err = skipProducerIDs(z.Data)
 	case ref.Kind == zklayout.KindGroupConfig:
-		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRoster(config, w.catalog.Info.Cluster, w.cluster) {
+		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
 			z.Data = zklayout.EncodeConfig(config)
 		}
 	case ref.Kind == zklayout.KindTopic && t != nil:

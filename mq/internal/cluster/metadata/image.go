@@ -216,9 +216,9 @@ func (img *Image) Queues() bool {
 	return img.all(func(a zklayout.Features) bool { return a.Queues })
 }
 
-// Wishes reports whether every live broker combines what the receivers of a queue ask for.
-func (img *Image) Wishes() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Wishes })
+// ReceiverConfigs reports whether every live broker combines what the receivers of a queue ask for.
+func (img *Image) ReceiverConfigs() bool {
+	return img.all(func(a zklayout.Features) bool { return a.ReceiverConfigs })
 }
 
 // Management reports whether every live broker can count, purge and delete queues.

@@ -77,9 +77,9 @@ type Features struct {
 	Queues bool `json:"queues,omitempty"`
 	// Comparisons: before it leads after a start or an unclean election, it compares its log with the other replicas'.
 	Comparisons bool `json:"comparisons,omitempty"`
-	// Wishes: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
-	Wishes bool `json:"wishes,omitempty"`
-	// Management: it serves the requests of package queueadmin, and honors the strikes among delayed messages.
+	// ReceiverConfigs: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
+	ReceiverConfigs bool `json:"wishes,omitempty"`
+	// Management: it serves the requests of package queueadmin, and honors the cancellations of delayed messages.
 	Management bool `json:"management,omitempty"`
 	// StagedDelays: it delivers the delayed messages of committed transactions.
 	StagedDelays bool `json:"stagedDelays,omitempty"`

@@ -95,7 +95,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
 			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 43); return err == nil }),
 		plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
-			"JSON as brokers write it", func(v string) bool { _, err := share.ParseRoster(v); return err == nil }),
+			"JSON as brokers write it", func(v string) bool { _, err := share.ParseRegistry(v); return err == nil }),
 		plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
 			"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
 		plainKey(share.KeyKeyPattern, kmsg.ConfigTypeString, "", "an MQTT topic filter; the group passes over the records whose key it does not match",
@@ -375,8 +375,8 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}
 	s.FixedWindow, s.Paused, s.Grace = s.DuplicateWindow > 0 && on(share.KeyFixedWindow), on(share.KeyPaused), g.number(share.KeyGrace)
-	if roster, err := share.ParseRoster(g.own[share.KeyReceivers]); err == nil && img.Wishes() {
-		s.Roster = roster
+	if registry, err := share.ParseRegistry(g.own[share.KeyReceivers]); err == nil && img.ReceiverConfigs() {
+		s.Registry = registry
 	}
 	s.Backlogs = img.KeyBacklogs()
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values

@@ -32,7 +32,7 @@ type shareMember struct {
 	deadline, timeout          int64 // timeout is that of the last heartbeat
 	saved                      bool
 	renewed                    renewal // the last renewal granted
-	receiverConfig             uint64  // Heartbeat.Wish
+	receiverConfig             uint64  // Heartbeat.ReceiverConfig
 	since                      int64   // when this coordinator first heard of the member
 }
 
@@ -91,7 +91,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 			m.since = now
 		}
 		m.update(&hb)
-		m.receiverConfig, s.plain = hb.Wish, s.plain || hb.Wish == 0
+		m.receiverConfig, s.plain = hb.ReceiverConfig, s.plain || hb.ReceiverConfig == 0
 		m.deadline, m.timeout, r.Interval = now+limits.SessionTimeout, limits.SessionTimeout, limits.HeartbeatInterval
 		g.shares.noteDeadline(m.deadline)
 		if !s.assign(m, g.topics) {
@@ -249,16 +249,16 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 	return d, true
 }
 
-// Attendance says which wishes the members of a share group have. See share.Attendance.
-type Attendance struct {
-	Wishes               []uint64
+// Membership says which receiver configs the members of a share group have. See share.Membership.
+type Membership struct {
+	ReceiverConfigs      []uint64
 	Plain, Unknown, Used bool
 	Since                int64
 }
 
-// ShareAttendance returns the attendance of a group, for a heartbeat of one of its members.
-func (g *Groups) ShareAttendance(now int64, name, member string) Attendance {
-	a, s := Attendance{Since: now}, g.shares.byName[name]
+// ShareMembership returns the membership of a group, for a heartbeat of one of its members.
+func (g *Groups) ShareMembership(now int64, name, member string) Membership {
+	a, s := Membership{Since: now}, g.shares.byName[name]
 	if s == nil {
 		return a
 	}
@@ -270,13 +270,13 @@ func (g *Groups) ShareAttendance(now int64, name, member string) Attendance {
 		case m.receiverConfig == 0:
 			a.Plain = true
 		default:
-			a.Wishes = append(a.Wishes, m.receiverConfig)
+			a.ReceiverConfigs = append(a.ReceiverConfigs, m.receiverConfig)
 		}
 		if id == member {
 			a.Since = m.since
 		}
 	}
-	slices.Sort(a.Wishes)
+	slices.Sort(a.ReceiverConfigs)
 	a.Used = s.recorded || s.plain
 	return a
 }

@@ -118,8 +118,8 @@ type Heartbeat struct {
 	Assignor *string
 	// Owned are the partitions that the member has.
 	Owned []Partition
-	// Wish identifies what a member of a share group asks of its queue; 0: it sends no wish.
-	Wish uint64
+	// ReceiverConfig identifies what a member of a share group asks of its queue; 0: it sends no receiver config.
+	ReceiverConfig uint64
 }
 
 // whole reports whether this is a full heartbeat, which gets a full response.

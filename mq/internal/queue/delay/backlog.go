@@ -15,7 +15,7 @@ type Waiting struct {
 	Address
 	// Moved reports that a broker appended the message again after it had waited at a lower offset.
 	Moved bool
-	// Gains has the headers that strikes will add.
+	// Gains has the headers that cancellations will add.
 	Gains  []batch.RecordHeader
 	staged bool
 }

@@ -40,15 +40,15 @@ func TestStoredFormat(t *testing.T) {
 	p, progress := Plan{Progress: Progress{1, Cut{2, 3}, Cut{4, 5}, 6}}, strings.ReplaceAll("_1_2_3_4_5_6", "_", "000000000000000")
 	key, value := p.Encode()
 	require.Equal(t, "progress.v1 "+progress, string(key)+" "+hex.EncodeToString(value))
-	p.Pending = []*PendingBatch{{Ticket: 7, Target: Target{"t", 8}, NotBefore: 9, Offsets: []int64{3, 2}}}
+	p.Pending = []*PendingBatch{{BatchID: 7, Target: Target{"t", 8}, NotBefore: 9, Offsets: []int64{3, 2}}}
 	key, value = p.Encode()
 	require.Equal(t, "plan.v1 "+progress+"0e10120204060174", string(key)+" "+hex.EncodeToString(value))
-	spec := share.Ticket(5<<14 + 3).Spec(1)
+	spec := share.BatchID(5<<14 + 3).Spec(1)
 	require.Equal(t, []int64{1<<62 + 1<<31 + 5, 3, 0}, []int64{spec.ProducerID, int64(spec.ProducerEpoch), int64(spec.BaseSequence)})
 }
 
 func FuzzPlan(f *testing.F) {
-	key, whole := (&Plan{Pending: []*PendingBatch{{Ticket: 1 << 60, Target: Target{"orders", 1}, Offsets: []int64{900, 2}}, {Ticket: 1, Offsets: []int64{0}}}}).Encode()
+	key, whole := (&Plan{Pending: []*PendingBatch{{BatchID: 1 << 60, Target: Target{"orders", 1}, Offsets: []int64{900, 2}}, {BatchID: 1, Offsets: []int64{0}}}}).Encode()
 	for i := range whole {
 		f.Add(whole[:i+1])
 		f.Add(slices.Replace(slices.Clone(whole), i, i+1, 0xff))
@@ -64,7 +64,7 @@ func FuzzPlan(f *testing.F) {
 }
 
 func TestBatchInDoubtGoesBackInTheEnd(t *testing.T) {
-	o, to := NewOutbox(1, 50, []*PendingBatch{{Ticket: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}}), []string(nil)
+	o, to := NewOutbox(1, 50, []*PendingBatch{{BatchID: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}}), []string(nil)
 	for _, now := range []int64{patience - retryWait, patience - 1, patience + 1, patience + 1} {
 		lines := o.SendQueues(now)
 		for _, l := range lines {

@@ -6,12 +6,12 @@
 // the spans that have such messages. Each cut includes the one before it, so that a few numbers (Progress) say exactly
 // which messages have left, however many wait and in whatever order they are due.
 //
-// Departing messages are packed into pending batches, each with a share.Ticket. Progress and batches are saved
-// together, as a Plan in the same log, before any is sent. The next leader resends them under the same tickets, which
-// their partitions deduplicate. Only a batch that is in doubt for a minute loses its ticket, and may arrive twice.
+// Departing messages are packed into pending batches, each with a share.BatchID. Progress and batches are saved
+// together, as a Plan in the same log, before any is sent. The next leader resends them under the same batch ids, which
+// their partitions deduplicate. Only a batch that is in doubt for a minute loses its batch id, and may arrive twice.
 //
-// A Strike, another record of the log, cancels waiting messages or hides them from one queue. The leader writes it
-// between rounds, so a message either leaves or is struck.
+// A Cancellation, another record of the log, cancels waiting messages or hides them from one queue. The leader writes
+// it between rounds, so a message either leaves or is cancelled.
 //
 // A message that waits for a year would pin a year of log. So when most of the log has been delivered, a round appends
 // the remaining messages again, and the log start offset advances.

@@ -9,7 +9,7 @@ import (
 )
 
 // A leader may fail between appending a due message to its topic and recording that. The Outbox prevents both loss and
-// duplicates: no batch is sent before it is saved with its ticket, by which the target deduplicates it.
+// duplicates: no batch is sent before it is saved with its batch id, by which the target deduplicates it.
 //
 //  1. Add packs messages into pending batches.
 //  2. The caller saves the Plan.
@@ -20,11 +20,12 @@ import (
 const (
 	// refusedWait is the extra delay of a message that its partition did not accept.
 	refusedWait = 1000
-	// culpritWait replaces refusedWait for the first message of a refused batch, which may have caused the refusal.
-	culpritWait = 11 * refusedWait
+	// firstRefusedWait replaces refusedWait for the first message of a refused batch, which may have caused the
+	// refusal.
+	firstRefusedWait = 11 * refusedWait
 	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
-	// patience is how long a batch in doubt keeps its ticket. Meanwhile it holds back the log start offset.
+	// patience is how long a batch in doubt keeps its batch id. Meanwhile it holds back the log start offset.
 	patience = 60_000
 )
 
@@ -45,7 +46,7 @@ type Target struct {
 
 // PendingBatch is one batch of messages that the Progress counts as having left.
 type PendingBatch struct {
-	Ticket share.Ticket
+	BatchID share.BatchID
 	Target
 	// NotBefore is the earliest due time of messages that go back into the log.
 	NotBefore int64
@@ -65,21 +66,21 @@ const (
 	Unknown
 	Away    // the partition is unavailable
 	Refused // the partition rejects this batch
-	Fenced  // the partition has seen a later ticket
+	Fenced  // the partition has seen a later batch id
 )
 
 // Outbox holds the batches that are not known to have arrived. The caller saves the Plan while it is Unsaved, sends the
 // SendQueues and calls Report, until nothing is left. It is not safe for concurrent use.
 type Outbox struct {
-	pending []*PendingBatch // each sender's batches are in ticket order
-	next    share.Ticket
+	pending []*PendingBatch // each sender's batches are in batch id order
+	next    share.BatchID
 	triedAt int64 // of the last failure
 	// Unsaved is set when the Plan has changed. The caller clears it after saving.
 	Unsaved bool
 }
 
 // NewOutbox continues with the pending batches of a log's last Plan.
-func NewOutbox(now int64, first share.Ticket, pending []*PendingBatch) *Outbox {
+func NewOutbox(now int64, first share.BatchID, pending []*PendingBatch) *Outbox {
 	for _, s := range pending {
 		s.doubted, s.inherited = now, true
 	}
@@ -90,7 +91,7 @@ func NewOutbox(now int64, first share.Ticket, pending []*PendingBatch) *Outbox {
 func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
 
 func (o *Outbox) open(to Target, notBefore int64) *PendingBatch {
-	s := &PendingBatch{Ticket: o.next, Target: to, NotBefore: notBefore}
+	s := &PendingBatch{BatchID: o.next, Target: to, NotBefore: notBefore}
 	o.pending, o.next = append(o.pending, s), o.next+1
 	return s
 }
@@ -114,9 +115,9 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
 		w, size := way{Target: Target{string(l.Topic), l.Partition}}, len(l.Raw)+l.Gain+growthMax
-		if l.Ripe && stuck[w.Target] {
+		if l.IsDue && stuck[w.Target] {
 			w = way{notBefore: now + refusedWait}
-		} else if !l.Ripe || len(o.pending) >= pendingMax {
+		} else if !l.IsDue || len(o.pending) >= pendingMax {
 			w = way{}
 		}
 		f := open[w]
@@ -168,7 +169,7 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 }
 
 // Send appends the batches in order, and stops at the first failure. Every leader does the same, so if an inherited
-// batch is fenced by a later ticket, the batch has already arrived.
+// batch is fenced by a later batch id, the batch has already arrived.
 func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	for _, s := range l.pending {
 		if l.outcome = attempt(s); l.outcome != Arrived && (l.outcome != Fenced || !s.inherited) {
@@ -208,7 +209,7 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 
 func (o *Outbox) takeBack(now int64, offsets []int64, refused bool) {
 	if refused { // the first message may be the cause, and must not block the others forever
-		o.open(Target{}, now+culpritWait).Offsets, offsets = offsets[:1], offsets[1:]
+		o.open(Target{}, now+firstRefusedWait).Offsets, offsets = offsets[:1], offsets[1:]
 	}
 	if len(offsets) > 0 {
 		o.open(Target{}, now+refusedWait).Offsets = offsets

@@ -10,7 +10,7 @@ import (
 )
 
 // The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
-// the Progress, big-endian. Under planKey the pending batches follow, each as varints (ticket, partition, not before,
+// the Progress, big-endian. Under planKey the pending batches follow, each as varints (batch id, partition, not before,
 // length of the topic, number of offsets, offset deltas) and then the topic.
 //
 // Earlier releases read only progressKey: they resume from the last plan without pending batches, and resend the rest.
@@ -41,7 +41,7 @@ func (p *Plan) Encode() (key, value []byte) {
 		return []byte(progressKey), b
 	}
 	for _, s := range p.Pending {
-		for _, n := range []int64{int64(s.Ticket), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
+		for _, n := range []int64{int64(s.BatchID), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
 			b = binary.AppendVarint(b, n)
 		}
 		last := int64(0)
@@ -73,7 +73,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	}
 
 	for ok && len(b) > 0 {
-		s := &PendingBatch{Ticket: share.Ticket(between(1, math.MaxInt64))}
+		s := &PendingBatch{BatchID: share.BatchID(between(1, math.MaxInt64))}
 		s.Partition, s.NotBefore = int32(between(0, math.MaxInt32)), between(0, math.MaxInt64)
 		length, last := between(0, math.MaxInt16), int64(0)
 		for count := between(1, math.MaxInt32); count > 0 && ok; count-- {

@@ -41,14 +41,14 @@ func (s *span) add(t span) {
 // Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
 type Schedule struct {
 	Progress
-	// Strikes holds the log's strikes. The caller adds the existing ones before it calls Index.
-	Strikes Strikes
-	limits  Limits
-	spans   []span // ascending
-	indexed int64
-	wakeAt  int64 // the earliest due of the spans, between rounds
-	newest  int64 // the latest timestamp since the last Check
-	redate  bool  // see Redate
+	// Cancellations holds the log's cancellations. The caller adds the existing ones before it calls Index.
+	Cancellations Cancellations
+	limits        Limits
+	spans         []span // ascending
+	indexed       int64
+	wakeAt        int64 // the earliest due of the spans, between rounds
+	newest        int64 // the latest timestamp since the last Check
+	redate        bool  // see Redate
 
 	// A round is at offset cursor in spans[visit]; rest is what stays of that span.
 	moving bool
@@ -70,7 +70,7 @@ func (s *Schedule) Indexed() int64 { return s.indexed }
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) && !s.Strikes.cancelled[r.Offset] {
+		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
@@ -149,13 +149,13 @@ func (s *Schedule) Wants() (int64, bool) {
 	return 0, false
 }
 
-// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if it is Ripe, else into this
+// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if IsDue is set, else into this
 // log again.
 type Leaving struct {
 	*share.Record
 	Address
-	Ripe bool
-	// Gain is the size of the headers that strikes add.
+	IsDue bool
+	// Gain is the size of the headers that cancellations add.
 	Gain int
 }
 
@@ -166,10 +166,10 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 	for i := 0; i < len(records) && records[i].Offset < t.end; i++ {
 		r := &records[i]
 		a, ok := AddressOf(&r.Record)
-		switch ripe := s.Round.has(r.Offset, a.Due); {
-		case !ok || s.left(r.Offset, a.Due) || s.Strikes.cancelled[r.Offset]:
-		case ripe || s.moving:
-			out = append(out, Leaving{r, a, ripe, batch.SizeOf(nil, nil, s.Strikes.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
+		switch isDue := s.Round.has(r.Offset, a.Due); {
+		case !ok || s.left(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
+		case isDue || s.moving:
+			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:
 			s.rest.add(span{r.Offset, r.Offset + 1, a.Due, 1})
 		}

@@ -70,4 +70,4 @@ func (s *Schedule) Check(now int64) {
 }
 
 // Pause returns how long the messages of a batch that goes back into the log have to wait at least.
-func (s *PendingBatch) Pause(now int64) int64 { return min(s.NotBefore-now, culpritWait) }
+func (s *PendingBatch) Pause(now int64) int64 { return min(s.NotBefore-now, firstRefusedWait) }

@@ -37,7 +37,7 @@ func (s *Service) ClockStepped() {
 	for _, p := range s.mu.partitions {
 		p.work.Wake()
 	}
-	for _, w := range s.mu.sendings {
+	for _, w := range s.mu.statuses {
 		w.work.Wake()
 	}
 }
@@ -64,7 +64,7 @@ func (k *sweeper) followStep(now clock.Reading) {
 	for _, l := range k.logs {
 		l.workAt, l.deleteAt = 0, 0
 		for _, w := range l.watches {
-			w.rouse()
+			w.resetBackoff()
 			w.retryAt, w.recallAt, w.dueAt = 0, 0, 0
 		}
 	}

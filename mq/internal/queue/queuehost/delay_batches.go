@@ -130,9 +130,9 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 		}
 	}
 
-	// The requested partition selects the ticket's stream: if the topic has shrunk, two send queues share one
+	// The requested partition selects the batch id's stream: if the topic has shrunk, two send queues share one
 	// partition.
-	records := b.Build(s.Ticket.Spec(s.Partition))
+	records := b.Build(s.BatchID.Spec(s.Partition))
 	switch {
 	case b.Count() == 0:
 		return nil
@@ -143,10 +143,10 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 	}
 }
 
-// gains returns the headers that strikes add to a message.
+// gains returns the headers that cancellations add to a message.
 func (m *mover) gains(r *share.Record) []batch.RecordHeader {
 	a, _ := delay.AddressOf(&r.Record)
-	return m.Strikes.Headers(r.Offset, a.Topic)
+	return m.Cancellations.Headers(r.Offset, a.Topic)
 }
 
 // reread returns copies of records, which keep no pages in memory.

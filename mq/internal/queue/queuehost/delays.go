@@ -18,9 +18,9 @@ import (
 // A mover runs package delay against a real log. The log is the only durable state, so after an error or a leader
 // change a new mover rebuilds its memory from the log.
 //
-//  1. The mover waits until its log is replicated, and scans it for the last plan and the strikes.
+//  1. The mover waits until its log is replicated, and scans it for the last plan and the cancellations.
 //  2. It sends the pending batches, and indexes new messages.
-//  3. It serves a strike, adopts the messages of committed transactions, and trims the log.
+//  3. It serves a cancellation, adopts the messages of committed transactions, and trims the log.
 //  4. It runs a round if a message is due, or else waits. Then it repeats from step 2.
 
 var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
@@ -41,7 +41,7 @@ type mover struct {
 	*delay.Schedule
 	outbox          *delay.Outbox
 	staging         delay.Staging
-	sendings        *sendings
+	status          *moverStatus
 	levels          delay.Levels
 	trimmed, trimAt int64
 }
@@ -101,20 +101,20 @@ func (m *mover) run(grown *backend.Waiter) error {
 	}
 
 	var last delay.Plan
-	var strikes delay.Strikes
+	var cancellations delay.Cancellations
 	err := m.scan(0, func(g *share.Page) {
 		m.staging.Index(g)
 		for i := range g.Records {
 			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
 				last = p
-			} else if strike, ok := delay.StrikeOf(&g.Records[i].Record); ok {
-				strikes.Add(&strike)
+			} else if cancellation, ok := delay.CancellationOf(&g.Records[i].Record); ok {
+				cancellations.Add(&cancellation)
 			}
 		}
 	})
 
-	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstTicket(random()), last.Pending)
-	m.Strikes = strikes
+	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstBatchID(random()), last.Pending)
+	m.Cancellations = cancellations
 	defer m.register(grown)()
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
@@ -158,7 +158,7 @@ func (m *mover) followClock(indexed int64) {
 	now := m.s.cfg.Clock.Read()
 	if m.levels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
 		m.Redate()
-		m.trimAt, m.sendings.pruneAt = 0, 0
+		m.trimAt, m.status.pruneAt = 0, 0
 	}
 	m.Check(now.Now)
 }
@@ -196,7 +196,7 @@ func (m *mover) adopt(again *backend.Waiter) error {
 		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
 	}
 
-	if out = m.Strikes.Uncancelled(out); len(out) == 0 {
+	if out = m.Cancellations.Uncancelled(out); len(out) == 0 {
 		return nil
 	}
 	return m.send(out)
@@ -211,7 +211,7 @@ func (m *mover) trim() int64 {
 	if now := m.s.now(); floor > m.trimmed && now >= m.trimAt {
 		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
 			m.trimmed = floor
-			m.Strikes.Trim(floor)
+			m.Cancellations.Trim(floor)
 		}
 		m.trimAt = now + trimPeriod
 	}

@@ -183,8 +183,8 @@ func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
 	}
 }
 
-// rouseLocked is wakeLocked that also wakes the partition's waiting fetches.
-func (d *dispatcher) rouseLocked(z *sleeper, offset int64) {
+// wakeFetchesLocked is wakeLocked that also wakes the partition's waiting fetches.
+func (d *dispatcher) wakeFetchesLocked(z *sleeper, offset int64) {
 	d.wakeLocked(z, offset)
 	z.p.waitQueue.wakeAll()
 }
@@ -234,14 +234,14 @@ func (d *dispatcher) dispatch(g *page) {
 	defer d.mu.Unlock()
 	if g == nil || g.removed || img.BrokersMark() != d.mu.img.BrokersMark() {
 		for _, z := range d.mu.sleepers {
-			d.rouseLocked(z, d.mu.next)
+			d.wakeFetchesLocked(z, d.mu.next)
 		}
 		return
 	}
 
 	for _, group := range img.ChangedGroups(d.mu.img) {
 		if z := d.mu.sleepers[group]; z != nil {
-			d.rouseLocked(z, d.mu.next)
+			d.wakeFetchesLocked(z, d.mu.next)
 		}
 	}
 
@@ -258,7 +258,7 @@ func (d *dispatcher) dispatch(g *page) {
 func (d *dispatcher) dispatchLocked(r *share.Record) {
 	offer := func(z *sleeper) {
 		if z != nil && r.Offset >= z.from {
-			d.rouseLocked(z, r.Offset)
+			d.wakeFetchesLocked(z, r.Offset)
 		}
 	}
 

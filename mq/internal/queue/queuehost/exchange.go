@@ -53,7 +53,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		return nil, code
 	}
 	if r.Epoch == backend.ShareOpen {
-		s.adopt(m, r.Wish)
+		s.adopt(m, r.ReceiverConfig)
 		m.told.Store(0)
 	}
 

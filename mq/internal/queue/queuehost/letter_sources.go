@@ -82,8 +82,8 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 //   - share.KeyLettersFrom lists it. Changing that list takes Write on the dead-letter topic.
 //   - The group has no such list, and already has a state in the topic.
 
-// vouches reports whether the first or the second rule admits a topic.
-func (s *Service) vouches(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
+// mayAddSource reports whether the first or the second rule admits a topic.
+func (s *Service) mayAddSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
 	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.listed(set, topic)
 }
 
@@ -116,7 +116,7 @@ func deny(rights backend.Rights, set *share.Settings) kerr.Code {
 func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights backend.Rights) kerr.Code {
 	s.catchUp(ctx, group)
 	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
-	if s.vouches(rights, set, topic) {
+	if s.mayAddSource(rights, set, topic) {
 		return kerr.None
 	}
 	if code := s.admitByState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
@@ -125,16 +125,17 @@ func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.
 	return deny(rights, set)
 }
 
-// vouch records that a member has admitted the partition as a source for this dead-letter topic.
-func (p *partition) vouch(set *share.Settings) {
-	if last := p.vouchedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
-		p.vouchedUnder.Store(set)
+// authorizeSource records that a member has admitted the partition as a source for this dead-letter topic.
+func (p *partition) authorizeSource(set *share.Settings) {
+	if last := p.authorizedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
+		p.authorizedUnder.Store(set)
 	}
 }
 
-// vouched reports whether the first or the second rule has admitted the partition under the group's present settings.
-func (p *partition) vouched(set *share.Settings) bool {
-	last := p.vouchedUnder.Load()
+// sourceAuthorized reports whether the first or the second rule has admitted the partition under the group's present
+// settings.
+func (p *partition) sourceAuthorized(set *share.Settings) bool {
+	last := p.authorizedUnder.Load()
 	byMember := last != nil && last.DeadLetters == set.DeadLetters
 	return set.DeadLetters == "" || byMember || p.s.listed(set, p.Topic)
 }

@@ -17,10 +17,10 @@ import (
 )
 
 // A dead letter and its record's state are in different partitions, and a leader may fail between the two writes. A
-// record is finished only after its letter is written, and a ticket lets the topic drop a repeated batch.
+// record is finished only after its letter is written, and a batch id lets the topic drop a repeated batch.
 //
-//  1. writeLetters counts how many pending letters fit into a batch, and gives them a ticket.
-//  2. The partition saves the ticket with its state.
+//  1. writeLetters counts how many pending letters fit into a batch, and gives them a batch id.
+//  2. The partition saves the batch id with its state.
 //  3. writeLetters appends the batch, and finishes the records.
 
 const (
@@ -34,12 +34,12 @@ const (
 // writeBackoff spaces the attempts to write dead letters or delayed messages.
 var writeBackoff = retry.Backoff{First: retryPause, Max: 10 * time.Second}
 
-// writeLetters gives pending dead letters a ticket and writes them, until none is left. A record stays unfinished for
+// writeLetters gives pending dead letters a batch id and writes them, until none is left. A record stays unfinished for
 // as long as its letter cannot be written.
 func (p *partition) writeLetters() {
 	for p.alive() {
 		set := p.lock()
-		letters, ticket := p.mu.core.Letters(lettersMax)
+		letters, batchID := p.mu.core.Letters(lettersMax)
 		p.mu.writingLetters = len(letters) > 0
 		p.mu.Unlock()
 		p.noLetterTopic.Store(false)
@@ -47,18 +47,18 @@ func (p *partition) writeLetters() {
 			return
 		}
 
-		n, err := p.write(set, letters, ticket)
+		n, err := p.write(set, letters, batchID)
 		p.lock()
 		switch c, outcome := p.mu.core, outcomeOf(err); {
-		case err == nil && ticket == 0:
-			c.Stamp(n, p.ticket)
-			p.ticket++
+		case err == nil && batchID == 0:
+			c.Stamp(n, p.batchID)
+			p.batchID++
 		case err == nil:
 			c.LettersWritten()
 			p.letterFailures = 0
-		case ticket == 0 || outcome == delay.Refused || outcome == delay.Fenced:
+		case batchID == 0 || outcome == delay.Refused || outcome == delay.Fenced:
 			c.Postpone()
-			p.ticket = p.ticket.Skip()
+			p.batchID = p.batchID.Skip()
 		}
 
 		p.mu.core.Confirm() // also after a failure: the group may have been deleted
@@ -78,12 +78,12 @@ func (p *partition) writeLetters() {
 	}
 }
 
-// write writes letters as one batch. Without a ticket it only returns how many fit into one.
-func (p *partition) write(set *share.Settings, letters []share.Letter, ticket share.Ticket) (int, error) {
+// write writes letters as one batch. Without a batch id it only returns how many fit into one.
+func (p *partition) write(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
 	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
-	if set.LettersFrom != "" && !p.vouched(set) { // the records were locked before the list was set
+	if set.LettersFrom != "" && !p.sourceAuthorized(set) { // the records were locked before the list was set
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 
@@ -123,7 +123,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		}
 
 		l.Headers(p.group, from.Name, p.Index, m.add)
-		if ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+		if batchID == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
 			break
 		}
 		if err := b.Append(now, m.key, m.value, m.headers); err != nil {
@@ -131,8 +131,8 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		}
 	}
 
-	if ticket != 0 {
-		err = p.sendLetters(set, &b, ticket, from, to)
+	if batchID != 0 {
+		err = p.sendLetters(set, &b, batchID, from, to)
 	}
 	return b.Count(), err
 }
@@ -140,11 +140,11 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 // sendLetters appends a batch of dead letters. A letter that is too large for its topic is compressed, as its record
 // may have been. If that is not enough, and LetterTopicGrows is set, sendLetters raises the topic's max.message.bytes
 // to fit the letter and the source topic's limit.
-func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, ticket share.Ticket, from, to *metadata.Topic) (err error) {
-	img, records := p.s.cfg.Cluster.Image(), b.Build(ticket.Spec(0))
+func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID share.BatchID, from, to *metadata.Topic) (err error) {
+	img, records := p.s.cfg.Cluster.Image(), b.Build(batchID.Spec(0))
 	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
 	if len(records) > min(most, heldBytesMax) {
-		records, err = b.BuildCompressed(ticket.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
+		records, err = b.BuildCompressed(batchID.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
 		if err != nil {
 			return err
 		}

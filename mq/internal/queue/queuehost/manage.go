@@ -338,9 +338,9 @@ func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool
 // findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
 // whoever created it may read it without a group.
 func (s *Service) findUsers(img *metadata.Image, q *managed) {
-	survey := &share.Survey{Positions: q.Topics, Except: []byte(q.name)}
-	needs := s.queryNeeds(img, survey)
-	s.surveyConfigs(img, survey, needs)
+	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
+	needs := s.queryCluster(img, query)
+	s.addConfigNeeds(img, query, needs)
 	if len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
 		return
@@ -356,8 +356,8 @@ func (s *Service) findUsers(img *metadata.Image, q *managed) {
 	}
 }
 
-// surveyConfigs adds the topics that other groups are configured to read, or to put dead letters in.
-func (s *Service) surveyConfigs(img *metadata.Image, q *share.Survey, n *share.Needs) {
+// addConfigNeeds adds the topics that other groups are configured to read, or to put dead letters in.
+func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *share.Needs) {
 	for _, group := range img.ConfiguredGroups() {
 		if group == string(q.Except) {
 			continue

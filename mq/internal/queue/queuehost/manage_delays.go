@@ -64,7 +64,7 @@ func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op que
 		case op == queueadmin.ListDelayed && q.Cursor[l.Index] >= 0:
 			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part)
 		case op == queueadmin.PurgeDelayed || (op == queueadmin.CancelDelayed && len(q.Cancel[l.Index]) > 0):
-			part.Changed, part.Unfinished = s.strikeAll(ctx, l, x, q, chooser(op, q, l), deadline)
+			part.Changed, part.Unfinished = s.cancelAll(ctx, l, x, q, chooser(op, q, l), deadline)
 		}
 		q.result.Parts = append(q.result.Parts, part)
 	})
@@ -127,9 +127,9 @@ func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (affected, 
 	}
 }
 
-// strikeAll asks the mover to cancel the chosen messages, until the log shows none. A message that is being sent or
+// cancelAll asks the mover to cancel the chosen messages, until the log shows none. A message that is being sent or
 // moved cannot be cancelled: a later pass finds it gone, or at its new offset.
-func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (struck int64, unfinished bool) {
+func (s *Service) cancelAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (cancelled int64, unfinished bool) {
 	for x.catchUp(l, q, deadline) {
 		chosen := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
@@ -140,29 +140,29 @@ func (s *Service) strikeAll(ctx context.Context, l *led, x *delayIndex, q *manag
 			}
 		}
 		if len(chosen) == 0 {
-			return struck, false
+			return cancelled, false
 		}
-		before := struck
+		before := cancelled
 		for queue, messages := range chosen {
-			struck += s.askMover(ctx, l, &strikeCall{queue, messages, make(chan int, 1)})
+			cancelled += s.askMover(ctx, l, &cancelCall{queue, messages, make(chan int, 1)})
 		}
-		if struck == before && (!time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil) {
+		if cancelled == before && (!time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil) {
 			break
 		}
 	}
-	return struck, true
+	return cancelled, true
 }
 
-// strikeCall asks a mover to cancel messages. The mover replies how many it has cancelled.
-type strikeCall struct {
+// cancelCall asks a mover to cancel messages. The mover replies how many it has cancelled.
+type cancelCall struct {
 	queue    string
 	messages []delay.Entry
 	reply    chan int
 }
 
-func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struck int64) {
+func (s *Service) askMover(ctx context.Context, l *led, call *cancelCall) (cancelled int64) {
 	s.mu.Lock()
-	w := s.mu.sendings[l.log]
+	w := s.mu.statuses[l.log]
 	s.mu.Unlock()
 	if w == nil || w.epoch != l.epoch {
 		return 0
@@ -171,7 +171,7 @@ func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struc
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	select {
-	case w.strikes <- call:
+	case w.cancellations <- call:
 		w.work.Wake()
 	case <-ctx.Done():
 	}
@@ -184,30 +184,30 @@ func (s *Service) askMover(ctx context.Context, l *led, call *strikeCall) (struc
 	}
 }
 
-// serveCancel serves the next strikeCall, if there is one. The mover is between rounds.
+// serveCancel serves the next cancelCall, if there is one. The mover is between rounds.
 func (m *mover) serveCancel() error {
-	var call *strikeCall
+	var call *cancelCall
 	select {
-	case call = <-m.sendings.strikes:
-		m.sendings.work.Wake() // another may be waiting
+	case call = <-m.status.cancellations:
+		m.status.work.Wake() // another may be waiting
 	default:
 		return nil
 	}
 	defer close(call.reply)
 
-	strike := m.Prepare(&m.staging, call.queue, call.messages)
-	if len(strike.Offsets) == 0 {
+	cancellation := m.Prepare(&m.staging, call.queue, call.messages)
+	if len(cancellation.Offsets) == 0 {
 		return nil
 	}
 	var b batch.Builder
-	key, value := strike.Encode()
+	key, value := cancellation.Encode()
 	err := b.Append(m.s.now(), key, value, nil)
 	if err == nil {
 		err = m.appendOwn(b.Build(batch.NewSpec()))
 	}
 	if err == nil {
-		m.Cancel(strike)
-		call.reply <- len(strike.Offsets)
+		m.Cancel(cancellation)
+		call.reply <- len(cancellation.Offsets)
 	}
 	return err
 }

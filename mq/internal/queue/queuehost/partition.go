@@ -39,22 +39,22 @@ type partition struct {
 	waitQueue waitQueue
 	work      *backend.Waiter // wakes run
 	ended     atomic.Bool
-	stirred   atomic.Bool // see stir
+	dirty     atomic.Bool // see markDirty
 	// asleep is set while the dispatcher watches the log for the group, and passed is the result of the last sleep.
 	dispatcher *dispatcher
 	asleep     atomic.Bool
 	passed     atomic.Pointer[passed]
-	// vouchedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
+	// authorizedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
 	// refused is set if the partition ended because nobody did. See letter_sources.go.
-	vouchedUnder atomic.Pointer[share.Settings]
-	refused      atomic.Bool
+	authorizedUnder atomic.Pointer[share.Settings]
+	refused         atomic.Bool
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
 	noLetterTopic atomic.Bool
 	// limitReported is when reportLimit last wrote, or nil.
 	limitReported atomic.Pointer[time.Time]
-	// writeLetters owns these: the next ticket, the consecutive failures, and what noteSource has confirmed.
-	ticket         share.Ticket
+	// writeLetters owns these: the next batch id, the consecutive failures, and what noteSource has confirmed.
+	batchID        share.BatchID
 	letterFailures int
 	sourceList     sourceList
 
@@ -79,7 +79,7 @@ type partition struct {
 const pagesPerFetch = 64
 
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
-	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), ticket: share.FirstTicket(random())}
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), batchID: share.FirstBatchID(random())}
 	p.settings.topic, p.mu.users = key.Topic, map[share.Holder]bool{}
 	return p
 }
@@ -143,7 +143,7 @@ func (p *partition) confirm() {
 	}
 }
 
-// leave removes a session, and returns the change of share.Partition.Rest.
+// leave removes a session, and returns the change of share.Partition.CloseWindow.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
 	p.pass(new(p.dispatcher.unwanted(p)))
 	p.lock()
@@ -156,7 +156,7 @@ func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change 
 	if mode == share.Plain {
 		return 0
 	}
-	return p.mu.core.Rest()
+	return p.mu.core.CloseWindow()
 }
 
 // acknowledge applies acknowledgements. With direct and a local store, it passes the change to the store on the
@@ -206,7 +206,7 @@ func (p *partition) storeResponded(a share.Response) {
 		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
 	}
 	p.unlock()
-	p.stir()
+	p.markDirty()
 	for _, g := range unjudged {
 		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
@@ -270,7 +270,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 		read = nil
 		if g != nil {
-			p.stir()
+			p.markDirty()
 			out.add(g, f.Got)
 			if g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
@@ -349,7 +349,7 @@ func (p *partition) claim() bool {
 	var trouble retry.Lasting
 	for p.alive() {
 		admitted, topic := kerr.None, p.topicName()
-		if !p.vouched(set) {
+		if !p.sourceAuthorized(set) {
 			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
 		}
 		if admitted == kerr.TopicAuthorizationFailed {
@@ -485,7 +485,7 @@ func (p *partition) end() {
 	if p.s.mu.partitions[p.partitionKey] == p {
 		delete(p.s.mu.partitions, p.partitionKey)
 	}
-	p.stir()
+	p.markDirty()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.keepPagesLocked(0)

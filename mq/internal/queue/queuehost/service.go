@@ -92,8 +92,8 @@ type Service struct {
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
-	// stirred lists the partitions for the next sweep. No other lock is taken while its mutex is held.
-	stirred struct {
+	// dirty lists the partitions for the next sweep. No other lock is taken while its mutex is held.
+	dirty struct {
 		sync.Mutex
 		partitions []*partition
 	}
@@ -107,7 +107,7 @@ type Service struct {
 		demoted     map[zklayout.ID]bool // the topics of Demoted since the last review
 		dispatchers map[dispatcherKey]*dispatcher
 		movers      map[leadership]bool
-		sendings    map[backend.Partition]*sendings
+		statuses    map[backend.Partition]*moverStatus
 	}
 }
 
@@ -124,7 +124,7 @@ const (
 func Start(ctx context.Context, cfg Config) *Service {
 	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter(), reviewWork: backend.NewWaiter()}
 	s.mu.dispatchers, s.mu.demoted = map[dispatcherKey]*dispatcher{}, map[zklayout.ID]bool{}
-	s.mu.sendings = map[backend.Partition]*sendings{}
+	s.mu.statuses = map[backend.Partition]*moverStatus{}
 	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
 	newStore := func() *share.Store {
 		store := share.NewStore()

@@ -61,7 +61,7 @@ func TestLaterFetchWakesWhenImageHasCaughtUp(t *testing.T) {
 		var last *backend.Waiter
 		for epoch := range int32(2) {
 			last = backend.NewWaiter()
-			x, code := s.Begin(&backend.ShareRequest{Group: "g", Member: "m", Epoch: epoch, Wish: &share.Wish{}, Waiter: last})
+			x, code := s.Begin(&backend.ShareRequest{Group: "g", Member: "m", Epoch: epoch, ReceiverConfig: &share.ReceiverConfig{}, Waiter: last})
 			require.Zero(t, code)
 			_, _, unsure := x.Fetch(1)
 			require.True(t, unsure)

@@ -22,8 +22,8 @@ type session struct {
 	holder   share.Holder
 	settings settings
 	ended    atomic.Bool
-	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish, and heldBack is
-	// the last fetch that had to wait for it.
+	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's receiver config, and
+	// heldBack is the last fetch that had to wait for it.
 	filter     atomic.Pointer[share.Filter]
 	catchingUp atomic.Bool
 	heldBack   atomic.Pointer[backend.Waiter]
@@ -45,7 +45,7 @@ type session struct {
 // settings caches a group's settings for the newest image. They stay the same *share.Settings while only other groups
 // and topics change.
 type settings struct {
-	topic zklayout.ID // zero in a session, which needs no wishes
+	topic zklayout.ID // zero in a session, which needs no receiver configs
 	last  atomic.Pointer[settingsAt]
 }
 
@@ -103,15 +103,15 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	return m, kerr.None
 }
 
-// adopt gives a session its member's filter. The coordinator has stored the wish before the member got partitions, so
-// an image without it is behind, and the session takes no records until the image has caught up.
-func (s *Service) adopt(m *session, wish *share.Wish) {
-	if wish == nil {
+// adopt gives a session its member's filter. The coordinator has stored the receiver config before the member got
+// partitions, so an image without it is behind, and the session takes no records until the image has caught up.
+func (s *Service) adopt(m *session, receiverConfig *share.ReceiverConfig) {
+	if receiverConfig == nil {
 		m.filter.Store(nil)
 		return
 	}
-	m.filter.Store(&wish.Filter)
-	if m.settings.of(s.cfg.Cluster, m.group).Honors(wish) {
+	m.filter.Store(&receiverConfig.Filter)
+	if m.settings.of(s.cfg.Cluster, m.group).Honors(receiverConfig) {
 		return
 	}
 
@@ -128,7 +128,7 @@ func (s *Service) adopt(m *session, wish *share.Wish) {
 	}
 }
 
-// holdsBack reports whether the image still lacks the member's wish. If so, w will be woken.
+// holdsBack reports whether the image still lacks the member's receiver config. If so, w will be woken.
 func (m *session) holdsBack(w *backend.Waiter) bool {
 	if m.catchingUp.Load() {
 		m.heldBack.Store(w)
@@ -184,7 +184,7 @@ func contains(ascending []share.Part, p share.Part) bool {
 // the topic a source of the group's dead letters.
 func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
 	set := m.settings.of(s.cfg.Cluster, m.group)
-	vouches := s.vouches(rights, set, part.Topic)
+	mayAddSource := s.mayAddSource(rights, set, part.Topic)
 	m.mu.Lock()
 	p := m.mu.used[part]
 	refused := p != nil && p.refused.Load()
@@ -192,7 +192,7 @@ func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *pa
 		delete(m.mu.used, part) // the next request asks the store again
 	}
 	m.mu.Unlock()
-	if !vouches && (refused || set.LettersFrom != "") {
+	if !mayAddSource && (refused || set.LettersFrom != "") {
 		return nil, deny(rights, set)
 	}
 
@@ -201,8 +201,8 @@ func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *pa
 			return nil, code
 		}
 	}
-	if vouches {
-		p.vouch(set)
+	if mayAddSource {
+		p.authorizeSource(set)
 	}
 	return p, kerr.None
 }
@@ -233,26 +233,26 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 		p.join(m.holder)
 		s.mu.partitions[key], p.dispatcher = p, s.dispatcherLocked(p)
 		s.wg.Go(p.run)
-		p.stir()
+		p.markDirty()
 	}
 	m.mu.used[part] = p
 	return p, kerr.None
 }
 
 // end releases the session's records. closed reports that the member closed the session itself. It returns the changes
-// of share.Partition.Rest. Once they are saved, a crash no longer makes suspects of records that the member never
-// fetched.
-func (m *session) end(closed bool) (rests []unsaved) {
+// of share.Partition.CloseWindow. Once they are saved, a crash no longer makes suspects of records that the member
+// never fetched.
+func (m *session) end(closed bool) (changes []unsaved) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ended.Store(true)
 	for _, p := range m.mu.used {
 		if change := p.leave(m.holder, closed, share.Mode(m.mode.Load())); change > 0 {
-			rests = append(rests, unsaved{p: p, change: change, result: noResult})
+			changes = append(changes, unsaved{p: p, change: change, result: noResult})
 		}
 	}
 	clear(m.mu.used)
-	return rests
+	return changes
 }
 
 // Disconnected implements backend.Queues.

@@ -22,7 +22,7 @@ import (
 // in rounds, and deletes no record that a queue or a consumer group still needs.
 //
 //  1. findLogs lists the partitions that this broker leads and that have declared queues.
-//  2. tend reads each queue's progress, and gives up its expired messages (watch.go).
+//  2. check reads each queue's progress, and gives up its expired messages (watch.go).
 //  3. release asks the cluster what is still needed, and then deletes records and forgets ids.
 //  4. endRound computes when the next round is due.
 
@@ -180,20 +180,20 @@ func (s *Service) sweep() {
 			case <-s.ctx.Done():
 			}
 		}
-		k.doze()
+		k.waitWhileIdle()
 		if retry.Sleep(s.ctx, sweepPeriod) != nil {
 			return
 		}
 	}
 }
 
-// doze delays the next round while a test's cluster is idle, but not beyond the expiry of a message.
-func (k *sweeper) doze() {
+// waitWhileIdle delays the next round while a test's cluster is idle, but not beyond the expiry of a message.
+func (k *sweeper) waitWhileIdle() {
 	if !k.s.cfg.Pace.Dozing() {
 		return
 	}
 	now := k.s.now()
-	end := now + restMillisMax
+	end := now + backoffMillisMax
 	for _, l := range k.logs {
 		for _, w := range l.watches {
 			if w.known {
@@ -212,14 +212,14 @@ func (s *Service) livePartitions() []*partition {
 	return slices.Collect(maps.Values(s.mu.partitions))
 }
 
-// stir makes the next sweep look at the partition, which has read records, saved a change or ended.
-func (p *partition) stir() {
-	if p.stirred.Load() || p.stirred.Swap(true) {
+// markDirty makes the next sweep look at the partition, which has read records, saved a change or ended.
+func (p *partition) markDirty() {
+	if p.dirty.Load() || p.dirty.Swap(true) {
 		return
 	}
-	p.s.stirred.Lock()
-	defer p.s.stirred.Unlock()
-	p.s.stirred.partitions = append(p.s.stirred.partitions, p)
+	p.s.dirty.Lock()
+	defer p.s.dirty.Unlock()
+	p.s.dirty.partitions = append(p.s.dirty.partitions, p)
 	p.s.sweepWork.Wake()
 }
 
@@ -232,7 +232,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 		k.findLogs(img, now >= k.findAt)
 	}
 
-	k.rouseStirred()
+	k.collectDirty()
 	var due []*sweptLog
 	wakeAt = k.findAt
 	for _, l := range k.logs {
@@ -243,7 +243,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 		}
 	}
 
-	k.tend(due, now)
+	k.check(due, now)
 	wakeAt = min(wakeAt, k.release(img, due), k.endRound(due, now))
 	if len(k.unready) > 0 {
 		return now
@@ -251,8 +251,8 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 	return wakeAt
 }
 
-// tend runs the due watches of the logs, sweepsAtOnce at a time.
-func (k *sweeper) tend(logs []*sweptLog, now int64) {
+// check runs the due watches of the logs, sweepsAtOnce at a time.
+func (k *sweeper) check(logs []*sweptLog, now int64) {
 	var due []*watch
 	for _, l := range logs {
 		if l.changed.Swap(false) && !l.measure() {
@@ -271,7 +271,7 @@ func (k *sweeper) tend(logs []*sweptLog, now int64) {
 	for range min(len(due), sweepsAtOnce) {
 		wg.Go(func() {
 			for i := taken.Add(1); i <= int64(len(due)); i = taken.Add(1) {
-				due[i-1].tendAndRest()
+				due[i-1].checkAndBackOff()
 			}
 		})
 	}
@@ -299,18 +299,18 @@ func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	return wakeAt
 }
 
-// rouseStirred ends the backoffs of the watches whose partitions were marked dirty since the last round.
-func (k *sweeper) rouseStirred() {
-	k.s.stirred.Lock()
-	stirred := k.s.stirred.partitions
-	k.s.stirred.partitions = nil
-	k.s.stirred.Unlock()
-	for _, p := range stirred {
-		p.stirred.Store(false)
+// collectDirty ends the backoffs of the watches whose partitions were marked dirty since the last round.
+func (k *sweeper) collectDirty() {
+	k.s.dirty.Lock()
+	dirty := k.s.dirty.partitions
+	k.s.dirty.partitions = nil
+	k.s.dirty.Unlock()
+	for _, p := range dirty {
+		p.dirty.Store(false)
 		p.dropPages()
 		k.remembering[p] = struct{}{}
 		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
-			l.watches[p.group].rouse()
+			l.watches[p.group].resetBackoff()
 			l.workAt = 0
 		}
 	}
@@ -325,7 +325,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 		topics[name] = false
 	}
 	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
-		k.findAt = k.s.now() + restMillisMax
+		k.findAt = k.s.now() + backoffMillisMax
 		for name := range img.Topics.Keys() {
 			topics[name] = false
 		}
@@ -350,7 +350,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	for name, reconfigured := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
 	}
-	k.findAt = min(k.findAt, k.s.now()+restMillisMax)
+	k.findAt = min(k.findAt, k.s.now()+backoffMillisMax)
 	if len(k.logs) == 0 {
 		k.findAt = share.Never
 	}
@@ -366,7 +366,7 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 	for i := 0; t != nil && i < len(t.Partitions); i++ {
 		var l *sweptLog
 		part := share.Part{Topic: t.ID, Index: int32(i)}
-		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.Wishes() {
+		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs() {
 			if l = k.logOf(part); l == nil {
 				k.unready[t.Name] = false
 			} else {
@@ -411,7 +411,7 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 		if l.watches[group] == nil {
 			l.watches[group] = &watch{s: s, sweptLog: l, group: group}
 		} else if reconfigured || l.topic != t {
-			l.watches[group].rouse()
+			l.watches[group].resetBackoff()
 		}
 	}
 	l.topic, l.deletes = t, deletesFinished(t)
@@ -428,7 +428,7 @@ func (l *sweptLog) measure() bool {
 	}
 	if start.Offset != l.start || end.Offset != l.end {
 		for _, w := range l.watches {
-			w.rouse()
+			w.resetBackoff()
 		}
 	}
 	l.start, l.end = start.Offset, end.Offset
@@ -447,7 +447,7 @@ func (l *sweptLog) finished() int64 {
 // release asks the cluster what it still needs, and then deletes finished records and forgets old ids. It returns
 // when more ids may be old.
 func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
-	var q share.Survey
+	var q share.NeedsQuery
 	var logs []*sweptLog
 	now := k.s.now()
 	for _, l := range due {
@@ -483,15 +483,15 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 		return wakeAt
 	}
 	needs := share.NewNeeds()
-	if img.Wishes() { // a broker of an earlier release would not respond, and its delayed messages have no send time
+	if img.ReceiverConfigs() { // a broker of an earlier release would not respond, and its delayed messages have no send time
 		slices.Sort(q.Positions)
 		slices.Sort(q.Delays)
-		needs = k.s.queryNeeds(img, &share.Survey{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
+		needs = k.s.queryCluster(img, &share.NeedsQuery{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
 	}
 
 	for p, topic := range stale {
 		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
-		if !img.Wishes() || complete(img, needs, delay.Topic) {
+		if !img.ReceiverConfigs() || complete(img, needs, delay.Topic) {
 			p.forget(now, needs.Sent[topic]-transitMillis)
 		}
 	}
@@ -509,7 +509,7 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 		l.deleteAt = k.s.now() + heldMillis
 		return
 	}
-	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the survey
+	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the query
 	unknown := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
 	if t := img.TopicByID(l.Topic); !unknown && deletesFinished(t) && k.s.cfg.Cluster.Rules(img, t).Deletes {
 		_, _ = l.log.DeleteRecords(floor) // the next sweep tries again

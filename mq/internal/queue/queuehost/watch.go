@@ -15,9 +15,9 @@ const (
 	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
 	// from recallMillis to recallMillisMax, because each attempt writes to the store.
 	recallMillis, recallMillisMax = 60_000, 6 * 3_600_000
-	// restMillisMax is the longest time between two reads of the stored progress of a queue that nobody uses. Only an
-	// administrator can change that progress.
-	restMillisMax = 5 * 60_000
+	// backoffMillisMax is the longest time between two reads of the stored progress of a queue that nobody uses. Only
+	// an administrator can change that progress.
+	backoffMillisMax = 5 * 60_000
 )
 
 // watch is what the sweeper knows of one declared queue in one log. None of it is saved.
@@ -29,8 +29,8 @@ type watch struct {
 	state   share.State
 	known   bool
 	retryAt int64 // after a failure
-	// rest is the current backoff between checks that find no change, and restUntil is its end.
-	rest, restUntil int64
+	// backoff is the current pause between checks that find no change, and backoffUntil is its end.
+	backoff, backoffUntil int64
 	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
 	// that the sweeper has not acted on.
 	expiring       []expiry
@@ -42,7 +42,7 @@ type watch struct {
 	guest *session
 }
 
-// workAt returns when the sweeper has to tend the watch, or share.Never.
+// workAt returns when the sweeper has to check the watch, or share.Never.
 func (w *watch) workAt() int64 {
 	at := int64(share.Never)
 	if w.end == 0 {
@@ -51,7 +51,7 @@ func (w *watch) workAt() int64 {
 	logMoved := w.scanned < w.end || w.start > w.checkedStart
 	holdsDeletion := w.deletes && w.state.Needs() < w.end
 	if !w.known || logMoved || holdsDeletion {
-		at = w.restUntil
+		at = w.backoffUntil
 	}
 	if w.known && w.dueAt < at {
 		at = w.dueAt + 1
@@ -62,19 +62,19 @@ func (w *watch) workAt() int64 {
 	return max(at, w.retryAt)
 }
 
-// rouse ends the backoff, because the log, the group's progress or its settings may have changed.
-func (w *watch) rouse() { w.rest, w.restUntil = 0, 0 }
+// resetBackoff ends the backoff, because the log, the group's progress or its settings may have changed.
+func (w *watch) resetBackoff() { w.backoff, w.backoffUntil = 0, 0 }
 
-// tendAndRest tends the watch, and doubles its backoff if nothing has changed.
-func (w *watch) tendAndRest() {
+// checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
+func (w *watch) checkAndBackOff() {
 	needs, scanned := w.state.Needs(), w.scanned
-	w.tend()
+	w.check()
 	if w.state.Needs() != needs || w.scanned != scanned {
-		w.rouse()
+		w.resetBackoff()
 		return
 	}
-	w.rest = min(max(2*w.rest, sweepPeriod.Milliseconds()), restMillisMax)
-	w.restUntil = w.s.now() + w.rest
+	w.backoff = min(max(2*w.backoff, sweepPeriod.Milliseconds()), backoffMillisMax)
+	w.backoffUntil = w.s.now() + w.backoff
 }
 
 // followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves
@@ -101,8 +101,8 @@ func (w *watch) running() *partition {
 	return w.s.mu.partitions[partitionKey{w.group, w.Part}]
 }
 
-// tend looks at the group's progress, and visits its partition if there is something to do in it.
-func (w *watch) tend() {
+// check looks at the group's progress, and visits its partition if there is something to do in it.
+func (w *watch) check() {
 	cache, before := &settings{topic: w.Topic}, w.state
 	if p := w.running(); p != nil {
 		cache = &p.settings
@@ -120,7 +120,7 @@ func (w *watch) tend() {
 	if w.known = code == kerr.None; !w.known {
 		w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis
 		if code != kerr.UnknownTopicOrPartition {
-			w.rouse() // the store may be back soon
+			w.resetBackoff() // the store may be back soon
 		}
 		return
 	}

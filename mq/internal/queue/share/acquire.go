@@ -79,7 +79,7 @@ type Delivery struct {
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
 func (p *Partition) Wants(f *Fetch) (int64, bool) {
 	suspended := p.set.Paused || p.Requeuing()
-	if f.over || !p.room(f) || suspended {
+	if f.over || !p.hasCapacity(f) || suspended {
 		return 0, false
 	}
 	if p.recall < p.next {
@@ -98,7 +98,7 @@ func (p *Partition) Wants(f *Fetch) (int64, bool) {
 // record keeps its place.
 func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
 
-func (p *Partition) room(f *Fetch) bool {
+func (p *Partition) hasCapacity(f *Fetch) bool {
 	hasBudget := f.Records > 0 && f.Bytes > 0
 	return hasBudget && p.locks < p.set.LocksMax && !p.exposure.retired
 }
@@ -167,7 +167,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		l := labelsOf(r, p.Topic)
 		mine := p.filterOf(f).Matches(l.subject, r.Headers)
 		key, ok := p.admits(now, r, l, mine)
-		if !ok || p.shelve(r, key) {
+		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
 		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
@@ -238,7 +238,7 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 	if throttled || (f.Mode == Alone && f.taken > 0) {
 		return false
 	}
-	withinBudget := p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes)
+	withinBudget := p.hasCapacity(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes)
 	finishesBatch := func() bool { return !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch }
 	return withinBudget || finishesBatch()
 }

@@ -10,7 +10,7 @@ import (
 // of the entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
 // its key after the key's last entry, so saving Run.More on that entry is enough.
 //
-//  1. shelve starts or extends a backlog, instead of adding an entry.
+//  1. addToBacklog starts or extends a backlog, instead of adding an entry.
 //  2. When the key's last entry reaches the front, it becomes starved instead of free.
 //  3. reread finds the key's next records in the log, gives them entries, and frees the starved entry.
 
@@ -85,9 +85,9 @@ func (p *Partition) full() bool {
 	return len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from
 }
 
-// shelve puts a new record into its key's backlog, and reports whether it has. key is what admits has returned, or 0
-// if the record is not to begin a backlog.
-func (p *Partition) shelve(r *Record, key uint64) bool {
+// addToBacklog puts a new record into its key's backlog, and reports whether it has. key is what admits has returned,
+// or 0 if the record is not to begin a backlog.
+func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	s := &p.backlogs
 	if len(s.byKey) > 0 { // also if the group keeps no order any more, or reread would find the record again
 		if b := s.byKey[keyOf(r)]; b != nil {
@@ -173,12 +173,12 @@ func (p *Partition) insert(found []entry) {
 		last := p.at(p.lastOfKey[e.key])
 		last.behind, p.lastOfKey[e.key] = e.offset, e.offset
 		p.held = append(p.held, e.offset)
-		p.unshelve(last)
+		p.detachBacklog(last)
 	}
 }
 
-// unshelve saves that no backlog follows an entry any more, and frees the entry if it has waited for that.
-func (p *Partition) unshelve(e *entry) {
+// detachBacklog saves that no backlog follows an entry any more, and frees the entry if it has waited for that.
+func (p *Partition) detachBacklog(e *entry) {
 	p.held = append(p.held, e.offset)
 	if e.phase == starved {
 		p.place(0, e) // it has never been delivered, and so has no wait
@@ -196,7 +196,7 @@ func (p *Partition) endBacklogs() {
 		}
 		s.setStarving(b, false)
 		delete(s.byKey, key)
-		p.unshelve(p.at(p.lastOfKey[key]))
+		p.detachBacklog(p.at(p.lastOfKey[key]))
 	}
 	if len(s.byKey) == 0 {
 		s.records = 0

@@ -252,8 +252,8 @@ func (s *State) Encode() []byte {
 	return appendState(begin(), s)
 }
 
-// ParseState reads the value of StateTag. It drops the tickets of dead letters, which mean nothing in another cluster,
-// and with which a client could have a broker's batch pass for a duplicate.
+// ParseState reads the value of StateTag. It drops the batch ids of dead letters, which mean nothing in another
+// cluster, and with which a client could have a broker's batch pass for a duplicate.
 func ParseState(b []byte) (State, error) {
 	r := newReader(b)
 	in := r.state()

@@ -23,10 +23,10 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 	}
 
 	filters := []*Filter{&s.Filter}
-	if s.wishes != nil {
+	if s.receiverConfigs != nil {
 		filters = nil
-		for i := range s.wishes {
-			filters = append(filters, &s.wishes[i].Filter)
+		for i := range s.receiverConfigs {
+			filters = append(filters, &s.receiverConfigs[i].Filter)
 		}
 	}
 	if member == nil {

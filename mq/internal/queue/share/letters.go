@@ -38,10 +38,10 @@ func tally(counts []GivenUp, e *entry) []GivenUp {
 // ReasonExpired is what a log says of a record with the fate Expired.
 const ReasonExpired = "the time to live has passed"
 
-// Letters returns the next dead letters. If they have a ticket, the caller writes them as one batch and calls
+// Letters returns the next dead letters. If they have a batch id, the caller writes them as one batch and calls
 // LettersWritten. Otherwise Letters returns up to n of the oldest, and the caller calls Stamp for as many as fit into a
-// batch. Only one batch has a ticket at a time.
-func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
+// batch. Only one batch has a batch id at a time.
+func (p *Partition) Letters(n int) (out []Letter, t BatchID) {
 	offsets := p.stamped
 	if len(offsets) == 0 && p.HasLetters() {
 		offsets = p.dying[:min(n, len(p.dying))]
@@ -52,7 +52,7 @@ func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 		if e.suspect && e.fate == Exhausted {
 			l.Reason = ReasonCrashed
 		}
-		out, t = append(out, l), Ticket(e.due)
+		out, t = append(out, l), BatchID(e.due)
 	}
 	return out, t
 }
@@ -62,8 +62,8 @@ func (p *Partition) HasLetters() bool {
 	return len(p.stamped) > 0 || (len(p.dying) > 0 && p.Has(p.stampedIn))
 }
 
-// Stamp gives the first n Letters a ticket. Letters returns them again once that is saved.
-func (p *Partition) Stamp(n int, t Ticket) {
+// Stamp gives the first n Letters a batch id. Letters returns them again once that is saved.
+func (p *Partition) Stamp(n int, t BatchID) {
 	for _, offset := range p.dying[:n] {
 		e := p.at(offset)
 		p.decide(e, e.fate, int64(t))
@@ -71,7 +71,7 @@ func (p *Partition) Stamp(n int, t Ticket) {
 	p.dying, p.stampedIn = p.dying[n:], p.Confirm()
 }
 
-// LettersWritten records that the Letters with a ticket are written.
+// LettersWritten records that the Letters with a batch id are written.
 func (p *Partition) LettersWritten() {
 	for _, offset := range p.stamped {
 		p.decide(p.at(offset), Done, 0)
@@ -79,7 +79,7 @@ func (p *Partition) LettersWritten() {
 	p.stamped = nil
 }
 
-// Postpone moves the Letters with a ticket, or else the first one, to the back and drops their ticket, so that an
+// Postpone moves the Letters with a batch id, or else the first one, to the back and drops their batch id, so that an
 // unwritable letter blocks no others.
 func (p *Partition) Postpone() {
 	if len(p.stamped) == 0 {

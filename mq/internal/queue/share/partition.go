@@ -41,16 +41,16 @@ type entry struct {
 	key    uint64
 	behind int64 // the next entry of the same key, 0 if there is none
 	holder Holder
-	// shunned has a bit for each filter that is known to exclude the record. See selection.
-	shunned uint64
-	cohort  int32 // how many records were first delivered together with it
-	count   int16 // deliveries that have ended
-	phase   phase
-	fate    Fate
-	doom    Fate // the fate that it gets instead of becoming free; not saved
-	mode    Mode // locked: that of its fetch
-	suspect bool
-	quiet   bool // the record is known to have HeaderQuiet; not saved
+	// excluded has a bit for each filter that is known to exclude the record. See selection.
+	excluded     uint64
+	cohort       int32 // how many records were first delivered together with it
+	count        int16 // deliveries that have ended
+	phase        phase
+	fate         Fate
+	deferredFate Fate // the fate that it gets instead of becoming free; not saved
+	mode         Mode // locked: that of its fetch
+	suspect      bool
+	quiet        bool // the record is known to have HeaderQuiet; not saved
 	// unjudged is the fate that is being saved, if it gives the record up without a member's verdict.
 	unjudged Fate
 }
@@ -70,9 +70,9 @@ type Partition struct {
 	entries     []entry
 	gone, locks int
 	free        []int64          // offsets of the free entries, ascending
-	dying       []int64          // offsets of the dying entries without a ticket, oldest first
-	stamped     []int64          // offsets of the dying entries with a ticket
-	stampedIn   int64            // the change that saves the last ticket
+	dying       []int64          // offsets of the dying entries without a batch id, oldest first
+	stamped     []int64          // offsets of the dying entries with a batch id
+	stampedIn   int64            // the change that saves the last batch id
 	reasons     map[int64]string // the members' reasons for dying records
 	lastOfKey   map[uint64]int64
 	backlogs    backlogs
@@ -166,8 +166,8 @@ func (p *Partition) place(now int64, e *entry) {
 		e.phase, p.stamped = dying, append(p.stamped, e.offset)
 	case e.fate != Open:
 		e.phase, p.dying = dying, append(p.dying, e.offset)
-	case e.doom != Open:
-		p.decide(e, e.doom, 0)
+	case e.deferredFate != Open:
+		p.decide(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
 	case (p.set.DurableLocks || e.suspect) && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery

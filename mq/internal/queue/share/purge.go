@@ -71,13 +71,13 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 		if e.key != 0 {
 			p.lastOfKey[e.key] = e.offset
 		}
-		if e.phase != locked && e.fate == Open && e.doom != Done {
-			p.condemn(e, Done)
+		if e.phase != locked && e.fate == Open && e.deferredFate != Done {
+			p.decideWhenFree(e, Done)
 			purged++
 		}
 	}
 
-	p.dropCondemned()
+	p.pruneFree()
 	unread, p.next, p.wanted = p.next, max(p.next, end), true
 	if p.set.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
 		p.recall = p.next

@@ -16,7 +16,7 @@ const renewalTextMax = 1024
 // Renewal asks a coordinator to extend a member's session, provided that its Agreement.Stamp still holds.
 type Renewal struct {
 	Group, Member string
-	Topic         string // that of the member's Wish
+	Topic         string // that of the member's ReceiverConfig
 	Stamp         uint64
 }
 
@@ -59,18 +59,18 @@ func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 	return now, granted
 }
 
-// Settled reports whether Update has nothing to do, however much time passes, while the attendance stays as it is.
-func (s *Settings) Settled(a Attendance) bool {
-	r, keys := s.Roster, s.Keys()
+// Settled reports whether Update has nothing to do, however much time passes, while the membership stays as it is.
+func (s *Settings) Settled(a Membership) bool {
+	r, keys := s.Registry, s.Keys()
 	if r == nil || a.Plain || a.Unknown {
 		return false
 	}
-	if r.Plain || r.Keys != keys.ID() || r.rest() != nil {
+	if r.Plain || r.Keys != keys.ID() || r.overflow() != nil {
 		return false
 	}
 
 	listed := map[uint64]bool{}
-	for _, l := range r.Wishes {
+	for _, l := range r.ReceiverConfigs {
 		listed[l.ID()] = true
 		if l.Away > 0 || l.Revoked {
 			return false
@@ -78,7 +78,7 @@ func (s *Settings) Settled(a Attendance) bool {
 	}
 
 	held := map[uint64]bool{}
-	for _, id := range a.Wishes {
+	for _, id := range a.ReceiverConfigs {
 		held[id] = true
 		if !listed[id] {
 			return false

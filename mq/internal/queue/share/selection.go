@@ -9,7 +9,7 @@ const ReasonUnwanted = "no receiver's filter matches the message any more"
 // other members again at every fetch.
 type selection struct {
 	of      uint64    // Settings.selection when filters was last emptied
-	filters []*Filter // bit i of entry.shunned stands for filters[i]
+	filters []*Filter // bit i of entry.excluded stands for filters[i]
 	used    bool
 }
 
@@ -20,8 +20,8 @@ func (s *Settings) guarantees() Guarantees {
 // longestWindow returns the longest duplicate window that any record gets.
 func (s *Settings) longestWindow() int64 {
 	window := s.DuplicateWindow
-	for i := range s.wishes {
-		window = max(window, s.wishes[i].DuplicateWindow)
+	for i := range s.receiverConfigs {
+		window = max(window, s.receiverConfigs[i].DuplicateWindow)
 	}
 	return window
 }
@@ -30,11 +30,11 @@ func (s *Settings) longestWindow() int64 {
 // away hold only for the records that wait for it.
 func (s *Settings) wants(r *Record, l labels) (g Guarantees, wanted bool) {
 	g = s.guarantees()
-	if s.wishes == nil {
+	if s.receiverConfigs == nil {
 		return g, s.Filter.Matches(l.subject, r.Headers)
 	}
-	for i := range s.wishes {
-		switch w := &s.wishes[i]; {
+	for i := range s.receiverConfigs {
+		switch w := &s.receiverConfigs[i]; {
 		case !w.Filter.Matches(l.subject, r.Headers):
 		case w.Away == 0:
 			return s.guarantees(), true
@@ -53,19 +53,20 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 	return &p.set.Filter
 }
 
-// takes reports whether a fetch may have a record that has an entry. A group without wishes judges a record only once.
+// takes reports whether a fetch may have a record that has an entry. A group without receiver configs judges a record
+// only once.
 func (p *Partition) takes(f *Fetch, r *Record, l labels) bool {
-	return (f.Filter == nil && p.set.wishes == nil) || p.filterOf(f).Matches(l.subject, r.Headers)
+	return (f.Filter == nil && p.set.receiverConfigs == nil) || p.filterOf(f).Matches(l.subject, r.Headers)
 }
 
-// bitOf returns the bit of entry.shunned for a fetch's filter.
+// bitOf returns the bit of entry.excluded for a fetch's filter.
 func (p *Partition) bitOf(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
 	if s.of != p.set.selection || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
 		s.of, s.filters, s.used, i = p.set.selection, nil, false, -1
 		for j := range p.entries {
-			p.entries[j].shunned = 0
+			p.entries[j].excluded = 0
 		}
 	}
 	if i < 0 {
@@ -74,15 +75,15 @@ func (p *Partition) bitOf(f *Fetch) uint64 {
 	return 1 << i
 }
 
-// shun notes that a fetch's filter excludes a free entry.
-func (p *Partition) shun(f *Fetch, e *entry) {
+// exclude notes that a fetch's filter excludes a free entry.
+func (p *Partition) exclude(f *Fetch, e *entry) {
 	bit := p.bitOf(f)
-	e.shunned |= bit
+	e.excluded |= bit
 	p.selection.used = true
 }
 
-// shunnedBy returns the bit of the entries that a fetch passes by, or 0.
-func (p *Partition) shunnedBy(f *Fetch) uint64 {
+// excludedBy returns the bit of the entries that a fetch passes by, or 0.
+func (p *Partition) excludedBy(f *Fetch) uint64 {
 	if !p.selection.used {
 		return 0
 	}
@@ -95,12 +96,12 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	if i == len(p.free) {
 		return 0, false
 	}
-	bit := p.shunnedBy(f)
+	bit := p.excludedBy(f)
 	if bit == 0 && !f.passes(p.at(p.free[i])) {
 		return p.free[i], true
 	}
 	for j := p.index(p.free[i]); j < len(p.entries); j++ {
-		if e := &p.entries[j]; e.phase == free && e.shunned&bit == 0 && !f.passes(e) {
+		if e := &p.entries[j]; e.phase == free && e.excluded&bit == 0 && !f.passes(e) {
 			return e.offset, true
 		}
 	}
@@ -113,7 +114,7 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 func (p *Partition) leave(f *Fetch, e *entry, r *Record, l labels) bool {
 	switch _, wanted := p.set.wants(r, l); {
 	case wanted:
-		p.shun(f, e)
+		p.exclude(f, e)
 		return true
 	case e.count > 0 || l.queue != nil:
 		p.reasons[e.offset] = ReasonUnwanted

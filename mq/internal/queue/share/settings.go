@@ -26,7 +26,7 @@ const (
 	KeyKeyPattern      = "queue.key.pattern"
 	KeyOrdered         = "queue.order.by.key"
 	KeyPaused          = "queue.paused"
-	// The group's coordinator writes these two: a JSON Roster, and its TopicsWith.
+	// The group's coordinator writes these two: a JSON Registry, and its TopicsWith.
 	KeyReceivers = "queue.receivers"
 	KeyTopics    = "queue.topics"
 )
@@ -84,17 +84,18 @@ type Settings struct {
 	Paused          bool
 	// LetterTopicGrows lets the broker raise max.message.bytes of DeadLetters for a letter that does not fit.
 	LetterTopicGrows bool
-	// Roster is nil for a group whose members have sent no Wish. Grace is how long a wish outlasts its receivers.
-	Roster *Roster
-	Grace  int64
+	// Registry is nil for a group whose members have sent no ReceiverConfig. Grace is how long a receiver config
+	// outlasts its receivers.
+	Registry *Registry
+	Grace    int64
 
 	// Backlogs reports that every broker knows Run.More. EntriesMax replaces PendingMax in tests, unless it is 0.
 	Backlogs   bool
 	EntriesMax int
 
-	// For sets these: the wishes for one topic, and their hash.
-	wishes    []Listed
-	selection uint64
+	// For sets these: the receiver configs for one topic, and their hash.
+	receiverConfigs []Listed
+	selection       uint64
 }
 
 // LetterTopics returns the dead-letter topics that a group's configuration names. It includes the one that

@@ -39,7 +39,7 @@ type Run struct {
 	First, Last int64
 	Fate        Fate
 	Count       int16  // deliveries that have ended
-	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its Ticket
+	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its BatchID
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 	Suspect     bool   // the next delivery runs alone
 	More        bool   // every later record of the key below State.Next is unfinished too, and in no Run

@@ -308,11 +308,11 @@ func codeResponse(code kerr.Code) any {
 var success any = Response{}
 
 // delete writes the tombstones of states, one write each, since one batch may not hold them all.
-func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Part) bool) {
+func (s *Store) delete(now int64, token fsm.Token, group string, selected func(Part) bool) {
 	var last *fsm.Flight
 	failed := kerr.None
 	for _, part := range s.parts(group) {
-		if !doomed(part) {
+		if !selected(part) {
 			continue
 		}
 		k := s.groups[group][part]

@@ -134,9 +134,9 @@ func (x *exposure) promise(next int64) int64 {
 	return x.window
 }
 
-// Rest closes the window when a receiver has left, so that the next leader suspects only what is locked. It returns the
-// change that saves this, or 0.
-func (p *Partition) Rest() (change int64) {
+// CloseWindow closes the window when a receiver has left, so that the next leader suspects only what is locked. It
+// returns the change that saves this, or 0.
+func (p *Partition) CloseWindow() (change int64) {
 	x := &p.exposure
 	x.window, x.demand = 0, 0
 	if x.saved.window+x.sent.window == 0 {
@@ -148,7 +148,7 @@ func (p *Partition) Rest() (change int64) {
 // Retire ends deliveries because the broker stops or no longer leads. The records in flight are not to blame for that.
 // It returns the change that saves this, or 0.
 func (p *Partition) Retire() (change int64) {
-	p.exposure.retired, change = true, p.Rest()
+	p.exposure.retired, change = true, p.CloseWindow()
 	for i := range p.entries {
 		if e := &p.entries[i]; e.phase == locked && e.mode != Plain {
 			p.held, change = append(p.held, e.offset), p.Confirm()

@@ -66,9 +66,9 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		key, ok := p.admits(now, r, l, false)
 		e := entry{offset: r.Offset, key: key, cohort: 1, quiet: l.quiet}
 		if now-p.ExpiryLag > l.expiresAt(&r.Record) {
-			e.doom, key = Expired, 0 // in a backlog it would wait for a fetch
+			e.deferredFate, key = Expired, 0 // in a backlog it would wait for a fetch
 		}
-		if !ok || p.shelve(r, key) {
+		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
 		if e, first := p.add(e); first {
@@ -91,22 +91,22 @@ func (p *Partition) NoteQuiet(offset int64) {
 func (p *Partition) Expire(offsets []int64) {
 	for _, offset := range offsets {
 		if i := p.index(offset); i < len(p.entries) && p.entries[i].offset == offset {
-			p.condemn(&p.entries[i], Expired)
+			p.decideWhenFree(&p.entries[i], Expired)
 		}
 	}
-	p.dropCondemned()
+	p.pruneFree()
 }
 
 // Removed finishes the records below the start of the log, and returns how many of those offsets were unfinished. It
 // does not count a locked record, whose member may still handle it.
 func (p *Partition) Removed(logStart int64) (lost int64) {
 	for i := range p.entries[:p.index(logStart)] {
-		if e := &p.entries[i]; e.phase != locked && e.fate == Open && e.doom != Done {
-			p.condemn(e, Done)
+		if e := &p.entries[i]; e.phase != locked && e.fate == Open && e.deferredFate != Done {
+			p.decideWhenFree(e, Done)
 			lost++
 		}
 	}
-	p.dropCondemned()
+	p.pruneFree()
 	lost += p.trimBacklogs(logStart)
 	if p.next < logStart {
 		lost, p.next, p.wanted = lost+logStart-p.next, logStart, true
@@ -116,16 +116,16 @@ func (p *Partition) Removed(logStart int64) (lost int64) {
 	return lost
 }
 
-// condemn gives an open entry a fate, now or when it would next be free. The caller calls dropCondemned afterwards.
-func (p *Partition) condemn(e *entry, fate Fate) {
+// decideWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
+func (p *Partition) decideWhenFree(e *entry, fate Fate) {
 	if e.phase == free || e.phase == waiting {
 		p.decide(e, fate, 0)
 	} else {
-		e.doom = fate
+		e.deferredFate = fate
 	}
 }
 
-func (p *Partition) dropCondemned() {
+func (p *Partition) pruneFree() {
 	p.free = slices.DeleteFunc(p.free, func(offset int64) bool { return p.at(offset).phase != free })
 }
 
@@ -146,23 +146,23 @@ func DeletesFinished(config map[string]string) bool {
 	return strings.EqualFold(strings.TrimSpace(config[KeyDeleteFinished]), "true")
 }
 
-// SurveyTag is the tagged field of WriteShareGroupState in which a leader sends a JSON Survey to every broker.
-const SurveyTag = 10_021
+// NeedsQueryTag is the tagged field of WriteShareGroupState in which a leader sends a JSON NeedsQuery to every broker.
+const NeedsQueryTag = 10_021
 
-// Survey asks a broker which records and ids of some topics its groups and delayed messages still need.
-type Survey struct {
+// NeedsQuery asks a broker which records and ids of some topics its groups and delayed messages still need.
+type NeedsQuery struct {
 	// Positions lists the topics whose group positions the sender asks for. Delays lists those whose delayed messages
 	// it asks for.
 	Positions []string `json:"positions,omitempty"`
 	Delays    []string `json:"delays,omitempty"`
-	// Except names a queue whose own positions do not count. The survey then asks only whether the topics are used at
+	// Except names a queue whose own positions do not count. The query then asks only whether the topics are used at
 	// all, which includes being named in another group's configuration.
 	Except []byte `json:"except,omitempty"`
 }
 
-// Needs is the response to a Survey.
+// Needs is the response to a NeedsQuery.
 type Needs struct {
-	// Covered lists the partitions of each internal topic for which the broker has answered.
+	// Covered lists the partitions of each internal topic for which the broker has responded.
 	Covered map[string][]int32 `json:"covered"`
 	// Offsets has, by topic and partition, the first offset that a group still needs.
 	Offsets map[string]map[int32]int64 `json:"offsets"`

@@ -34,7 +34,7 @@ type delayed struct {
 	arrivals int
 	// uncommitted is set while its transaction is open, and for good if that is aborted.
 	uncommitted bool
-	// These are set once a strike for it is in the log.
+	// These are set once a cancellation for it is in the log.
 	cancelled, hidden bool
 }
 
@@ -99,7 +99,7 @@ func (d *delays) adopt() {
 		m := d.messages[string(r.Key)]
 		return m != nil && m.uncommitted
 	})
-	if out := d.s.Strikes.Uncancelled(d.staging.Adopt(nil, g)); len(out) > 0 {
+	if out := d.s.Cancellations.Uncancelled(d.staging.Adopt(nil, g)); len(out) > 0 {
 		d.outbox.Add(d.clock(), out, nil)
 		d.e.Mark("adopted")
 	}
@@ -108,12 +108,12 @@ func (d *delays) adopt() {
 // load is a new leader. The log is trimmed as far as it may be.
 func (d *delays) load() {
 	var last delay.Plan
-	var strikes delay.Strikes
+	var cancellations delay.Cancellations
 	for i := range d.log {
 		if p, ok := delay.PlanOf(&d.log[i].Record); ok {
 			last = p
-		} else if strike, ok := delay.StrikeOf(&d.log[i].Record); ok {
-			strikes.Add(&strike)
+		} else if cancellation, ok := delay.CancellationOf(&d.log[i].Record); ok {
+			cancellations.Add(&cancellation)
 		}
 	}
 	whole := &share.Page{To: int64(len(d.log)), Records: d.log}
@@ -127,8 +127,8 @@ func (d *delays) load() {
 	if last.At > 0 {
 		d.e.Mark("round resumed")
 	}
-	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
-	d.s.Strikes, d.levels = strikes, delay.Levels{}
+	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstBatchID(d.r.Uint64()), last.Pending), false
+	d.s.Cancellations, d.levels = cancellations, delay.Levels{}
 }
 
 // step does one thing that a mover does, and may be its last.
@@ -167,7 +167,7 @@ func (d *delays) step() {
 			d.s.Redate()
 		}
 		d.s.Check(d.clock())
-		d.strike()
+		d.cancelSome()
 		d.adopt()
 		d.inRound = d.s.Begin(d.clock())
 	}
@@ -187,7 +187,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 		return []delay.Outcome{delay.Away, delay.Refused}[d.r.IntN(2)]
 	}
 	if s.Topic == "" {
-		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
+		return d.own.send(d.world, s.BatchID.Spec(0), len(records), func() {
 			for _, r := range records {
 				d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...)
 				if s.NotBefore == 0 {
@@ -196,11 +196,11 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 			}
 		})
 	}
-	return d.orders.send(d.world, s.Ticket.Spec(s.Partition), len(records), func() {
+	return d.orders.send(d.world, s.BatchID.Spec(s.Partition), len(records), func() {
 		for _, r := range records {
 			m := d.messages[string(r.Key)]
 			m.arrivals++
-			d.checkStruck(m, &r)
+			d.checkCancelled(m, &r)
 			d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
 			d.want(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
 			d.want(m.arrivals == 1, "message %s arrives twice", r.Key)

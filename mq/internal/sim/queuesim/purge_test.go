@@ -22,8 +22,8 @@ type purges struct {
 
 type purgeFact struct {
 	accepted bool
-	// doomed is set when a purge has found the record unlocked, and purged when that purge was saved.
-	doomed, purged bool
+	// selected is set when a purge has found the record unlocked, and purged when that purge was saved.
+	selected, purged bool
 }
 
 func newPurges(w *world) *purges {
@@ -120,12 +120,12 @@ func (u *purges) purge() {
 	if l.p == nil || u.calm {
 		return
 	}
-	var doomed []int
+	var selected []int
 	for offset := range u.facts {
 		if l.locks[int64(offset)] != nil {
 			u.e.Mark("purge spared")
 		} else {
-			u.facts[offset].doomed, doomed = true, append(doomed, offset)
+			u.facts[offset].selected, selected = true, append(selected, offset)
 		}
 	}
 	before := l.p.Tally(u.now(), 0)
@@ -139,7 +139,7 @@ func (u *purges) purge() {
 	confirm(func() {
 		confirm(func() {
 			u.e.Mark("purged")
-			for _, offset := range doomed {
+			for _, offset := range selected {
 				u.facts[offset].purged = true
 			}
 		})
@@ -148,12 +148,13 @@ func (u *purges) purge() {
 
 func (u *purges) final() {
 	for offset, f := range u.facts {
-		u.want(f.accepted || f.doomed, "offset %d was neither handled nor purged", offset)
+		u.want(f.accepted || f.selected, "offset %d was neither handled nor purged", offset)
 	}
 }
 
-// strike now and then cancels or hides messages. It asks for any in the log, as an administrator with an old list does.
-func (d *delays) strike() {
+// cancelSome now and then cancels or hides messages. It asks for any in the log, as an administrator with an old list
+// does.
+func (d *delays) cancelSome() {
 	if !d.mishap(0.05) || len(d.log) == 0 {
 		return
 	}
@@ -163,15 +164,15 @@ func (d *delays) strike() {
 			asked = append(asked, e)
 		}
 	}
-	strike := d.s.Prepare(&d.staging, []string{"", group}[d.r.IntN(2)], asked)
-	key, value := strike.Encode()
+	cancellation := d.s.Prepare(&d.staging, []string{"", group}[d.r.IntN(2)], asked)
+	key, value := cancellation.Encode()
 	d.log.add(d.clock(), key, value)
-	d.s.Cancel(strike)
-	for _, offset := range strike.Offsets {
+	d.s.Cancel(cancellation)
+	for _, offset := range cancellation.Offsets {
 		m := d.messages[string(d.log[offset].Key)]
-		d.want(m.arrivals == 0, "message %s is struck after it has arrived", d.log[offset].Key)
-		m.hidden = m.hidden || strike.Queue != ""
-		if strike.Queue == "" {
+		d.want(m.arrivals == 0, "message %s is cancelled after it has arrived", d.log[offset].Key)
+		m.hidden = m.hidden || cancellation.Queue != ""
+		if cancellation.Queue == "" {
 			m.cancelled = true
 			d.e.Mark("cancelled")
 		}
@@ -185,14 +186,14 @@ func (d *delays) skipHeaders(r *share.Record) (headers []string) {
 			headers = append(headers, string(k), string(v))
 		}
 	}
-	for _, h := range d.s.Strikes.Headers(r.Offset, []byte(topicName)) {
+	for _, h := range d.s.Cancellations.Headers(r.Offset, []byte(topicName)) {
 		headers = append(headers, h.Key, string(h.Value))
 	}
 	return headers
 }
 
-// checkStruck checks a message that arrives in its topic.
-func (d *delays) checkStruck(m *delayed, r *share.Record) {
+// checkCancelled checks a message that arrives in its topic.
+func (d *delays) checkCancelled(m *delayed, r *share.Record) {
 	var arrived topic
 	var all share.Settings
 	arrived.add(0, nil, nil, d.skipHeaders(r)...)

@@ -57,14 +57,14 @@ type fact struct {
 
 // leader is a share.Partition, and the locks that it should have.
 type leader struct {
-	epoch  int32
-	owner  uint64
-	ticket share.Ticket
-	p      *share.Partition
-	change *share.Call
-	askAt  int64
-	locks  map[int64]*held
-	saved  map[int64][]func()
+	epoch   int32
+	owner   uint64
+	batchID share.BatchID
+	p       *share.Partition
+	change  *share.Call
+	askAt   int64
+	locks   map[int64]*held
+	saved   map[int64][]func()
 	// requeuedIn is the change that saves the last release without a wait.
 	requeuedIn int64
 	// innocent has the records that were in flight, and not alone, when the leader retired. It is nil until then.
@@ -112,12 +112,12 @@ func newQueue(w *world, receive func(func())) *queue {
 // disagree gives member 1 a filter of its own. It alone asks for the guarantees, which hold for all.
 func (q *queue) disagree() {
 	s := q.set
-	odd := share.Wish{
+	odd := share.ReceiverConfig{
 		Topic: "orders", Filter: share.Filter{Subjects: []string{"returns"}},
 		Guarantees: share.Guarantees{Ordered: s.Ordered, DurableLocks: s.DurableLocks, DuplicateWindow: s.DuplicateWindow, FixedWindow: s.FixedWindow},
 	}
 	s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow = false, false, 0, false
-	s.Roster = &share.Roster{Wishes: []share.Listed{{Wish: odd}}, Plain: true}
+	s.Registry = &share.Registry{ReceiverConfigs: []share.Listed{{ReceiverConfig: odd}}, Plain: true}
 	q.combined, q.filters = s.For("orders"), map[share.Holder]*share.Filter{1: &odd.Filter}
 }
 
@@ -206,7 +206,7 @@ func (q *queue) keep(l *leader) {
 
 func (q *queue) claim(l *leader) {
 	owner := q.r.Uint64()
-	l.owner, l.ticket = owner, share.FirstTicket(q.r.Uint64())
+	l.owner, l.batchID = owner, share.FirstBatchID(q.r.Uint64())
 	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Response) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
 			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, q.combined, a.State), map[int64]*held{}, map[int64][]func(){}
@@ -217,15 +217,15 @@ func (q *queue) claim(l *leader) {
 }
 
 func (q *queue) writeLetters(l *leader) {
-	letters, ticket := l.p.Letters(3)
+	letters, batchID := l.p.Letters(3)
 	switch {
 	case len(letters) == 0:
-	case ticket == 0 && q.mishap(0.5):
+	case batchID == 0 && q.mishap(0.5):
 		l.p.Postpone()
-	case ticket == 0:
-		l.p.Stamp(1+q.r.IntN(len(letters)), l.ticket)
-		l.ticket++
-	case q.dead.send(q.world, ticket.Spec(0), len(letters), func() { q.deadLettered(letters) }) == delay.Arrived:
+	case batchID == 0:
+		l.p.Stamp(1+q.r.IntN(len(letters)), l.batchID)
+		l.batchID++
+	case q.dead.send(q.world, batchID.Spec(0), len(letters), func() { q.deadLettered(letters) }) == delay.Arrived:
 		l.p.LettersWritten()
 	}
 }

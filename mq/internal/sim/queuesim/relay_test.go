@@ -16,7 +16,7 @@ import (
 type relays struct {
 	*world
 	hub       *relay.Hub
-	room      int64
+	budget    int64
 	clients   [4]client
 	questions []*question
 }
@@ -25,7 +25,7 @@ const (
 	watcher = iota // wants the subject eu
 	worker         // wants all, in a group
 
-	relayRoom = 600
+	relayBudget = 600
 )
 
 type client struct {
@@ -48,7 +48,7 @@ type question struct {
 var allRights = &relay.Rights{Subscribe: func(string) kerr.Code { return kerr.None }}
 
 func newRelays(w *world) *relays {
-	h := &relays{world: w, room: relayRoom}
+	h := &relays{world: w, budget: relayBudget}
 	h.move()
 	w.every(10*time.Millisecond, func() { h.act(&h.clients[w.r.IntN(len(h.clients))]) })
 	return h
@@ -58,10 +58,10 @@ func newRelays(w *world) *relays {
 func (h *relays) move() {
 	last := h.hub
 	h.hub = relay.NewHub(relay.Limits{BytesFree: 200, BytesMax: 500, Reserve: func(bytes int64) bool {
-		if bytes > h.room {
+		if bytes > h.budget {
 			return false
 		}
-		h.room -= bytes
+		h.budget -= bytes
 		return true
 	}})
 	for i := range h.clients {
@@ -73,7 +73,7 @@ func (h *relays) disconnect() { h.reconnect(h.hub, &h.clients[h.r.IntN(len(h.cli
 
 func (h *relays) reconnect(from *relay.Hub, c *client) {
 	if from != nil {
-		h.room += from.Leave(c.member)
+		h.budget += from.Leave(c.member)
 	}
 	*c = client{member: h.hub.Join(h.r.Uint64())}
 }
@@ -126,7 +126,7 @@ func (h *relays) request(c *client, op relay.Op) {
 func (h *relays) read(c *client) {
 	mail, reserved := h.hub.Take(c.member)
 	h.want(len(mail) <= 550, "%d bytes wait for a client", len(mail))
-	h.room, c.woken, mail = h.room+reserved, false, slices.Clone(mail)
+	h.budget, c.woken, mail = h.budget+reserved, false, slices.Clone(mail)
 	for op, ok := mail.Next(); ok; op, ok = mail.Next() {
 		n, _ := binary.Uvarint(relay.Decode(op.Body).Value)
 		switch op.Kind {
@@ -177,6 +177,6 @@ func (h *relays) final() {
 		}
 		h.want(q.answers == want || (q.answers < want && !q.calm), "question %d: %+v", n, q)
 	}
-	h.want(h.room == relayRoom, "%d bytes stay reserved", relayRoom-h.room)
+	h.want(h.budget == relayBudget, "%d bytes stay reserved", relayBudget-h.budget)
 	h.e.Count("questions", uint64(len(h.questions)))
 }

@@ -143,21 +143,21 @@ func TestRuleSlowHandlersFetchNothingAhead(t *testing.T) {
 	}
 }
 
-func TestRuleAFullRosterHonorsEveryWish(t *testing.T) {
-	set, a, log := share.Settings{Grace: grace}, share.Attendance{}, topic{}
-	var wishes []*share.Wish
+func TestRuleAFullRegistryHonorsEveryReceiverConfig(t *testing.T) {
+	set, a, log := share.Settings{Grace: grace}, share.Membership{}, topic{}
+	var receiverConfigs []*share.ReceiverConfig
 	for i := range 24 {
-		w := &share.Wish{Topic: fmt.Sprint("t", i%8), Filter: share.Filter{Subjects: []string{fmt.Sprint("s", i), strings.Repeat("x", 2000)}}}
-		w.Ordered, wishes = i == 20, append(wishes, w)
-		a.Wishes = append(a.Wishes, w.ID())
+		w := &share.ReceiverConfig{Topic: fmt.Sprint("t", i%8), Filter: share.Filter{Subjects: []string{fmt.Sprint("s", i), strings.Repeat("x", 2000)}}}
+		w.Ordered, receiverConfigs = i == 20, append(receiverConfigs, w)
+		a.ReceiverConfigs = append(a.ReceiverConfigs, w.ID())
 		log.add(0, nil, nil, share.HeaderSubject, w.Filter.Subjects[0])
 		next, keys, _ := set.Update(1000, w, a)
 		var err error
-		set.Roster, err = share.ParseRoster(share.JSON(next))
+		set.Registry, err = share.ParseRegistry(share.JSON(next))
 		require.NoError(t, err)
 		set.Filter, set.Ordered = keys.Filter, keys.Ordered
 	}
-	for i, w := range wishes {
+	for i, w := range receiverConfigs {
 		of := set.For(w.Topic)
 		require.True(t, set.Honors(w) && of.Takes(group, w.Topic, &log[i]) && (of.Ordered || !w.Ordered), i)
 	}

@@ -28,11 +28,11 @@ func TestSim(t *testing.T) {
 		Package: "./mq/internal/sim/queuesim", Name: "TestSim", Seeds: seeds, RequiredSeeds: 40, Run: run,
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
-			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
+			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"purged", "purge spared", "cancelled", "hidden",
 			"alone", "alone after a leader", "retired", "backlog",
-			"for one member", "wish waits", "wish lapsed", "keys restored", "skewed", "window not extended", "swept",
+			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
 }
@@ -68,7 +68,7 @@ func run(e *sim.Engine) error {
 			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
-		q, d, r := newQueue(w, nil), newDelays(w), newRoster(w)
+		q, d, r := newQueue(w, nil), newDelays(w), newRegistry(w)
 		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
 			fault("coordinator", 3*time.Second, r.move),
 			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
@@ -169,11 +169,11 @@ func (p producers) send(w *world, spec batch.Spec, records int, appended func())
 			p[spec.ProducerID] = lastBatch{spec.ProducerEpoch, records}
 			appended()
 		case last.epoch > spec.ProducerEpoch:
-			w.e.Mark("ticket fenced")
+			w.e.Mark("batch id fenced")
 			return delay.Fenced
 		default:
-			w.want(last.records == records, "a ticket has %d records, and then %d", last.records, records)
-			w.e.Mark("ticket repeated")
+			w.want(last.records == records, "a batch id has %d records, and then %d", last.records, records)
+			w.e.Mark("batch id repeated")
 		}
 		return delay.Arrived
 	}

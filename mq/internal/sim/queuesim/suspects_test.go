@@ -61,7 +61,7 @@ func (q *queue) expireLocks(l *leader) {
 // leave ends a member's session.
 func (q *queue) leave(l *leader, h share.Holder, closed bool) {
 	l.p.Leave(h, closed)
-	l.p.Rest()
+	l.p.CloseWindow()
 	for offset, k := range l.locks {
 		switch {
 		case k.holder != h || k.cut || (!closed && q.set.DurableLocks):

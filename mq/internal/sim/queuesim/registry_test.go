@@ -8,14 +8,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// grace is the period of grace. The roster's clock runs speed times as fast as the world's.
+// grace is the period of grace. The registry's clock runs speed times as fast as the world's.
 const (
 	grace = 60_000
 	speed = 100
 )
 
-// roster is a coordinator, and receivers that come and go. Receiver 0 is plain: it overwrites the keys before it joins.
-type roster struct {
+// registry is a coordinator, and receivers that come and go. Receiver 0 is plain: it overwrites the keys before it
+// joins.
+type registry struct {
 	*world
 	set       share.Settings
 	receivers []*receiver
@@ -23,17 +24,17 @@ type roster struct {
 }
 
 type receiver struct {
-	wish           share.Wish
+	receiverConfig share.ReceiverConfig
 	running, heard bool
-	joined         bool  // it has a wish that the roster has to keep
+	joined         bool  // it has a receiver config that the registry has to keep
 	since          int64 // when this coordinator first heard of it
 	missed         int64 // for how long others have run without it
 }
 
-func newRoster(w *world) *roster {
-	r := &roster{world: w, set: share.Settings{Grace: grace}}
+func newRegistry(w *world) *registry {
+	r := &registry{world: w, set: share.Settings{Grace: grace}}
 	for _, subject := range []string{"old", "mail", "sms", "fax"} {
-		r.receivers = append(r.receivers, &receiver{wish: share.Wish{
+		r.receivers = append(r.receivers, &receiver{receiverConfig: share.ReceiverConfig{
 			Topic: "orders", Filter: share.Filter{Subjects: []string{subject}},
 			Guarantees: share.Guarantees{Ordered: sim.Chance(w.r, 0.4), DurableLocks: sim.Chance(w.r, 0.4), DuplicateWindow: w.r.Int64N(3)},
 		}})
@@ -52,19 +53,19 @@ func newRoster(w *world) *roster {
 	return r
 }
 
-// move gives the group to a new coordinator, which knows the members but not their wishes.
-func (r *roster) move() {
+// move gives the group to a new coordinator, which knows the members but not their receiver configs.
+func (r *registry) move() {
 	for _, m := range r.receivers {
 		m.heard = false
 	}
 }
 
-func (r *roster) setKeys(keys share.Wish) {
+func (r *registry) setKeys(keys share.ReceiverConfig) {
 	r.set.Filter, r.set.Ordered, r.set.DurableLocks, r.set.DuplicateWindow = keys.Filter, keys.Ordered, keys.DurableLocks, keys.DuplicateWindow
 }
 
 // elapse returns the time, and counts it against the receivers that are missing while others run.
-func (r *roster) elapse() int64 {
+func (r *registry) elapse() int64 {
 	now := r.now() * speed
 	busy := slices.ContainsFunc(r.receivers, func(m *receiver) bool { return m.running })
 	for _, m := range r.receivers {
@@ -78,21 +79,21 @@ func (r *roster) elapse() int64 {
 	return now
 }
 
-func (r *roster) toggle(i int) {
+func (r *registry) toggle(i int) {
 	r.elapse()
 	m := r.receivers[i]
 	if m.running, m.heard, m.joined = !m.running, false, true; i == 0 && m.running {
-		r.setKeys(m.wish)
+		r.setKeys(m.receiverConfig)
 	}
 	r.heartbeat(i)
 }
 
-func (r *roster) heartbeat(i int) {
+func (r *registry) heartbeat(i int) {
 	now, m := r.elapse(), r.receivers[i]
 	if !m.heard {
 		m.heard, m.since = true, now
 	}
-	a := share.Attendance{Since: m.since}
+	a := share.Membership{Since: m.since}
 	for j, other := range r.receivers {
 		switch {
 		case !other.running:
@@ -101,21 +102,21 @@ func (r *roster) heartbeat(i int) {
 		case j == 0:
 			a.Plain = true
 		default:
-			a.Wishes = append(a.Wishes, other.wish.ID())
+			a.ReceiverConfigs = append(a.ReceiverConfigs, other.receiverConfig.ID())
 		}
 	}
-	var own *share.Wish
+	var own *share.ReceiverConfig
 	if i > 0 && m.running {
-		own = &m.wish
+		own = &m.receiverConfig
 	}
-	wasPlain := r.set.Roster != nil && r.set.Roster.Plain
+	wasPlain := r.set.Registry != nil && r.set.Registry.Plain
 	next, keys, lapsed := r.set.Update(now, own, a)
 	var err error
-	r.set.Roster, err = share.ParseRoster(share.JSON(next))
-	r.want(err == nil, "a roster cannot be read: %v", err)
+	r.set.Registry, err = share.ParseRegistry(share.JSON(next))
+	r.want(err == nil, "a registry cannot be read: %v", err)
 	r.setKeys(keys)
 	if len(lapsed) > 0 {
-		r.e.Mark("wish lapsed")
+		r.e.Mark("receiver config lapsed")
 	}
 	if wasPlain && !next.Plain {
 		r.e.Mark("keys restored")
@@ -123,23 +124,23 @@ func (r *roster) heartbeat(i int) {
 	r.check()
 }
 
-func (r *roster) check() {
+func (r *registry) check() {
 	set := r.set.For("orders")
 	for i, m := range r.receivers {
-		subject := m.wish.Filter.Subjects[0]
-		kept := (r.set.Roster.Plain && slices.Contains(r.set.Filter.Subjects, subject)) ||
-			slices.ContainsFunc(r.set.Roster.Wishes, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
+		subject := m.receiverConfig.Filter.Subjects[0]
+		kept := (r.set.Registry.Plain && slices.Contains(r.set.Filter.Subjects, subject)) ||
+			slices.ContainsFunc(r.set.Registry.ReceiverConfigs, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
 		r.want(kept || !m.joined || (!m.running && m.missed >= grace), "the filter of receiver %d has ended after %d ms", i, m.missed)
 		if !m.running && kept {
-			r.e.Mark("wish waits")
+			r.e.Mark("receiver config waits")
 		}
-		holds := (set.Ordered || !m.wish.Ordered) && (set.DurableLocks || !m.wish.DurableLocks) && set.DuplicateWindow >= m.wish.DuplicateWindow
+		holds := (set.Ordered || !m.receiverConfig.Ordered) && (set.DurableLocks || !m.receiverConfig.DurableLocks) && set.DuplicateWindow >= m.receiverConfig.DuplicateWindow
 		r.want(holds || !m.running, "a guarantee of receiver %d does not hold", i)
 	}
 }
 
 // final finds the queue as its last receiver asks.
-func (r *roster) final() {
+func (r *registry) final() {
 	keys := r.set.Keys()
-	r.want(len(r.set.Roster.Wishes) == 1 && keys.Selects(&r.receivers[1].wish), "the roster ends as %s", share.JSON(r.set.Roster))
+	r.want(len(r.set.Registry.ReceiverConfigs) == 1 && keys.Selects(&r.receivers[1].receiverConfig), "the registry ends as %s", share.JSON(r.set.Registry))
 }

@@ -7,15 +7,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// Sendings knows for each topic when the oldest waiting message with an id was sent. Queues remember their ids from
+// SendTimes knows for each topic when the oldest waiting message with an id was sent. Queues remember their ids from
 // that time on, since the message may repeat one of them.
 //
 // It rounds due times up by at most half of the delay, so a topic takes a few entries for each doubling of delays. The
 // zero value is not usable.
-type Sendings map[string]map[int64]int64 // by topic and rounded due time
+type SendTimes map[string]map[int64]int64 // by topic and rounded due time
 
 // Index takes note of the messages in a page of Topic.
-func (s Sendings) Index(page *share.Page) {
+func (s SendTimes) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
 		sent, hasID := share.SentAt(r)
@@ -39,7 +39,7 @@ func (s Sendings) Index(page *share.Page) {
 }
 
 // Delivered drops the messages that were due before a time.
-func (s Sendings) Delivered(before int64) {
+func (s SendTimes) Delivered(before int64) {
 	for topic, byDue := range s {
 		maps.DeleteFunc(byDue, func(due, _ int64) bool { return due < before })
 		if len(byDue) == 0 {
@@ -49,7 +49,7 @@ func (s Sendings) Delivered(before int64) {
 }
 
 // Oldest returns when the oldest message for a topic was sent, or now if that is earlier.
-func (s Sendings) Oldest(topic string, now int64) int64 {
+func (s SendTimes) Oldest(topic string, now int64) int64 {
 	for _, sent := range s[topic] {
 		now = min(now, sent)
 	}

@@ -17,60 +17,60 @@ import (
 )
 
 // Before a leader deletes finished records or forgets ids, it must know what other groups and delayed messages still
-// need. That knowledge is spread over the leaders of the internal topics. queryNeeds asks them all, and each says which
-// partitions its response covers. Callers act only if every partition is covered.
+// need. That knowledge is spread over the leaders of the internal topics. queryCluster asks them all, and each says
+// which partitions its response covers. Callers act only if every partition is covered.
 
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
 
-// sendings is the part of a mover's state that surveys and administrative requests use.
-type sendings struct {
-	epoch   int32
-	strikes chan *strikeCall // the sender then wakes work
-	work    *backend.Waiter
+// moverStatus is the part of a mover's state that QueryNeeds and Manage use.
+type moverStatus struct {
+	epoch         int32
+	cancellations chan *cancelCall // the sender then wakes work
+	work          *backend.Waiter
 
 	mu sync.Mutex
-	delay.Sendings
+	delay.SendTimes
 	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
 	indexed, indexedAt int64
 	delivered, pruneAt int64 // delivered is delay.DeliveredBefore; pruneAt is when publish next applies it
 }
 
-// register makes the mover visible to surveys, until unregister is called.
+// register makes the mover visible to QueryNeeds, until unregister is called.
 func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s := m.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m.sendings = &sendings{epoch: m.epoch, strikes: make(chan *strikeCall, 1), work: work, Sendings: delay.Sendings{}}
-	if last := s.mu.sendings[m.log]; last == nil || last.epoch <= m.epoch {
-		s.mu.sendings[m.log] = m.sendings
+	m.status = &moverStatus{epoch: m.epoch, cancellations: make(chan *cancelCall, 1), work: work, SendTimes: delay.SendTimes{}}
+	if last := s.mu.statuses[m.log]; last == nil || last.epoch <= m.epoch {
+		s.mu.statuses[m.log] = m.status
 	}
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.mu.sendings[m.log] == m.sendings {
-			delete(s.mu.sendings, m.log)
+		if s.mu.statuses[m.log] == m.status {
+			delete(s.mu.statuses, m.log)
 		}
 	}
 }
 
-// index passes a page of new messages to the schedule, the staging and the sendings.
+// index passes a page of new messages to the schedule, the staging and the send times.
 func (m *mover) index(page *share.Page) {
 	m.Index(page)
 	m.staging.Index(page)
-	m.sendings.mu.Lock()
-	defer m.sendings.mu.Unlock()
-	m.sendings.Index(page)
-	m.sendings.delivered = 0 // until the next publish
+	m.status.mu.Lock()
+	defer m.status.mu.Unlock()
+	m.status.Index(page)
+	m.status.delivered = 0 // until the next publish
 }
 
-// publish tells surveys that the mover has indexed what its log had at a time.
+// publish tells QueryNeeds that the mover has indexed what its log had at a time.
 func (m *mover) publish(at int64) {
-	w := m.sendings
+	w := m.status
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.indexed, w.indexedAt, w.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
-	if staged, ok := m.staging.Wants(); ok { // the sendings lack staged messages
+	if staged, ok := m.staging.Wants(); ok { // the send times lack staged messages
 		w.indexed, w.indexedAt = min(w.indexed, staged), min(at, m.staging.Since())
 	}
 	if at >= w.pruneAt { // a busy mover passes here for every message
@@ -79,8 +79,8 @@ func (m *mover) publish(at int64) {
 	}
 }
 
-// Survey implements backend.ShareStates.
-func (s *Service) Survey(q *share.Survey) *share.Needs {
+// QueryNeeds implements backend.ShareStates.
+func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	img, n := s.cfg.Cluster.Image(), share.NewNeeds()
 	names, partitions := map[zklayout.ID]string{}, map[string]int32{}
 	for _, name := range q.Positions {
@@ -90,22 +90,22 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 	}
 	if len(q.Positions) > 0 {
 		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
-		s.surveyStores(names, string(q.Except), n)
+		s.addStoreNeeds(names, string(q.Except), n)
 	}
 
 	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
-		s.surveyConfigs(img, q, n)
+		s.addConfigNeeds(img, q, n)
 	}
 	_, count, _ := img.Topic(delay.Topic)
 	if len(q.Delays) > 0 {
 		for index := range int32(count) {
-			s.surveyDelays(index, q.Delays, n)
+			s.addDelayNeeds(index, q.Delays, n)
 		}
 	}
 	return n
 }
 
-func (s *Service) surveyStores(names map[zklayout.ID]string, except string, n *share.Needs) {
+func (s *Service) addStoreNeeds(names map[zklayout.ID]string, except string, n *share.Needs) {
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
 			store.EachNeed(except, func(part share.Part, offset int64) {
@@ -120,10 +120,10 @@ func (s *Service) surveyStores(names map[zklayout.ID]string, except string, n *s
 	}
 }
 
-func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
+func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	log, code := s.cfg.Logs.Find(delay.Topic, index)
 	s.mu.Lock()
-	w := s.mu.sendings[log]
+	w := s.mu.statuses[log]
 	s.mu.Unlock()
 	if code != kerr.None || w == nil {
 		return
@@ -146,9 +146,9 @@ func (s *Service) surveyDelays(index int32, topics []string, n *share.Needs) {
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }
 
-// queryNeeds asks the leaders of the internal topics that a survey concerns. Those that do not respond leave it
+// queryCluster asks the leaders of the internal topics that a query concerns. Those that do not respond leave it
 // incomplete.
-func (s *Service) queryNeeds(img *metadata.Image, q *share.Survey) *share.Needs {
+func (s *Service) queryCluster(img *metadata.Image, q *share.NeedsQuery) *share.Needs {
 	leaders := map[int32]bool{}
 	for name, asked := range map[string][]string{backend.OffsetsTopic: q.Positions, backend.ShareTopic: q.Positions, delay.Topic: q.Delays} {
 		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {
@@ -162,35 +162,35 @@ func (s *Service) queryNeeds(img *metadata.Image, q *share.Survey) *share.Needs 
 	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 	defer cancel()
 	text, _ := json.Marshal(q) // lists of strings always encode
-	answers := make(chan *share.Needs, len(leaders))
+	responses := make(chan *share.Needs, len(leaders))
 	for broker := range leaders {
 		s.wg.Go(func() {
 			if broker == s.cfg.Self {
-				answers <- s.Survey(q)
+				responses <- s.QueryNeeds(q)
 			} else {
-				answers <- s.surveyBroker(ctx, broker, text)
+				responses <- s.queryBroker(ctx, broker, text)
 			}
 		})
 	}
 
 	all := share.NewNeeds()
 	for range leaders {
-		all.Add(<-answers)
+		all.Add(<-responses)
 	}
 	return all
 }
 
-func (s *Service) surveyBroker(ctx context.Context, broker int32, survey []byte) *share.Needs {
+func (s *Service) queryBroker(ctx context.Context, broker int32, query []byte) *share.Needs {
 	req, n := kmsg.NewPtrWriteShareGroupStateRequest(), new(share.Needs)
-	req.UnknownTags.Set(share.SurveyTag, survey)
+	req.UnknownTags.Set(share.NeedsQueryTag, query)
 	resp, err := s.cfg.Cluster.Ask(ctx, broker, req)
-	if err != nil || json.Unmarshal(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.SurveyTag), n) != nil {
+	if err != nil || json.Unmarshal(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.NeedsQueryTag), n) != nil {
 		return new(share.Needs)
 	}
 	return n
 }
 
-// complete reports whether every partition of some internal topics has answered.
+// complete reports whether every partition of some internal topics has responded.
 func complete(img *metadata.Image, n *share.Needs, topics ...string) bool {
 	for _, name := range topics {
 		if _, count, _ := img.Topic(name); len(n.Covered[name]) < count {

@@ -12,16 +12,16 @@ import (
 	"strings"
 )
 
-// WishTag is a tagged field. In a ShareGroupHeartbeat, and in the ShareFetch that opens a session, it holds a JSON
-// Wish. In the heartbeat's response it holds a JSON Agreement.
-const WishTag = 10_020
+// ReceiverConfigTag is a tagged field. In a ShareGroupHeartbeat, and in the ShareFetch that opens a session, it holds a
+// JSON ReceiverConfig. In the heartbeat's response it holds a JSON Agreement.
+const ReceiverConfigTag = 10_020
 
-// wishBytesMax bounds the text of a Wish.
-const wishBytesMax = filterBytesMax + 2<<10
+// receiverConfigBytesMax bounds the text of a ReceiverConfig.
+const receiverConfigBytesMax = filterBytesMax + 2<<10
 
-// Wish is what one receiver asks of its queue. Times are in milliseconds.
-type Wish struct {
-	// Topic is the topic of priority 0. The wish holds for the topics of all priorities.
+// ReceiverConfig is what one receiver asks of its queue. Times are in milliseconds.
+type ReceiverConfig struct {
+	// Topic is the topic of priority 0. The receiver config holds for the topics of all priorities.
 	Topic  string `json:"topic"`
 	Filter Filter `json:"filter,omitzero"`
 	Guarantees
@@ -73,10 +73,10 @@ func (s *Settings) Below(l Limits) bool {
 type Agreement struct {
 	// Limits are those of all running receivers. DeadLetters is the group's topic, or empty if none of them names it.
 	Limits
-	// Plain reports a member without a wish, which may have overwritten the limits.
+	// Plain reports a member without a receiver config, which may have overwritten the limits.
 	Plain bool `json:"plain,omitempty"`
 	// Unset reports that the settings which every receiver writes at its start have been deleted, or that a member
-	// without a wish has lowered the limits.
+	// without a receiver config has lowered the limits.
 	Unset bool `json:"unset,omitempty"`
 	// KeepsFinished reports that the topic of some priority lacks KeyDeleteFinished.
 	KeepsFinished bool `json:"keepsFinished,omitempty"`
@@ -91,8 +91,8 @@ type Agreement struct {
 	Stamp uint64 `json:"stamp,omitempty,string"`
 }
 
-// JSON encodes a Wish, an Agreement or a Roster.
-func JSON[T Wish | Agreement | Roster](v *T) string {
+// JSON encodes a ReceiverConfig, an Agreement or a Registry.
+func JSON[T ReceiverConfig | Agreement | Registry](v *T) string {
 	var b strings.Builder
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
@@ -100,22 +100,22 @@ func JSON[T Wish | Agreement | Roster](v *T) string {
 	return strings.TrimSpace(b.String())
 }
 
-// ParseWish reads the value of WishTag in a request. It ignores the fields of later releases.
-func ParseWish(b []byte) (*Wish, error) {
-	if len(b) > wishBytesMax {
-		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), wishBytesMax)
+// ParseReceiverConfig reads the value of ReceiverConfigTag in a request. It ignores the fields of later releases.
+func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
+	if len(b) > receiverConfigBytesMax {
+		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), receiverConfigBytesMax)
 	}
-	w := new(Wish)
+	w := new(ReceiverConfig)
 	if err := json.Unmarshal(b, w); err != nil {
 		return nil, err
 	}
-	if w.Topic == restTopic {
+	if w.Topic == overflowTopic {
 		return nil, fmt.Errorf("%q is not the name of a topic", w.Topic)
 	}
 	return w, w.check()
 }
 
-func (w *Wish) check() error {
+func (w *ReceiverConfig) check() error {
 	if w.Topic == "" || len(w.Topic) > 249 || strings.ContainsAny(w.Topic, ", *") {
 		return fmt.Errorf("%.100q is not the name of a topic", w.Topic)
 	}
@@ -126,16 +126,16 @@ func (w *Wish) check() error {
 	return err
 }
 
-// ID identifies a wish. It is never 0.
-func (w Wish) ID() uint64 {
+// ID identifies a receiver config. It is never 0.
+func (w ReceiverConfig) ID() uint64 {
 	w.Declares = false
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(JSON(&w)))
 	return max(h.Sum64(), 1)
 }
 
-// Selects reports whether two wishes have the same filter and guarantees.
-func (w *Wish) Selects(as *Wish) bool {
+// Selects reports whether two receiver configs have the same filter and guarantees.
+func (w *ReceiverConfig) Selects(as *ReceiverConfig) bool {
 	return w.Guarantees == as.Guarantees && w.Filter.equal(&as.Filter)
 }
 
@@ -176,12 +176,14 @@ func BaseTopic(topic string) string {
 	return base
 }
 
-// reads reports whether a topic is that of one of the wish's priorities.
-func (w *Wish) reads(topic string) bool { return w.Topic == topic || w.Topic == BaseTopic(topic) }
+// reads reports whether a topic is that of one of the receiver config's priorities.
+func (w *ReceiverConfig) reads(topic string) bool {
+	return w.Topic == topic || w.Topic == BaseTopic(topic)
+}
 
-// Keys returns the group settings that express the wish's filter and guarantees.
-func (w *Wish) Keys() map[string]string {
-	filter, _ := w.Filter.Text() // a wish is checked when it is parsed
+// Keys returns the group settings that express the receiver config's filter and guarantees.
+func (w *ReceiverConfig) Keys() map[string]string {
+	filter, _ := w.Filter.Text() // a receiver config is checked when it is parsed
 	return map[string]string{
 		KeyFilter: filter, KeyOrdered: strconv.FormatBool(w.Ordered), KeyDurableLocks: strconv.FormatBool(w.DurableLocks),
 		KeyDuplicateWindow: strconv.FormatInt(w.DuplicateWindow, 10), KeyFixedWindow: strconv.FormatBool(w.FixedWindow),
@@ -216,12 +218,12 @@ func (f *Filter) widened(g *Filter) (out Filter) {
 	return out
 }
 
-// differences names the fields of QueueConfig in which wishes differ.
-func differences(wishes []Wish) string {
+// differences names the fields of QueueConfig in which receiver configs differ.
+func differences(receiverConfigs []ReceiverConfig) string {
 	var names []string
-	var set Limits // the first value that any wish has for each
-	for i := range wishes {
-		a, b := &wishes[0], &wishes[i]
+	var set Limits // the first value that any receiver config has for each
+	for i := range receiverConfigs {
+		a, b := &receiverConfigs[0], &receiverConfigs[i]
 		set = Limits{cmp.Or(set.DeliveriesMax, b.DeliveriesMax), cmp.Or(set.LockDuration, b.LockDuration), cmp.Or(set.DeadLetters, b.DeadLetters)}
 		for name, differs := range map[string]bool{
 			"Filter": !a.Filter.equal(&b.Filter), "OrderByKey": a.Ordered != b.Ordered, "DurableLocks": a.DurableLocks != b.DurableLocks,

@@ -12,45 +12,46 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// strikeKey is the key of a Strike's record, which has no headers, so that no client can write one. Its value is
-// unsigned varints: the length of the queue's name, that name, and each offset's distance from the one after the last.
-const strikeKey = "strike.v1"
+// cancellationKey is the key of a Cancellation's record, which has no headers, so that no client can write one. Its
+// value is unsigned varints: the length of the queue's name, that name, and each offset's distance from the one after
+// the last.
+const cancellationKey = "strike.v1"
 
-// StrikeOffsetsMax bounds the offsets of a Strike, so that its record fits a batch.
-const StrikeOffsetsMax = 100_000
+// CancellationOffsetsMax bounds the offsets of a Cancellation, so that its record fits a batch.
+const CancellationOffsetsMax = 100_000
 
-// Strike cancels waiting messages, or hides them from one queue. Its record comes after those messages in the log, so
-// it is kept for as long as they are.
-type Strike struct {
+// Cancellation cancels waiting messages, or hides them from one queue. Its record comes after those messages in the
+// log, so it is kept for as long as they are.
+type Cancellation struct {
 	// Queue is empty if the messages are cancelled. Otherwise they leave with a share.HeaderSkip.
 	Queue   string
 	Offsets []int64 // ascending
 }
 
-// Encode returns the strike's record.
-func (s *Strike) Encode() (key, value []byte) {
+// Encode returns the cancellation's record.
+func (s *Cancellation) Encode() (key, value []byte) {
 	value = append(binary.AppendUvarint(nil, uint64(len(s.Queue))), s.Queue...)
 	next := int64(0)
 	for _, offset := range s.Offsets {
 		value, next = binary.AppendUvarint(value, uint64(offset-next)), offset+1
 	}
-	return []byte(strikeKey), value
+	return []byte(cancellationKey), value
 }
 
-// StrikeOf decodes a record. It returns false for any other record, and for a damaged strike.
-func StrikeOf(r *batch.Record) (s Strike, ok bool) {
-	if r.Headers.Len() > 0 || string(r.Key) != strikeKey {
-		return Strike{}, false
+// CancellationOf decodes a record. It returns false for any other record, and for a damaged cancellation.
+func CancellationOf(r *batch.Record) (s Cancellation, ok bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != cancellationKey {
+		return Cancellation{}, false
 	}
 	length, n := binary.Uvarint(r.Value)
 	if n <= 0 || length > uint64(len(r.Value)-n) {
-		return Strike{}, false
+		return Cancellation{}, false
 	}
 	b, next := r.Value[n+int(length):], int64(0)
 	for s.Queue = string(r.Value[n : n+int(length)]); len(b) > 0; b = b[n:] {
 		var distance uint64
 		if distance, n = binary.Uvarint(b); n <= 0 || distance >= uint64(math.MaxInt64-next) {
-			return Strike{}, false
+			return Cancellation{}, false
 		}
 		next += int64(distance) + 1
 		s.Offsets = append(s.Offsets, next-1)
@@ -58,15 +59,15 @@ func StrikeOf(r *batch.Record) (s Strike, ok bool) {
 	return s, true
 }
 
-// Strikes is the sum of a log's strikes. The zero value has none.
-type Strikes struct {
+// Cancellations is the sum of a log's cancellations. The zero value has none.
+type Cancellations struct {
 	cancelled map[int64]bool
 	skips     map[int64][]string
 	floor     int64
 }
 
-// Add adds a strike.
-func (k *Strikes) Add(s *Strike) {
+// Add adds a cancellation.
+func (k *Cancellations) Add(s *Cancellation) {
 	if k.cancelled == nil {
 		k.cancelled, k.skips = map[int64]bool{}, map[int64][]string{}
 	}
@@ -80,7 +81,7 @@ func (k *Strikes) Add(s *Strike) {
 }
 
 // Trim forgets the messages below the start of the log.
-func (k *Strikes) Trim(start int64) {
+func (k *Cancellations) Trim(start int64) {
 	if start <= k.floor {
 		return
 	}
@@ -92,18 +93,18 @@ func (k *Strikes) Trim(start int64) {
 	}
 }
 
-// struck reports whether a message is cancelled, or hidden from a queue.
-func (k *Strikes) struck(offset int64, queue string) bool {
+// hides reports whether a message is cancelled, or hidden from a queue.
+func (k *Cancellations) hides(offset int64, queue string) bool {
 	return k.cancelled[offset] || slices.Contains(k.skips[offset], queue)
 }
 
 // Uncancelled returns the adopted messages in out that are not cancelled.
-func (k *Strikes) Uncancelled(out []Leaving) []Leaving {
+func (k *Cancellations) Uncancelled(out []Leaving) []Leaving {
 	return slices.DeleteFunc(out, func(l Leaving) bool { return k.cancelled[l.Offset] })
 }
 
 // Headers returns the headers that a message for a topic gains when it leaves.
-func (k *Strikes) Headers(offset int64, topic []byte) (headers []batch.RecordHeader) {
+func (k *Cancellations) Headers(offset int64, topic []byte) (headers []batch.RecordHeader) {
 	for _, queue := range k.skips[offset] {
 		headers = append(headers, batch.RecordHeader{Key: share.HeaderSkip, Value: []byte(queue)})
 	}
@@ -144,40 +145,41 @@ func FirstOf(r *batch.Record) (first int64, moved bool) {
 	return r.Offset, false
 }
 
-// Prepare returns a strike of the given messages that are indexed and have not left. messages must be in offset order.
-// Between rounds, the caller appends the strike's record and then calls Cancel.
-func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Strike {
-	strike := &Strike{Queue: queue}
+// Prepare returns a cancellation of the given messages that are indexed and have not left. messages must be in offset
+// order. Between rounds, the caller appends the cancellation's record and then calls Cancel.
+func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Cancellation {
+	cancellation := &Cancellation{Queue: queue}
 	for _, m := range messages {
 		left := s.left(m.Offset, m.Due)
 		if m.Staged {
 			left = m.Offset < staging.next
 		}
 		waiting := m.Offset < s.indexed && !left
-		if waiting && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
-			strike.Offsets = append(strike.Offsets, m.Offset)
+		if waiting && !s.Cancellations.hides(m.Offset, queue) && len(cancellation.Offsets) < CancellationOffsetsMax {
+			cancellation.Offsets = append(cancellation.Offsets, m.Offset)
 		}
 	}
-	return strike
+	return cancellation
 }
 
-// Cancel applies a strike that is in the log. The spans of cancelled messages become due, so that the next round lets
-// the log shrink.
-func (s *Schedule) Cancel(strike *Strike) {
-	s.Strikes.Add(strike)
-	if strike.Queue != "" {
+// Cancel applies a cancellation that is in the log. The spans of cancelled messages become due, so that the next round
+// lets the log shrink.
+func (s *Schedule) Cancel(cancellation *Cancellation) {
+	s.Cancellations.Add(cancellation)
+	if cancellation.Queue != "" {
 		return
 	}
-	for _, offset := range strike.Offsets {
+	for _, offset := range cancellation.Offsets {
 		if i := sort.Search(len(s.spans), func(i int) bool { return s.spans[i].end > offset }); i < len(s.spans) {
 			s.spans[i].due, s.wakeAt = 0, 0
 		}
 	}
 }
 
-// Ledger follows a log's plans and strikes, for a reader other than its Schedule. The zero value has read nothing.
+// Ledger follows a log's plans and cancellations, for a reader other than its Schedule. The zero value has read
+// nothing.
 type Ledger struct {
-	Strikes
+	Cancellations
 	plan    Plan
 	pending map[int64]bool
 	adopted int64 // the staged messages below it have left
@@ -187,8 +189,8 @@ type Ledger struct {
 func (l *Ledger) Note(r *batch.Record) {
 	if plan, ok := PlanOf(r); ok {
 		l.plan, l.pending = plan, nil
-	} else if strike, ok := StrikeOf(r); ok {
-		l.Add(&strike)
+	} else if cancellation, ok := CancellationOf(r); ok {
+		l.Add(&cancellation)
 	} else if next, ok := adoptedOf(r); ok {
 		l.adopted = max(l.adopted, next)
 	}
@@ -209,5 +211,5 @@ func (l *Ledger) Waits(m Entry, queue string) bool {
 	if m.Staged {
 		left = m.Offset < l.adopted
 	}
-	return (l.pending[m.Offset] || !left) && !l.struck(m.Offset, queue)
+	return (l.pending[m.Offset] || !left) && !l.hides(m.Offset, queue)
 }
