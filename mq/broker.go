@@ -105,17 +105,18 @@ func CheckDataDir(ctx context.Context, path string, checked func(path, summary s
 	return dircheck.Check(ctx, path, checked)
 }
 
-// DataDirRepair is what RepairDataDir has found, as lines for people. A directory without Damage and Left is whole.
+// DataDirRepair is what RepairDataDir has found, as human-readable lines. The directory is intact if Damage and Left
+// are empty.
 type DataDirRepair struct {
 	Damage []string // what a repair mends
 	Lost   []string // what that costs: topics, partitions and offsets
 	Left   []string // damage that it cannot mend, with the reason
-	Aside  string   // after a repair, the directory with the original files; of several brokers, the first one's
+	Aside  string   // after a repair, the directory with the original files; with several brokers, that of the first
 }
 
 // RepairDataDir lists the damage in the DataDir of a stopped cluster, node or broker on the operating system's disk,
 // ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every whole record at its offset,
-// and gives up the others; the next start serves unless Left has a line. It fails if the directory is in use. If it is
+// and gives up the others; the next start succeeds if Left is empty. It fails if the directory is in use. If it is
 // interrupted, a second call finishes the repair. See docs/damage.md.
 func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {
 	mode := dircheck.Plan
@@ -126,7 +127,7 @@ func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, 
 	return DataDirRepair(report), err
 }
 
-// RecoverTopics is RepairDataDir with apply, and also has the next start bring back the topics whose records are on the
+// RecoverTopics is RepairDataDir with apply. It also makes the next start restore the topics whose records are on the
 // disk and which ZooKeeper has forgotten. It fails for a cluster of several brokers.
 //
 // The topics' settings and ACLs are lost. So they return with unlimited retention and, if the broker has an Authorizer,
@@ -142,9 +143,9 @@ var ErrNotServing = broker.ErrNotServing
 
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
 // broker is shutting down, is cut off from the ensemble or from other brokers, has a disk that is full, stalled or
-// failing, or has records that it cannot serve; the error then names the call or command that leads on. It does not
-// block. A call has idle disks tested in the background, at most every 5 s, so that later calls show a fault that no
-// write has met.
+// failing, or has records that it cannot serve; the error then names the call or command to use next. It does not
+// block. A call also starts a background test of idle disks, at most every 5 s, so that later calls show a fault even
+// if nothing is written.
 func (b *Broker) Health() error { return b.broker.Health() }
 
 // HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its
@@ -263,11 +264,11 @@ type BrokerStats struct {
 // DiskStats is the state of one of a broker's data directories.
 type DiskStats struct {
 	Dir string
-	// TotalBytes is the size of its volume, and FreeBytes what the broker may still use of it. Both are -1 if they are
-	// unknown, and while the disk is stalled.
+	// TotalBytes is the size of the directory's volume, and FreeBytes what the broker may still use of it. Both are -1
+	// if they are unknown, and while the disk is stalled.
 	TotalBytes, FreeBytes int64
-	// Full says that it has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms, and
-	// Failing that writes fail for another reason or that it is offline.
+	// Full says that the disk has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms,
+	// and Failing that writes fail for another reason or that it is offline.
 	Full, Stalled, Failing bool
 }
 

@@ -9,7 +9,7 @@ import (
 
 // callback tracks one of the caller's functions that runs on a goroutine of this package: OnAssigned and its siblings,
 // Assignor.Assign, or a callback of Send. Close waits for callbacks, so that none runs after it. When a callback itself
-// calls Close, that must not wait for:
+// calls Close, that Close must not wait for:
 //
 //   - the same callback: its producer or consumer finishes closing after it has returned;
 //   - another callback that is in a Close, which might be waiting for this one. The last to join such a cycle sees
@@ -50,8 +50,8 @@ func goroutineID() uint64 {
 	return id
 }
 
-// mayAwait reports whether a Close within cb may wait until others have returned. A nil cb is no callback, and may
-// wait.
+// mayAwait reports whether a Close within cb may wait until others have returned. cb is nil outside of callbacks, where
+// Close may always wait.
 func (cb *callback) mayAwait(others []*callback) bool {
 	return cb == nil || !slices.ContainsFunc(others, func(other *callback) bool { return other == cb || other.closing.Load() > 0 })
 }

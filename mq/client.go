@@ -88,8 +88,8 @@ type Client struct {
 	inboxes sync.Map
 	alerts  alerts
 	stopLog func()
-	// isolating says since when one of the client's receivers runs suspects, and handed sums their receiver.handed.
-	// See isolation.
+	// isolating is when one of the client's receivers began to run suspects, or nil. handed is the sum of
+	// receiver.handed over all receivers. See isolation.
 	isolating atomic.Pointer[time.Time]
 	handed    atomic.Int64
 	dates     *clock.Clock // dates records: a node's clock, or nil for the machine's
@@ -126,13 +126,14 @@ type clientChild interface {
 // ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) { return connect(ctx, cfg, "") }
 
-// connect is Connect for a client that ends with the cluster or node of that token, if it is not empty.
+// connect implements Connect. If lifeToken is not empty, it identifies the cluster or node with which the client ends.
 func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, error) {
 	unlogged := cfg.Logger == nil
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
+
 	tlsrenew.LogTo(cfg.TLS, cfg.Logger)
 	if cfg.SASL != nil {
 		tlsrenew.LogTo(cfg.SASL.TokenTLS, cfg.Logger)
@@ -144,6 +145,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	if unlogged {
 		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
 	}
+
 	c.warnOfUnits(reflect.ValueOf(cfg))
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -210,6 +212,7 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 			return cfg, fmt.Errorf("mq: ClientConfig.SASL: %w", err)
 		}
 	}
+
 	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
 		return cfg, err
 	}
@@ -219,6 +222,7 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 	if cfg.Network == nil {
 		cfg.Network = &tcpNetwork{}
 	}
+
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -290,6 +294,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 		c.end.again()
 		return
 	}
+
 	c.mu.closed = true
 	if c.mu.release != nil {
 		c.mu.release()

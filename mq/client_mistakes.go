@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// This file has the warnings and hints for what is valid, but seldom meant. Released programs must keep running, so
-// none of it is an error.
+// This file has the warnings and hints for settings that are valid, but seldom intended. Released programs must keep
+// running, so none of them is an error.
 
 // mistake names a field whose value is doubtful, such as "QueueConfig.HandlerTimeout".
 type mistake string

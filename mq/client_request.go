@@ -178,8 +178,8 @@ func isFinal(err error) bool {
 	return ok
 }
 
-// brokerIDs returns the ids of the brokers, sorted. A broker that is not registered yet may list none. That is a
-// temporary error, or a caller that asks every broker would succeed without a response.
+// brokerIDs returns the ids of the brokers, sorted. A broker that is not registered yet may list none. brokerIDs then
+// returns a temporary error, because otherwise a caller that asks every broker would succeed without a response.
 func (c *Client) brokerIDs() ([]int32, error) {
 	ids := slices.Sorted(maps.Keys(c.cluster.View().Brokers))
 	if len(ids) == 0 {
@@ -246,7 +246,7 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 				return final(err)
 			}
 			if err != nil && transport.Temporary(err) {
-				_ = c.cluster.Refresh(ctx, tp.Topic) // the next attempt tells
+				_ = c.cluster.Refresh(ctx, tp.Topic) // the next attempt reports any error
 			}
 			return err
 		})
@@ -254,6 +254,7 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 	if err == nil {
 		return nil
 	}
+
 	if maybe {
 		err = unknownOutcome(err)
 	}
@@ -288,6 +289,7 @@ func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []
 			return false, err
 		}
 	}
+
 	view := c.cluster.View()
 	leader, _, ok := view.Leader(tp.Topic, tp.Partition)
 	if !ok {
@@ -300,6 +302,7 @@ func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []
 		}
 		return false, ErrLeaderNotAvailable
 	}
+
 	req := &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: int32(max(c.cfg.RequestTimeout.Milliseconds()/2, 1)), Topics: []kmsg.ProduceRequestTopic{{
 		Topic: tp.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: tp.Partition, Records: records}},
 	}}}
@@ -307,6 +310,7 @@ func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []
 	if err != nil {
 		return transport.WasSent(err), err
 	}
+
 	topics := resp.(*kmsg.ProduceResponse).Topics
 	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
 		return true, ErrProtocol

@@ -16,7 +16,7 @@ import (
 // ClusterConfig configures a Cluster. The zero value is a cluster of three brokers in this process, in memory, over an
 // in-memory network, on an ensemble of three servers of its own.
 type ClusterConfig struct {
-	// Brokers is how many brokers to start; their ids are 1, 2, … 0: 3.
+	// Brokers is how many brokers to start. Their ids count from 1. 0: three brokers.
 	Brokers int
 	// Servers is how many servers the cluster's own ensemble has. 0: 3. Ignored if Ensemble or Zookeeper is set.
 	Servers int
@@ -30,7 +30,7 @@ type ClusterConfig struct {
 	// is one, else one in memory. For TCP use &struct{ net.Dialer; net.ListenConfig }{}; brokers then listen on
 	// 127.0.0.1.
 	Network Network
-	// DataDir holds a directory mq-ID for each broker and those of the own ensemble. Empty: memory.
+	// DataDir holds a directory mq-ID for each broker and the directories of the cluster's own ensemble. Empty: memory.
 	DataDir string
 	// FS is the disk under DataDir. Nil: the operating system's. Ignored if DataDir is empty.
 	FS vfs.FS
@@ -50,8 +50,8 @@ type ClusterConfig struct {
 	// the brokers, and ClientConfig.Logger for clients.
 	Logger *slog.Logger
 	// MemoryBytesMax bounds the logs of all brokers together, replicas included, in a cluster without a DataDir. Beyond
-	// it producers get ErrPolicyViolation, with a text that names this field, until retention or a deletion has made
-	// room. Consumers, commits and znodes go on. 0: no bound.
+	// it producers get ErrPolicyViolation, with a text that names this field, until retention or a deletion has freed
+	// space. Consumers, commits and znodes go on. 0: no bound.
 	MemoryBytesMax int64
 }
 
@@ -120,7 +120,7 @@ func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, e
 	return connectWithin(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
 }
 
-// lifeKey is the key of a life's token.
+// lifeKey is the context key of the token that newLife stores.
 type lifeKey struct{}
 
 // newLife returns the context that a cluster or node cancels when it ends. It carries the token by which the brokers
@@ -139,6 +139,7 @@ func connectWithin(ctx, life context.Context, cfg, own ClientConfig) (*Client, e
 	if cfg.Network == nil {
 		cfg.Network = own.Network
 	}
+
 	setDefault(&cfg.Logger, own.Logger)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

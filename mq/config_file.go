@@ -108,6 +108,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	if read.KRaft() {
 		return Config{}, configErrors(&read)
 	}
+
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
 	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
 	c.Properties = read.Fill(&c, true)
@@ -153,6 +154,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	if err != nil {
 		return NodeConfig{}, err
 	}
+
 	node := NodeConfig{Logger: f.Logger}
 	first, further := &c.Listeners[0], c.Listeners[1:]
 	// The first listener's name must not change when a running cluster gets a second listener, because brokers find one
@@ -166,6 +168,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 		}
 		first.Name = ""
 	}
+
 	node.Broker = c
 	read := f.begin()
 	node.setUsers(&read)
@@ -194,6 +197,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	if err := configErrors(&read); err != nil {
 		return NodeConfig{}, err
 	}
+
 	node := NodeConfig{ID: quorum.ID, Voters: quorum.Voters, Logger: f.Logger}
 	node.Server.PeerListen, node.Server.PeerTLS = quorum.Listen, quorum.TLS
 	c := &node.Broker
@@ -206,6 +210,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	if c.ZookeeperSetACL {
 		c.setZookeeperLogin(&read)
 	}
+
 	node.setUsers(&read)
 	if err := c.validatePart(&read); err != nil {
 		return NodeConfig{}, err

@@ -107,14 +107,14 @@ func (h *hookCall) endSend(r *Record, err error) {
 
 var errNoReturn = errors.New("mq: the function has panicked or ended its goroutine")
 
-// around calls fn, and ends with its result even if it does not return.
+// around calls fn, and passes its result to the hook. If fn panics or exits its goroutine, around reports errNoReturn.
 func (h *hookCall) around(fn func() error) (err error) {
 	err = errNoReturn
 	defer func() { h.end(err) }()
 	return fn()
 }
 
-// beginSend calls OnSend, which is set.
+// beginSend calls OnSend, which must be set.
 func (c *Client) beginSend(ctx context.Context, op Operation) *hookCall {
 	op.Partition, op.Offset = -1, -1
 	h := &hookCall{op: op}
@@ -176,7 +176,7 @@ func (p *Producer) sendHooked(ctx context.Context, r *Record, done func(*Record,
 func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls hookCalls) error {
 	waits := make([]*syncWait, len(records))
 	for i, r := range records {
-		headers := r.Headers // those of a message include the hook's already
+		headers := r.Headers // a message's record already has the hook's headers
 		if op := &calls[i].op; op.Kind == OperationRecord {
 			headers = op.Headers
 		}
@@ -186,6 +186,7 @@ func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls 
 			waits[i].finish(err)
 		}
 	}
+
 	var all syncWait
 	var unknown error
 	for i, w := range waits {
@@ -215,7 +216,7 @@ func (h *hookedRequest) end(ctx context.Context, err error) {
 	h.call.end(err)
 }
 
-// beginHandle calls OnHandle, which is set.
+// beginHandle calls OnHandle, which must be set.
 func (c *Client) beginHandle(ctx context.Context, op Operation) *hookCall {
 	h := &hookCall{op: op}
 	if h.ctx, h.done = c.cfg.OnHandle(ctx, &h.op); h.ctx == nil {
@@ -314,7 +315,7 @@ func guarded[T any](ctx context.Context, c *Client, handle func(context.Context,
 // panicsKept bounds the different panics that a client remembers.
 const panicsKept = 1024
 
-// alerts is the log for what a program must hear of even if it has set no Logger.
+// alerts logs the warnings that a program must see even if it has set no Logger.
 type alerts struct {
 	*slog.Logger
 	unasked bool     // the logger is slog's default
@@ -325,8 +326,8 @@ type alerts struct {
 	panics map[uint64]bool
 }
 
-// isNews reports whether to log the panic that the calling goroutine is recovering from. A program without a Logger is
-// told of one text from one place only once, not at each redelivery.
+// isNews reports whether to log the panic that the calling goroutine is recovering from. Without a Logger, a panic with
+// the same text and stack is logged only once, not at each redelivery.
 func (a *alerts) isNews(err error) bool {
 	if !a.unasked {
 		return true

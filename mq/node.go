@@ -51,7 +51,8 @@ type NodeConfig struct {
 
 	// Broker has the broker's other settings. The node sets its id, directory, network, ensemble and logger, and the
 	// addresses of its first listener, which gets TLS unless it has its own. ZookeeperSessionTimeout is 6 s if zero. A
-	// further listener whose Address is only a port, such as ":9094", is at the node's host; it has no TLS but its own.
+	// further listener whose Address is only a port, such as ":9094", is at the node's host; it does not inherit the
+	// node's TLS.
 	//
 	// ZookeeperSetACL closes the ensemble (docs/security.md). It needs a login in Zookeeper.SASL or Zookeeper.Auth, the
 	// same on all nodes, which the node's server learns by itself. Other clients can then neither read nor change the
@@ -79,8 +80,8 @@ func (c NodeConfig) internal() broker.NodeConfig {
 // ErrNodeRemoved is the error of a node that Client.RemoveNode has taken out of its cluster.
 var ErrNodeRemoved = broker.ErrNodeRemoved
 
-// Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the node
-// does. All methods are safe for concurrent use.
+// Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the whole
+// node ends. All methods are safe for concurrent use.
 type Node struct {
 	node   *broker.Node
 	broker Broker
@@ -140,8 +141,8 @@ func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, erro
 // brokers' login. Close that client before the node.
 func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 
-// Health is nil while server and broker serve in full. Else it is what Err says, or an ErrNotServing with the reason.
-// It does not wait.
+// Health returns nil while the server and the broker serve fully. Otherwise it returns the result of Err, or an
+// ErrNotServing with the reason. It does not block.
 func (n *Node) Health() error { return n.node.Health() }
 
 // HealthDetails are those of the node's broker.

@@ -72,7 +72,9 @@ type verdict struct {
 
 // joins reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
 func (v *verdict) joins(next *verdict) bool {
-	return v.kind == share.Accept && next.kind == share.Accept && next.result == nil && v.last+1 == next.offset && v.Part == next.Part
+	bothAccept := v.kind == share.Accept && next.kind == share.Accept
+	adjacent := v.last+1 == next.offset && v.Part == next.Part
+	return bothAccept && next.result == nil && adjacent
 }
 
 func (v *verdict) finish(err error) {

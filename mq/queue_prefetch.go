@@ -411,7 +411,8 @@ func (m *shareMember) giveAllBackLocked() {
 func (r *receiver) suspiciousLocked() (next *shareSession) {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			if s.suspects && (next == nil || m.level > next.m.level || s.broker < next.broker) {
+			goesFirst := next == nil || m.level > next.m.level || s.broker < next.broker
+			if s.suspects && goesFirst {
 				next = s
 			}
 		}
@@ -427,9 +428,10 @@ func (s *shareSession) asksAloneLocked() bool {
 	allIdle := r.idle == r.pace.Handlers && r.handed == 0 && !others
 	waitedEnough := r.idle > 0 && waited >= companyWaitMax
 	quiet := allIdle || waitedEnough
-	ready := quiet && a.lease == nil && a.asked == nil
+	noSuspectRuns := a.lease == nil && a.asked == nil
 	canFetch := s.conn != nil && s.fetch == nil && !s.paused
-	return ready && canFetch && !r.stopped() && r.suspiciousLocked() == s
+	ready := quiet && noSuspectRuns && canFetch
+	return ready && !r.stopped() && r.suspiciousLocked() == s
 }
 
 // modeLocked returns the mode of the fetch that the session is about to send.

@@ -285,7 +285,8 @@ func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.open.Err() 
 // interrupted reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
 // caller's context end, or the client's producers close, a moment earlier.
 func (r *receiver) interrupted() bool {
-	return r.ctx.Err() != nil || r.caller.Err() != nil || r.q.ctx.Err() != nil || r.q.c.isClosed()
+	cancelled := r.ctx.Err() != nil || r.caller.Err() != nil || r.q.ctx.Err() != nil
+	return cancelled || r.q.c.isClosed()
 }
 
 // fail stops the receiver with an error, unless it has already stopped.

@@ -278,10 +278,11 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	var since time.Time
 	for {
 		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
+		missing := err == nil && len(resp.Topics) == 1 && Error(resp.Topics[0].ErrorCode) == ErrUnknownTopicOrPartition
 		switch {
 		case ctx.Err() != nil && !since.IsZero():
 			return oneLine(ErrUnknownTopicOrPartition, ctx.Err())
-		case err != nil || len(resp.Topics) != 1 || Error(resp.Topics[0].ErrorCode) != ErrUnknownTopicOrPartition || c.hasQueueOn(topic):
+		case !missing || c.hasQueueOn(topic):
 			return nil
 		case since.IsZero():
 			since = time.Now()

@@ -292,9 +292,10 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	mayCarry := plainFetch && (!awaited(s.verdicts) || s.promptLocked())
 	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
 	needsAck := len(s.verdicts) > 0 && !piggyback
+	mustEndFetch := func() bool { return s.fetch != nil && (moved || s.unwantedFetchLocked()) }
 	keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
 	switch {
-	case s.ack == nil && (needsAck || (s.fetch != nil && (moved || s.unwantedFetchLocked()))):
+	case s.ack == nil && (needsAck || mustEndFetch()):
 		return s.acknowledgeLocked(s.nextEpoch()), false
 	case fetch && keepsOrder: // or the fetch would overtake a release
 		return s.fetchLocked(budget, piggyback), false

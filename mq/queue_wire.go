@@ -279,7 +279,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		s.r.changed.Signal()
 	}
 	s.fetchedAloneLocked(h)
-	s.lazy = s.m.level == 0 && len(h.leases) > 0 && s.expecting.IsZero() && s.r.idle <= len(s.m.ready)
+	drained := len(h.leases) > 0 && s.expecting.IsZero()
+	s.lazy = s.m.level == 0 && drained && s.r.idle <= len(s.m.ready)
 	if len(s.r.members) > 1 && s.expecting.IsZero() {
 		s.r.changed.Broadcast()
 	}

@@ -45,8 +45,8 @@ type TLSStores struct {
 
 // Load reads the stores and returns a configuration for any listener or dialer of mq and zk. The error names the file.
 //
-// New connections, one a second at most, read the files again and use what they hold then. While a store is unreadable,
-// half written, or has a key that does not fit its certificate, its former content stays in use.
+// The files are read again for new connections, at most once a second. While a store is unreadable, half written, or
+// has a key that does not fit its certificate, its former content stays in use.
 //
 // The caller may change the result, or a Clone of it, before it is used: every setting takes effect, and renewal goes
 // on. Certificates and pools that the caller replaces or adds to are the caller's, and are not renewed.
@@ -91,25 +91,28 @@ type SASLConfig struct {
 	Mechanisms []string
 	// PlainUsers (user_NAME in sasl.jaas.config) are the passwords for PLAIN, by user.
 	PlainUsers map[string]string
-	// PlainPassword changes those passwords while the broker runs. If ok is true, its password goes before that of
+	// PlainPassword changes those passwords while the broker runs. If ok is true, its password overrides the one in
 	// PlainUsers, and an empty one withdraws the user. The broker asks at each login and every second, and closes the
-	// connections whose password is another by then. It must not block. FileConfig sets one that follows a JAAS file.
+	// connections whose password has changed. It must not block. FileConfig sets one that follows a JAAS file.
 	PlainPassword func(user string) (password string, ok bool)
-	// CheckPassword decides about the other users of PLAIN.
+	// CheckPassword checks the PLAIN logins of all other users.
 	CheckPassword func(ctx context.Context, user, password string) error
-	// SCRAMUsers are passwords for SCRAM, by user. A user of whom the cluster keeps a password has only that one.
+	// SCRAMUsers are passwords for SCRAM, by user. A password that the cluster stores for a user overrides the one
+	// here.
 	SCRAMUsers map[string]string
 	// OAuth sets up OAUTHBEARER.
 	OAuth *OAuthConfig
-	// Custom are mechanisms of the program's own, by name; they go before the built-in ones. The function is called for
-	// each login, and its result for each message of the client, until that returns a user or an error.
+	// Custom are mechanisms of the program's own, by name; they override the built-in ones. The function is called for
+	// each login, and the SASLStep that it returns is called for each message of the client, until the step returns a
+	// user or an error.
 	Custom map[string]func() SASLStep
-	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a token's ends with the token, if that is
-	// sooner. A connection that goes on without logging in again is closed. 0: as long as the connection, or the token.
+	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a login by token ends when the token expires,
+	// if that is sooner. A connection that goes on without logging in again is closed. 0: as long as the connection, or
+	// the token.
 	SessionMax time.Duration
 }
 
-// SASLStep answers one message of a client that logs in. With the last response it returns the user. The message is
+// SASLStep responds to one message of a client that logs in. With the last response it returns the user. The message is
 // valid during the call only.
 type SASLStep = func(ctx context.Context, message []byte) (answer []byte, user string, err error)
 
@@ -133,7 +136,7 @@ type OAuthConfig struct {
 	// ClockSkew (sasl.oauthbearer.clock.skew.seconds) is how far the issuer's clock may be off. 0: 30 s; negative: not
 	// at all.
 	ClockSkew time.Duration
-	// CheckToken decides in the place of all the above. A zero expiry means never.
+	// CheckToken validates tokens instead of the fields above. A zero expiry means never.
 	CheckToken func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
 	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is
 	// for tests; beyond loopback the broker warns of it at its start.
@@ -143,10 +146,10 @@ type OAuthConfig struct {
 // AuthorizerConfig (authorizer.class.name) has a broker check every request against the cluster's ACLs. A principal is
 // "User:" and the name of a SASL login, or else of a client certificate, or else ANONYMOUS.
 type AuthorizerConfig struct {
-	// SuperUsers (super.users) are principals that may do everything. The brokers' own belong here, unless an ACL
-	// allows them ACLClusterAction.
+	// SuperUsers (super.users) are principals that may do everything. The brokers' own principals belong here, unless
+	// an ACL allows them ACLClusterAction.
 	SuperUsers []string
-	// AllowEveryoneIfNoACLFound (allow.everyone.if.no.acl.found) opens the resources that no ACL is about. False: they
+	// AllowEveryoneIfNoACLFound (allow.everyone.if.no.acl.found) opens the resources that no ACL matches. False: they
 	// are for super users only.
 	AllowEveryoneIfNoACLFound bool
 }

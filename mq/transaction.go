@@ -10,6 +10,14 @@ import (
 	"time"
 )
 
+// A transaction makes records in several partitions, and consumed offsets, visible together or not at all. The commit
+// is sent only after every record and offset has been acknowledged.
+//
+//  1. begin completes the abort of the previous transaction if necessary, and makes sure of a producer id and epoch.
+//  2. The caller's function sends and consumes. The first failure rules out the commit.
+//  3. commit writes the records and offsets, and sends EndTxn. After a failure, abort ends the transaction instead.
+//  4. release tells the consumers the outcome, so that they advance or rewind.
+
 // Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function
 // returns. Its methods are safe for concurrent use.
 type Transaction struct {
@@ -17,7 +25,7 @@ type Transaction struct {
 	ctx    context.Context // ends with the transaction or the producer
 	cancel context.CancelFunc
 	unlink func() bool // detaches ctx from the producer's context
-	// implicit: partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
+	// implicit: is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	implicit bool
 	joining  chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
 	sending  sync.WaitGroup // calls of Send
@@ -28,7 +36,7 @@ type Transaction struct {
 		ended     bool                        // it accepts nothing more
 		err       error                       // why it cannot be committed
 		begun     bool                        // the coordinator may know of it
-		joined    map[*producerPartition]bool // those with records; true once added
+		joined    map[*producerPartition]bool // the partitions with records; true once the coordinator has added them
 		consumers []*Consumer                 // whose records it consumes
 		handling  *Record                     // the record that is being processed, if OnHandle has seen it
 		sent      []hookedRecord              // for OnSend, which learns the transaction's outcome
@@ -110,6 +118,7 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 		case !again:
 			return err
 		}
+
 		failures++
 		if err := p.c.sleep(ctx, p.c.backoff(failures)); err != nil {
 			return err
@@ -133,6 +142,7 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 		tx.mu.Unlock()
 		return err
 	}
+
 	for i, call := range calls {
 		tx.mu.sent = append(tx.mu.sent, hookedRecord{records[i], call})
 	}
@@ -143,6 +153,7 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 		tx.fail(errNilRecord)
 		return errNilRecord
 	}
+
 	for _, r := range records {
 		headers, partitioner := r.Headers, messagePartitioner
 		if !ofMessages {
@@ -277,7 +288,7 @@ func (tx *Transaction) failure() error {
 	return tx.mu.err
 }
 
-// end makes the transaction reject further calls, and waits for those of Send.
+// end makes the transaction reject further calls, and waits for running calls of Send.
 func (tx *Transaction) end() {
 	tx.mu.Lock()
 	tx.mu.ended = true
@@ -295,6 +306,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 		return false, &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 	}
 	defer p.txns.retire(tx)
+
 	returned := false
 	defer func() {
 		if !returned { // fn panicked or called runtime.Goexit
@@ -306,6 +318,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 			r.call.endSend(r.Record, err)
 		}
 	}()
+
 	err = fn(tx)
 	returned = true
 	tx.end()
@@ -316,6 +329,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 		}
 		return false, err
 	}
+
 	if err = tx.commit(ctx); err == nil {
 		return false, nil
 	}
@@ -332,7 +346,8 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 // transientTxnError reports whether err affects only the transaction that it failed.
 func transientTxnError(err error) bool {
 	code, ok := errors.AsType[Error](err)
-	return ok && (rebalanced(err) || sequenceError(code) || code == ErrTransactionAbortable || code == ErrInvalidTxnState)
+	abortable := code == ErrTransactionAbortable || code == ErrInvalidTxnState
+	return ok && (rebalanced(err) || sequenceError(code) || abortable)
 }
 
 // commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is
@@ -346,6 +361,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		tx.fail(tx.t.p.written(ctx))
 		wg.Wait()
 	}
+
 	if err := tx.failure(); err != nil {
 		tx.abort(ctx)
 		return err
@@ -354,11 +370,13 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		tx.release(txnCommitted)
 		return nil
 	}
+
 	maybeDone, err := tx.t.finish(ctx, true)
 	if err == nil {
 		tx.release(txnCommitted)
 		return nil
 	}
+
 	tx.t.maybeCommitted = maybeDone && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
 	switch tx.abort(ctx) {
 	case txnCommitted:

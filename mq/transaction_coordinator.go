@@ -121,6 +121,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 			return false, err
 		}
 	}
+
 	if t.fenced {
 		return false, ErrProducerFenced
 	}
@@ -128,6 +129,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	t.mu.Lock()
 	ready, renewal := t.mu.ready, t.mu.id >= 0
 	t.mu.Unlock()
@@ -230,10 +232,11 @@ func (t *transactor) finish(ctx context.Context, commit bool) (maybeDone bool, e
 	if t.implicit {
 		req.SetVersion(endTxnRaisesEpoch)
 	}
+
 	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // may be logged
+			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
 			return err
 		}
 		if r.Version >= endTxnRaisesEpoch && r.ProducerID >= 0 {
@@ -287,6 +290,7 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	if tx.haveJoined(ready) {
 		return id, epoch, nil
 	}
+
 	var fresh []*producerPartition
 	tx.mu.Lock()
 	for pp, joined := range tx.mu.joined {
@@ -298,11 +302,13 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	if len(fresh) == 0 {
 		return id, epoch, nil
 	}
+
 	if err := tx.addPartitions(id, epoch, fresh); err != nil {
 		return id, epoch, err
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+
 	for _, pp := range fresh {
 		tx.mu.joined[pp] = true
 	}
@@ -356,6 +362,7 @@ func (tx *Transaction) addPartitions(id int64, epoch int16, fresh []*producerPar
 	for _, pp := range fresh {
 		partitions = append(partitions, TopicPartition{pp.topic.name, pp.number})
 	}
+
 	for topic, numbers := range byTopic(partitions) {
 		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: numbers})
 	}

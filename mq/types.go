@@ -268,6 +268,7 @@ func DecodeBatch(b []byte, bytesMax int) (records []Record, _ error) {
 			return nil, err
 		}
 	}
+
 	r := batch.NewReader(h, section)
 	for r.Next() {
 		in := r.Record()

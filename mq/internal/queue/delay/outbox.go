@@ -186,9 +186,10 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 	for _, l := range queues {
 		for i, s := range l.pending {
 			failed := i == l.arrived
+			mustResend := l.outcome == Unknown || s.Topic == ""
 			if failed && l.outcome == Fenced {
 				o.next = o.next.Skip()
-			} else if failed && s.doubted == 0 && (l.outcome == Unknown || s.Topic == "") {
+			} else if failed && s.doubted == 0 && mustResend {
 				s.doubted = now
 			}
 			forOwnLog := s.Topic == "" && l.outcome != Fenced

@@ -106,5 +106,6 @@ type Progress struct {
 }
 
 func (p *Progress) left(offset, due int64) bool {
-	return offset < p.Floor || p.Done.has(offset, due) || (offset < p.At && p.Round.has(offset, due))
+	inRound := offset < p.At && p.Round.has(offset, due)
+	return offset < p.Floor || p.Done.has(offset, due) || inRound
 }

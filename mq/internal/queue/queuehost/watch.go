@@ -134,7 +134,8 @@ func (w *watch) check() {
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
 	due, fresh := w.due(reading)
-	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
+	lost := w.start > w.checkedStart && w.state.Start() < w.start
+	recalls := !live && w.state.Recall < w.state.Next && now >= w.recallAt
 	if live {
 		w.recallAt = now + heldMillis
 	}
