@@ -244,13 +244,9 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		s.partitionFailedLocked(part, cause)
 	}
 
-	searchedAll := len(h.failed) == 0 && !h.withheld
-	noSuspects := func() bool { return !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s }
-	ranToEnd := !call.cut || !s.r.vivarium
-	provesEmpty := func() bool { return searchedAll && noSuspects() && slices.Equal(s.wanted, s.known) && ranToEnd }
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
-	} else if provesEmpty() {
+	} else if s.provesEmptyLocked(call, h) {
 		s.emptyIn = s.turn
 		if s.r.poll.from > 0 {
 			s.r.changed.Broadcast()
@@ -291,6 +287,14 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		s.gatherLocked(time.Since(call.sent))
 	}
 	return nil
+}
+
+// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.
+func (s *shareSession) provesEmptyLocked(call *shareCall, h *fetchResult) bool {
+	searchedAll := len(h.failed) == 0 && !h.withheld && slices.Equal(s.wanted, s.known)
+	noSuspects := !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s
+	ranToEnd := !call.cut || !s.r.vivarium
+	return searchedAll && noSuspects && ranToEnd
 }
 
 // unpack reads the locked records of one partition. Batches may hold other records too.
