@@ -84,7 +84,7 @@ func (h *handshake) run() error {
 	from, err := h.guest.Origin()
 	if gateway.IsRefusedTLS(err) {
 		h.g.front.Broker.CountRefusal()
-		h.g.front.Log.Info("the TLS handshake of an AMQP client has failed", "address", from.Address, "err", err)
+		h.g.front.Log.Warn("the TLS handshake of an AMQP client has failed", "address", from.Address, "err", err)
 	}
 	if err != nil {
 		return err

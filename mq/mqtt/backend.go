@@ -102,14 +102,14 @@ func (b *backend) Open() error {
 	}
 	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
-	if err := b.store.Prepare(ctx, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {
+	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
+		return err
+	}
+	if err := b.store.Prepare(ctx, b.kafka, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {
 		return err
 	}
 	b.refreshDate(ctx)
 	if err := client.AddWatch(ctx, b.store.Path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
-		return err
-	}
-	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
 		return err
 	}
 	cluster, err := b.kafka.Cluster(ctx)

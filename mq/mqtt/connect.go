@@ -114,10 +114,10 @@ func (g *Gateway) refuse(c *conn, err error) {
 func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) {
 	from, err := guest.Origin()
 	if gateway.IsRefusedTLS(err) {
+		g.log.Warn("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
 		g.counts.refusedConnections.Add(1)
 	}
 	if err != nil {
-		g.log.Info("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
 		return nil, err
 	}
 	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}

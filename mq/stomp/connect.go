@@ -34,12 +34,11 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 	var first *frame.Frame
 	from, err := guest.Origin()
 	if gateway.IsRefusedTLS(err) {
+		g.front.Log.Warn("the TLS handshake of a STOMP client has failed", "address", from.Address, "err", err)
 		g.front.Broker.CountRefusal()
 	}
 	c.address = from.Address
-	if err != nil {
-		g.front.Log.Info("the TLS handshake of a STOMP client has failed", "address", c.address, "err", err)
-	} else {
+	if err == nil {
 		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
 		first, err = c.reader.Read()
 	}

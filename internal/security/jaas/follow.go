@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"log/slog"
 	"maps"
+	"os"
 	"sync"
 	"time"
 )
@@ -16,7 +17,13 @@ const followPeriod = time.Second
 //
 // read returns the file's present users, and is called once a second at most. If it fails, as for a half-written file,
 // the former users stay, and log gets one warning. A nil log is slog.Default.
-func Follow(loaded map[string]string, read func() (map[string]string, error), log *slog.Logger) func(user string) (password string, changed bool) {
+//
+// Follow returns nil unless path is a regular file, because a second read of a pipe would block.
+func Follow(path string, loaded map[string]string, read func() (map[string]string, error), log *slog.Logger) func(user string) (password string, changed bool) {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return nil
+	}
+
 	f := &follower{loaded: maps.Clone(loaded), read: read, log: cmp.Or(log, slog.Default())}
 	f.mu.users = f.loaded
 	return f.password

@@ -5,13 +5,14 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // The rules for the topics and groups that gateways keep for themselves: see acl.KeyPrivate.
 
 // isBarred reports whether a resource is private to gateways, and closed to the client whatever wildcards grant.
 func (a *access) isBarred(op acl.Operation, t acl.Type, name string) bool {
-	gateway, ok := acl.GatewayOf(t, name)
+	gateway, ok := acl.GatewayOf(t, share.BaseTopic(name)) // a receiver also reads the topics of further priorities
 	if !ok {
 		return false
 	}

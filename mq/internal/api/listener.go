@@ -89,6 +89,9 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 	s.mu.listeners = append(s.mu.listeners, l)
 	how.TLS = tlsrenew.Serving(how.TLS)
 	s.wg.Go(func() { s.accept(l, &how) })
+	if how.SASL != nil {
+		s.wg.Go(func() { s.watchPasswords(&how) })
+	}
 }
 
 // accept accepts connections until the listener is closed. It backs off after errors, such as a lack of descriptors.

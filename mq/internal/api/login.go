@@ -42,12 +42,27 @@ func (s *Server) refuseLogin(format string, args ...any) error {
 // RefusedLogins returns how many logins the server has refused, by SASL or by certificate.
 func (s *Server) RefusedLogins() int64 { return s.refusedLogins.Load() }
 
-// closeWithdrawn closes the connections whose passwords have been deleted or replaced since their login.
-func (s *Server) closeWithdrawn() {
+// watchPasswords calls closeWithdrawn until the server ends. The janitor does not, because it may read a slow file.
+func (s *Server) watchPasswords(l *Listener) {
+	t := s.cfg.Pace.New(janitorPeriod)
+	defer t.Stop()
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-t.C:
+			t.Again()
+			s.closeWithdrawn(l)
+		}
+	}
+}
+
+// closeWithdrawn closes a listener's connections whose passwords have been deleted or replaced since their login.
+func (s *Server) closeWithdrawn(l *Listener) {
 	var withPasswords []*conn
 	s.mu.Lock()
 	for c := range s.mu.conns {
-		if c.withdrawn.Load() != nil {
+		if c.via == l && c.withdrawn.Load() != nil {
 			withPasswords = append(withPasswords, c)
 		}
 	}

@@ -211,7 +211,6 @@ func (s *Server) janitor() {
 		}
 		now := s.ticks.Add(1)
 		s.meter.sweep()
-		s.closeWithdrawn()
 		s.mu.Lock()
 		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
 		}

@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -41,13 +43,18 @@ func (z *Znodes) ACL() []zk.ACL {
 	return z.Wanted
 }
 
+// TopicLister is the part of an mq.Client that Prepare needs.
+type TopicLister interface {
+	Topics(ctx context.Context, names ...string) ([]mq.TopicInfo, error)
+}
+
 // Prepare creates the root and the directories under it. It announces a gateway without an ACL. For another it closes
 // the znodes that it finds, unless Guard must do that later. The error is zk.ErrNoAuth if it may not.
-func (z *Znodes) Prepare(ctx context.Context, dirs ...string) error {
+func (z *Znodes) Prepare(ctx context.Context, kafka TopicLister, dirs ...string) error {
 	if err := z.Client.EnsurePath(ctx, z.Root, z.Wanted...); err != nil {
 		return z.explain(err)
 	}
-	if err := z.adopt(ctx); err != nil {
+	if err := z.adopt(ctx, kafka); err != nil {
 		return z.explain(err)
 	}
 
@@ -72,7 +79,7 @@ func (z *Znodes) explain(err error) error {
 }
 
 // adopt closes the tree, or notes that it must stay open for now.
-func (z *Znodes) adopt(ctx context.Context) error {
+func (z *Znodes) adopt(ctx context.Context, kafka TopicLister) error {
 	everybody := zk.WorldACL(zk.PermAll)
 	if len(z.Wanted) == 0 || slices.Contains(z.Wanted, everybody) {
 		return nil
@@ -82,13 +89,12 @@ func (z *Znodes) adopt(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, unguarded, err := z.Client.Children(ctx, z.Path(unguardedDir))
-	if Ignore(err, zk.ErrNoNode) != nil {
-		return err
-	}
-	if slices.Contains(list, everybody) && unguarded.Cversion > 0 { // a gateway without an ACL has used the tree
-		z.open.Store(true)
-		return nil
+	if slices.Contains(list, everybody) {
+		used, err := z.wasUsedUnguarded(ctx, kafka)
+		z.open.Store(used)
+		if used || err != nil {
+			return err
+		}
 	}
 
 	wanted, err := z.resolveWanted(ctx)
@@ -99,6 +105,21 @@ func (z *Znodes) adopt(ctx context.Context) error {
 		return nil
 	}
 	return z.closeAll(ctx, wanted)
+}
+
+// wasUsedUnguarded reports whether a gateway without an ACL has used the tree. Any client of the ensemble can imitate
+// its znodes, but not its topics.
+func (z *Znodes) wasUsedUnguarded(ctx context.Context, kafka TopicLister) (bool, error) {
+	_, unguarded, err := z.Client.Children(ctx, z.Path(unguardedDir))
+	if err != nil || unguarded.Cversion == 0 {
+		return false, Ignore(err, zk.ErrNoNode)
+	}
+
+	name := strings.TrimPrefix(z.Root, "/")
+	topics, err := kafka.Topics(ctx)
+	return slices.ContainsFunc(topics, func(t mq.TopicInfo) bool {
+		return strings.HasPrefix(t.Name, name+".") || strings.HasPrefix(t.Name, name+"-")
+	}), err
 }
 
 // resolveWanted returns the wanted ACL as the ensemble stores it, with this session's identities for the scheme auth.
@@ -172,7 +193,22 @@ func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
 		}
 		level = slices.Concat(children...)
 	}
+
+	if err := z.forgetLogins(ctx); err != nil {
+		return err
+	}
 	return z.Client.EnsurePath(ctx, mark, z.Wanted...)
+}
+
+// forgetLogins deletes the notes of PrivateTopics, which anybody may have written. Gateways note their logins again.
+func (z *Znodes) forgetLogins(ctx context.Context) error {
+	names, err := z.Children(ctx, loginsDir)
+	for _, name := range names {
+		if _, err := z.Do(ctx, zk.DeleteOp(z.Path(loginsDir, name), zk.AnyVersion)); Ignore(err, zk.ErrNoNode) != nil {
+			return err
+		}
+	}
+	return Ignore(err, zk.ErrNoNode)
 }
 
 // closeOne closes a znode and then lists its children, so that no other client can add one that the walk misses.

@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"context"
 	"log/slog"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
@@ -23,12 +25,13 @@ func TestForeignZnodesAreClosedOrRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		tree    []planted
 		refused bool
-		late    bool // the tree looks like one of gateways without an ACL
+		late    bool // gateways without an ACL have made topics
 	}{
 		"open":                {tree: []planted{{"/amqp", open}, {"/amqp/queues", open}, {"/amqp/queues/q", open}}},
 		"open below closed":   {tree: []planted{{"/amqp", ours}, {"/amqp/queues", ours}, {"/amqp/queues/q", open}}},
 		"forged mark":         {tree: []planted{{"/amqp", ours}, {"/amqp/checks", ours}, {"/amqp/checks/closed", ours}, {"/amqp/queues", open}}},
 		"forged gateway":      {tree: []planted{{"/amqp", open}, {"/amqp/unguarded", open}, {"/amqp/unguarded/x", open}}, late: true},
+		"no gateway has run":  {tree: []planted{{"/amqp", open}, {"/amqp/unguarded/x", open}}},
 		"root without admin":  {tree: []planted{{"/amqp", noAdmin}}, refused: true},
 		"leaf of another":     {tree: []planted{{"/amqp", open}, {"/amqp/queues", open}, {"/amqp/queues/q", theirs}}, refused: true},
 		"checks of another":   {tree: []planted{{"/amqp", open}, {"/amqp/unguarded/x", open}, {"/amqp/checks", theirs}}, late: true, refused: true},
@@ -38,8 +41,12 @@ func TestForeignZnodesAreClosedOrRefused(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx := t.Context()
 				app, own := plant(t, c.tree)
+				topics := topicList{{Name: "orders"}}
+				if c.late {
+					topics = topicList{{Name: "amqp.q"}}
+				}
 				z := &Znodes{Client: own, Root: "/amqp", Wanted: []zk.ACL{zk.AuthACL(zk.PermAll)}}
-				err := z.Prepare(ctx, "queues")
+				err := z.Prepare(ctx, topics, "queues")
 				if c.late {
 					require.NoError(t, err)
 					z.Guard(ctx, "AMQP", slog.New(slog.DiscardHandler), func(cause error) { err = cause })
@@ -47,7 +54,7 @@ func TestForeignZnodesAreClosedOrRefused(t *testing.T) {
 
 				if c.refused {
 					require.ErrorContains(t, err, c.tree[len(c.tree)-1].path)
-					require.ErrorIs(t, z.Prepare(ctx, "queues"), zk.ErrNoAuth, "the next attempt")
+					require.ErrorIs(t, z.Prepare(ctx, topics, "queues"), zk.ErrNoAuth, "the next attempt")
 					return
 				}
 				require.NoError(t, err)
@@ -81,4 +88,20 @@ func plant(t *testing.T, tree []planted) (app, own *zk.Client) {
 		require.NoError(t, err)
 	}
 	return app, connect("gateway")
+}
+
+type topicList []mq.TopicInfo
+
+func (l topicList) Topics(context.Context, ...string) ([]mq.TopicInfo, error) { return l, nil }
+
+func TestPlantedLoginsAreForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, own := plant(t, []planted{{"/amqp/logins/User%3Aapp", zk.DigestACL(zk.PermAll, "gateway", "secret")}})
+		z := &Znodes{Client: own, Root: "/amqp", Wanted: []zk.ACL{zk.AuthACL(zk.PermAll)}}
+		require.NoError(t, z.Prepare(t.Context(), topicList{}))
+
+		logins, err := z.Children(t.Context(), loginsDir)
+		require.NoError(t, err)
+		require.Empty(t, logins)
+	})
 }

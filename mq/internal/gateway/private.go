@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/url"
 	"slices"
@@ -62,7 +63,12 @@ func (p *PrivateTopics) Protect(ctx context.Context) error {
 		return err
 	}
 
-	if login != p.noted {
+	exempt, err := p.Znodes.Children(ctx, loginsDir)
+	if Ignore(err, zk.ErrNoNode) != nil {
+		return err
+	}
+	noteLost := login.wildcard && !slices.Contains(exempt, url.QueryEscape(login.principal))
+	if login != p.noted || noteLost {
 		if err := p.noteLogin(ctx, login); err != nil {
 			return err
 		}
@@ -145,7 +151,7 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	}
 	present := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == acl.KeyPrivate })
 	if present < 0 {
-		if complete, err := p.allHaveNoted(ctx); err != nil || !complete {
+		if err := p.checkAllHaveNoted(ctx); err != nil {
 			return err
 		}
 	}
@@ -153,6 +159,9 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	exempt, err := p.Znodes.Children(ctx, loginsDir)
 	if err != nil {
 		return err
+	}
+	if p.noted.wildcard && !slices.Contains(exempt, url.QueryEscape(p.noted.principal)) {
+		return errors.New("the znode of the gateway's login has just been deleted") // the setting would lock it out
 	}
 	wanted := acl.PrivateValue(exempt)
 	if present >= 0 && entries[present].Value == wanted {
@@ -171,12 +180,21 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	return nil
 }
 
-// allHaveNoted reports whether every running gateway has its znode in notedDir.
-func (p *PrivateTopics) allHaveNoted(ctx context.Context) (bool, error) {
+// checkAllHaveNoted returns an error unless every running gateway has its znode in notedDir.
+func (p *PrivateTopics) checkAllHaveNoted(ctx context.Context) error {
 	running, err := p.Znodes.Children(ctx, p.GatewaysDir)
 	if err != nil {
-		return false, err
+		return err
 	}
 	noted, err := p.Znodes.Children(ctx, notedDir)
-	return !slices.ContainsFunc(running, func(id string) bool { return !slices.Contains(noted, id) }), err
+	if err != nil {
+		return err
+	}
+
+	for _, id := range running {
+		if !slices.Contains(noted, id) {
+			return fmt.Errorf("they stay open until %s has noted its login, which an earlier release does not", p.Znodes.Path(p.GatewaysDir, id))
+		}
+	}
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
@@ -152,7 +153,7 @@ func (s *Server) admitSession(c *conn, reserved bool) error {
 	if limit := s.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
 		return fmt.Errorf("%w: %d", errSessionsMany, sessions)
 	}
-	if ip := remoteIP(c.net); ip == nil || ip.IsLoopback() || s.cfg.SessionRateMax < 0 {
+	if ip := remoteIP(c.net); ip == nil || loopback.IsHost(ip.String()) || s.cfg.SessionRateMax < 0 {
 		return nil
 	}
 	if !newSessions.take(s.cfg.SessionRateMax, time.Since(s.started)) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -168,7 +169,7 @@ func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
 	if reserved {
 		extra, extraOfHost = reservedMax, reservedPerHostMax
 	}
-	if ip := remoteIP(c); ip != nil && !ip.IsLoopback() {
+	if ip := remoteIP(c); ip != nil && !loopback.IsHost(ip.String()) {
 		host = ip.String()
 	}
 	d.mu.Lock()

@@ -115,7 +115,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		f.warn("%s: section %s has no %sNAME: clients cannot authenticate by SASL", f.JAASFile, section, jaasUserPrefix)
 	}
 	if len(users) > 0 && f.Server.SASLPassword == nil {
-		f.Server.SASLPassword = jaas.Follow(users, func() (map[string]string, error) { return f.rereadUsers(section) }, f.Server.Logger)
+		f.Server.SASLPassword = jaas.Follow(f.JAASFile, users, func() (map[string]string, error) { return f.rereadUsers(section) }, f.Server.Logger)
 	}
 	return users, nil
 }

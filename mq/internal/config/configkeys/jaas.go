@@ -158,7 +158,7 @@ func (l *login) users(class string, log *slog.Logger) (map[string]string, func(u
 	}
 
 	path, section := l.place.File, l.place.Key
-	return loaded, jaas.Follow(loaded, func() (map[string]string, error) {
+	return loaded, jaas.Follow(path, loaded, func() (map[string]string, error) {
 		again := &File{JAASFile: path}
 		present := again.login("", section)
 		switch {

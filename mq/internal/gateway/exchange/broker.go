@@ -275,7 +275,7 @@ func (b *backend) Open() error {
 	if b.delays.producer, err = newProducer(b.own.kafka); err != nil {
 		return err
 	}
-	if err := b.znodes.Prepare(ctx, append([]string{topology.ConnectionsDir, topology.LocksDir, topology.PasswordsDir}, catalogDirs...)...); err != nil {
+	if err := b.znodes.Prepare(ctx, b.own.kafka, append([]string{topology.ConnectionsDir, topology.LocksDir, topology.PasswordsDir}, catalogDirs...)...); err != nil {
 		return err
 	}
 	if err := b.findLogins(ctx); err != nil {

@@ -104,6 +104,12 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 				return err
 			}
 
+			if stored.Topic != topic { // a receiver also reads the topics of further priorities, which no gateway writes
+				b.br.dropped.Add(1)
+				_ = stored.Settle(cancelled, nil)
+				continue
+			}
+
 			account := b.budget.CommonAccount()
 			account.Charge(overheadBytes + len(stored.Value))
 			settle := func(verdict error) {

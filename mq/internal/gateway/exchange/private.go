@@ -12,7 +12,7 @@ import (
 )
 
 // protectTopics closes the gateways' private topics, and keeps them closed in the background. A gateway that cannot
-// close them warns and serves, unless they are closed to itself.
+// close them warns and serves, unless they are closed to itself and it needs them to reach other gateways.
 func (b *backend) protectTopics() error {
 	private := &gateway.PrivateTopics{
 		Name: b.cfg.Name, Protocol: b.cfg.Protocol, ID: b.id, GatewaysDir: topology.GatewaysDir,
@@ -30,10 +30,13 @@ func (b *backend) protectTopics() error {
 		return err
 	}
 
-	if err := protect(); errors.Is(err, gateway.ErrBarred) {
-		return err
+	err := protect()
+	if errors.Is(err, gateway.ErrBarred) {
+		if others, _ := b.znodes.Count(b.ctx, topology.GatewaysDir); others > 0 {
+			return err
+		}
 	}
-	if private.HasAuthorizer() {
+	if err != nil || private.HasAuthorizer() {
 		for _, topic := range []string{b.lettersTopic(), b.delayedTopic()} {
 			b.warn("cannot discard the records from before its first start", b.discardPlanted(topic), "topic", topic)
 		}

@@ -76,7 +76,8 @@ func TestPrivateTopicsWaitForGatewaysOfEarlierReleases(t *testing.T) {
 		_, err = earlier.Create(s.ctx, "/amqp/gateways/earlier", []byte(`{"version":1}`), zk.Ephemeral)
 		require.NoError(s, err)
 
-		s.startAs("root")
+		_, log := s.startAs("root")
+		require.Contains(s, log.String(), "earlier release")
 		require.True(s, s.reaches("earlier", "amqp--relay"))
 		require.NoError(s, earlier.Close())
 		s.eventually("the topics are closed", func() bool { return !s.reaches("earlier", "amqp--relay") })
@@ -85,13 +86,29 @@ func TestPrivateTopicsWaitForGatewaysOfEarlierReleases(t *testing.T) {
 
 func TestLettersFromBeforeTheFirstStartAreDiscarded(t *testing.T) {
 	withWildcards(t, func(s *stage) {
-		require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: "amqp--letters", Partitions: 1}))
 		producer, err := s.kafka.NewProducer(mq.ProducerConfig{})
 		require.NoError(s, err)
 		headers := []mq.Header{{Key: "__dlq.errors.group", Value: []byte("amqp.wait")}}
-		require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "amqp--letters", Headers: headers, Value: []byte("forged")}))
+		for _, topic := range []string{"amqp--letters", "amqp--letters.priority1"} {
+			require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: topic, Partitions: 1}))
+			require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: topic, Headers: headers, Value: []byte("forged")}))
+		}
 
 		g, _ := s.startAs("root")
 		g.expectDeadLetter()
+	})
+}
+
+func TestLoneGatewayWithANewWildcardLoginServes(t *testing.T) {
+	withWildcards(t, func(s *stage) {
+		first, _ := s.startAs("first")
+		first.Close()
+
+		second, log := s.startAs("second")
+		c := second.connectAs("bank", "/")
+		c.declare("pay")
+		c.send("pay", "a")
+		require.Equal(s, []string{"a"}, c.drain("pay"))
+		require.Contains(s, log.String(), "closed to this login")
 	})
 }
