@@ -38,9 +38,9 @@ func (a adminAnswer) MarshalJSON() ([]byte, error) {
 
 // adminCommand is one of the AdminServer's commands.
 type adminCommand struct {
-	names  []string // the first is the one that the answer bears
+	names  []string // the response carries the first name
 	answer func(*Server) adminAnswer
-	idle   bool // needs no server that serves
+	idle   bool // works on a server that is not serving
 	post   bool // changes something, and takes POST, too
 }
 
@@ -60,7 +60,7 @@ var adminCommands = []adminCommand{
 	{names: []string{"last_snapshot", "lsnp"}, answer: (*Server).adminLastSnapshot},
 	{names: []string{"leader", "lead"}, answer: (*Server).adminLeader},
 	{names: []string{"monitor", "mntr"}, answer: (*Server).adminMonitor},
-	{names: []string{"observer_connection_stat_reset", "orst"}, answer: func(*Server) adminAnswer { return nil }, post: true}, // nothing is kept of them
+	{names: []string{"observer_connection_stat_reset", "orst"}, answer: func(*Server) adminAnswer { return nil }, post: true}, // the server keeps no such statistics
 	{names: []string{"observers", "obsr"}, answer: (*Server).adminObservers},
 	{names: []string{"ruok"}, answer: func(*Server) adminAnswer { return nil }, idle: true},
 	{names: []string{"server_stats", "srvr"}, answer: (*Server).adminServerStats},
@@ -74,12 +74,11 @@ var adminCommands = []adminCommand{
 	{names: []string{"zabstate"}, answer: (*Server).adminZabState},
 }
 
-// AdminHandler serves the commands of ZooKeeper's AdminServer, in JSON, and a
-// list of them: mount it at /commands, with a slash behind it too. It asks for no
-// password, but for snapshot, and tells much: where it listens, and who may reach
-// it, is the caller's. The command snapshot streams what Restore takes, to who
-// shows in an Authorization header that it is the super user, or named in the ACL
-// of / with all permissions. There is no command restore: see Restore.
+// AdminHandler serves the JSON commands of ZooKeeper's AdminServer, and a list of them. Mount it at /commands and
+// /commands/. The commands reveal much and need no password, so the caller must restrict who can reach the handler.
+//
+// The exception is the command snapshot, which streams the input of Restore. Its Authorization header must identify
+// the super user, or a user to whom the ACL of / gives all permissions. There is no command restore: see Restore.
 func (s *Server) AdminHandler() http.Handler {
 	byName := make(map[string]adminCommand)
 	for _, c := range adminCommands {
@@ -131,7 +130,7 @@ func writeAdmin(w http.ResponseWriter, status int, command string, failed any, a
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = w.Write(appendJackson(nil, b)) // who went away does not read it
+	_, _ = w.Write(appendJackson(nil, b)) // fails if the client has gone
 }
 
 // appendJackson lays out compact JSON as Jackson's pretty printer does: arrays

@@ -390,20 +390,19 @@ func (s *Server) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer s.snapshotStreams.Unlock()
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // it takes the time it takes, if the host's server can say so
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // a snapshot may take long; not every HTTP server supports this
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Trailer", "last_zxid")
 	zxid, err := s.WriteSnapshot(r.Context(), w)
 	if err != nil {
 		s.log.Warn("snapshot not sent", "err", err)
-		panic(http.ErrAbortHandler) // the client must not take it for whole
+		panic(http.ErrAbortHandler) // the client must not mistake the snapshot for complete
 	}
 	w.Header().Set("last_zxid", fmt.Sprintf("0x%x", uint64(zxid)))
 }
 
-// mayTakeAll says whether a credential is the super user's, or that of somebody
-// whom the ACL of / names and gives every permission. That the world has them is
-// not enough: then anybody's name would do.
+// mayTakeAll reports whether a credential belongs to the super user, or to a user whom the ACL of / names with all
+// permissions. An entry for world does not count, because any credential would match it.
 func (s *Server) mayTakeAll(authorization string) bool {
 	scheme, credential, ok := strings.Cut(strings.TrimSpace(authorization), " ")
 	if !ok || !strings.EqualFold(scheme, "digest") || !strings.Contains(credential, ":") {

@@ -20,8 +20,8 @@ type batch struct {
 	zxid   zab.Zxid
 }
 
-// completion is a client's write whose reply stands in frames[from:to], or, with
-// done, something else that waits for its outcome.
+// completion is a client's write, whose reply is frames[from:to]. If done is set, it is another submission that
+// waits for its outcome.
 type completion struct {
 	conn     *conn
 	op       *operation

@@ -177,11 +177,14 @@ func (s *loop) mayStartOver(err error) bool {
 	return true
 }
 
+// storeInUse reports whether a write, a snapshot or a chore is in progress.
+func (s *loop) storeInUse() bool { return s.writing != nil || s.snapshotting || s.chore }
+
 // startOver sets aside the entries that the leader lacks, empties the data directory and the tree, and rejoins the
 // ensemble empty. It does nothing while a write or a snapshot is in progress.
 func (s *loop) startOver() {
 	d := s.diverged
-	if d == nil || s.writing != nil || s.snapshotting || s.chore {
+	if d == nil || s.storeInUse() {
 		return
 	}
 	s.diverged = nil
@@ -213,7 +216,8 @@ func (s *loop) startOver() {
 // nothing that a client of another ensemble may have written.
 func (s *loop) sameEnsemble(card *peerCard) bool {
 	own := &s.identity
-	return card != nil && (card.ensemble == own.id || card.movedFrom(own.id) != 0 || (!own.sure && !own.imported))
+	noClientWrites := !own.sure && !own.imported
+	return card != nil && (card.ensemble == own.id || card.movedFrom(own.id) != 0 || noClientWrites)
 }
 
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
@@ -243,8 +247,8 @@ func (s *Server) explainDamage(err error) error {
 		"vivarium repair %s lists the damage, and with -apply keeps what is whole", s.cfg.ID, err, dirs)
 }
 
-// checkRecovered decides what a directory that could be opened means for a repair. A lone server has nobody to ask, so
-// it refuses what the others would make up for, and votes with what a person has salvaged.
+// checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
+// copy from, so it refuses an incomplete history unless an operator has salvaged it.
 func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	s.damage = store.Found()
 	last := rec.Snapshot
@@ -303,9 +307,10 @@ func (s *loop) mayRepair(err error) bool {
 	return true
 }
 
-// repairIfDue does for a running server what a start does with damage. It waits until nothing else uses the store.
+// repairIfDue sets a running server's damaged history aside and restarts the protocol without data. It does nothing
+// while the store is in use.
 func (s *loop) repairIfDue(now time.Duration) {
-	if s.broken == nil || now < s.repairAt || s.writing != nil || s.snapshotting || s.chore {
+	if s.broken == nil || now < s.repairAt || s.storeInUse() {
 		return
 	}
 	s.repairing.Store(true)
@@ -364,12 +369,13 @@ type mend struct {
 // its vote, since it has forgotten nothing. After a failure the next scrub finds the damage again.
 func (s *loop) mendIfDue() {
 	m := s.mend
+	untrusted := s.poll.disputed || s.role.State == zab.Failed
 	switch {
-	case m == nil && (len(s.damage) == 0 || s.snapshotting || s.poll.disputed || s.role.State == zab.Failed):
+	case m == nil && (len(s.damage) == 0 || s.snapshotting || untrusted):
 		return
 	case m != nil && !m.saved, s.chore:
 		return
-	case m != nil && (m.err != nil || m.tree != s.tree.Load() || s.poll.disputed || s.role.State == zab.Failed):
+	case m != nil && (m.err != nil || m.tree != s.tree.Load() || untrusted):
 		s.mend, s.snapshotting = nil, false
 		if m.err != nil {
 			s.log.Error(mendFailed, "damage", m.damage(), "err", m.err)
@@ -421,8 +427,8 @@ func (s *loop) endMend(m *mend) {
 			s.log.Error(mendFailed, "damage", damage, "err", m.err)
 			return
 		}
-		s.damage = nil   // a scrub has seen the old files meanwhile, or will find it again
-		if s.votersSet { // their file may have been one of them
+		s.damage = nil   // reports made meanwhile concern the old files, or the next scrub repeats them
+		if s.votersSet { // the file of voters may have been among the damaged ones
 			s.votersSet = false
 			s.setVoters(s.voters)
 		}

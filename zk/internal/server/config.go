@@ -287,7 +287,7 @@ func (c *Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// othersVote says whether a server could get its state from others.
+// othersVote reports whether another server votes, and so could supply this server's state.
 func (c *Config) othersVote() bool {
 	return slices.ContainsFunc(c.Servers, func(s ServerSpec) bool { return s.ID != c.ID && !s.Observer })
 }

@@ -19,8 +19,8 @@ func (c *conn) notify(frame []byte) {
 
 func (c *conn) append(frame []byte) { c.appendReply(frame, false) }
 
-// appendReply queues a reply. The connection ends behind the last one, which is
-// said at once: the client may read it, and go, before anything else is done here.
+// appendReply queues a reply. If last is set, the connection ends after the reply. Both happen under one lock,
+// because the client may read the reply and hang up at once.
 func (c *conn) appendReply(frame []byte, last bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -33,7 +33,7 @@ func (c *conn) appendReply(frame []byte, last bool) {
 	c.wroteLocked()
 }
 
-// wroteLocked follows whatever was added to buf. Sending it is for flush.
+// wroteLocked enforces the output limits after an append to buf. It sends nothing; flush does.
 func (c *conn) wroteLocked() {
 	if len(c.output.buf)-c.output.largest > c.s.cfg.OutputBytesMax {
 		c.cutOffLocked(errSlowClient)
@@ -43,7 +43,7 @@ func (c *conn) wroteLocked() {
 	}
 }
 
-// cutOffLocked is close for who holds output.
+// cutOffLocked is close for a caller that holds the output lock.
 func (c *conn) cutOffLocked(why error) {
 	if !c.output.closed {
 		c.closeOutputLocked()
@@ -51,7 +51,7 @@ func (c *conn) cutOffLocked(why error) {
 	}
 }
 
-// waitForRoom holds the reader while its client has too much to read.
+// waitForRoom blocks the reader goroutine while the client has too much unread output.
 func (c *conn) waitForRoom() {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -78,18 +78,21 @@ func (c *conn) cheap() bool {
 	return c.output.cheap
 }
 
-// flush sends what there is to send, as far as the connection takes it without waiting; the rest is the writer's, and
-// so is all of it where that is better: system calls for more than a few requests at a time are made beside their work.
-// Whoever adds output flushes it once there is no more at hand, and before it waits for anything.
+// flush writes as much output as the connection accepts without blocking, and leaves the rest to the writer
+// goroutine. Unless few is set or writing is cheap, it leaves everything to the writer, so that system calls run in
+// parallel with the handling of requests. A goroutine that adds output must call flush when it has no more to add,
+// and before it blocks.
 func (c *conn) flush(few bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
 	if len(o.buf) == 0 || o.writing {
-		return // nothing, or seen to by who writes
+		return // nothing to write, or the current writer will do it
 	}
 	large := cap(o.buf) > outputShare
-	if o.direct == nil || (!few && !o.cheap) || large || o.full || o.finish || o.closed {
+	needsWriter := o.direct == nil || (!few && !o.cheap) || large
+	ending := o.finish || o.closed
+	if needsWriter || o.full || ending {
 		o.cond.Broadcast()
 		return
 	}
@@ -98,13 +101,13 @@ func (c *conn) flush(few bool) {
 	n, err := o.direct.WriteNow(out)
 	o.Lock()
 	if err != nil {
-		n = 0 // the writer will hear of it
+		n = 0 // the writer goroutine will get the error again
 	}
 	c.gaveLocked(out, n)
 }
 
-// takeLocked takes all output, and with it what that has of Server.budget. Who has
-// it is the only one to write, until gaveLocked.
+// takeLocked removes all output, and returns it with the bytes that it holds of Server.budget. The caller is the
+// only writer until it calls gaveLocked.
 func (c *conn) takeLocked() (out []byte, taken int64) {
 	o := &c.output
 	out, taken = o.buf, int64(o.paid-outputShare)
@@ -113,7 +116,7 @@ func (c *conn) takeLocked() (out []byte, taken int64) {
 	return out, taken
 }
 
-// gaveLocked ends a write that the connection took n bytes of.
+// gaveLocked completes a write of the first n bytes of out, and queues the rest again.
 func (c *conn) gaveLocked(out []byte, n int) {
 	o := &c.output
 	o.writing = false
@@ -128,7 +131,7 @@ func (c *conn) gaveLocked(out []byte, n int) {
 	}
 }
 
-// write is the writer's goroutine: one write for whatever there is.
+// write is the writer goroutine. It sends the queued output in batches.
 func (c *conn) write() {
 	c.output.Lock()
 	c.output.direct, c.output.cheap = nowait.New(c.net)
@@ -159,8 +162,8 @@ func (c *conn) write() {
 	}
 }
 
-// forsake ends the output of a client that has hung up. The reader may have more to
-// read, and goes on, unless the connection was to end behind the output.
+// forsake closes the output of a client that has hung up. The reader goroutine continues with the remaining
+// requests, unless the connection was due to end after its output.
 func (c *conn) forsake(why error) {
 	c.output.Lock()
 	defer c.output.Unlock()

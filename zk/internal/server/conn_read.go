@@ -20,7 +20,7 @@ type reader struct {
 	start int // of the reply in out
 
 	canWait bool  // see serveRead
-	lacks   int64 // of room for out
+	lacks   int64 // the bytes of output budget that out still needs
 }
 
 // isRead says whether an operation is one that body serves.
@@ -68,10 +68,10 @@ func (r *reader) body(op jute.OpCode, body *jute.Reader) jute.Code {
 	return jute.CodeUnimplemented
 }
 
-// serveRead reads at the published zxid and puts the reply in its place in the
-// output, both while nothing is published (R4). It says whether the client has
-// so much to read that its next request must wait. If a large reply lacks room
-// and canWait, there is none: it is to be tried again after waitForShare.
+// serveRead executes a read at the published zxid and queues the reply, while it excludes publishing (R4). full
+// reports that the client's next request must wait for the output to drain. If canWait is set and a large reply does
+// not fit the output budget, serveRead queues nothing and returns the missing bytes. The caller then retries after
+// waitForShare.
 func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait bool) (full bool, lacks int64) {
 	c.s.pub.RLock()
 	defer c.s.pub.RUnlock()
@@ -91,8 +91,8 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	return c.fullLocked(), 0
 }
 
-// hasRoom takes room for the reply so far, if it is a large one that can wait. A
-// one-shot watch is left only behind a reply that has it.
+// hasRoom reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A read
+// arms its one-shot watch only after that, since a read without budget is repeated.
 func (r *reader) hasRoom() bool {
 	if r.exceeded() != nil {
 		return false
@@ -106,8 +106,7 @@ func (r *reader) hasRoom() bool {
 	return r.lacks == 0
 }
 
-// reply appends a whole frame, of so many bytes. Events that a setWatches brings
-// to light come before it.
+// reply appends a reply frame and returns its length. For setWatches, the missed events precede the frame.
 func (r *reader) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int) {
 	if op == jute.OpSetWatches || op == jute.OpSetWatches2 {
 		r.renewWatches(op, body)
@@ -122,7 +121,7 @@ func (r *reader) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	}
 	if limit := r.exceeded(); limit != nil {
 		r.logRefusal(op, limit)
-		header.Err = jute.CodeBadArguments // a client that is cut off instead asks again
+		header.Err = jute.CodeBadArguments // a disconnected client would only repeat the read
 		r.out = limit.Append(header.Append(jute.BeginFrame(slices.Clone(r.out[:start]))))
 	} else if code != jute.CodeOK {
 		header.Err = code
@@ -158,7 +157,7 @@ func (r *reader) allowed(n tree.Node, perm int32) bool {
 	return r.c.s.cfg.SkipACL || r.tree.Allowed(n.ACL(), perm, r.c.identity())
 }
 
-// find looks a znode up for one who wants to read it.
+// find looks up a znode and checks that the client has one of the permissions in perm.
 func (r *reader) find(path string, perm int32) (tree.Node, jute.Code) {
 	n, _ := r.tree.Lookup(path)
 	if !n.Exists() {
@@ -182,8 +181,8 @@ func (r *reader) arm(path string, kind watch.Kind) bool {
 	return true
 }
 
-// watch arms a watch, or reports that its request is to be refused. A client that
-// is cut off instead comes back and asks again, for ever.
+// watch arms a watch, or returns false if the request must be refused. Disconnecting would not help, because the
+// client would reconnect and ask again forever.
 func (r *reader) watch(path string, kind watch.Kind) bool {
 	c := r.c
 	armed := r.arm(path, kind)
@@ -430,7 +429,7 @@ func (r *reader) renewWatch(kind watch.Kind, path string, seen int64) {
 	n, _ := r.tree.Lookup(path)
 	if n.Exists() {
 		if !r.allowed(n, jute.PermRead) {
-			r.rearm(path, kind) // what it missed is nothing that it may know; what it will hear is filtered
+			r.rearm(path, kind) // the client may not learn what it missed; notify filters later events
 			return
 		}
 		mzxid, pzxid = n.Mzxid(), n.Pzxid()

@@ -14,6 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
+// A session outlives its connections, and may move between servers. Its client must never see an older state after a
+// move, and a write from its old connection must never follow one from the new.
+//
+// openSession waits until the server serves, and has applied the client's last zxid (catchUp). It then commits an
+// entry that creates or attaches the session (negotiate), registers the connection, and responds. Local and
+// read-only sessions have no such entry.
+
 // passwordBytes is the length of a session's password.
 const passwordBytes = 16
 
@@ -65,9 +72,9 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 	return err
 }
 
-// catchUp has this server know what the client has seen. The first error says that no
-// server ever will: the client comes from an ensemble that is no more, and its session has
-// ended with it. The second one says that another server may know.
+// catchUp waits until this server has applied the last zxid that the client has seen. foreign means that no server
+// has that zxid: the client comes from a former ensemble, and its session has ended. err means that another server
+// may have it.
 func (s *Server) catchUp(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign, err error) {
 	behind := func() error {
 		if here := s.tree.Load().Published(); seen > here {
@@ -78,7 +85,7 @@ func (s *Server) catchUp(ctx context.Context, c *conn, seen int64, readOnly bool
 	if err := behind(); err == nil || readOnly {
 		return nil, err
 	}
-	// A quorum confirms the leader, and with it all that anybody can have seen.
+	// After a sync, this server has every zxid that a client can have seen.
 	if o, ok := s.ask(ctx, &submission{kind: workSync, conn: c}); !ok || o.code != jute.CodeOK {
 		return nil, behind()
 	}
@@ -126,9 +133,8 @@ func (s *Server) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequ
 	return timeout, nil
 }
 
-// endFormer ends the session's former connection here: what that still asks for must
-// not come behind the attach. No entry says that a local session is attached, so an
-// empty one takes its place, behind all that the session has asked for.
+// endFormer closes the session's previous connection to this server, so that its requests cannot follow the attach.
+// Attaching a local session makes no entry, so endFormer commits an empty entry to wait for the earlier writes.
 func (s *Server) endFormer(ctx context.Context, c *conn) error {
 	s.endSession(c.session, errSessionMoved)
 	if !s.locals.has(c.session) {
@@ -138,13 +144,13 @@ func (s *Server) endFormer(ctx context.Context, c *conn) error {
 	if o, ok := s.ask(ctx, &submission{kind: workWrite, txn: none, conn: c}); !ok || o.code != jute.CodeOK {
 		return fmt.Errorf("zk: local session not taken up again: %w", o.code)
 	}
-	if s.isGlobal(c.session) { // it was on the way to become one
+	if s.isGlobal(c.session) { // an upgrade to a global session was in flight
 		s.locals.remove(c.session)
 	}
 	return nil
 }
 
-// admitSession says whether there may be one more session.
+// admitSession returns an error if a new session would exceed SessionsMax or SessionRateMax.
 func (s *Server) admitSession(c *conn, reserved bool) error {
 	sessions, extra, newSessions := s.tree.Load().Stats().Sessions+int64(s.locals.len()), int64(0), &s.newSessions
 	if reserved {
@@ -187,10 +193,9 @@ func (s *Server) password(session int64) []byte {
 	return mac.Sum(nil)[:passwordBytes]
 }
 
-// register makes a connection its session's; an older one is closed at once,
-// and what it asked for and the loop has not seen yet will not be done. False if
-// the session has ended since the leader was asked: who is not registered at that
-// publication is not told of it by endSession.
+// register makes c the connection of its session. It closes an older connection, whose requests are dropped unless
+// the loop has seen them. It returns false if the session has ended meanwhile, because endSession closes only
+// registered connections.
 func (s *Server) register(c *conn) bool {
 	s.pub.Lock()
 	if !s.lives(c) {
@@ -219,7 +224,7 @@ func (s *Server) lives(c *conn) bool {
 		return s.locals.has(c.session)
 	}
 	session, there := s.tree.Load().Session(c.session)
-	return there && session.Owner == uint8(s.cfg.ID) // else it has gone on already
+	return there && session.Owner == uint8(s.cfg.ID) // otherwise the session has ended or moved again
 }
 
 func (s *Server) unregister(c *conn) {
@@ -229,7 +234,7 @@ func (s *Server) unregister(c *conn) {
 		delete(s.bySession, c.session)
 	}
 	for s.watches.RemoveSome(&c.watcher, watchesAtATime) {
-		s.pub.Unlock() // others have something to publish; what c hears meanwhile is dropped
+		s.pub.Unlock() // let the loop publish; events for c are dropped
 		s.pub.Lock()
 	}
 	s.pub.Unlock()
@@ -237,8 +242,9 @@ func (s *Server) unregister(c *conn) {
 
 const watchesAtATime = 4096
 
-// localWrite makes a local session's write one that the tree lets through, or
-// the session one of the ensemble. False if the connection has ended.
+// localWrite prepares a write of a local session. It upgrades the session to a global one if the write creates an
+// ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
+// end.
 func (q *requestReader) localWrite() bool {
 	c, s := q.c, q.c.s
 	if !s.cfg.LocalSessionsUpgrading || !makesEphemeral(&q.txn) {
@@ -259,10 +265,11 @@ func (q *requestReader) localWrite() bool {
 	return true
 }
 
-// makesEphemeral says whether a transaction creates one.
+// makesEphemeral reports whether a transaction creates an ephemeral znode.
 func makesEphemeral(txn *tree.Txn) bool {
 	is := func(op *jute.Op) bool {
-		return (op.Type == jute.OpCreate || op.Type == jute.OpCreate2) && (op.Flags == jute.FlagEphemeral || op.Flags == jute.FlagEphemeralSequential)
+		creates := op.Type == jute.OpCreate || op.Type == jute.OpCreate2
+		return creates && (op.Flags == jute.FlagEphemeral || op.Flags == jute.FlagEphemeralSequential)
 	}
 	if txn.Kind == tree.KindOp {
 		return is(&txn.Op)
@@ -275,8 +282,8 @@ func makesEphemeral(txn *tree.Txn) bool {
 	return false
 }
 
-// waitServing waits until the server can serve a client, and says whether for
-// reads only. Who wants more is sent away at once if that is all there is.
+// waitServing waits until the server can serve a client, and reports whether it serves only reads. A read-only
+// server returns an error at once unless readOnlyToo is set.
 func (s *Server) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bool, err error) {
 	switch aside := s.aside.isOpen(); {
 	case aside && readOnlyToo && s.readOnly.isOpen():
@@ -301,9 +308,9 @@ func (s *Server) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bo
 	}
 }
 
-// openReadOnly gives a client a session of this connection, or lets one that
-// the quorum knows look on. Whether that one lives is not for this server to say:
-// one that it does not know it sends away without an answer.
+// openReadOnly starts a session that ends with the connection, or resumes a global session for reading. A server
+// without a quorum cannot declare a session expired, so it disconnects the client of an unknown session without a
+// response.
 func (s *Server) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
 	c.readOnly = true
 	answer := jute.ConnectResponse{HasReadOnly: hello.HasReadOnly, ReadOnly: true}
@@ -334,7 +341,7 @@ func (s *Server) isGlobal(session int64) bool {
 	return there
 }
 
-// handleReadOnly takes what is no read on a read-only connection.
+// handleReadOnly handles a request other than a read on a read-only connection.
 func (q *requestReader) handleReadOnly(h *jute.RequestHeader) error {
 	switch h.Op {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpDeleteContainer, jute.OpSetData,

@@ -21,21 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Import makes cfg.DataDir, which must be empty or not be there, the data
-// directory of server cfg.ID with the state that a server of Apache ZooKeeper, of
-// release 3.4 to 3.9, has left in its dataDir and, if that is another, its
-// dataLogDir, in whatever order: its own or their version-2, plain directories of the
-// operating system. That server must not be running, and nothing there is changed. Without
-// dataLogDir there must be logs in dataDir: else they are elsewhere, and what is
-// newer than the last snapshot would be lost. Who has a snapshot and nothing else
-// says dataDir twice. Who has logs alone needs the first one, too.
-//
-// Do so for every server of the new ensemble before any of them starts, from one
-// directory: that of the server with the newest zxid. Or do so for one of them, and start
-// the others with nothing: they take it over. What lies in
-// /zookeeper/config is left behind, since it names the old servers. Ephemeral
-// znodes go when their sessions expire, which no client can take over. What root makes so
-// belongs to the owner of the directory that it is in; likewise with Restore and Recover.
+// Import is zk.Import. It creates cfg.DataDir from the directories of a stopped Apache ZooKeeper server.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -59,15 +45,7 @@ type Imported struct {
 	Sessions int
 }
 
-// Restore makes cfg.DataDir, which must be empty or not be there, the data
-// directory of server cfg.ID with the state that Server.WriteSnapshot wrote. Do so
-// for every server of a new ensemble before any of them starts, with the same
-// bytes: each will vote as one that knows all there is. Or do so for one of them, and
-// start the others with nothing: they take it over. Sessions are kept, and expire unless
-// their clients come back.
-//
-// What comes out is another ensemble than the one that the snapshot is of: servers of the
-// two do not take each other's data.
+// Restore is zk.Restore. It creates cfg.DataDir from a snapshot or a backup, under a new ensemble id.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -85,11 +63,8 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 	return seed(cfg, t)
 }
 
-// Recover makes what server cfg.ID holds in cfg.DataDir the whole truth: the other servers
-// of its ensemble, or a majority of them, have lost their disks for good. What only they
-// had is lost. The server must not be running. Start it, and the others with nothing: they
-// take over what it has. What they might still hold is from now on another ensemble's; so
-// Recover is also for a copy of a data directory that is to serve another purpose.
+// Recover is zk.Recover. It makes the history in cfg.DataDir the start of a new ensemble, which servers without data
+// then copy.
 func Recover(cfg Config) (Imported, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -205,8 +180,8 @@ func restorer(backup io.Reader) func(cfg *Config) error {
 	}
 }
 
-// warnOfOptions logs which settings the znodes come from and cfg lacks: Apache's servers are
-// given them as options of their JVM, which no zoo.cfg takes along.
+// warnOfOptions logs the settings that the znodes need and cfg lacks. Apache's servers get these as JVM options, so
+// a copied zoo.cfg does not have them.
 func warnOfOptions(cfg *Config, t *tree.Tree) {
 	const setDataBytes = 24 // of a frame that replaces data, beside that and the path
 	snap := t.Snapshot()
@@ -239,27 +214,11 @@ type Exported struct {
 	Znodes   int   // the special ones included
 	Sessions int
 
-	// Options are those of the JVM that Apache ZooKeeper needs for these znodes:
-	// -Dzookeeper.extendedTypesEnabled=true where some have a time to live, which it takes for
-	// ephemerals of a lost session else, and removes; -Djute.maxbuffer=N where one has more
-	// data than its servers take by default.
+	// Options are the JVM options that Apache ZooKeeper needs for these znodes; see zk.Exported.
 	Options []string
 }
 
-// Export is the way back from Import: it makes dir, which must be empty but for a myid or
-// not be there, the dataDir of a server of Apache ZooKeeper 3.8 or 3.9, with the state that
-// server cfg.ID has left in cfg.DataDir. That server must not be running, and nothing there is
-// changed. Dir is a directory of the operating system, for the caller's eyes only: the user
-// that Apache ZooKeeper runs as must own it.
-//
-// Give every server of the new ensemble a copy before any of them starts; all must come from
-// one directory, that of the server with the highest zxid. Its last transactions may be such as
-// no majority had acknowledged when it stopped: they are included, since a client may have been
-// told that they took place, as they are when that server is elected.
-//
-// Versions, times and zxids, access control lists, the numbers of sequential znodes, containers,
-// times to live and quotas are kept. The data of /zookeeper/config is not, since it names the
-// old servers. Ephemeral znodes go when their sessions expire, which no client can take over.
+// Export is zk.Export. It writes the state of a stopped server to dir, as a dataDir of Apache ZooKeeper.
 func Export(cfg Config, dir string) (Exported, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {

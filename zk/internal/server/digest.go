@@ -7,21 +7,23 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Servers that hold the same history hold the same tree (P10). Every entry bears
-// its proposer's digest at an earlier zxid. Whoever holds another one there cannot
-// know which of the two is wrong, nor that it is not the leader's: it polls the
-// voters. A leader polls them, too, before it hands its tree to anybody. See
-// "Digests" in DESIGN.md.
+// This file detects a tree that a bug or bad memory has changed. The invariant is that servers with the same history
+// hold the same tree (P10).
+//
+// Every entry carries its proposer's digest at an earlier zxid. A server with a different digest at that zxid cannot
+// tell which tree is wrong, so it polls the voters. It continues if a quorum shares its digest. It stops if a quorum
+// shares another digest, or if no quorum agrees in time. An established leader also polls before it sends a
+// snapshot. See "Digests" in DESIGN.md.
 
 const digestsKept = 4096 // a power of two; digests of the newest applied zxids
 
-// digestState is the loop's.
+// digestState is the loop's state for comparing digests.
 type digestState struct {
 	digests    [digestsKept]digestAt
 	poll       poll
-	polled     map[zab.ServerID]digestAt // who has asked about what is not applied yet; may be nil
+	polled     map[zab.ServerID]digestAt // peers' polls about zxids that are not applied yet; may be nil
 	disputedAt time.Duration             // since started, when a dispute was logged
-	wanted     []wantedSnapshot          // in the order in which they were
+	wanted     []wantedSnapshot          // oldest first
 	taken      []*snapshotHandle         // handed to the protocol, which may have no use for them
 }
 
@@ -37,10 +39,10 @@ type poll struct {
 	open     bool
 	own      digestAt
 	since    time.Duration           // since started
-	disputed bool                    // a voter has another one: this must come to an end
-	stale    bool                    // somebody cannot say any more
+	disputed bool                    // a voter has a different digest, so the poll has a deadline
+	stale    bool                    // a voter no longer has its digest at own.zxid
 	heard    map[zab.ServerID]uint64 // digests at own.zxid, this server's among them
-	covers   int                     // of wanted: what was wanted when it began
+	covers   int                     // the length of wanted when the poll began
 }
 
 // wantedSnapshot is a learner that waits for this leader's tree.
@@ -49,9 +51,8 @@ type wantedSnapshot struct {
 	since time.Duration // since started
 }
 
-// unelectedSnapshotWait is how long a leader that no quorum follows yet keeps a
-// learner waiting for its tree. It may need this one for its quorum, and then there
-// is nobody to ask.
+// unelectedSnapshotWait is how long a leader that is not yet established delays a learner's snapshot. It then sends
+// the snapshot without a poll, because it may need that learner to form a quorum.
 const unelectedSnapshotWait = 200 * time.Millisecond
 
 // noteDigest remembers the digest of what was applied last.
@@ -59,8 +60,7 @@ func (s *loop) noteDigest(z zab.Zxid, digest uint64) {
 	s.digests[uint64(z)%digestsKept] = digestAt{z, digest}
 }
 
-// digestOf returns this server's digest at a zxid, unless that is too long ago, or
-// to come.
+// digestOf returns this server's digest at a zxid, or false if the zxid is too old or not applied yet.
 func (s *loop) digestOf(z zab.Zxid) (digestAt, bool) {
 	d := s.digests[uint64(z)%digestsKept]
 	return d, d.zxid == z
@@ -74,8 +74,7 @@ func (s *loop) compareDigest(env *envelope) {
 	}
 }
 
-// dispute sees to it that the members are polled about a zxid where a voter has
-// another digest than this server.
+// dispute starts a poll about a zxid at which a voter's digest differs from this server's.
 func (s *loop) dispute(own digestAt, other uint64) {
 	if s.poll.open && s.poll.disputed {
 		return
@@ -88,8 +87,8 @@ func (s *loop) dispute(own digestAt, other uint64) {
 	s.openPoll(own, true)
 }
 
-// openPoll asks all voters; a poll that is open begins anew. A dispute does not get
-// more time by that: under load what it is about is forgotten again and again.
+// openPoll asks all voters for their digests, and replaces any open poll. A dispute keeps its deadline, because
+// under load voters forget old digests quickly and the poll restarts often.
 func (s *loop) openPoll(own digestAt, disputed bool) {
 	since := time.Since(s.started)
 	if disputed && s.poll.disputed {
@@ -135,7 +134,7 @@ func (s *loop) onPollWork(from zab.ServerID, w *peerWork) {
 	}
 }
 
-// answerPolls answers those who have asked about what is applied by now.
+// answerPolls responds to the polls whose zxids have been applied.
 func (s *loop) answerPolls() {
 	for from, theirs := range s.polled {
 		if theirs.zxid > s.applied {
@@ -152,8 +151,7 @@ func (s *loop) answerPolls() {
 	}
 }
 
-// hearDigest takes a server's word for its digest. Only a voter's makes a dispute:
-// whoever else differs can do no more than ask.
+// hearDigest records a peer's digest. A difference starts a dispute only if the peer is a voter.
 func (s *loop) hearDigest(from zab.ServerID, theirs digestAt) {
 	own, ok := s.digestOf(theirs.zxid)
 	if ok && own.digest != theirs.digest && s.peer.Votes(from) {
@@ -165,7 +163,7 @@ func (s *loop) hearDigest(from zab.ServerID, theirs digestAt) {
 	}
 }
 
-// countPoll ends the poll, or this server, once a quorum holds one digest.
+// countPoll ends the poll if a quorum shares this server's digest, and stops the server if a quorum shares another.
 func (s *loop) countPoll() {
 	p := &s.poll
 	agree := func(digest uint64) bool {
@@ -187,9 +185,8 @@ func (s *loop) countPoll() {
 	}
 }
 
-// checkPoll asks those again who have not answered, about something newer if what
-// was asked about is forgotten. A server does not serve for long what may be wrong:
-// without a quorum that holds one digest, who knows of a difference stops.
+// checkPoll repeats an open poll, at a newer zxid if a voter has forgotten the old one. It stops the server if a
+// dispute stays undecided for twice SyncLimit, because the tree may be wrong.
 func (s *loop) checkPoll(now time.Duration) {
 	p := &s.poll
 	if !p.open {
@@ -217,7 +214,7 @@ func (s *loop) dropWanted() {
 	}
 }
 
-// wantSnapshots notes who lacks more than this leader's log holds.
+// wantSnapshots queues the learners that are too far behind to catch up from the log.
 func (s *loop) wantSnapshots(ws []zab.SnapshotWanted) {
 	for _, w := range ws {
 		s.wanted = append(s.wanted, wantedSnapshot{w, time.Since(s.started)})
@@ -225,8 +222,8 @@ func (s *loop) wantSnapshots(ws []zab.SnapshotWanted) {
 	s.offerSnapshots()
 }
 
-// offerSnapshots hands this leader's tree to those who wait for it once a quorum is
-// known to hold the same one.
+// offerSnapshots arranges for the waiting learners to get their snapshots: after a poll, or after
+// unelectedSnapshotWait if this leader is not established.
 func (s *loop) offerSnapshots() {
 	switch {
 	case len(s.wanted) == 0 || s.poll.open:

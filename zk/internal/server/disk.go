@@ -393,7 +393,8 @@ func (s *loop) keepSpace(housekeeping bool) {
 		return
 	}
 	// Without purging, the operator has asked to keep all history.
-	worthwhile := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.snapshotting &&
+	mayCompact := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.snapshotting
+	worthwhile := mayCompact &&
 		(s.compactedBytes == 0 || spent-s.compactedAt >= step || max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step)
 	s.refilling, s.refilledAt = true, spent
 	s.goroutines.Go(func() {

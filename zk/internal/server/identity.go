@@ -10,13 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// ensembleProperty has the identity of an ensemble whose state came from elsewhere:
-// from Apache ZooKeeper, a snapshot, or a survivor. An ensemble that began with nothing
-// has none, and is known by its secret.
+// ensembleProperty holds the id of an ensemble that was imported, restored or recovered. An ensemble that began
+// empty lacks the property, and derives its id from the session secret.
 const ensembleProperty = "ensemble"
 
-// ensembleID says which ensemble a history belongs to. The zero ensembleID is none: the
-// history has not come so far.
+// ensembleID identifies the ensemble that a history belongs to. It is zero until the history establishes an id.
 type ensembleID [16]byte
 
 func (id ensembleID) String() string { return hex.EncodeToString(id[:4]) }
@@ -34,10 +32,10 @@ func deriveID(parts ...[]byte) (id ensembleID) {
 // identity is what a server knows of the ensemble that its history belongs to.
 type identity struct {
 	id   ensembleID
-	at   zab.Zxid // the entry that says so; 0: the snapshot does
-	sure bool     // that entry is committed: others may hold what clients wrote behind it
-	// imported: an older version has imported the history, which had no identity then. Until
-	// an entry gives it one it goes by its contents.
+	at   zab.Zxid // the entry that sets id; 0: id comes from the snapshot
+	sure bool     // that entry is committed, so clients' writes may have followed it
+	// imported means that an older version imported the history without an id. Until an entry sets one, id is a hash
+	// of the tree.
 	imported bool
 
 	moves []move     // the last ones, which have led to id
@@ -119,7 +117,7 @@ func (i *identity) findMoves(entries []zab.Entry) {
 	for k := range entries {
 		env, body, err := cutEnvelope(entries[k].Data)
 		if err != nil {
-			return // whoever applies it says so
+			return // applying the entry reports the error
 		}
 		if i.unproven != nil && env.DigestZxid >= i.unprovenAt {
 			i.takeMoves(i.unproven)
@@ -146,10 +144,9 @@ func propertyID(name string, value []byte) (id ensembleID, ok bool) {
 	return id, false
 }
 
-// treeIdentity is that of a tree, of which all is committed. One that was imported by a
-// version that gave it no identity has one by its contents: whoever imported the same has
-// the same. It is sure only while nothing was written to it, see tellCard: from then on
-// others may know the same history by its secret.
+// treeIdentity returns the identity of a committed tree. Old versions imported trees without an ensemble id. Such a
+// tree's id is a hash of its contents, so equal imports get equal ids. That id is certain only until the first write
+// (see tellCard), after which peers may derive the id from the session secret.
 func treeIdentity(t *tree.Tree) identity {
 	for _, name := range []string{ensembleProperty, secretProperty} {
 		if id, ok := propertyID(name, t.Property(name)); ok {
@@ -164,15 +161,14 @@ func treeIdentity(t *tree.Tree) identity {
 	return identity{id: stateID(t), imported: true}
 }
 
-// stateID is made of what a tree holds.
+// stateID derives an ensemble id from a tree's contents.
 func stateID(t *tree.Tree) ensembleID {
 	state := binary.BigEndian.AppendUint64(nil, uint64(t.Applied()))
 	return deriveID([]byte("state"), t.Property(ensembleProperty), t.Property(secretProperty), binary.BigEndian.AppendUint64(state, t.Digest()))
 }
 
-// find looks for an identity in entries of the log, from which a server that has no
-// snapshot yet knows it. Once a client has been served it is committed: no client is
-// before it is.
+// find looks for the ensemble id in log entries, for a server whose snapshot has none. A later entry of a client
+// proves that the id is committed, because servers accept no client before that.
 func (i *identity) find(entries []zab.Entry) {
 	for k := range entries {
 		if i.sure {
@@ -180,7 +176,7 @@ func (i *identity) find(entries []zab.Entry) {
 		}
 		env, body, err := cutEnvelope(entries[k].Data)
 		if err != nil {
-			return // whoever applies it says so
+			return // applying the entry reports the error
 		}
 		if i.at != 0 {
 			i.sure = env.Seq != 0 || env.DigestZxid >= i.at

@@ -12,17 +12,24 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// identityState is the loop's: what the server's history is, and what the others say of
-// theirs.
+// A server without data may be new, or may have lost a disk with acknowledged writes. In the second case its vote
+// could elect a leader that lacks those writes. So the server votes only after a leader has synchronized it, or if
+// it cannot have forgotten an acknowledgement (R3).
+//
+// Each server records the voters of its history on disk (noteVoters), and announces them with its ensemble id
+// (tellCard). A server without a vote examines the announcements of all others (excuse). It votes at once if no
+// server has data, or if one server holds the whole history and never counted this server's vote.
+
+// identityState is what the loop knows about this server's history and those of its peers.
 type identityState struct {
 	identity  identity
-	voters    []zab.ServerID             // whose votes have counted for the history
-	votersSet bool                       // that is known
-	cards     map[zab.ServerID]*peerCard // of those that are connected and have told
+	voters    []zab.ServerID             // the servers whose votes have counted for the history
+	votersSet bool                       // voters is known
+	cards     map[zab.ServerID]*peerCard // the newest of each connected peer
 	accepting uint32                     // the greatest epoch that the disk was told to accept
 	protocol  zab.Config                 // what the peer was made with
 	yielding  bool                       // see yield
-	toldNew   bool                       // it has a vote only by Config.Bootstrap, see doubt
+	toldNew   bool                       // the server votes only because of Config.Bootstrap; see revokeBootstrap
 }
 
 // recoverIdentity finds out which ensemble the history is of.
@@ -38,7 +45,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 		return nil // the next leader makes them known again
 	}
 	if !s.votersSet && s.identity.imported && len(rec.Entries) == 0 {
-		s.votersSet = true // no leader has been since
+		s.votersSet = true // there has been no leader since the import
 	}
 	if s.votersSet && len(s.voters) == 0 && s.cfg.othersVote() {
 		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
@@ -46,7 +53,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	return err
 }
 
-// tellCard says what the server is by now to all who take it.
+// tellCard rebuilds this server's peerInfo, and sends it to all peers if it has changed.
 func (s *loop) tellCard() {
 	st := s.peer.Status()
 	c := &peerCard{
@@ -86,8 +93,8 @@ func (s *loop) tellCard() {
 	}
 }
 
-// repeatCard tells it again while there is no leader. The news that a connection has ended
-// may come behind the card that came by the next one, and take it away.
+// repeatCard sends the peerInfo again while there is no leader. A peer may learn of an old connection's end after
+// the new connection's handshake, and then drops the peerInfo of that handshake.
 func (s *loop) repeatCard() {
 	if s.role.Established {
 		return
@@ -111,17 +118,20 @@ func (s *Server) directory() string {
 
 func (s *loop) onCard(from zab.ServerID, c *peerCard) {
 	if old := s.cards[from]; c != nil && old != nil && old.incarnation == c.incarnation && old.serial > c.serial {
-		return // it came by the other connection, later
+		return // a newer one has arrived on the other connection
 	}
 	s.cards[from] = c
-	if own := &s.identity; c != nil && c.has(cardSure) && !own.sure && !own.imported && own.at != 0 && own.id != c.ensemble {
+
+	own := &s.identity
+	ownUncommitted := !own.sure && !own.imported && own.at != 0
+	otherCommitted := c != nil && c.has(cardSure) && own.id != c.ensemble
+	if ownUncommitted && otherCommitted {
 		s.yielding = true
 	}
 	s.settleIn()
 }
 
-// noteHistory follows what the disk now holds, for as long as it is not certain which
-// ensemble that belongs to.
+// noteHistory updates the identity after a durable write, while the ensemble id is uncertain or may still move.
 func (s *loop) noteHistory(w *zab.Write) {
 	if s.identity.sure && s.placing.Load() == placeKnown {
 		return
@@ -141,7 +151,7 @@ func (s *loop) noteHistory(w *zab.Write) {
 	s.tellCard()
 }
 
-// noteProperty hears of an applied property.
+// noteProperty updates the identity after a property has been applied.
 func (s *loop) noteProperty(name string, value []byte) {
 	if id, ok := propertyID(name, value); ok && !s.identity.sure {
 		s.identity.id, s.identity.at, s.identity.sure, s.identity.imported = id, 0, true, false
@@ -154,8 +164,7 @@ func (s *loop) noteProperty(name string, value []byte) {
 	}
 }
 
-// ensureIdentity has a history without a secret keep the identity that its contents
-// gave it.
+// ensureIdentity proposes to store the id of an imported tree, so that the session secret does not replace that id.
 func (s *loop) ensureIdentity() {
 	t := s.tree.Load()
 	if s.identity.imported && t.Property(ensembleProperty) == nil && t.Property(secretProperty) == nil {
@@ -163,8 +172,8 @@ func (s *loop) ensureIdentity() {
 	}
 }
 
-// beforeDoing sees to what others must be able to know before this server does what the
-// protocol wants: they may hear of it and lose their disks at once.
+// beforeDoing records the voters and announces the accepted epoch before the server acts on rd. A peer may lose its
+// disk right after that action, and then needs these facts to decide whether it may vote.
 func (s *loop) beforeDoing(rd *zab.Ready) {
 	role := &s.role
 	if rd.Role != nil {
@@ -179,7 +188,7 @@ func (s *loop) beforeDoing(rd *zab.Ready) {
 	}
 	if !role.Established && len(s.voters) <= 1 {
 		if st := s.peer.Status(); st.State == zab.Following {
-			s.setVoters([]zab.ServerID{st.Leader}) // which knows
+			s.setVoters([]zab.ServerID{st.Leader}) // the leader knows the real voters
 		}
 	}
 	s.accepting = max(s.accepting, w.Epochs.Accepted)
@@ -215,16 +224,18 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 	s.tellCard()
 }
 
-// settleIn sees to a server whose own history is worth nothing: it gives way to an
-// ensemble that clients have written to, and may vote at once where nothing that it
-// could have forgotten was ever acknowledged (R3). It needs the disk to itself.
+// settleIn handles a server that holds no writes of clients. The server discards its history if a peer has a
+// committed one, and gets a vote if it cannot have forgotten an acknowledgement (R3). settleIn does nothing while a
+// write is in progress.
 func (s *loop) settleIn() {
 	st := s.peer.Status()
 	if st.State != zab.Looking && !s.yielding {
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	if !idle || (s.yielding && (s.chore || s.mend != nil)) || (st.State == zab.Failed && s.broken != nil) {
+	yieldMustWait := s.yielding && (s.chore || s.mend != nil)
+	awaitsRepair := st.State == zab.Failed && s.broken != nil
+	if !idle || yieldMustWait || awaitsRepair {
 		return
 	}
 	if s.yielding {
@@ -232,7 +243,7 @@ func (s *loop) settleIn() {
 		st = s.peer.Status()
 		rec, _ = s.peer.Recovered()
 	}
-	if s.toldNew && s.doubt(&st) {
+	if s.toldNew && s.revokeBootstrap(&st) {
 		s.startProtocol(zab.Recovered{})
 		st = s.peer.Status()
 		rec, _ = s.peer.Recovered()
@@ -255,9 +266,9 @@ func (s *loop) settleIn() {
 	s.startProtocol(rec)
 }
 
-// doubt says whether the vote that Config.Bootstrap gives a server without data goes back:
-// somebody has data, so that the ensemble is not new, and this server may have lost its disk.
-func (s *loop) doubt(st *zab.Status) bool {
+// revokeBootstrap reports whether the server must give up the vote that Config.Bootstrap gave it. If a peer has
+// data, the ensemble is not new, and this server may have lost its disk.
+func (s *loop) revokeBootstrap(st *zab.Status) bool {
 	if st.LastZxid != 0 || st.AcceptedEpoch != 0 {
 		s.toldNew = false // it has taken part since, and remembers
 		return false
@@ -272,9 +283,8 @@ func (s *loop) doubt(st *zab.Status) bool {
 	return false
 }
 
-// yield gives up a history that holds nothing but what servers wrote themselves: a
-// connected server holds another one, which clients have written to. If that is the same
-// ensemble's, a leader died here before it had begun, and others went on without it.
+// yield discards a history without writes of clients, because a peer has committed a different ensemble id. This
+// happens within one ensemble if its first leader died early and the others started again without it.
 func (s *loop) yield(st *zab.Status) {
 	s.yielding = false
 	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
@@ -318,17 +328,18 @@ type excuse uint8
 
 const (
 	notExcused        excuse = iota
-	excusedAsFirst           // nobody has any
-	excusedAsNewcomer        // who has any holds all there is, and never counted its vote
+	excusedAsFirst           // no server has data
+	excusedAsNewcomer        // one server holds the whole history, and never counted this server's vote
 )
 
-// excuse looks at what every other server of the configuration says. One that is not
-// there might hold what this one has forgotten. A newcomer votes for nobody who has less
-// than least. The first ones follow no epoch up to that of least: whoever led it has
-// accepted it, and this server may have promised to follow and forgotten.
+// excuse decides whether this server may vote without data. It needs the peerInfo of every configured server, since
+// an absent one might hold writes that this server has forgotten.
+//
+// A newcomer votes for no candidate that is behind least. A server of a new ensemble follows no epoch up to
+// least.Epoch, because it may have accepted such an epoch and forgotten that.
 func (s *loop) excuse() (why excuse, least zab.Vote) {
 	own := s.card.Load()
-	var holder *peerCard // of all there is
+	var holder *peerCard // the peer that holds the whole history
 	var given []zab.ServerID
 	var accepted uint32
 	begun := !own.has(cardEmpty)
@@ -362,7 +373,8 @@ func (s *loop) excuse() (why excuse, least zab.Vote) {
 	}
 	for _, id := range given {
 		c := s.cards[id]
-		if id != given[0] || c == nil || c.has(cardEmpty) || c.has(cardPart) || !c.holdsAll(int64(id)) {
+		lacksData := c == nil || c.has(cardEmpty) || c.has(cardPart)
+		if id != given[0] || lacksData || !c.holdsAll(int64(id)) {
 			return notExcused, least
 		}
 		least = c.vote()
@@ -409,7 +421,8 @@ func (s *loop) reviewPlace() bool {
 	active, book := s.active.Load(), s.book.Load()
 	_, member := active.member(s.cfg.ID)
 	own, majority := active.movedIn(book, s.cfg.ID)
-	confined := (own && !s.reached) || (!own && majority && (s.invited || ((s.blank || !member) && !s.reached)))
+	followsMajority := s.invited || ((s.blank || !member) && !s.reached)
+	confined := (own && !s.reached) || (!own && majority && followsMajority)
 	if leader := s.cards[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(cardMoving) {
 		confined = false // no move is under way, and the list is out of date
 	}
@@ -434,8 +447,8 @@ func (s *loop) reviewPlace() bool {
 	return was != placing
 }
 
-// noteConsent says which moves of its ensemble the server may still join: not one that its history has outlived, since
-// it has then gone on with the original.
+// noteConsent records the earliest epoch of a move that the server may still join. A server with a later epoch than
+// the move has continued with the original ensemble, and must stay there.
 func (s *loop) noteConsent(currentEpoch uint32) {
 	switch placing := s.placing.Load(); {
 	case placing == placeKnown, placing == placeOpen && !s.blank:
@@ -457,7 +470,8 @@ func (s *loop) followMove() {
 		s.tellCard()
 		s.publishStatus()
 	}
-	if s.lead != nil && s.placing.Load() == placeConfined && s.identity.sure && s.pending == nil && s.applied >= s.peer.Status().LastZxid {
+	leadsMove := s.lead != nil && s.placing.Load() == placeConfined && s.identity.sure
+	if leadsMove && s.pending == nil && s.applied >= s.peer.Status().LastZxid {
 		s.relocate()
 	}
 }

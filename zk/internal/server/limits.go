@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// limiter counts requests that are not answered yet.
+// limiter is a counting semaphore.
 type limiter struct{ places chan struct{} }
 
 func newLimiter(n int) *limiter { return &limiter{places: make(chan struct{}, n)} }
@@ -39,8 +39,8 @@ func (l *limiter) acquire(ctx context.Context) bool {
 
 func (l *limiter) release() { <-l.places }
 
-// fill takes all places as they become free, until ctx ends: less and less is let
-// in, and then nothing any more. One caller at a time.
+// fill acquires every slot as it becomes free, so that no more requests are admitted. It returns early if ctx ends.
+// Calls must not overlap.
 func (l *limiter) fill(ctx context.Context) {
 	for range cap(l.places) {
 		if !l.acquire(ctx) {
@@ -49,12 +49,12 @@ func (l *limiter) fill(ctx context.Context) {
 	}
 }
 
-// rate lets so many pass in a second, and as many at once after a pause.
+// rate is a token bucket whose burst is one second's tokens.
 type rate struct {
 	mu    sync.Mutex
 	left  float64
-	at    time.Duration // of the last one that asked
-	begun bool          // somebody has
+	at    time.Duration // the time of the last take
+	begun bool          // take has been called
 }
 
 func (r *rate) take(perSecond int, now time.Duration) bool {
@@ -103,7 +103,7 @@ func (s *slab[T]) take(more int) *T {
 	}
 	v := &s.free[0]
 	if s.free = s.free[1:]; len(s.free) == 0 {
-		s.free = nil // it would keep the others
+		s.free = nil // an empty slice would keep the array alive
 	}
 	return v
 }
@@ -151,7 +151,7 @@ type connectionLimits struct {
 	max     int
 	perHost int // negative: no limit
 	hosts   map[string]int
-	conns   map[net.Conn]string // "" for who is exempt
+	conns   map[net.Conn]string // the host of each connection; "" if perHost does not apply
 	sockets int                 // of conns; the others are in memory
 	closed  bool
 }
@@ -160,10 +160,10 @@ func newConnectionLimits(cfg *Config) *connectionLimits {
 	return &connectionLimits{max: cfg.ConnectionsMax, perHost: cfg.ClientCnxnsMax, hosts: make(map[string]int), conns: make(map[net.Conn]string)}
 }
 
-// enter lets a connection in, unless there are too many of its kind: then it returns which
-// limit says so. Memory and loopback are this machine's own and count only in all. Sockets and connections in memory
-// count apart, so that clients cannot keep a node's broker from its server. A reserved one may exceed
-// the limits by reservedMax and reservedPerHostMax.
+// enter admits a connection, or returns an error that names the exceeded limit. The limit per host does not apply to
+// loopback and in-memory connections. Sockets and in-memory connections are counted separately, so that clients
+// cannot lock a node's broker out. A reserved connection may exceed the limits by reservedMax and
+// reservedPerHostMax.
 func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
 	host, extra, extraOfHost := "", 0, 0
 	if reserved {
@@ -231,8 +231,7 @@ func (d *connectionLimits) close() {
 	}
 }
 
-// remoteIP is the address of the other end's host, nil if that is memory: it has
-// names.
+// remoteIP returns the remote IP address, or nil for an in-memory connection, whose host is a name.
 func remoteIP(c net.Conn) net.IP {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {

@@ -54,8 +54,7 @@ func (l *locals) resume(id int64, timeout int32, now int64) bool {
 	return true
 }
 
-// touch restarts the timers of those that are local, and returns those that have
-// run out, which are gone.
+// touch restarts the timers of the heard sessions. It removes and returns the sessions that have expired.
 func (l *locals) touch(heard []int64, now int64) (expired []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

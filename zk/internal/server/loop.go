@@ -285,7 +285,7 @@ func (s *loop) sleep() {
 	if !s.role.Established || s.writing != nil || s.aside.isOpen() {
 		s.pace.Wake()
 	}
-	if !busy && n > 1 && !s.pace.Dozing() { // servers that doze count one tick a round, all alike
+	if !busy && n > 1 && !s.pace.Dozing() { // in idle mode, all servers count one tick a round
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
 			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
@@ -298,7 +298,8 @@ func (s *loop) sleep() {
 
 // idleUntil reports whether the server's own housekeeping has nothing to do before end.
 func (s *loop) idleUntil(now, end time.Duration) bool {
-	if s.heard.Load() || s.unswept || s.yielding || s.poll.open || len(s.wanted)+len(s.requests)+len(s.damage) > 0 {
+	unfinished := s.unswept || s.yielding || s.poll.open
+	if s.heard.Load() || unfinished || len(s.wanted)+len(s.requests)+len(s.damage) > 0 {
 		return false
 	}
 	if s.lead == nil {

@@ -14,8 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// PeerAddress is one of several addresses of a server that has more than one
-// network card: host:quorum-port:election-port in zoo.cfg.
+// PeerAddress is one address of a server with several network interfaces: host:quorum-port:election-port in zoo.cfg.
 type PeerAddress struct {
 	Peer     string // host:port at which it hears its peers
 	Election string // host:port that Apache's servers use for elections
@@ -208,8 +207,7 @@ func formatGroups(servers []ServerSpec) string {
 	return b.String() + weights.String()
 }
 
-// Membership is a configuration of an ensemble: who belongs to it, and whose
-// word counts. It is what the znode /zookeeper/config holds.
+// Membership is the configuration of an ensemble: its servers and their votes. The znode /zookeeper/config holds it.
 type Membership struct {
 	Servers []ServerSpec
 	Version int64 // the zxid of the reconfiguration that made it; 0: it has never been agreed upon
@@ -362,8 +360,9 @@ func (m *Membership) Participants() int {
 	return n
 }
 
-// Moved returns where to listen once an address in the configuration is another one. The port goes with it, if it was
-// the same. The host stays: another one is another machine, or another name of this one.
+// Moved returns the address to listen at after a configured address has changed from was to is. The port follows the
+// change if listen had the old port. The host stays, because a new host is another machine or another name of this
+// one.
 func Moved(listen, was, is string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	_, before, _ := net.SplitHostPort(was)

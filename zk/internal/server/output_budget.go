@@ -9,34 +9,36 @@ import (
 )
 
 const (
-	outputShare = outputKeepBytesMax // of each buffer that takes no space: a connection may keep as much anyway
+	outputShare = outputKeepBytesMax // the part of each buffer that is outside the budget
 	outputSmall = 4 << 10            // a reply up to this size does not wait for space
 	outputChunk = 256 << 10          // a client that has taken as much is making progress
-	outputGrace = 2 * time.Second    // without progress, after which a client is in the way of those that wait
+	outputGrace = 2 * time.Second    // without progress, after which a client may be disconnected
 )
 
 var errOutputFull = errors.New("zk: client does not read what it is sent, and OutputBytesTotalMax is reached")
 
-// outputBudget bounds the buffers in which replies and events wait for clients that have not read them, in sum. Only
-// what a buffer has above outputShare takes room, so a connection with small replies never comes here; the others do
-// when a buffer grows, and once when it is sent.
+// outputBudget bounds the total memory of replies and events that clients have not read: used never exceeds max.
+// Only a buffer's capacity above outputShare counts, so connections with small replies never use the budget. The
+// measures grow with the part of max that is used.
 //
-// Up to a quarter of max clients are on their own. Above it (tight) one that has taken any is not read from until its
-// output is sent. Above a half, replies of more than outputSmall wait, first come first served, in two queues that take
-// turns, so that who has read large replies before is not behind a crowd that nobody knows; and clients are cut off
-// that stand in the way: those that took nothing for outputGrace, the longest silent first. What cannot wait, events
-// and replies in the loop's turn, goes on; above three quarters it has clients cut off without grace; whoever would go
-// above max is cut off itself.
+// Above a quarter (tight), the server reads no requests from a client that holds budget until its output is sent.
+//
+// Above a half, replies larger than outputSmall wait. Two queues take turns, so that clients that have read large
+// replies before do not wait behind a crowd of new ones. Clients that have read nothing for outputGrace are
+// disconnected, the longest stalled first. Events and the loop's replies cannot wait, and still get budget.
+//
+// Above three quarters, clients are disconnected without that grace. A client whose output would exceed max is
+// disconnected itself.
 type outputBudget struct {
 	max   int64
 	tight atomic.Bool
 
 	mu      sync.Mutex
 	used    int64
-	ending  int64        // of used: of clients that were cut off and have not let go yet
-	wanted  int64        // by those who wait
+	ending  int64        // the part of used that disconnected clients have yet to release
+	wanted  int64        // the sum that the waiting replies need
 	holders list.List    // of *conn: the one without progress for the longest time first
-	waiting [2]list.List // of *outputWait, in the order in which they came: strangers, readers
+	waiting [2]list.List // of *outputWait, oldest first: new clients, and clients with outputHold.reads
 	turn    int
 }
 
@@ -46,7 +48,7 @@ type outputHold struct {
 	at    time.Time     // of its last progress
 	place *list.Element // among the holders; nil: it has nothing, or is cut off
 	cut   bool
-	reads bool // it has taken large output whole before
+	reads bool // the client has read a large output completely before
 }
 
 type outputWait struct {
@@ -72,7 +74,7 @@ func (r *outputBudget) fitsLocked(n int64) bool {
 	return r.used+n <= r.max/2 || (r.used == 0 && n <= r.max)
 }
 
-// tryTake takes n bytes for c if there are, and nobody waits for them.
+// tryTake reserves n bytes for c if they are free and no other client waits.
 func (r *outputBudget) tryTake(c *conn, n int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -83,7 +85,7 @@ func (r *outputBudget) tryTake(c *conn, n int64) bool {
 	return true
 }
 
-// force takes n bytes for what cannot wait; false if there are none at all.
+// force reserves n bytes for output that cannot wait. It returns false if that would exceed max.
 func (r *outputBudget) force(c *conn, n int64) bool {
 	r.mu.Lock()
 	ok := r.used+n <= r.max
@@ -152,8 +154,8 @@ func (r *outputBudget) grantLocked() {
 	}
 }
 
-// wait takes n bytes for c when it is its turn; false if its connection ends first, or that will never be. The session
-// is not silent meanwhile: it is the server that does not listen.
+// wait blocks until it has reserved n bytes for c. It returns false if the connection ends first or n exceeds max.
+// It keeps the session alive meanwhile, because the server is not reading the client's pings.
 func (r *outputBudget) wait(c *conn, n int64) bool {
 	if n > r.max {
 		c.close(errOutputFull)
@@ -200,8 +202,7 @@ func (r *outputBudget) leave(w *outputWait, place *list.Element) {
 	}
 }
 
-// makeRoom cuts off as many clients as those who wait have need of, if they are
-// in the way. It returns when to look again.
+// makeRoom disconnects stalled clients until the waiting replies fit. It returns the time until the next check.
 func (r *outputBudget) makeRoom() time.Duration {
 	again := outputGrace
 	var gone []*conn
@@ -229,15 +230,15 @@ func (r *outputBudget) makeRoom() time.Duration {
 	return again
 }
 
-// bytes is what is taken.
+// bytes returns the reserved bytes.
 func (r *outputBudget) bytes() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.used
 }
 
-// payLocked takes room for what the connection's buffer has grown to in out. If there is none yet it returns how much
-// is lacking, or cuts the connection off if that cannot be waited for. The caller holds output.
+// payLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns the
+// missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
 func (c *conn) payLocked(out []byte, canWait bool) (lacks int64) {
 	o, budget := &c.output, &c.s.budget
 	need := int64(cap(out) - o.paid) // above 0
@@ -262,8 +263,8 @@ func (c *conn) payLocked(out []byte, canWait bool) (lacks int64) {
 	return 0
 }
 
-// waitForShare waits until the connection has so much space that the reply which
-// lacked it can be tried again; false if the connection ends.
+// waitForShare waits until the connection has the budget that a reply lacked. It returns false if the connection
+// ends.
 func (c *conn) waitForShare(lacks int64) bool {
 	if !c.s.budget.wait(c, lacks) {
 		return false
@@ -286,7 +287,7 @@ func (c *conn) giveGranted() {
 	c.output.granted = 0
 }
 
-// writeLarge writes output that has taken room, and gives that back.
+// writeLarge writes output that holds budget, and then releases the budget.
 func (c *conn) writeLarge(out []byte, taken int64) error {
 	defer c.s.budget.give(c, taken)
 	for {

@@ -11,30 +11,29 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// errForeign is why servers whose histories are those of two ensembles do not speak to
-// each other: the one would take what clients wrote from the other.
+// errForeign refuses a peer of another ensemble. Synchronizing with it would destroy the writes of one side.
 var errForeign = errors.New("zk: the data of another ensemble")
 
-// peerCard is what a server says of itself before anything else, and again when that changes:
+// peerCard describes a server's history. The server sends it in the handshake, and again after a change:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
 //	voters(1) id(1)… directory [moves(1) move… [features(1)]]
 //
-// What a later version adds stands in flags, or behind: length counts it.
+// Later versions may add flags, or append fields, which length includes.
 type peerCard struct {
 	flags       byte
 	incarnation uint64 // of the process; serials count within it
 	serial      uint32
 	ensemble    ensembleID
 	electorate  uint64 // a hash of who votes by the server's own configuration
-	// accepted, current and last are its epochs and the end of its history when it made the
-	// card, or later ones: of servers that look for a leader, and of those without data.
+	// accepted, current and last are the sender's epochs and last zxid. They matter only for servers that look for a
+	// leader or have no data.
 	accepted, current uint32
 	last              zab.Zxid
-	// voters are whose votes have counted for its history or, if that is one other server, who knows: it was given the
-	// history by that one. With cardVoters unset that is not known.
+	// voters are the servers whose votes have counted for the sender's history. A single other server means that the
+	// history came from that server, which knows the voters. The field is valid only with cardVoters.
 	voters    []zab.ServerID
-	directory string // for people
+	directory string // for error messages
 	moves     []move // that have led to ensemble
 	features  byte
 }
@@ -43,8 +42,8 @@ const (
 	cardSure       = 1 << iota // ensemble is committed
 	cardEmpty                  // there is no history
 	cardVoters                 // voters is known
-	cardConfigured             // who votes stands in the history, see Config.ReconfigEnabled
-	cardPart                   // the history is a part of another server's, which has not given it all yet
+	cardConfigured             // the history names the voters, see Config.ReconfigEnabled
+	cardPart                   // the server has copied only a part of another server's history
 	cardRepairing              // it has set damaged files aside; for older releases it also says cardPart
 	cardMoving                 // it may join a move of its ensemble, see moveState
 
@@ -86,7 +85,7 @@ func (c *peerCard) append(dst []byte) []byte {
 	return dst
 }
 
-// readCard reads one, and no byte more.
+// readCard reads exactly one peerInfo.
 func readCard(r io.Reader) (*peerCard, error) {
 	var head [2]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -103,7 +102,7 @@ func readCard(r io.Reader) (*peerCard, error) {
 	return decodeCard(b)
 }
 
-// decodeCard takes what follows the length.
+// decodeCard decodes the bytes after the length.
 func decodeCard(b []byte) (*peerCard, error) {
 	short := fmt.Errorf("%w: a card of %d bytes", errPeerFrame, len(b))
 	if len(b) < cardHead {
@@ -136,14 +135,13 @@ func decodeCard(b []byte) (*peerCard, error) {
 	return c, nil
 }
 
-// says reports whether two cards of one process say the same.
+// says reports whether c has no change from o that peers need to learn.
 func (c *peerCard) says(o *peerCard) bool {
 	return c.flags == o.flags && c.ensemble == o.ensemble && c.electorate == o.electorate && slices.Equal(c.voters, o.voters) &&
 		(!c.has(cardEmpty) || c.accepted == o.accepted)
 }
 
-// foreign says whether two servers hold histories of two ensembles, either of which may
-// be all that is left of what clients wrote.
+// foreign reports whether the two servers have committed different ensemble ids.
 func (c *peerCard) foreign(o *peerCard) bool {
 	return c.ensemble != o.ensemble && c.has(cardSure) && o.has(cardSure)
 }
@@ -159,9 +157,9 @@ func (c *peerCard) movedFrom(id ensembleID) zab.Zxid {
 // vote is what the server votes for itself with, whatever its id.
 func (c *peerCard) vote() zab.Vote { return zab.Vote{Epoch: c.current, Zxid: c.last} }
 
-// holdsAll says whether the server with that id holds all that was ever acknowledged of its
-// history: it alone had a vote, or nobody yet. Of several voters each may have missed what
-// the others have, so that a newcomer's vote could make it lead without that.
+// holdsAll reports whether the sender, whose id is given, holds every acknowledged write. That is certain only if it
+// was the sole voter, or no server has voted yet. One of several voters may lack writes, and a newcomer's vote could
+// make it the leader.
 func (c *peerCard) holdsAll(id int64) bool {
 	return c.has(cardVoters) && (len(c.voters) == 0 || (len(c.voters) == 1 && c.voters[0] == zab.ServerID(id)))
 }
@@ -182,8 +180,10 @@ func electorateHash(m *Membership) uint64 {
 func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 	mine := s.card.Load()
 	left, consent := theirs.movedFrom(mine.ensemble), s.consent.Load()
+	peerMayFollow := theirs.has(cardMoving) && mine.movedFrom(theirs.ensemble) != 0
+	mayFollowPeer := left != 0 && 0 <= consent && consent <= int64(left.Epoch())
 	switch {
-	case !mine.foreign(theirs), theirs.has(cardMoving) && mine.movedFrom(theirs.ensemble) != 0, left != 0 && 0 <= consent && consent <= int64(left.Epoch()):
+	case !mine.foreign(theirs), peerMayFollow, mayFollowPeer:
 		s.foreign.Delete(from)
 		return nil
 	case left != 0 && consent < 0 && mine.has(cardMoving):
@@ -207,7 +207,7 @@ func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 
 const foreignRemedy = "decide whose data stay; stop each server that has the others, move its directory away and start it again: it takes what is there"
 
-// hearCard has the loop know what a peer said of itself; nil: it is of a version that says nothing.
+// hearCard passes a peerInfo to the loop. c is nil for a peer of version 2.
 func (s *Server) hearCard(from zab.ServerID, c *peerCard) {
 	s.inbox.push(event{kind: eventCard, peer: from, card: c})
 }

@@ -43,7 +43,7 @@ func endPeerFrame(dst []byte, start int) []byte {
 	return dst
 }
 
-// workKind says what a server and its leader do for clients, beside agreement.
+// workKind is the type of a message between servers that is not part of Zab.
 type workKind uint8
 
 const (
@@ -64,10 +64,9 @@ const (
 	workKindEnd
 )
 
-// peerWork is one piece of that work. Nonce fences it: a server picks a new one
-// whenever it has synchronized with a leader, and the leader drops what bears
-// another. Seq numbers the requests of one server; Index counts what was sent
-// under a nonce, so that nothing behind a loss is taken.
+// peerWork is a message between servers that is not part of Zab. A server picks a new Nonce whenever it has
+// synchronized with a leader, and the leader drops work with another nonce. Seq numbers one server's requests. Index
+// counts the messages under a nonce, so that the leader accepts none after a lost one.
 type peerWork struct {
 	Kind     workKind
 	Nonce    uint64

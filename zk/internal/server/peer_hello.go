@@ -365,7 +365,8 @@ func (s *Server) checkSender(id zab.ServerID, card *peerCard) error {
 // mayJoin returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that wants
 // to join.
 func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
-	if h.to != zab.ServerID(s.cfg.ID) || h.from == h.to || h.from < 1 || h.from > ServerIDMax {
+	badSender := h.from == h.to || h.from < 1 || h.from > ServerIDMax
+	if h.to != zab.ServerID(s.cfg.ID) || badSender {
 		return ServerSpec{}, fmt.Errorf("%w: hello from server %d to server %d, this is %d", errPeerRefused, h.from, h.to, s.cfg.ID)
 	}
 	if h.version == peerVersionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {

@@ -211,7 +211,9 @@ func (l *link) flush(few bool) {
 	if len(l.mu.queue) == 0 || l.mu.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	if l.mu.direct == nil || (!few && !l.mu.cheap) || l.mu.full || l.mu.broken || len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil {
+	needsWriter := l.mu.direct == nil || (!few && !l.mu.cheap) || l.mu.full
+	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil
+	if needsWriter || l.mu.broken || hasSnapshot {
 		l.mu.cond.Broadcast()
 		return
 	}

@@ -14,6 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A reconfiguration changes the servers of a running ensemble. The old and the new servers must never decide
+// separately, so a change needs a quorum of both, and only one change is pending at a time.
+//
+// The leader applies all earlier proposals, validates the request and proposes the configuration (admitReconfig).
+// Servers connect to the members of both configurations (onMemberships). After the commit, the leader proposes an
+// empty entry as proof for later leaders (proveMembership). Only then does the client get its reply
+// (releaseReplies).
+
 // anyVersion in a reconfiguration request matches any current configuration.
 const anyVersion = -1
 
@@ -348,7 +356,8 @@ func (s *loop) hearMembers(from zab.ServerID, w *peerWork) {
 		return
 	}
 	m, err := ParseMembership(string(w.Data))
-	if err != nil || m.Version <= s.active.Load().Version || (s.told != nil && m.Version <= s.told.Version) {
+	alreadyTold := s.told != nil && m.Version <= s.told.Version
+	if err != nil || m.Version <= s.active.Load().Version || alreadyTold {
 		return
 	}
 	m.nameWildcards(s.initial.Load())
@@ -384,7 +393,8 @@ func (s *loop) warnOfStored(rec *zab.Recovered) {
 func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 	m := Membership{}
 	for _, spec := range s.cfg.Servers {
-		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && !rec.HasEpochs && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer)) {
+		lacksVote := !rec.HasEpochs && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
+		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && lacksVote {
 			spec.Observer = true
 		}
 		m.Servers = append(m.Servers, spec)

@@ -22,14 +22,13 @@ import (
 type snapshotHandle struct {
 	snap    *tree.Snapshot
 	members *zab.Membership // as of then; may be nil
-	damaged func(error)     // told if the tree is; nil: nobody
+	damaged func(error)     // called if the tree is damaged; may be nil
 	once    sync.Once
-	sent    bool // a link has it; the loop's
+	sent    bool // a link owns the handle; only the loop uses this field
 }
 
-// newSnapshot pins this server's tree, for a goroutine to read. If that finds it
-// damaged, the server stops: what it holds is not what was agreed upon, whatever its
-// digest says, and to write it down would put it in the place of what is right.
+// newSnapshot pins this server's tree for a goroutine to read. If the reader finds the tree damaged, the server
+// stops, because saving that tree would replace good data.
 func (s *Server) newSnapshot(members *zab.Membership) *snapshotHandle {
 	return &snapshotHandle{
 		snap: s.tree.Load().Snapshot(), members: members,
@@ -37,10 +36,10 @@ func (s *Server) newSnapshot(members *zab.Membership) *snapshotHandle {
 	}
 }
 
-// treeBytes is about what a snapshot has.
+// treeBytes returns the approximate size of a snapshot.
 func (s *Server) treeBytes() int { return int(s.tree.Load().Stats().DataBytes) }
 
-// releaseUnsent lets go of the snapshots that no message bore, and returns none.
+// releaseUnsent releases the snapshots that no message carried, and returns hs emptied.
 func releaseUnsent(hs []*snapshotHandle) []*snapshotHandle {
 	for _, h := range hs {
 		if !h.sent {
@@ -55,8 +54,8 @@ func (h *snapshotHandle) Zxid() zab.Zxid { return zab.Zxid(h.snap.Zxid()) }
 // Membership returns the configuration as of the snapshot.
 func (h *snapshotHandle) Membership() *zab.Membership { return h.members }
 
-// append adds the next chunk, of about size bytes, and says whether more follow.
-// An error instead of the last one says that all of them are worth nothing.
+// append appends the next chunk, of about size bytes, and reports whether more follow. An error invalidates all
+// earlier chunks.
 func (h *snapshotHandle) append(dst []byte, size int) (_ []byte, more bool, err error) {
 	dst, more = h.snap.Append(dst, size)
 	if err = h.snap.Err(); err != nil {
@@ -100,9 +99,8 @@ func (i *installedSnapshot) Membership() *zab.Membership { return i.members }
 
 func (i *installedSnapshot) Zxid() zab.Zxid { return zab.Zxid(i.tree.Applied()) }
 
-// WriteSnapshot writes the server's state to w and returns the zxid that it is
-// as of, while the server goes on. What it writes is for Restore. An error of w
-// ends it; so does ctx, between two writes.
+// WriteSnapshot writes the running server's state to w, for Restore, and returns the zxid of that state. It checks
+// ctx between writes.
 func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, err error) {
 	h, err := s.takeSnapshot(ctx)
 	if err == nil {
@@ -142,8 +140,8 @@ func (s *Server) takeSnapshot(ctx context.Context) (*snapshotHandle, error) {
 	}
 }
 
-// snapshotOffer is a snapshot on its way from the loop to one who may have gone:
-// either the loop takes one, or it was given up before and none is taken.
+// snapshotOffer passes a snapshot from the loop to a caller that may give up. If the caller gives up first, the loop
+// takes no snapshot.
 type snapshotOffer struct {
 	taken   chan *snapshotHandle
 	decided atomic.Bool
@@ -151,14 +149,14 @@ type snapshotOffer struct {
 
 func newSnapshotOffer() *snapshotOffer { return &snapshotOffer{taken: make(chan *snapshotHandle, 1)} }
 
-// take is the loop's.
+// take makes the snapshot unless the caller has given up. The loop calls it.
 func (o *snapshotOffer) take(s *loop) {
 	if o.decided.CompareAndSwap(false, true) {
 		o.taken <- s.newSnapshot(nil)
 	}
 }
 
-// giveUp is for who has not received from taken, and will not.
+// giveUp cancels the offer. The caller must not have received from taken.
 func (o *snapshotOffer) giveUp() {
 	if !o.decided.CompareAndSwap(false, true) {
 		(<-o.taken).release() // nobody else lets go of the versions that it pins
