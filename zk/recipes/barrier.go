@@ -9,11 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Barrier keeps those who wait until it is lowered. It is one persistent znode:
-// it does not fall with the session of who raised it.
+// Barrier blocks its waiters until it is lowered. It is a persistent znode, so it outlasts the session that raised
+// it.
 //
-// Let one program at a time raise and lower it. When a response is lost it does so
-// again, and undoes what another has done since.
+// Only one program at a time should raise and lower it. A call is repeated after a lost response, which can undo
+// another program's change.
 type Barrier struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -44,7 +44,7 @@ func (b *Barrier) Lower(ctx context.Context) error {
 	}
 }
 
-// Wait waits until the barrier is down. One that was lowered and raised again meanwhile may or may not let it pass.
+// Wait waits until the barrier is down. It may miss a barrier that is lowered and quickly raised again.
 func (b *Barrier) Wait(ctx context.Context) error {
 	for {
 		w := b.gone.on(b.path)
@@ -92,15 +92,15 @@ func NewDoubleBarrier(c *zk.Client, path string, parties int) *DoubleBarrier {
 	return &DoubleBarrier{c: c, path: path, parties: parties}
 }
 
-// Party is a party that has entered. As a Grant it tells when it was lost, with
-// its session; the others do not wait for it then, nor when it is released.
+// Party is a participant that has entered a DoubleBarrier. Its Grant reports the loss of its session. The other
+// parties do not wait for a party that is lost or released.
 type Party struct {
 	*Grant
 	b     *DoubleBarrier
 	round int32 // the barrier's version while it is open
 }
 
-// Enter waits until all parties have entered. If it fails this one has not.
+// Enter waits until all parties have entered. After an error the caller has not entered.
 func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 	for {
 		path, err := b.join(ctx)
@@ -171,8 +171,8 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 	}
 }
 
-// waitClosed waits for an open barrier to be closed by the last who leaves. If all
-// have gone without that, because their sessions ended, it closes the barrier.
+// waitClosed waits until the last party to leave has closed the barrier. If all parties have gone without doing so,
+// because their sessions ended, waitClosed closes the barrier itself.
 func (b *DoubleBarrier) waitClosed(ctx context.Context, state *wakeup, version int32) error {
 	members := b.members.on(b.path)
 	names, err := members.children(ctx, b.c)
@@ -189,7 +189,7 @@ func (b *DoubleBarrier) waitClosed(ctx context.Context, state *wakeup, version i
 func (b *DoubleBarrier) close(ctx context.Context, version int32) error {
 	_, err := b.c.Set(ctx, b.path, nil, version)
 	if errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
-		return nil // somebody has, or we look again
+		return nil // another party has closed it, or the caller checks again
 	}
 	return err
 }
@@ -201,8 +201,8 @@ func parties(names []string) []string {
 	})
 }
 
-// gather waits until the barrier is open, and opens it if all are there. It
-// returns the round. Who comes last counts; the others wait for the state.
+// gather waits until the barrier is open, and returns the round. The last party to arrive finds the count complete
+// and opens the barrier; the others watch the barrier's data.
 func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err error) {
 	for {
 		if err := g.Err(); err != nil {
@@ -239,8 +239,8 @@ func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err 
 	}
 }
 
-// Leave waits until all parties have left, or lost their sessions. Of those who wait the first by name stays until it
-// is alone; the others watch it, and it watches the last.
+// Leave waits until all parties have left or lost their sessions. The party with the lowest name leaves last. It
+// watches the party with the highest name, and all others watch it.
 func (p *Party) Leave(ctx context.Context) error {
 	err := p.leave(ctx)
 	if p.end(ErrReleased) || err != nil { // it may not be deleted yet

@@ -13,14 +13,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cache is a live copy of a znode and all that is below it, kept by a persistent recursive watch (ZooKeeper 3.6). Reads
-// of it cost nothing, and are as old as what the ensemble's events have brought; of one znode, a read never shows an
-// older state than a read before it.
+// Cache is a live copy of a znode and its descendants, kept by a persistent recursive watch (ZooKeeper 3.6). Reads
+// are local, and lag by the time that events take. Successive reads of one znode never go back in time.
 //
-// The data of a parent and the list of its children come from different events: a znode is in its parent's list exactly
-// when it is itself in the copy. A znode that an ACL hides from the client is not in the copy, nor what is below it. Of
-// a Stat, what a change of children changes (Cversion, NumChildren, Pzxid) is of the time when the znode itself was
-// last read.
+// A znode is listed among its parent's children exactly when it is in the copy. The copy omits a znode that an ACL
+// hides from the client, and that znode's descendants. The fields Cversion, NumChildren and Pzxid of a Stat date
+// from the last read of the znode itself.
 type Cache struct {
 	// OnEvent is told of every change of the copy, when it has been made, on the cache's own goroutine, which waits for
 	// it. It may read the Cache and call the client, but not Close. Set it before Start.
@@ -140,8 +138,8 @@ func (k *Cache) Err() error {
 	return k.mu.err
 }
 
-// Stale says that the copy may lack changes for longer than an event takes: it is not complete yet, or the client has
-// no connection, or has one again and the copy is being compared, or it is kept no more.
+// Stale reports whether the copy may lag by more than an event's delay. That is so during the first load, without a
+// connection, during the rescan after a reconnect, and after the cache has ended.
 func (k *Cache) Stale() bool {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
@@ -178,8 +176,8 @@ func (k *Cache) All() iter.Seq[CacheNode] {
 	return slices.Values(all)
 }
 
-// inbox is what the watch has told and the keeper has not yet looked at. It has
-// each path once, so its size is bounded by the tree's, not by its changes.
+// inbox holds the watch's events until the keeper handles them. It lists each path once, so repeated changes do not
+// enlarge it.
 type inbox struct {
 	wake chan struct{} // capacity 1
 
@@ -189,12 +187,12 @@ type inbox struct {
 		has     map[string]bool
 		rescan  bool  // events were missed
 		removed bool  // the watch is not armed any more
-		ended   error // the session has
+		ended   error // why the session has ended
 		closed  bool
 	}
 }
 
-// hear is the watch. It does not wait.
+// hear is the watch's callback. It does not block.
 func (b *inbox) hear(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventResync:
@@ -233,7 +231,7 @@ func (b *inbox) add(path string, rescan bool) {
 	wake.Up(b.wake)
 }
 
-// news is what there is to look at.
+// news is the content that the keeper has taken from the inbox.
 type news struct {
 	dirty           []string
 	rescan, removed bool

@@ -40,7 +40,7 @@ func (k *Cache) keep(ctx context.Context) error {
 			return ErrReleased
 		case err != nil:
 			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, err)
-		case !complete && (!k.Stale() || k.c.State() == zk.StateReadOnly): // there it is complete, if old
+		case !complete && (!k.Stale() || k.c.State() == zk.StateReadOnly): // a read-only server gives a complete copy, though perhaps an old one
 			complete = true
 			k.tell(CacheInitialized, CacheNode{})
 			close(k.ready)
@@ -48,7 +48,7 @@ func (k *Cache) keep(ctx context.Context) error {
 	}
 }
 
-// look makes the copy what there is now, as far as there are news.
+// look updates the parts of the copy that n reports as changed.
 func (k *Cache) look(ctx context.Context, n *news) error {
 	if n.removed { // by somebody else who uses the client
 		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.hear); err != nil {
@@ -120,8 +120,8 @@ func deepestFirst(paths []string) {
 	slices.SortFunc(paths, func(a, b string) int { return strings.Compare(b, a) })
 }
 
-// refresh reads znodes and applies what they are now. If list is given it gets
-// the names of the children of each that is there.
+// refresh reads znodes and updates the copy. If list is not nil, refresh calls it with the children of each existing
+// znode.
 func (k *Cache) refresh(ctx context.Context, paths []string, list func(path string, names []string)) error {
 	batch := cacheBatch
 	for len(paths) > 0 {
@@ -155,7 +155,7 @@ func (k *Cache) refresh(ctx context.Context, paths []string, list func(path stri
 	return nil
 }
 
-// apply makes the copy of one znode what a read has shown.
+// apply stores the result of reading one znode in the copy.
 func (k *Cache) apply(path string, r zk.OpResult) error {
 	k.mu.RLock()
 	old, had := k.mu.nodes[path]
@@ -181,8 +181,8 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	return nil
 }
 
-// hides notes whether the client may read a znode, and says whether it may not
-// read that one or one above it.
+// hides records whether an ACL has denied the read of a znode, and reports whether the znode or an ancestor is
+// hidden.
 func (k *Cache) hides(path string, err error) bool {
 	switch hidden := errors.Is(err, zk.ErrNoAuth); {
 	case hidden:
@@ -211,8 +211,8 @@ func (k *Cache) put(typ CacheEventType, n CacheNode) {
 	k.tell(typ, n)
 }
 
-// dropAll drops a znode and what is below it, children first, but what was made
-// at the zxid before or later: it may have been read before its parent was.
+// dropAll drops a znode and its descendants, children first. It keeps znodes created at the zxid before or later,
+// since a new child may have been read before its recreated parent.
 func (k *Cache) dropAll(path string, before int64) {
 	if n, had := k.Node(path); had && n.Stat.Czxid >= before {
 		return

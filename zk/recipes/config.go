@@ -27,11 +27,9 @@ type Config struct {
 	Mzxid   int64  // of its last change: a greater one is newer
 }
 
-// Values gives the configuration, and again whenever it has changed, was deleted
-// or made again. Changes that come faster than they are asked for are given as
-// one: what comes last is always the newest. An error is the last thing it gives:
-// ctx's, or the end of the session. Without a connection it waits; what it gave
-// last may be old then.
+// Values yields the configuration at once, and again after each change, deletion or creation. A slow consumer skips
+// intermediate values, but always gets the newest. The sequence ends with an error when ctx or the session ends.
+// Without a connection it waits, and the last value may be stale.
 func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 	return func(yield func(Config, error) bool) {
 		last, first := Config{}, true
@@ -55,8 +53,7 @@ func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 	}
 }
 
-// Value reads the configuration once. It may be stale; a Sync of the client
-// before it makes it as new as that.
+// Value reads the configuration once. The result may be stale unless the caller calls Client.Sync first.
 func (w *ConfigWatch) Value(ctx context.Context) (Config, error) {
 	now, err := w.read(ctx)
 	return now, failed("read", w.path, err)

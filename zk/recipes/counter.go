@@ -11,12 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Counter is a number that clients of the ensemble share. It is one znode, whose
-// data are the number in decimal, a space and a tag of the last change: by that a
-// change whose response was lost is recognised, as long as no other came after it.
+// Counter is a number that clients share. Its znode holds the number in decimal, a space, and a tag of the last
+// change. After a lost response the tag shows whether the change was made, unless another change has followed.
 //
-// Changes are compare-and-set on the znode's version, tried again until they
-// succeed: with many writers at once most tries are in vain.
+// A change is a compare-and-set on the znode's version, repeated until it succeeds. With many concurrent writers
+// most attempts fail.
 type Counter struct {
 	// ACL is for the znode made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -28,7 +27,7 @@ type Counter struct {
 // NewCounter makes a Counter at path, zero at first.
 func NewCounter(c *zk.Client, path string) *Counter { return &Counter{c: c, path: path} }
 
-// Value reads the number. It may be stale; a Sync of the client before it makes it as new as that.
+// Value reads the number. The result may be stale unless the caller calls Client.Sync first.
 func (k *Counter) Value(ctx context.Context) (int64, error) {
 	v, _, _, err := k.read(ctx)
 	if errors.Is(err, zk.ErrNoNode) {
@@ -58,7 +57,7 @@ func (k *Counter) CompareAndSwap(ctx context.Context, old, new int64) (bool, err
 	return swapped && err == nil, err
 }
 
-// update sets the number to what change makes of it, if that says so.
+// update replaces the number by the result of change, unless change returns false or an error.
 func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, error)) (int64, error) {
 	for stale := true; ; {
 		v, _, version, err := k.read(ctx)
@@ -71,7 +70,7 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 			return 0, failed("change the counter", k.path, err)
 		}
 		next, ok, err := change(v)
-		if (!ok || err != nil) && stale { // not before we have seen the newest
+		if (!ok || err != nil) && stale { // give up only on the newest value
 			stale = false
 			if err := k.c.Sync(ctx, k.path); err != nil {
 				return 0, failed("change the counter", k.path, err)

@@ -43,15 +43,14 @@ func (e *Election) Campaign(ctx context.Context) (*Grant, error) {
 	return g, failed("campaign", e.waiters.path, err)
 }
 
-// Candidate is one who leads or would.
+// Candidate is a participant in an Election.
 type Candidate struct {
 	Path  string // of its znode
 	Token int64  // its Grant.Token; 0: there is nobody
 	Data  []byte
 }
 
-// Leader reads who leads, or ErrNone. What it says may be stale; a Sync of the
-// client before it makes it as new as that.
+// Leader returns the leader, or ErrNone. The result may be stale unless the caller calls Client.Sync first.
 func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 	for {
 		es, err := e.waiters.entries(ctx, kindLatch)
@@ -94,10 +93,9 @@ func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
 	return all, nil
 }
 
-// Observe gives the leader, and again whenever it changes or changes its data;
-// the zero Candidate when there is none. Changes that come faster than they are
-// asked for are given as one. An error is the last thing it gives: ctx's, or the
-// end of the session.
+// Observe yields the leader at once, and again whenever the leader or its data changes. The zero Candidate means
+// that there is no leader. A slow consumer skips intermediate values. The sequence ends with an error when ctx or
+// the session ends.
 func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 	return func(yield func(Candidate, error) bool) {
 		last, first := Candidate{}, true
@@ -121,7 +119,7 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 	}
 }
 
-// look reads the leader and watches it, or the line if nobody stands there.
+// look reads and watches the leader's znode. Without a leader it watches for new candidates.
 func (e *Election) look(ctx context.Context) (Candidate, *wakeup, error) {
 	for {
 		es, err := e.waiters.entries(ctx, kindLatch)

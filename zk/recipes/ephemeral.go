@@ -9,9 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// PersistentEphemeral keeps an ephemeral znode in existence as long as the
-// session lives: when somebody deletes it, it is made again, with its last data.
-// One of the same name of another session is waited out.
+// PersistentEphemeral keeps an ephemeral znode in existence while the session lives. If the znode is deleted, it is
+// created again with its last data. If another session owns the path, PersistentEphemeral waits until that znode is
+// gone.
 type PersistentEphemeral struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -38,10 +38,9 @@ func NewPersistentEphemeral(c *zk.Client, path string, data []byte) *PersistentE
 	return p
 }
 
-// Start makes the znode and returns when it is there; from then on it is kept,
-// by one goroutine, until Stop or the end of the session. If it fails nothing is
-// kept, and it may be called again; once it has succeeded it is ErrTaken, and what
-// Err says after the end.
+// Start creates the znode, and starts a goroutine that keeps it until Stop or the end of the session. Start may be
+// called again after a failure. After a success, further calls return ErrTaken, or the error of Err once the recipe
+// has ended.
 func (p *PersistentEphemeral) Start(ctx context.Context) error {
 	p.mu.Lock()
 	data, err := p.mu.data, p.mu.err
@@ -118,8 +117,7 @@ func (p *PersistentEphemeral) renew(ctx context.Context, g *Grant, data []byte) 
 	return nil
 }
 
-// write writes the data that were set last. One at a time: whoever is last writes
-// what is newest.
+// write stores the newest data in the znode. Calls take turns, so that older data never overwrites newer.
 func (p *PersistentEphemeral) write(ctx context.Context) error {
 	select {
 	case p.writing <- struct{}{}:
@@ -155,7 +153,7 @@ func (p *PersistentEphemeral) SetData(ctx context.Context, data []byte) error {
 	}
 	err := p.write(ctx)
 	if errors.Is(err, errGone) || errors.Is(err, zk.ErrNoNode) {
-		return nil // it is being made again, with these
+		return nil // the keeper is creating the znode again, with this data
 	}
 	return failed("set", p.path, err)
 }

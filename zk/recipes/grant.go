@@ -28,8 +28,8 @@ type Grant struct {
 	}
 }
 
-// newGrant makes a grant of a node that is ours and that the caller has found to
-// be entitled. It is errGone if the node is not there any more.
+// newGrant returns a Grant for a znode of this session that has won its turn. It returns errGone if the znode was
+// deleted.
 func newGrant(ctx context.Context, c *zk.Client, n node) (*Grant, error) {
 	g := &Grant{c: c, path: n.path, token: n.czxid, named: n.named}
 	g.mu.done = make(chan struct{})
@@ -73,12 +73,12 @@ func (g *Grant) onEvent(ev zk.Event) {
 		g.end(g.lost(errGone))
 	case zk.EventSession:
 		g.end(g.lost(endedBy(ev.State)))
-	default: // set by somebody, or a watch removed: armed again
+	default: // the data was set, or the watch was removed
 		go g.rewatch()
 	}
 }
 
-// rewatch arms the watch again. It ends when the client answers or ends. What cannot be watched cannot be held.
+// rewatch arms the watch again. If that fails the grant ends, because its loss would go unnoticed.
 func (g *Grant) rewatch() {
 	if g.Err() != nil {
 		return
@@ -93,8 +93,8 @@ func (g *Grant) lost(cause error) error {
 	return fmt.Errorf("%w: %s: %w", ErrLost, g.path, cause)
 }
 
-// lookLocked ends the doubt if the client is connected, as online says, until it is
-// not. That is not learnt from a callback: it might have to wait for others.
+// lookLocked clears the doubt for as long as online lasts. It uses that context because a state callback could be
+// delayed by other callbacks.
 func (g *Grant) lookLocked(online context.Context) {
 	switch {
 	case online.Err() != nil:
@@ -109,7 +109,7 @@ func (g *Grant) lookLocked(online context.Context) {
 	}
 }
 
-// doubtLocked ends what lasts only without a doubt.
+// doubtLocked puts the grant in doubt, and cancels its contexts.
 func (g *Grant) doubtLocked(cause error) {
 	if g.mu.trust == nil {
 		return
@@ -147,8 +147,8 @@ func (g *Grant) end(err error) bool {
 	return true
 }
 
-// Done is closed when the grant has ended, one way or another; see Err. That it
-// is open does not mean that it is held: see Doubt.
+// Done is closed when the grant has ended; Err says why. An open channel does not prove that the grant is held: see
+// Doubt.
 func (g *Grant) Done() <-chan struct{} { return g.mu.done }
 
 // Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased.

@@ -17,8 +17,8 @@ type Instance struct {
 	Port       int               `json:"-"`                   // 0: none
 	SSLPort    int               `json:"sslPort,omitempty"`   // 0: none
 	Load       float64           `json:"load,omitempty"`      // as recorded by the instance: whatever unit, the same for all
-	Metadata   map[string]string `json:"-"`                   // the payload; of one of another shape, what it says in strings, numbers and truth values
-	Payload    json.RawMessage   `json:"payload,omitempty"`   // the payload if Metadata cannot be, and then in place of them; nil: they are
+	Metadata   map[string]string `json:"-"`                   // the payload as a map; for other shapes, only its strings, numbers and booleans
+	Payload    json.RawMessage   `json:"payload,omitempty"`   // a payload that Metadata cannot express; if set, it replaces Metadata
 	Disabled   bool              `json:"-"`                   // it asks not to be used: Pick passes it over
 	Registered int64             `json:"registrationTimeUTC"` // ms since 1970, by the instance's clock; set by Register
 }
@@ -107,7 +107,7 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 // member of it.
 const springInstance = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
-// metadataOf reads a payload as Metadata. whole says that these are all that it says.
+// metadataOf converts a payload to Metadata. whole reports that the conversion has lost nothing.
 func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool) {
 	if len(payload) == 0 || string(payload) == "null" {
 		return nil, true

@@ -10,11 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Membership is a group: each member is an ephemeral znode of its name, which
-// ends with its session.
+// Membership is a group. Each member is an ephemeral znode with the member's name.
 //
-// Join all names of a client through one Membership: another takes a znode of its
-// session for one that it has made itself.
+// Use one Membership for all names that a client joins under. A second Membership would mistake the session's znodes
+// for its own.
 type Membership struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -22,7 +21,7 @@ type Membership struct {
 	path    string
 	named   named
 	changed watches
-	lasting bool // members that no session holds count, too
+	lasting bool // persistent znodes count as members too
 }
 
 // NewMembership makes a Membership at path.
@@ -58,8 +57,7 @@ type Member struct {
 	Token int64 // its Grant.Token: the same name joining again has a greater one
 }
 
-// Members lists the members by name. It may be stale; a Sync of the client before
-// it makes it as new as that.
+// Members lists the members, sorted by name. The result may be stale unless the caller calls Client.Sync first.
 func (m *Membership) Members(ctx context.Context) ([]Member, error) {
 	names, _, err := m.named.c.Children(ctx, m.path)
 	if errors.Is(err, zk.ErrNoNode) {
@@ -98,10 +96,9 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 	return all, nil
 }
 
-// Watch gives the members, and again whenever members have come or gone; changes
-// that come faster than they are asked for are given as one. A change of data
-// alone is not noticed: Cache does that. An error is the last thing it gives:
-// ctx's, or the end of the session.
+// Watch yields the members at once, and again whenever a member joins or leaves. A slow consumer skips intermediate
+// lists. Watch ignores changes of data; use Cache for those. The sequence ends with an error when ctx or the session
+// ends.
 func (m *Membership) Watch(ctx context.Context) iter.Seq2[[]Member, error] {
 	return func(yield func([]Member, error) bool) {
 		for {

@@ -42,8 +42,7 @@ const (
 	kindWrite = "__WRIT__"
 )
 
-// Lock waits until it has the lock. If it fails, with ctx's error or because the
-// session has ended, it does not have it, and does not stand in line any more.
+// Lock waits for the lock. If ctx or the session ends first, Lock returns an error and leaves the wait queue.
 func (m *Mutex) Lock(ctx context.Context) (*Grant, error) {
 	g, err := m.waiters.acquire(ctx, m.contest(false))
 	return g, failed("lock", m.waiters.path, err)
@@ -59,7 +58,7 @@ func (m *Mutex) contest(try bool) contest {
 	return contest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, try: try, data: m.Data, acl: m.ACL}
 }
 
-// failed says what failed.
+// failed adds the operation and the path to an error.
 func failed(what, path string, err error) error {
 	if err == nil {
 		return nil

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// named makes ephemerals whose names are given, not drawn. One of the same name
-// may be there: of an earlier session of ours, about to end, or of somebody else.
+// named creates ephemerals with names that the caller chooses. Such a name may still belong to another client, or to
+// an earlier session of this program.
 type named struct {
 	c    *zk.Client
 	gone watches
@@ -18,10 +18,10 @@ type named struct {
 	paths map[string]*trials
 }
 
-// trials is what named knows of one path. Whoever has set busy has the rest.
+// trials is the state of the attempts to create one path. The goroutine that has set busy owns the other fields.
 type trials struct {
-	busy    bool            // there is one now; named.mu guards it
-	cleaned <-chan struct{} // closed when what the last one may have left is gone
+	busy    bool            // an attempt is in progress; named.mu guards it
+	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
 	grant   *Grant          // of the last that succeeded
 }
 
@@ -62,7 +62,7 @@ func (n *named) create(ctx context.Context, path string, data []byte, acl []zk.A
 	}
 }
 
-// begin notes that path is being tried. It is nil if it is already, or held.
+// begin starts an attempt at path. It returns nil if another attempt is in progress, or the path is held.
 func (n *named) begin(path string) *trials {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -89,8 +89,8 @@ func (n *named) end(t *trials) {
 	t.busy = false
 }
 
-// createNode creates the znode, or finds one that this session has made, of which
-// only the response was lost. lost says that it may be there although it failed.
+// createNode creates the znode, or finds it after a lost response. lost reports that the znode may exist despite an
+// error.
 func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.ACL) (made node, lost bool, err error) {
 	for {
 		res, err := n.c.Do(ctx, zk.CreateOp(own.path, data, zk.Ephemeral, acl...))
@@ -117,8 +117,8 @@ func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.
 	}
 }
 
-// adopt takes a znode that this session has made, or waits for the end of one
-// that it has not, or that was released and is about to be deleted.
+// adopt takes over an existing znode of this session. If the znode belongs to another session or has been released,
+// adopt waits for its deletion.
 func (n *named) adopt(ctx context.Context, own node, data []byte) (czxid int64, ours bool, err error) {
 	w := n.gone.on(own.path)
 	_, stat, err := n.c.Get(ctx, own.path, w.option)

@@ -10,7 +10,7 @@ import (
 // ensureFunc makes a znode and the znodes above it, if they are missing.
 type ensureFunc func(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error
 
-// ensurePath is the client's EnsurePath, whatever answers are lost.
+// ensurePath is Client.EnsurePath, repeated after lost responses.
 func ensurePath(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
 	for {
 		if err := c.EnsurePath(ctx, path, acl...); !lostResponse(ctx, err) {

@@ -98,7 +98,7 @@ func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) 
 			if found == nil {
 				return nil
 			}
-			// It was not put, or is taken already. Where there is nothing to put it into, it was not.
+			// The item was never created, or has been taken already. A missing parent proves the former.
 			if _, missing := q.c.Exists(ctx, q.items.path); errors.Is(missing, zk.ErrNoNode) {
 				continue
 			}
@@ -115,7 +115,7 @@ func (q *queue) len(ctx context.Context) (int, error) {
 	return int(stat.NumChildren), failed("count", q.path, err)
 }
 
-// claim gives an item that is free or, if it is to wait, stands in line for one.
+// claim claims a free item. If there is none and wait is set, it joins the wait queue.
 func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, error) {
 	it, _, err := q.claimFree(ctx, acl, nil, nil)
 	if it == nil && err == nil && !wait {
@@ -166,8 +166,8 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 	}
 }
 
-// claimFree claims the first item that is free, or gives none and how long it is until the next is due, zero if there
-// is none. Watches are armed if they are given.
+// claimFree claims the first free item. If there is none, it returns the time until the next item is due, or zero.
+// It arms the watches that are not nil.
 func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *wakeup) (*Item, time.Duration, error) {
 	taken, err := q.list(ctx, q.claims, claims)
 	if err != nil {
@@ -201,9 +201,9 @@ func (q *queue) list(ctx context.Context, path string, w *wakeup) ([]string, err
 	return names, err
 }
 
-// claimOne claims an item. It gives none if that is gone or claimed by another.
+// claimOne claims an item. It returns nil if the item is gone or another consumer holds it.
 func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *Item, err error) {
-	claim, tag, made := zk.JoinPath(q.claims, name), newTag(), false // made: perhaps
+	claim, tag, made := zk.JoinPath(q.claims, name), newTag(), false // made: the claim may exist
 	item := zk.JoinPath(q.items.path, name)
 	defer func() {
 		if made && it == nil {
@@ -275,7 +275,7 @@ func (q *queue) hold(ctx context.Context, item string, claim node) (*Item, error
 		g.end(ErrReleased)
 	}
 	if errors.Is(err, errGone) || errors.Is(err, zk.ErrNoNode) {
-		return nil, nil // somebody who does not play by the rules
+		return nil, nil // another client has deleted the item or the claim
 	}
 	return nil, err
 }
@@ -308,8 +308,9 @@ type Item struct {
 	path string
 }
 
-// Ack removes the item from the queue. If it is nil nobody else will get it. ErrLost says that it was lost before, and
-// another may have it. If ctx ends first, or the client's server has no quorum, it goes on in the background.
+// Ack removes the item from the queue. After a nil error no other consumer gets the item. ErrLost means that the
+// claim was lost earlier, so another consumer may have the item. If ctx ends first, or the server has no quorum, the
+// removal continues in the background.
 func (it *Item) Ack(ctx context.Context) error {
 	if err := it.Err(); err != nil {
 		return err
@@ -327,7 +328,7 @@ func (it *Item) ops() []zk.Op {
 
 // remove deletes the claim and the item, both or neither.
 func (it *Item) remove(ctx context.Context) error {
-	it.end(ErrReleased) // what its watch says is no loss
+	it.end(ErrReleased) // first, so that the watch does not report the deletion as a loss
 	for lost := false; ; lost = true {
 		_, err := it.c.Multi(ctx, it.ops()...)
 		switch {

@@ -142,7 +142,7 @@ func (r *Registry) Service(ctx context.Context, service string) (*Service, error
 	return s, nil
 }
 
-// onEvent keeps the instances what the copy has.
+// onEvent applies a change of the cache to the list of instances.
 func (s *Service) onEvent(ev CacheEvent) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -217,9 +217,8 @@ func (s *Service) Instances() []Instance {
 	return all
 }
 
-// Watch gives the instances, and again whenever one has come or gone or recorded
-// its load; changes that come faster than they are asked for are given as one. An
-// error is the last thing it gives: ctx's, or why the view is kept no more.
+// Watch yields the instances at once, and again whenever an instance joins, leaves or records its load. A slow
+// consumer skips intermediate lists. The sequence ends with an error when ctx or the view ends.
 func (s *Service) Watch(ctx context.Context) iter.Seq2[[]Instance, error] {
 	return func(yield func([]Instance, error) bool) {
 		for {

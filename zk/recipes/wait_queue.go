@@ -57,8 +57,8 @@ type entry struct {
 	seq  int32
 }
 
-// parseEntry takes a child's name apart: whatever stands before the kind, and the
-// number behind it. Names without one of the kinds are none of ours.
+// parseEntry parses the kind and the sequence number in a child's name. It returns false for a name with none of the
+// kinds.
 func parseEntry(name string, kinds ...string) (entry, bool) {
 	for _, kind := range kinds {
 		i := strings.LastIndex(name, kind)
@@ -76,8 +76,7 @@ func parseEntry(name string, kinds ...string) (entry, bool) {
 	return entry{}, false
 }
 
-// compareSeq orders sequence numbers. They count creates and wrap, so what counts
-// is which way round the other is nearer.
+// compareSeq orders sequence numbers by their signed difference, because they wrap around.
 func compareSeq(a, b int32) int { return cmp.Compare(a-b, 0) }
 
 func compareEntries(a, b entry) int {
@@ -87,7 +86,7 @@ func compareEntries(a, b entry) int {
 	return strings.Compare(a.name, b.name)
 }
 
-// entries lists the queue in order. Without its znode there is nobody.
+// entries lists the queue in order. A missing znode is an empty queue.
 func (l *waitQueue) entries(ctx context.Context, kinds ...string) ([]entry, error) {
 	names, _, err := l.c.Children(ctx, l.path)
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
@@ -107,8 +106,8 @@ func sortEntries(names []string, kinds ...string) []entry {
 	return es
 }
 
-// enter creates an entry at the end of the queue. When its outcome is unknown it
-// finds out. If it fails nothing of ours stays in the queue for long.
+// enter creates an entry at the end of the queue. After a lost response it looks for the entry by its tag. After an
+// error, any leftover entry is deleted in the background.
 func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (node, error) {
 	tag, lost := newTag(), false
 	for {
@@ -142,8 +141,9 @@ func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk
 	}
 }
 
-// find looks for the entry with our tag, ErrNoNode if there is none. The sync makes sure that the server has what the
-// lost response was about; the owner, that it is not of an earlier session, about to be deleted (CURATOR-498, -604).
+// find returns the entry with the tag, or ErrNoNode. It syncs first, so that the server has applied the create whose
+// response was lost. It checks the owner, because an entry of an earlier session is about to be deleted
+// (CURATOR-498, -604).
 func (l *waitQueue) find(ctx context.Context, tag string, ephemeral bool) (node, error) {
 	if err := l.c.Sync(ctx, l.path); err != nil {
 		return node{}, err
@@ -193,8 +193,7 @@ func (l *waitQueue) sweepOnce(ctx context.Context, tag, keep string) error {
 	return nil
 }
 
-// acquire stands in line until nobody before us blocks us, and gives the grant. blocks says whether a kind that stands
-// before ours blocks it. Data and acl are for our entry.
+// acquire joins the queue, waits until no earlier entry blocks the new one, and returns its grant.
 func (l *waitQueue) acquire(ctx context.Context, q contest) (*Grant, error) {
 	for {
 		n, err := l.enter(ctx, q.kind, q.data, zk.EphemeralSequential, q.acl)
@@ -213,19 +212,19 @@ func (l *waitQueue) acquire(ctx context.Context, q contest) (*Grant, error) {
 	}
 }
 
-// contest is what an entry is there for.
+// contest describes an entry, and the rules by which it waits.
 type contest struct {
 	kind   string
-	kinds  []string                // whom to look at, ours included
-	blocks func(before entry) bool // nil: everybody who stands before us
+	kinds  []string                // the kinds of entries that count, including this entry's
+	blocks func(before entry) bool // nil: every earlier entry blocks
 	passes func(data []byte) bool  // whether one with this data does not block after all; may be nil
 	try    bool                    // ErrTaken instead of waiting
 	data   []byte
 	acl    []zk.ACL
 }
 
-// await waits until the entry is not blocked. Only the entry that blocks it, the
-// last of those before it, is watched: who leaves wakes one.
+// await waits until no earlier entry blocks n. It watches only the nearest blocker, so that a release does not wake
+// all waiters.
 func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error) {
 	var passed []string
 	for {
@@ -260,7 +259,7 @@ func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error
 	}
 }
 
-// lets is wait without waiting: ErrTaken instead.
+// lets is like wait, but returns ErrTaken instead of blocking.
 func (l *waitQueue) lets(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
 	data, _, err := l.c.Get(ctx, path)
 	switch {
@@ -283,8 +282,9 @@ func (l *waitQueue) leave(ctx context.Context, n node) {
 	_ = remove(ctx, l.c, n) // what fails is the end of the session, or goes on in the background
 }
 
-// wait returns when a znode may have been deleted: the caller looks again. It reads the data because a watch on exists
-// would stay on a znode that is gone; if passes is true of them it does not wait, and says so.
+// wait blocks until a znode may have been deleted; the caller must check again. If passes accepts the znode's data,
+// wait returns true at once. It watches with Get, because Exists would leave a watch on a znode that is already
+// gone.
 func (l *waitQueue) wait(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
 	w := l.gone.on(path)
 	data, _, err := l.c.Get(ctx, path, w.option)

@@ -8,9 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// watches are one-shot watches by path. One that has not fired is used again by
-// the next who waits for the same, so that waits that are given up do not pile up
-// watches. The zero value is ready.
+// watches holds one-shot watches by path. The next waiter reuses a watch that has not fired, so that abandoned waits
+// do not pile up watches. The zero value is ready to use.
 type watches struct {
 	mu sync.Mutex
 	m  map[string]*wakeup
