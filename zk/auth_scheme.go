@@ -11,9 +11,9 @@ import (
 // mean in an ACL. It must be the same on every server of an ensemble. Its functions may run on several goroutines at
 // once; Valid and Matches must be pure, because every server applies every write.
 type AuthScheme struct {
-	// Authenticate checks a credential (Client.AddAuth) and returns the ids that the client has under this scheme from
-	// then on; an error refuses it and ends the connection. It must not keep credential, and holds up the client's
-	// connection while it runs, nobody else's. Nil: no credential is accepted.
+	// Authenticate checks a credential (Client.AddAuth) and returns the ids that the client gains under this scheme.
+	// An error refuses the credential and ends the connection. The function must not retain credential. It blocks
+	// only that client's connection. Nil: no credential is accepted.
 	Authenticate func(from AuthPeer, credential []byte) (ids []string, err error)
 	// Valid says whether an id may stand in an ACL. Nil: any but the empty one.
 	Valid func(id string) bool

@@ -12,7 +12,7 @@ import (
 type clientState struct {
 	sync.Mutex
 
-	answered     int   // requests answered by what was read last: callers at a time
+	answered     int   // responses in the last read, which estimates the concurrent callers
 	answeredZxid int64 // of the newest answer to a request: all events up to it have come
 	watches      watchTable
 
@@ -25,7 +25,7 @@ type clientState struct {
 	closeLost   bool            // a connection broke with the request to close on it
 
 	contexts map[<-chan struct{}]*contextWatch // by their Done
-	idle     *contextWatch                     // the one of contexts that no request has, if there is one
+	idle     *contextWatch                     // the entry of contexts that no request uses; may be nil
 	lastDone <-chan struct{}                   // of the last call's context
 
 	conn          *clientConn // nil without connection
@@ -53,7 +53,7 @@ func (c *Client) read(ctx context.Context, op Op, opts []ReadOption) (OpResult, 
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	err = c.do(ctx, r)
-	if r.abandoned { // it is the client's until its response has come
+	if r.abandoned { // the client owns the request until its response arrives
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	res := r.result()
@@ -106,7 +106,7 @@ func (c *Client) wait(ctx context.Context, r *request) error {
 	return err
 }
 
-// goRequest executes a request, made or failed to be made, asynchronously.
+// goRequest executes a request asynchronously. err is the error of building the request, if any.
 func (c *Client) goRequest(ctx context.Context, r *request, err error) {
 	if err == nil {
 		err = c.submit(ctx, r)
@@ -167,7 +167,7 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 	return nil
 }
 
-// enqueue queues a request, sees to it that it is written, and unlocks.
+// enqueue queues a request, arranges for it to be written, and releases Client.mu.
 func (c *Client) enqueue(r *request) {
 	c.mu.outstanding++
 	r.phase = phaseQueued
@@ -213,7 +213,7 @@ func (c *Client) wakeWaiterLocked() {
 	}
 }
 
-// answeredLocked takes a request off the books: whoever called it finishes it.
+// answeredLocked stops counting a request as outstanding. The caller must finish the request.
 func (c *Client) answeredLocked(r *request) {
 	r.phase = phaseAnswered
 	if w := r.context; w != nil {
@@ -227,9 +227,8 @@ func (c *Client) answeredLocked(r *request) {
 	c.wakeWaiterLocked()
 }
 
-// abandon gives up on a request whose context has ended, with err. It is false if
-// the response is here already. Afterwards the request is the client's, not the
-// caller's: one that was sent keeps its place until its response has come.
+// abandon gives up a request whose context has ended with err. It returns false if the response has already arrived.
+// Otherwise the client now owns the request, and a sent request stays in the list until its response arrives.
 func (c *Client) abandon(r *request, err error) (given bool, report error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -250,15 +249,15 @@ func (c *Client) giveUpLocked(r *request, err error, unknown bool) error {
 	return &OpError{Op: r.name, Path: r.path, Err: err, Unknown: unknown}
 }
 
-// contextWatch waits for the end of a context for all requests that have it, so
-// that neither a pipeline nor callers that share it pay for it at each request.
+// contextWatch waits for the end of a context on behalf of all requests that share it, which is cheaper than one
+// wait for each request.
 type contextWatch struct {
 	ctx  context.Context
 	n    int // requests outstanding
 	stop func() bool
 }
 
-// watchContextLocked makes the end of ctx the end of r.
+// watchContextLocked arranges for r to be abandoned when ctx ends.
 func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 	done := ctx.Done()
 	w := c.mu.contexts[done]
@@ -277,7 +276,7 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 	r.context = w
 }
 
-// idleLocked keeps a watch that no request has: the next one's context is likely to be the same. One is enough.
+// idleLocked keeps one unused contextWatch, because the next request is likely to have the same context.
 func (c *Client) idleLocked(w *contextWatch) {
 	if c.mu.contexts[w.ctx.Done()] != w {
 		return // it has fired

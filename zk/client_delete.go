@@ -15,14 +15,12 @@ const (
 	deleteChunk = 100 // znodes that one of them deletes
 )
 
-// DeleteAll deletes path and everything below it, children first, whatever their
-// versions, many at a time. What vanishes meanwhile is fine, and so is a path that does
-// not exist.
+// DeleteAll deletes path and its descendants, children first and many at a time, whatever their versions. A znode
+// that does not exist, or vanishes meanwhile, is no error.
 //
-// It is not atomic: others see the tree with some of it gone, and after an error that is
-// how it stays. A lost connection is no error: it goes on with the next. ErrNotEmpty says
-// that others go on creating. What cannot be deleted, / and /zookeeper below it, stays
-// when path is "/".
+// DeleteAll is not atomic: other clients see a partly deleted tree, and an error leaves it so. After a lost
+// connection it continues on the next one. ErrNotEmpty means that other clients keep creating znodes. If path is
+// "/", the root and /zookeeper remain.
 func (c *Client) DeleteAll(ctx context.Context, path string) error {
 	d := deletion{c: c, room: semaphore.NewWeighted(deletersMax)}
 	if err := d.below(ctx, path); err != nil || path == "/" {
@@ -34,11 +32,11 @@ func (c *Client) DeleteAll(ctx context.Context, path string) error {
 // deletion is one call of DeleteAll.
 type deletion struct {
 	c    *Client
-	room *semaphore.Weighted // for goroutines
+	room *semaphore.Weighted // limits the goroutines
 }
 
-// below deletes what is below a znode. It holds the names of its children, and so does
-// each of its goroutines for one znode a level: never those of the whole tree.
+// below deletes a znode's descendants. Each goroutine holds one list of children for each level, never the names of
+// the whole tree.
 func (d *deletion) below(ctx context.Context, parent string) error {
 	names, _, err := d.c.Children(ctx, parent)
 	if err != nil {
@@ -53,7 +51,7 @@ func (d *deletion) below(ctx context.Context, parent string) error {
 	return spread(ctx, d, slices.Chunk(names, deleteChunk), d.chunk)
 }
 
-// spread calls f for each item, in goroutines as long as there is room, until one fails.
+// spread calls f for each item until a call fails. It uses a new goroutine whenever a slot is free.
 func spread[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(context.Context, T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for item := range items {
@@ -65,15 +63,15 @@ func spread[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(c
 				defer d.room.Release(1)
 				return f(ctx, item)
 			})
-		} else if err := f(ctx, item); err != nil { // also when those who have the room wait for what is below
+		} else if err := f(ctx, item); err != nil { // waiting for a slot could deadlock: its holders wait for their descendants
 			group.Go(func() error { return err })
 		}
 	}
 	return group.Wait()
 }
 
-// chunk deletes siblings: all in one request, or, if one of them has children, is gone or
-// may not be deleted, each for itself.
+// chunk deletes siblings in one request. If one of them has children, is gone or may not be deleted, chunk deletes
+// them one by one.
 func (d *deletion) chunk(ctx context.Context, paths []string) error {
 	if len(paths) > 1 {
 		ops := make([]Op, len(paths))
@@ -87,8 +85,8 @@ func (d *deletion) chunk(ctx context.Context, paths []string) error {
 	return spread(ctx, d, slices.Values(paths), d.tree)
 }
 
-// tree deletes a znode, and what is below it if there is something: most have no
-// children, and are not asked for them.
+// tree deletes a znode and its descendants. It tries the delete before it lists children, because most znodes have
+// none.
 func (d *deletion) tree(ctx context.Context, path string) error {
 	err := d.one(ctx, path)
 	if errors.Is(err, ErrNotEmpty) {
@@ -99,8 +97,8 @@ func (d *deletion) tree(ctx context.Context, path string) error {
 	return err
 }
 
-// one deletes a znode without children. Whatever is there when it tries again after a
-// lost answer is to go as well.
+// one deletes a znode without children. Retrying after a lost response is safe, since a recreated znode should be
+// deleted too.
 func (d *deletion) one(ctx context.Context, path string) error {
 	for {
 		err := d.c.Delete(ctx, path, AnyVersion)

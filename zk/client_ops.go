@@ -58,7 +58,7 @@ func (c *Client) Sync(ctx context.Context, path string) error {
 	return err
 }
 
-// Do executes one operation. Beside what Create, Set, Get and so on return it has the Stat of a created znode.
+// Do executes one operation. Unlike Create, it also returns the Stat of a created znode.
 func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
 	return c.read(ctx, op, nil)
 }

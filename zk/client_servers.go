@@ -39,7 +39,7 @@ func ParseConnectString(s string) (servers []string, chroot string, err error) {
 	return servers, chroot, nil
 }
 
-// setServers takes Servers apart, which may be written as connect strings are.
+// setServers parses Servers, whose elements may be connect strings.
 func (cfg *ClientConfig) setServers() error {
 	if len(cfg.Servers) == 0 {
 		return errors.New("zk: ClientConfig.Servers is empty")

@@ -274,8 +274,8 @@ func (c *Client) goOffline() {
 	}
 }
 
-// adopt makes a connection the client's. What it puts at the front of the connection's output precedes every request,
-// and what it delivers precedes everything that the connection will bring.
+// adopt makes cn the client's connection. The frames that adopt queues precede every request, and the events that it
+// delivers precede everything that arrives on cn.
 func (c *Client) adopt(cn *clientConn) {
 	c.mu.Lock()
 	c.mu.conn = cn
@@ -320,7 +320,8 @@ func (c *Client) dismiss(cn *clientConn) {
 			}
 			c.mu.closeLost = c.mu.closeLost || (r.typ == jute.OpCloseSession && !endedBy(cn.err).Final())
 			hangsUp := c.hangsUp(r)
-			if r.again && !r.abandoned && r.lost < lostMax && !hangsUp {
+			mayResend := r.again && !r.abandoned && r.lost < lostMax
+			if mayResend && !hangsUp {
 				r.phase = phaseQueued
 				again.push(r)
 				continue

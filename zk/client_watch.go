@@ -20,9 +20,8 @@ const (
 	watchKinds
 )
 
-// watchTable is the watches of a client, by kind and path at the server. It is
-// the client's memory of what its server has armed, and tells whom an event is
-// for: a server sends one event for each path whatever number of watches there are.
+// watchTable holds a client's watches by kind and server path. A server sends one event for a path however many
+// watches it has, so the client finds the callbacks here.
 type watchTable [watchKinds]map[string][]*watcher
 
 // add arms w, once.
@@ -49,7 +48,7 @@ func (t *watchTable) take(ws []*watcher, kind watchKind, path string) []*watcher
 	return appendNew(ws, found)
 }
 
-// appendNew appends what is not there yet.
+// appendNew appends the watchers of more that ws lacks.
 func appendNew(ws, more []*watcher) []*watcher {
 	for _, w := range more {
 		if !slices.Contains(ws, w) {
@@ -59,10 +58,10 @@ func appendNew(ws, more []*watcher) []*watcher {
 	return ws
 }
 
-// fire is whom an event is for; one-shot watches are removed by it. The rules are
-// those of ZooKeeper's ZKWatchManager.materialize.
+// fire returns the watchers of an event, and removes the one-shot ones. The rules are those of ZooKeeper's
+// ZKWatchManager.materialize.
 func (t *watchTable) fire(typ EventType, path string) []*watcher {
-	var from, to watchKind // one-shot ones that it spends
+	var from, to watchKind // the range of one-shot kinds that the event triggers
 	switch typ {
 	case EventCreated, EventDataChanged:
 		from, to = watchData, watchExist+1
@@ -92,7 +91,7 @@ func (t *watchTable) fire(typ EventType, path string) []*watcher {
 	}
 }
 
-// remove removes what RemoveWatches of the kind removes.
+// remove removes and returns the watchers of a kind on path, for RemoveWatches.
 func (t *watchTable) remove(kind WatchKind, path string) []*watcher {
 	var ws []*watcher
 	if kind == DataWatches || kind == AnyWatches {
@@ -128,9 +127,8 @@ func (t *watchTable) each(from, to watchKind, fn func(path string, ws []*watcher
 // above 1 MiB, and ZooKeeper's own client cuts at 128 KiB (ZOOKEEPER-706).
 const rearmChunkBytes = 128 << 10
 
-// rearmFrames is the setWatches requests that arm everything at a new server:
-// setWatches2 where there are persistent watches, which older servers lack. All
-// events up to seen have come.
+// rearmFrames returns the requests that arm all watches on a new connection. It uses setWatches2, which older
+// servers lack, only for persistent watches. The client has received all events up to the zxid seen.
 func (t *watchTable) rearmFrames(seen int64) []byte {
 	two := len(t[watchPersistent]) > 0 || len(t[watchRecursive]) > 0
 	var frames []byte
@@ -168,12 +166,12 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 	return frames
 }
 
-// besideFrames is what follows a request that arms or removes watches, so that others
-// on its path stay: requests that arm them again. ZooKeeper 3.6 to 3.8 knows one way in
-// which a client watches a path, the newest (ZOOKEEPER-4466, -4471): a persistent watch
-// would end, unnoticed, with a one-shot one, and a one-shot one of the children would
-// never hear of them beside a recursive one. Only a persistent and a recursive watch on
-// the same path do not go together there. What a request in sent removes does not stay.
+// besideFrames returns the requests that arm the other watches on a path again, after r has armed or removed one
+// there. It leaves out the watches that a request in sent removes.
+//
+// ZooKeeper 3.6 to 3.8 keeps only a client's newest watch mode for a path (ZOOKEEPER-4466, -4471). Without these
+// requests, a one-shot watch would silently end a persistent one, and a recursive watch would silence a child watch.
+// A persistent and a recursive watch still cannot share a path on those servers.
 func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []byte {
 	if r.watchKind != watchRecursive && len(t[watchPersistent])+len(t[watchRecursive]) == 0 {
 		return nil

@@ -275,7 +275,7 @@ func (c Config) internal() server.Config {
 	return out
 }
 
-// configOf is the way back: what a zoo.cfg says is known to package server first.
+// configOf is the inverse of Config.internal.
 func configOf(c *server.Config) Config {
 	out := Config{
 		ID:              c.ID,
@@ -366,7 +366,7 @@ func mayWriteOf(c *server.Config) func([]ID, Perm, string) bool {
 	}
 }
 
-// converted returns the elements of a slice as another type has them; nil stays nil.
+// converted applies convert to each element. A nil slice stays nil.
 func converted[From, To any](all []From, convert func(From) To) []To {
 	if all == nil {
 		return nil

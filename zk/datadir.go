@@ -7,49 +7,52 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// Imported says what a data directory was made of.
+// Imported describes the state in a new data directory.
 type Imported struct {
 	Zxid     int64 // of the last transaction
 	Znodes   int   // the special ones included
 	Sessions int
 }
 
-// Import makes cfg.DataDir, which must be empty or not be there, the data directory of server cfg.ID with the state
-// that a server of Apache ZooKeeper, of release 3.4 to 3.9, has left in its dataDir and, if that is another, its
-// dataLogDir, in whatever order: its own or their version-2, plain directories of the operating system. That server
-// must not be running, and nothing there is changed. Without dataLogDir there must be logs in dataDir: else they are
-// elsewhere, and what is newer than the last snapshot would be lost. Who has a snapshot and nothing else says dataDir
-// twice. Who has logs alone needs the first one, too.
+// Import creates the data directory of server cfg.ID from the files of a stopped Apache ZooKeeper server, of release
+// 3.4 to 3.9. cfg.DataDir must be empty or missing. The source files are not changed.
 //
-// Do so for every server of the new ensemble before any of them starts, from one directory: that of the server with the
-// newest zxid. Or do so for one of them, and start the others with nothing: they take it over. What lies in
-// /zookeeper/config is left behind, since it names the old servers. Ephemeral znodes go when their sessions expire,
-// which no client can take over. What root makes so belongs to the owner of the directory that it is in; likewise with
-// Restore and Recover.
+// dataDir and dataLogDir are directories of the operating system, in either order, with or without the final
+// version-2. If dataLogDir is empty, dataDir must contain logs, since the writes after the last snapshot would
+// otherwise be lost. To import a snapshot without logs, pass dataDir twice. Logs without a snapshot must include the
+// first log.
+//
+// Use the files of the server with the highest zxid. Import them for every new server before any starts, or import
+// them for one and start the others empty, so that they copy its data.
+//
+// The data of /zookeeper/config is dropped, since it names the old servers. Clients cannot resume their sessions,
+// and ephemeral znodes are deleted when those expire. When root calls Import, Restore or Recover, the new files
+// belong to the owner of the enclosing directory.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 	got, err := server.Import(cfg.internal(), dataDir, dataLogDir)
 	return Imported(got), err
 }
 
-// Restore makes cfg.DataDir, which must be empty or not be there, the data directory of server cfg.ID with the state
-// that Server.WriteSnapshot wrote. Do so for every server of a new ensemble before any of them starts, with the same
-// bytes: each will vote as one that knows all there is. Or do so for one of them, and start the others with nothing:
-// they take it over. Sessions are kept, and expire unless their clients come back.
+// Restore creates the data directory of server cfg.ID from the output of Server.WriteSnapshot. cfg.DataDir must be
+// empty or missing. Sessions are kept, and expire unless their clients return.
 //
-// What comes out is another ensemble than the one that the snapshot is of: servers of the
-// two do not take each other's data.
+// Restore the same bytes for every new server before any starts, because each votes as if it had the whole history.
+// Or restore one server and start the others empty, so that they copy its data. The result is a new ensemble: its
+// servers and those of the original refuse each other.
 //
-// Restore also takes a backup, of Server.WriteBackup or of a whole cluster. That has no sessions, and the new zxids
-// begin 10,000 epochs above its last one, and so above those that the original has given out since.
+// Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions. The new
+// zxids begin 10,000 epochs after the backup's last zxid, to exceed those that the original has issued since.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	got, err := server.Restore(cfg.internal(), r)
 	return Imported(got), err
 }
 
-// Recover makes what server cfg.ID holds in cfg.DataDir the whole truth: the other servers of its ensemble, or a
-// majority of them, have lost their disks for good. What only they had is lost. The server must not be running. Start
-// it, and the others with nothing: they take over what it has. What they might still hold is from now on another
-// ensemble's; so Recover is also for a copy of a data directory that is to serve another purpose.
+// Recover starts a new ensemble from the data of server cfg.ID in cfg.DataDir, after a majority of the servers have
+// lost their disks for good. Writes that only those servers had are lost. The server must be stopped. Afterwards
+// start it, and start the others empty, so that they copy its data.
+//
+// The new ensemble refuses servers with the old data. So Recover also separates a copied data directory from its
+// original.
 func Recover(cfg Config) (Imported, error) {
 	got, err := server.Recover(cfg.internal())
 	return Imported(got), err
@@ -61,30 +64,30 @@ type Exported struct {
 	Znodes   int   // the special ones included
 	Sessions int
 
-	// Options are those of the JVM that Apache ZooKeeper needs for these znodes: -Dzookeeper.extendedTypesEnabled=true
-	// where some have a time to live, which it takes for ephemerals of a lost session else, and removes;
-	// -Djute.maxbuffer=N where one has more data than its servers take by default.
+	// Options are the JVM options that Apache ZooKeeper needs for these znodes. Without
+	// -Dzookeeper.extendedTypesEnabled=true it deletes TTL znodes as ephemerals of a lost session. It needs
+	// -Djute.maxbuffer=N if a znode exceeds its default limit.
 	Options []string
 }
 
-// Export is the way back from Import: it makes dir, which must be empty but for a myid or not be there, the dataDir of
-// a server of Apache ZooKeeper 3.8 or 3.9, with the state that server cfg.ID has left in cfg.DataDir. That server must
-// not be running, and nothing there is changed. Dir is a directory of the operating system, for the caller's eyes only:
-// the user that Apache ZooKeeper runs as must own it.
+// Export is the inverse of Import. It writes the state of the stopped server cfg.ID to dir, as a dataDir of Apache
+// ZooKeeper 3.8 or 3.9. cfg.DataDir is not changed. dir is a directory of the operating system, and must be missing
+// or contain at most the file myid. Only its owner can read the result, so the user that runs Apache ZooKeeper must
+// own it.
 //
-// Give every server of the new ensemble a copy before any of them starts; all must come from one directory, that of the
-// server with the highest zxid. Its last transactions may be such as no majority had acknowledged when it stopped: they
-// are included, since a client may have been told that they took place, as they are when that server is elected.
+// Export the server with the highest zxid, and give every new server a copy before any starts. Like an election, the
+// export keeps the last transactions even if they are not known to be committed, since a client may have seen them
+// succeed.
 //
-// Versions, times and zxids, access control lists, the numbers of sequential znodes, containers,
-// times to live and quotas are kept. The data of /zookeeper/config is not, since it names the
-// old servers. Ephemeral znodes go when their sessions expire, which no client can take over.
+// Versions, times, zxids, ACLs, sequence numbers, containers, times to live and quotas are kept. The data of
+// /zookeeper/config is dropped, since it names the old servers. Clients cannot resume their sessions, and ephemeral
+// znodes are deleted when those expire.
 func Export(cfg Config, dir string) (Exported, error) {
 	done, err := server.Export(cfg.internal(), dir)
 	return Exported(done), err
 }
 
-// ExportSnapshot is Export of what Server.WriteSnapshot wrote, for a server that goes on.
+// ExportSnapshot is like Export, but reads the output of Server.WriteSnapshot, so the server can keep running.
 func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 	done, err := server.ExportSnapshot(r, dir)
 	return Exported(done), err

@@ -128,8 +128,7 @@ func (e *OpError) Error() string {
 	return s
 }
 
-// limit names the limit of this package's servers that the error stands for: the
-// protocol has a code for it, and no text.
+// limit names the server limit that the error may stand for, since the protocol carries only a code.
 func (e *OpError) limit() string {
 	const pathBytesMax, sequenceBytes = 4096, 10
 	switch op := strings.TrimPrefix(e.Op, "multi read "); {

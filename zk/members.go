@@ -18,8 +18,7 @@ type ServerSpec struct {
 	Group, Weight int64
 }
 
-// PeerAddress is one of several addresses of a server that has more than one
-// network card: host:quorum-port:election-port in zoo.cfg.
+// PeerAddress is one address of a server with several network interfaces: host:quorum-port:election-port in zoo.cfg.
 type PeerAddress struct {
 	Peer     string // host:port at which it hears its peers
 	Election string // host:port that Apache's servers use for elections
@@ -47,8 +46,7 @@ func FormatMembers(servers []ServerSpec, version int64) string {
 	return server.FormatMembers(internalSpecs(servers), version)
 }
 
-// Membership is a configuration of an ensemble: who belongs to it, and whose
-// word counts. It is what the znode /zookeeper/config holds.
+// Membership is the configuration of an ensemble: its servers and their votes. The znode /zookeeper/config holds it.
 type Membership struct {
 	Servers []ServerSpec
 	Version int64 // the zxid of the reconfiguration that made it; 0: it has never been agreed upon

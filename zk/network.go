@@ -30,10 +30,9 @@ type Network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// tcpNetwork is the operating system's, for clients. Behind a name there may be several
-// servers, and one that takes a connection may serve nobody: each dial takes the name's
-// addresses in another order. Addresses of both families are taken for one host's, and
-// left to net.Dialer, which does not wait for the family that leads nowhere.
+// tcpNetwork is the operating system's network, for clients. A name may resolve to several servers, some of which
+// accept connections without serving. So each dial tries the addresses in a new order. A name with both IPv4 and
+// IPv6 addresses counts as one host and is left to net.Dialer, which falls back quickly from an unreachable family.
 type tcpNetwork struct {
 	net.Dialer
 	net.ListenConfig
@@ -65,7 +64,7 @@ func (n *tcpNetwork) DialContext(ctx context.Context, network, address string) (
 	return nil, err
 }
 
-// dialOne dials the next of so many addresses, for its part of the time.
+// dialOne dials one of left remaining addresses, within its share of the remaining time.
 func (n *tcpNetwork) dialOne(ctx context.Context, network, address string, left int) (net.Conn, error) {
 	if end, ok := ctx.Deadline(); ok && left > 1 {
 		part, cancel := context.WithTimeout(ctx, time.Until(end)/time.Duration(left))

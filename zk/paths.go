@@ -45,7 +45,9 @@ func pathFault(path string) string {
 		start = end + 1
 	}
 	for _, r := range path {
-		if r < 0x20 || (r >= 0x7f && r <= 0x9f) || (r >= 0xd800 && r <= 0xf8ff) || r >= 0xfff0 {
+		control := r < 0x20 || (r >= 0x7f && r <= 0x9f)
+		reserved := (r >= 0xd800 && r <= 0xf8ff) || r >= 0xfff0
+		if control || reserved {
 			return fmt.Sprintf("has the character %U", r)
 		}
 	}

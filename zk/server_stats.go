@@ -6,9 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// Stats is what a server has done and holds. Counters are since its start, or
-// since ResetStats where that says so. Latencies are in microseconds, from the
-// arrival of the bytes to the reply's place in the output.
+// Stats holds a server's counters and gauges. Counters run from its start, or from ResetStats where noted. Latencies
+// are in microseconds, from the arrival of a request's bytes until its reply is queued.
 type Stats struct {
 	Status ServerStatus
 	Uptime time.Duration
@@ -19,7 +18,7 @@ type Stats struct {
 	BytesReceived, BytesSent     int64
 	Connections                  int   // now, of clients
 	Outstanding                  int   // requests that are not answered yet
-	UnreadBytes                  int64 // room taken of Config.OutputBytesTotalMax
+	UnreadBytes                  int64 // the used part of Config.OutputBytesTotalMax
 	ReadLatency, WriteLatency    Distribution
 	LastResponseBytes            int64 // of a client's reply; -1: none yet
 	MinResponseBytes             int64
@@ -27,8 +26,8 @@ type Stats struct {
 
 	ConnectionsRejected   int64 // by the limits on connections
 	ConnectionsDropped    int64 // ended otherwise than by closing the session
-	ConnectionRequests    int64 // clients' hellos
-	SessionsRevalidated   int64 // hellos of sessions that were there
+	ConnectionRequests    int64 // connect requests of clients
+	SessionsRevalidated   int64 // connect requests for existing sessions
 	AuthFailures          int64 // refused logins, of clients and at the AdminServer
 	TLSFailures           int64 // handshakes of clients
 	LargeRequestsRejected int64
@@ -45,7 +44,7 @@ type Stats struct {
 	NodeChangedWatches           Distribution
 	NodeChildrenWatches          Distribution
 
-	// Since the leader proposed an entry, by the clocks of both servers, in steps of 1,000.
+	// These are times since the leader proposed an entry, by the clocks of both servers, in steps of 1,000 µs.
 	ProposalLatency          Distribution // until it reached this learner
 	ProposalAckLatency       Distribution // until it was durable here
 	QuorumAckLatency         Distribution // until it was durable at a quorum, if this server leads
@@ -90,8 +89,8 @@ type Stats struct {
 	Quotas []QuotaStats
 }
 
-// Distribution is what was measured of something that happens often. The zero
-// value: it has not happened. Values are in the unit that the field says.
+// Distribution summarizes measured values. The zero value means that there were none. The field that holds it gives
+// the unit.
 type Distribution struct {
 	Count, Sum               int64
 	Min, Max                 int64

@@ -87,13 +87,13 @@ func WorldACL(perms Perm) ACL { return ACL{perms, ID{"world", "anyone"}} }
 // has by SASL or a certificate; the server writes them out.
 func AuthACL(perms Perm) ACL { return ACL{perms, ID{"auth", ""}} }
 
-// DigestACL grants perms to who adds DigestAuth(user, password).
+// DigestACL grants perms to clients that add DigestAuth(user, password).
 func DigestACL(perms Perm, user, password string) ACL {
 	sum := sha1.Sum([]byte(user + ":" + password)) //nolint:gosec // as above
 	return ACL{perms, ID{"digest", user + ":" + base64.StdEncoding.EncodeToString(sum[:])}}
 }
 
-// SASLACL grants perms to who authenticates by SASL as user.
+// SASLACL grants perms to clients that authenticate by SASL as user.
 func SASLACL(perms Perm, user string) ACL { return ACL{perms, ID{"sasl", user}} }
 
 // Auth is a credential that a client shows to its servers.

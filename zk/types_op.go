@@ -63,8 +63,7 @@ func ChildrenOp(path string) Op { return Op{kind: opChildren, path: path} }
 // SyncOp brings the client's server up to date; see Client.Sync. For Go.
 func SyncOp(path string) Op { return Op{kind: opSync, path: path} }
 
-// OpResult is what became of an Op. Fields that its kind does not set are zero.
-// The slices are the receiver's.
+// OpResult is the outcome of an Op. Fields that do not apply to the operation are zero. The caller owns the slices.
 type OpResult struct {
 	Path     string   // create: the path created, with its sequence number; else the op's path
 	Stat     Stat     // create, set, get, exists, children; Apache ZooKeeper up to 3.8 leaves it zero for a create in a Multi, 3.4 without times for one of Go

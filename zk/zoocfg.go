@@ -13,14 +13,14 @@ import (
 type FileConfig struct {
 	File string // where it was read, for messages
 
-	// Server has the fields that keys of the file set, and no others: what the file does not say is zero, for example
-	// to be the Server of an EnsembleConfig. Its identity, addresses and directories are set by ServerConfig.
+	// Server has only the fields that the file sets, so it can serve as EnsembleConfig.Server. ServerConfig adds the
+	// id, the addresses and the directories.
 	Server Config
 
 	MyID       int64        // of the file myid; 0: there is none
 	Members    []ServerSpec // server.N, with group.N and weight.N; empty: one server alone
 	Version    int64        // of the dynamic configuration; 0: not said
-	DataDir    string       // dataDir, in which Apache ZooKeeper has version-2 and we vivarium
+	DataDir    string       // dataDir; our files are in its subdirectory vivarium, Apache's in version-2
 	DataLogDir string       // dataLogDir; empty: as DataDir
 
 	ClientPort        int    // 0: a free one if the file says so, else none
@@ -38,7 +38,7 @@ type FileConfig struct {
 	// Properties are the keys that Apache ZooKeeper hands on as Java system properties, all those that it does not know
 	// among them, under their full names. Most mean nothing here. Passwords are among them.
 	Properties map[string]string
-	// Warnings are for the operator: what is legal and perhaps not meant.
+	// Warnings describe settings that are valid but perhaps unintended.
 	Warnings []string
 
 	read zoocfg.FileConfig // what the file says beside the fields above
@@ -154,7 +154,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	return users, configErrorOf(err)
 }
 
-// Explain returns an error of StartServer with the file, line and key that it comes from, or as it is if that is none.
+// Explain adds to an error of StartServer the file, line and key that caused it. It returns other errors unchanged.
 func (f *FileConfig) Explain(err error) error { return configErrorOf(f.internal().Explain(err)) }
 
 // ClientTLSFromProperties reads the file that zkCli takes by -client-configuration and returns what ClientConfig.TLS
