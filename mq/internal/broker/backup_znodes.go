@@ -122,8 +122,8 @@ func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Write
 	}, explainCopy(err)
 }
 
-// copyLate serves the backup of an earlier release, which sends no Copy and shows no warning. As that expects, it
-// copies the chroot alone, after the cut.
+// copyLate serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a client
+// expects a copy of the chroot alone, made after the cut.
 func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
 	out, c := backupfile.NewWriter(w), new(znodeCopy)
 	defer out.Abort()

@@ -65,8 +65,8 @@ type changeLog struct {
 	wake chan struct{}
 
 	mu sync.Mutex
-	// told is the last image whose changes a controller has seen. While there is none it stays, so that the next
-	// controller reports what ended the last one.
+	// told is the last image whose changes a controller has seen. It does not advance while there is no controller,
+	// so that the next controller reports the loss of the previous one.
 	told    *metadata.Image
 	pending []*change
 	byTopic map[changeKey]*change
@@ -92,7 +92,8 @@ func (c *changeLog) see(before, img *metadata.Image, topics []string) {
 		return
 	}
 	c.told = img
-	if old == nil || (img.Controller != c.self && !resigned) || !c.log.Enabled(context.Background(), slog.LevelWarn) {
+	anotherReports := img.Controller != c.self && !resigned
+	if old == nil || anotherReports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
 	if old != before {

@@ -26,7 +26,8 @@ type clockWatch struct {
 	*parts
 	stepped func()
 	wake    chan struct{}
-	// mute has the registrations, by their sessions, that are no witnesses: of this process, or of an earlier release.
+	// mute maps the brokers that give no independent clock report to their sessions. They run in this process, or
+	// are of an earlier release.
 	mute map[int32]int64
 	// named has the brokers whose clocks the log has named as wrong.
 	named map[int32]bool
@@ -37,7 +38,7 @@ func newClockWatch(b *parts, stepped func()) *clockWatch {
 	return &clockWatch{parts: b, stepped: stepped, wake: make(chan struct{}, 1), mute: map[int32]int64{}, named: map[int32]bool{}}
 }
 
-// imageChanged has new brokers asked at once.
+// imageChanged triggers a comparison when new brokers have registered.
 func (w *clockWatch) imageChanged(before, img *metadata.Image) {
 	if before.BrokersMark() != img.BrokersMark() {
 		wake.Up(w.wake)

@@ -66,8 +66,8 @@ func restoredChroot(ctx context.Context, z *zk.Client) (string, error) {
 	return string(found[0].Data), nil
 }
 
-// findChroot gives a node that has no chroot the one of its restored cluster, and reports whether there is one. z then
-// is of no more use. Only the node's start calls it.
+// findChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller
+// must replace z by a client with that chroot. Only the node's start calls it.
 func (n *Node) findChroot(ctx context.Context, z *zk.Client) (found bool, _ error) {
 	b := &n.cfg.Broker
 	if b.Zookeeper.Chroot != "" {

@@ -249,7 +249,7 @@ func (c *NodeConfig) takeNested() error {
 	return err
 }
 
-// Token is shown by the clients that end with the cluster.
+// Token returns the token by which a client shows that it ends with the cluster.
 func (c *Cluster) Token() string { return c.token }
 
 // owner is what the cluster adds to each broker.

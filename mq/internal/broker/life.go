@@ -55,8 +55,8 @@ func (c *Cluster) ensembleConnections() (n int) {
 	return n
 }
 
-// leftBehind reports whether a registration in the caller's ensemble, which other clusters may use, is of a former
-// process: it is from before the ensemble's last start or election, and names a directory of this cluster that is idle.
+// leftBehind reports whether a former process of this cluster has left a registration in a shared ensemble. Such a
+// registration predates the ensemble's last start or election, and names an idle directory of this cluster.
 func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
 	data, _, err := z.Get(ctx, c.chroot+zklayout.IncarnationPath(id))
 	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 {
@@ -89,8 +89,8 @@ func (b *parts) lifePrefix() string {
 	return "broker" + strconv.Itoa(int(b.cfg.BrokerID)) + "-"
 }
 
-// lifeOf returns a name for what a client in this process ends with, and "" for any other client. Groups store the name
-// before the member's host.
+// lifeOf returns a name for the lifetime of a client in this process, and "" for any other client. Groups store the
+// name before the member's host, so that hasEnded can recognize the member after a restart.
 func (b *parts) lifeOf(token string, remote net.Addr) string {
 	switch _, inMemory := remote.(memnet.Addr); {
 	case token != "" && token == b.cfg.Owner.Token, inMemory && b.cfg.Owner.OwnNetwork:

@@ -30,8 +30,8 @@ func (c *Cluster) saveMembers() {
 	_ = logdir.SaveMembers(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
 }
 
-// saveMembers does the same for a node that is alone, and has all its files in its DataDir. A node with peers has no
-// list, since its directory does not hold the whole cluster.
+// saveMembers records a node's directories for a later repair, if the node is alone and has all its files in its
+// DataDir. A node with peers records none, since its directory does not hold the whole cluster.
 func (n *Node) saveMembers(servers int) {
 	c := &n.cfg
 	var names []string

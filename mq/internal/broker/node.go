@@ -148,7 +148,7 @@ func (n *Node) watch() {
 	}
 }
 
-// Token is shown by the clients that end with the node.
+// Token returns the token by which a client shows that it ends with the node.
 func (n *Node) Token() string { return n.cfg.Broker.Owner.Token }
 
 // brokerOf returns the id of the broker that runs beside a server.

@@ -179,7 +179,8 @@ func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 			}
 			taken[at] = i + 1
 		}
-		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !loopback.IsHost(at) {
+		loopbackOnly := c.Network == nil && c.TLS == nil && !c.AllowInsecure
+		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && loopbackOnly && !loopback.IsHost(at) {
 			errs = append(errs, fmt.Errorf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at))
 		}
 	}

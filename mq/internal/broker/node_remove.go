@@ -225,7 +225,7 @@ func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, member
 	return err
 }
 
-// removal is what it takes to do without some nodes.
+// removal is the plan for removing some nodes.
 type removal struct {
 	img     *metadata.Image
 	leaving []int32

@@ -30,7 +30,7 @@ func statePartition(img *metadata.Image, topic, name string) (int32, bool) {
 	return classicgroup.PartitionFor(name, int32(len(t.Partitions))), true
 }
 
-// coordinatorOf returns the leader of that partition. The first request creates the topic.
+// coordinatorOf returns the leader of the statePartition for name. The first request creates the topic.
 func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()

@@ -136,7 +136,7 @@ func (g *groupCoordinator) describeQueue(ctx context.Context, img *metadata.Imag
 // redriven returns which dead letters a queue has dealt with, or nil unless this broker coordinates that.
 func (g *groupCoordinator) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
 	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, false)
-	if code != kerr.None && code != kerr.InvalidGroupID && hasGroups(g.view.Image()) { // a name may leave no room for the suffix
+	if code != kerr.None && code != kerr.InvalidGroupID && hasGroups(g.view.Image()) { // the name may be too long for the suffix
 		return nil, code
 	}
 	positions := map[int32]queueadmin.Position{}

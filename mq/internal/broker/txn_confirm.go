@@ -11,6 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
+// A delayed batch must not open a transaction that has already ended, because no marker would ever close it (K18).
+// So a partition accepts a transaction's first batch only after the coordinator has confirmed that the transaction
+// is open and includes the partition. This file carries that request to the coordinator, and translates the response
+// into a code for the producer.
+
 // confirmRequest asks the coordinator of a transaction about a partition.
 type confirmRequest struct {
 	join txn.Join

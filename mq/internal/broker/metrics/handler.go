@@ -70,7 +70,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
 	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
-	if scope == "cluster" || (scope == "" && (controller >= 0 || h.several)) {
+	exportsCluster := controller >= 0 || h.several
+	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeMax)
 		defer cancel()
 		p.cluster(running[max(controller, 0)].Scrape(ctx))
