@@ -213,7 +213,8 @@ func (c *conn) finish(cl *call, inline bool) {
 		return
 	}
 	if !inline {
-		if cl.prompt && c.now != nil && len(c.mu.queue) == 1 && c.mu.queue[0] == cl && len(*cl.buf) <= coalesceBytes {
+		onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
+		if cl.prompt && c.now != nil && onlyCall && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
 		more := (len(c.mu.queue) > 0 && c.mu.queue[0].done) || c.mu.draining
@@ -385,7 +386,8 @@ func isLibrdkafka(software string) bool {
 
 // noteOffsets records whether the open transaction has sent AddOffsetsToTxn. Only the reader calls it.
 func (c *conn) noteOffsets(key kmsg.Key) {
-	if c.librdkafka && (key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID) {
+	changesTxn := key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID
+	if c.librdkafka && changesTxn {
 		c.owesOffsets.Store(key == kmsg.AddOffsetsToTxn)
 	}
 }

@@ -61,7 +61,8 @@ func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
 		for i := range img.Topics.Get(name).Partitions {
 			p := &img.Topics.Get(name).Partitions[i]
 			leader := img.Leader(p)
-			if leader == zklayout.NoLeader || (!unclean && len(p.Replicas) > 0 && leader != p.Replicas[0]) {
+			wantsPreferred := !unclean && len(p.Replicas) > 0 && leader != p.Replicas[0]
+			if leader == zklayout.NoLeader || wantsPreferred {
 				t.Partitions = append(t.Partitions, int32(i))
 			}
 		}

@@ -101,7 +101,8 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	}
 	op.find(s, &who)
 	body, total, settled := op.build(cl.begin())
-	if settled || total >= op.bytesMin || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
+	ready := settled || total >= op.bytesMin
+	if ready || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
 		op.respond(body)
 		return
 	}
@@ -327,7 +328,8 @@ func (op *fetchOp) run() {
 		left := time.Until(op.until)
 		op.reauthorize()
 		body, total, settled := op.build(op.cl.begin())
-		if left <= 0 || settled || total >= op.bytesMin || op.cutShort.Load() {
+		ready := settled || total >= op.bytesMin
+		if left <= 0 || ready || op.cutShort.Load() {
 			op.cl.c.s.parked.put(op.parked)
 			op.respond(body)
 			return

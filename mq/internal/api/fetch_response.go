@@ -163,7 +163,8 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	}
 	n, w.res = len(w.b)-start, res
 	w.fixed(w.b[at:start], part.index, &res, n)
-	if part.read.Committed && res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred {
+	served := res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred
+	if part.read.Committed && served {
 		w.aborted(start, res.Aborted)
 	}
 	bad = res.Code != kerr.None || res.Referred

@@ -376,7 +376,8 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 // behind reports whether the local replica has yet to learn what the follower knows: that it is the leader. The fetch
 // then waits for the new role. Refused followers would retry again and again, for every partition of a starting broker.
 func (op *sessionFetch) behind(q *followerPart, code kerr.Code) bool {
-	return (code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower) && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
+	notLeader := code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower
+	return notLeader && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
 }
 
 var _ backend.InlineWatcher = (*followerPart)(nil)

@@ -21,7 +21,7 @@ func routine(req kmsg.Request) bool {
 	switch req := req.(type) {
 	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.ListOffsetsRequest, *kmsg.HeartbeatRequest:
 		return true
-	case *kmsg.WriteShareGroupStateRequest: // sweepers read with it; one that writes ends the doze by its append
+	case *kmsg.WriteShareGroupStateRequest: // sweepers read with it; a write ends idle mode by its append
 		return true
 	case *kmsg.ConsumerGroupHeartbeatRequest:
 		return req.MemberEpoch > 0 && req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil && req.Topics == nil

@@ -39,7 +39,8 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 				po.ErrorCode = int16(kerr.UnsupportedVersion)
 			} else {
 				r, leader := s.listOffset(req, rt.Topic, rp, current)
-				if leader != nil && r.Code == kerr.None && req.ReplicaID < 0 && rp.Timestamp != backend.OffsetEarliest {
+				clientNeedsEnd := req.ReplicaID < 0 && rp.Timestamp != backend.OffsetEarliest
+				if leader != nil && r.Code == kerr.None && clientNeedsEnd {
 					ends.leaders, ends.places = append(ends.leaders, leader), append(ends.places, [2]int{i, j})
 				}
 				if r.Code == kerr.OffsetNotAvailable && cl.version < 5 {

@@ -35,8 +35,8 @@ type Listener struct {
 	Unmetered bool
 	// InterBroker says that other brokers connect here. They are admitted while clients are refused.
 	InterBroker bool
-	// BrokerUser is the SASL user as whom they do. Its connections outlast a change of its password, which a broker
-	// learns only at its next start.
+	// BrokerUser is the SASL user of those brokers. Their connections outlast a change of the password, which a
+	// broker learns only at its next start.
 	BrokerUser string
 }
 
@@ -188,7 +188,8 @@ const (
 	helloBytesMax = 1 << 10
 )
 
-// try serves a connection on trial if brokers may pass and it is one's. It refuses any other, and logs the limits.
+// try decides about a connection that exceeds a limit. It serves the connection if brokers is set and the peer is a
+// broker. Otherwise it refuses the connection, and logs the limits.
 func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
 	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
 	br := bufio.NewReaderSize(c.nc, readBufferBytes)

@@ -48,8 +48,9 @@ const produceTimeoutMax = 10 * time.Minute
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
+	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
-	cl.prompt = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
+	cl.prompt = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && onePartition
 	refuse := kerr.None
 	switch {
 	case cl.version < produceVersionMin:

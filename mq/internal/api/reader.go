@@ -141,7 +141,8 @@ func (r *reader) readOne() error {
 	}
 	r.frameSince.Store(0)
 	err := r.handle(a)
-	if key == kmsg.Produce && size > readBufferBytes && r.br.Size() < produceBufferBytes && r.br.Buffered() == 0 {
+	largeProduce := key == kmsg.Produce && size > readBufferBytes
+	if largeProduce && r.br.Size() < produceBufferBytes && r.br.Buffered() == 0 {
 		r.br = bufio.NewReaderSize(r.nc, produceBufferBytes)
 	}
 	if cap(r.frame) > frameKeepBytes {

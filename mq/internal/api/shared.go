@@ -10,6 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A shared connection carries many share sessions. In Kafka's strict order of responses, one session's long poll
+// would delay all others. So responses keep their order only within a session.
+//
+// The client asks for sharing in ApiVersions (offerSharing). Each request then joins its session's list and ends
+// that session's long poll (enqueueShared). A finished response moves to the connection's queue once all earlier
+// responses of its session have (advanceLocked).
+
 // sharedCallsMax bounds the requests of sessions that wait on one shared connection.
 const sharedCallsMax = 1 << 17
 

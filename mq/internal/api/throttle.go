@@ -255,7 +255,8 @@ func (m *metered) fetched(cl *call, frame []byte) {
 	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
 }
 
-// mute suspends reading from the connection. The protocol cannot express under a millisecond, so that stays owed.
+// mute suspends reading from the connection. It ignores a pause under a millisecond, which the protocol cannot
+// express; the bucket keeps that debt.
 func (c *conn) mute(pause time.Duration) {
 	if pause < time.Millisecond {
 		return

@@ -22,7 +22,7 @@ type Logs interface {
 	FindByID(topic zklayout.ID, partition int32) (Partition, kerr.Code)
 	// Replica returns the local replica of a partition, leader or follower, or nil. It does not wait.
 	Replica(topic zklayout.ID, partition int32) Partition
-	// Unconfirmed returns those of some leaders that may have been replaced before the call. It waits, for about a
+	// Unconfirmed returns the subset of leaders that may have been replaced before the call. It waits, for about a
 	// second at most, only while the broker is not connected to ZooKeeper.
 	Unconfirmed(ctx context.Context, leaders []Partition) map[Partition]bool
 	// AwaitSettings waits until the local replicas of a topic have the settings of the current image, or until ctx

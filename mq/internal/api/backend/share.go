@@ -105,8 +105,8 @@ type ShareRequest struct {
 	Mode share.Mode
 	// Notice is set by the exchange.
 	Notice share.Notice
-	// Paused is set by Begin. The caller keeps in it, for as long as the session lasts, until when a quota withholds
-	// records from the session.
+	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
+	// the caller stores the time, which lasts across the session's requests.
 	Paused *atomic.Int64
 }
 

@@ -261,7 +261,7 @@ func (r Refusal) prune(v reflect.Value, sub subject) bool {
 	return left || !removed
 }
 
-// graft puts the picked entries of failed into resp, in place of those that are about the same.
+// graft puts the picked entries of failed into resp, in place of the entries with the same subject.
 func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 	lists(failed, func(name string, list reflect.Value) {
 		into := resp.FieldByName(name)
@@ -282,10 +282,12 @@ func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 	})
 }
 
-// same reports whether two entries are about the same. One may lack the name or the id of its topic.
+// same reports whether two entries have the same topic, group and partition. An entry may lack its topic's name or
+// id.
 func (s subject) same(o subject) bool {
 	byID := s.topicID != [16]byte{} && o.topicID != [16]byte{}
-	return ((byID && s.topicID == o.topicID) || (!byID && s.topic == o.topic)) && s.group == o.group && s.partition == o.partition
+	sameTopic := (byID && s.topicID == o.topicID) || (!byID && s.topic == o.topic)
+	return sameTopic && s.group == o.group && s.partition == o.partition
 }
 
 // carries reports whether a client would find the code in a response, which depends on its version.
