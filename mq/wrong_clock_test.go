@@ -39,7 +39,7 @@ func withClocks(t *testing.T, clocks clock.Machines, fn func(t *clockTest)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		network, log := zk.NewMemoryNetwork(), new(testlog.Buffer)
 		memnet.Attach(memnet.Of(network), clocks)
-		memnet.Of(network).Doze()
+		memnet.Of(network).EnableIdleMode()
 		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: len(clocks), Servers: 1, Network: network, Logger: log.Logger(), Broker: Config{
 			LogRetentionCheckInterval: time.Second, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1,
 			Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"},

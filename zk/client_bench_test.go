@@ -134,18 +134,18 @@ func BenchmarkClientSetParallel(b *testing.B) {
 func BenchmarkClientGo(b *testing.B) {
 	c, ctx := echoClient(b), b.Context()
 	data := make([]byte, 100)
-	room := make(chan struct{}, 100)
+	slots := make(chan struct{}, 100)
 	var wg sync.WaitGroup
 	done := func(res OpResult) {
 		if res.Err != nil {
 			b.Error(res.Err)
 		}
-		<-room
+		<-slots
 		wg.Done()
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		room <- struct{}{}
+		slots <- struct{}{}
 		wg.Add(1)
 		c.Go(ctx, SetOp("/a/b", data, AnyVersion), done)
 	}

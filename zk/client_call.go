@@ -143,7 +143,7 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 		c.mu.Lock()
 	}
 	for c.mu.refuse == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.inCallback {
-		if err := c.waitRoomLocked(ctx); err != nil {
+		if err := c.waitSlotLocked(ctx); err != nil {
 			c.mu.Unlock()
 			return err
 		}
@@ -184,8 +184,8 @@ func (c *Client) enqueue(r *request) {
 	}
 }
 
-// waitRoomLocked waits, unlocked, until a request may have been answered.
-func (c *Client) waitRoomLocked(ctx context.Context) error {
+// waitSlotLocked waits, unlocked, until a request may have been answered.
+func (c *Client) waitSlotLocked(ctx context.Context) error {
 	space := make(chan struct{})
 	c.mu.waiters = append(c.mu.waiters, space)
 	c.mu.Unlock()

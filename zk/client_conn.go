@@ -218,7 +218,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	defer t.Stop()
 	var probe redial.Probe
 	defer probe.Stop()
-	pace, dozed := memnet.Pace(cn.c.cfg.Network), false
+	pace, stretched := memnet.Pace(cn.c.cfg.Network), false
 	pace.Enlist(cn.c.SessionID())
 	for pinged, probed, resumed := int64(0), int64(0), int64(0); ; {
 		select {
@@ -230,7 +230,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 		case <-t.C:
 		}
 		now := cn.age()
-		if dozed { // in a test whose servers were silent for as long as this client
+		if stretched { // in a test whose servers were silent for as long as this client
 			resumed = now
 		}
 		unheard := time.Duration(now - max(cn.lastRead.Load(), resumed))
@@ -268,7 +268,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			cn.wakeIdle()
 			idle = 0
 		}
-		dozed = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), left))
+		stretched = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), left))
 	}
 }
 

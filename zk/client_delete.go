@@ -22,7 +22,7 @@ const (
 // connection it continues on the next one. ErrNotEmpty means that other clients keep creating znodes. If path is
 // "/", the root and /zookeeper remain.
 func (c *Client) DeleteAll(ctx context.Context, path string) error {
-	d := deletion{c: c, room: semaphore.NewWeighted(deletersMax)}
+	d := deletion{c: c, slots: semaphore.NewWeighted(deletersMax)}
 	if err := d.below(ctx, path); err != nil || path == "/" {
 		return err
 	}
@@ -31,8 +31,8 @@ func (c *Client) DeleteAll(ctx context.Context, path string) error {
 
 // deletion is one call of DeleteAll.
 type deletion struct {
-	c    *Client
-	room *semaphore.Weighted // limits the goroutines
+	c     *Client
+	slots *semaphore.Weighted // limits the goroutines
 }
 
 // below deletes a znode's descendants. Each goroutine holds one list of children for each level, never the names of
@@ -58,9 +58,9 @@ func spread[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(c
 		if ctx.Err() != nil {
 			break
 		}
-		if d.room.TryAcquire(1) {
+		if d.slots.TryAcquire(1) {
 			group.Go(func() error {
-				defer d.room.Release(1)
+				defer d.slots.Release(1)
 				return f(ctx, item)
 			})
 		} else if err := f(ctx, item); err != nil { // waiting for a slot could deadlock: its holders wait for their descendants

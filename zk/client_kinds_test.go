@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// Rows 17 and 18: each kind of watch is found and removed as its kind, and as any;
+// Each kind of watch is found and removed as its kind, and as any;
 // one on the data is none that is persistent.
 func TestCheckAndRemoveWatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

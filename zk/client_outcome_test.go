@@ -31,9 +31,9 @@ func TestOversizeReplyToWrite(t *testing.T) {
 	})
 }
 
-// TestGivenUpLeavesRoom gives requests up while there is no connection: they keep
+// TestGivenUpFreesItsSlot gives requests up while there is no connection: they keep
 // no place from others.
-func TestGivenUpLeavesRoom(t *testing.T) {
+func TestGivenUpFreesItsSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fakeServers) {
 		c, s := f.connect(ClientConfig{OutstandingMax: 2})
 		f.refuse(io.ErrUnexpectedEOF)
@@ -50,7 +50,7 @@ func TestGivenUpLeavesRoom(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		begun := time.Now()
-		c.Go(t.Context(), DeleteOp("/last", 0), note) // it would wait for room
+		c.Go(t.Context(), DeleteOp("/last", 0), note) // it would wait for space
 		require.Zero(t, time.Since(begun))
 		f.refuse(nil)
 		s = f.accept()

@@ -113,7 +113,7 @@
 //
 // A server holds back disk space in the file reserve of its data directory: 2 to 16 MiB, plus the size of a snapshot.
 // On a full disk it keeps only its newest snapshot, unless Config.PurgeInterval forbids purging. When a majority runs
-// out of space nevertheless, writes other than deletions fail with [ErrQuotaExceeded] until there is room. So do
+// out of space nevertheless, writes other than deletions fail with [ErrQuotaExceeded] until there is space. So do
 // writes that would grow the znodes beyond Config.TreeBytesMax. Clients of all servers and brokers in a process get
 // half of its file descriptors at most, and are refused beyond that; see also ClientConfig.Reserved.
 //

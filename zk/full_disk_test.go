@@ -81,7 +81,7 @@ func (e *smallEnsemble) connect(server int, reserved bool) (*Client, error) {
 }
 
 // fill creates znodes of a size, sixteen at a time, until all are refused in three rounds with pauses between them. A
-// refusal can itself let a compaction finish, and so make room for the next round.
+// refusal can itself let a compaction finish, and so make space for the next round.
 func (e *smallEnsemble) fill(size int) (paths []string) {
 	var mu sync.Mutex
 	for refused := 0; refused < 3; testwait.Sleep(2 * time.Second) {

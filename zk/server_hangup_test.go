@@ -103,10 +103,10 @@ func TestHangUpBehindRequestsTCP(t *testing.T) {
 }
 
 // What a client asked for before it hung up is done, also if one of its replies had
-// to wait for room.
-func TestHangUpBehindRoom(t *testing.T) {
+// to wait for space.
+func TestHangUpWhileWaitingForBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e, c := roomy(t, 8<<20)
+		e, c := startWithBudget(t, 8<<20)
 		dropped := e.Server(1).Stats().ConnectionsDropped
 		w := newSession(t, e, 1)
 		w.raw(concat(createEphemeral("/goes"), pipe(1))) // more than the network takes: its writer waits

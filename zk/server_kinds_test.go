@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// Rows 8 and 9 on the wire: a TTL needs extended types; the leader alone deletes
+// On the wire: a TTL needs extended types; the leader alone deletes
 // containers, whatever a client asks.
 func TestKindsOnTheWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -132,7 +132,7 @@ func TestOddHeaders(t *testing.T) {
 	})
 }
 
-// Row 103: the prefix is one of the string; none, or blanks, is all.
+// The prefix of getEphemerals is a string prefix. An empty or blank prefix matches every path.
 func TestEphemeralsPrefix(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
@@ -153,7 +153,7 @@ func TestEphemeralsPrefix(t *testing.T) {
 	})
 }
 
-// Row 26 through a client: counts are kept always, hard limits hold where they
+// Quotas through a client: counts are kept always, hard limits hold where they
 // are enforced, in a multi too, and an operator is told.
 func TestQuotas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

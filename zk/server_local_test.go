@@ -16,7 +16,7 @@ func createEphemeral(path string) []byte {
 	return request(7, jute.OpCreate, &jute.CreateRequest{Path: path, ACL: openACL, Flags: jute.FlagEphemeral})
 }
 
-// Row 29: a local session takes no entry of the history, writes as any other, owns
+// A local session takes no entry of the history, writes as any other, owns
 // no ephemeral, can be taken up on its own server only, and ends by its timeout.
 func TestLocalSessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -124,10 +124,10 @@ func TestLocalSessionTriesElsewhere(t *testing.T) {
 		here, there := followers(e)[0], followers(e)[1]
 		first := newSession(t, e, here)
 		require.NoError(t, first.Close())
-		stranger := dialWire(t, e, there)
-		stranger.raw(frame((&jute.ConnectRequest{Timeout: 10_000, SessionID: first.session, Password: first.password}).Append(nil)))
+		otherClient := dialWire(t, e, there)
+		otherClient.raw(frame((&jute.ConnectRequest{Timeout: 10_000, SessionID: first.session, Password: first.password}).Append(nil)))
 		synctest.Wait()
-		require.NoError(t, stranger.Close()) // without a look at the answer
+		require.NoError(t, otherClient.Close()) // without a look at the answer
 
 		w, p := attach(t, e, here, first, 10_000)
 		require.Equal(t, first.session, p.SessionID)

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// Row 28: a server that is cut off serves reads to who wants that, refuses
+// A server that is cut off serves reads to who wants that, refuses
 // writes with -119, sends others away, and lets go when it has a quorum again.
 func TestReadOnlyMode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

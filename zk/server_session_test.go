@@ -101,7 +101,7 @@ func TestConnectionEndsWithItsSession(t *testing.T) {
 	})
 }
 
-// Row 20: the timeout is negotiated again at each attach, and what was agreed last
+// The timeout is negotiated again at each attach, and what was agreed last
 // counts, for a new leader too.
 func TestTimeoutNegotiatedAtEachAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -132,7 +132,7 @@ func TestTimeoutNegotiatedAtEachAttach(t *testing.T) {
 	})
 }
 
-// Row 19: what is asked for is brought between the bounds.
+// The server clamps the requested session timeout to its bounds.
 func TestTimeoutBounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{MinSessionTimeout: 3 * time.Second, MaxSessionTimeout: 7 * time.Second}})

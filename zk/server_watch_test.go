@@ -32,7 +32,7 @@ func (w *wire) event() (jute.ReplyHeader, jute.WatcherEvent) {
 	return h, ev
 }
 
-// Row 18 on another server than before: what was missed is told before the
+// Watches after a move to another server: what was missed is told before the
 // reply, with the zxid -1; the rest is armed; persistent watches are armed and not
 // told of the past.
 func TestSetWatchesOnAnotherServer(t *testing.T) {
@@ -97,7 +97,7 @@ func TestSetWatchesOnAnotherServer(t *testing.T) {
 	})
 }
 
-// Rows 17, 104, 106, 107 and the multi read, as frames.
+// The requests of newer releases, and the multi read, as frames.
 func TestReadsOnTheWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})

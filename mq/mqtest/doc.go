@@ -30,8 +30,8 @@
 //
 // # Time
 //
-// Inside a bubble, a cluster in which nothing has happened for a minute dozes: its periodic timers slow down, so that
-// time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
+// Inside a bubble, a cluster in which nothing has happened for a minute enters idle mode: its periodic timers slow
+// down, so that time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
 //
 // A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
 // about 10 s of real time, and after 45 s more the test binary ends.

@@ -26,7 +26,7 @@ func TestMQTTInABubble(t *testing.T) {
 			devices = append(devices, testmqtt.Connect(t, conn, gateway.Addr(), "", ""))
 		}
 		devices[0].Subscribe("rooms/+")
-		time.Sleep(10 * time.Minute) // the cluster dozes
+		time.Sleep(10 * time.Minute) // the cluster enters idle mode
 		require.Zero(t, devices[1].Publish("rooms/attic", "31"))
 		require.Equal(t, "rooms/attic 31", devices[0].Receive())
 		require.Equal(t, []string{"31"}, mqtest.Values(c.Records("rooms")))
@@ -53,7 +53,7 @@ func TestAMQPAndSTOMPInABubble(t *testing.T) {
 		client := testamqp.Connect(t, conn, "guest", "guest")
 		client.Declare("orders")
 		client.Consume("orders")
-		time.Sleep(90 * time.Second) // the cluster dozes
+		time.Sleep(90 * time.Second) // the cluster enters idle mode
 		conn, err = c.Dial("tcp", "stomp-1:61613")
 		require.NoError(t, err)
 		defer conn.Close()

@@ -52,7 +52,7 @@ func transact(t *testing.T, client *mq.Client, topic string, outcome error) {
 	}), outcome)
 }
 
-// A dozing cluster suspects nobody, and is as quick as ever afterwards.
+// A cluster in idle mode suspects nobody, and is as quick as ever afterwards.
 func TestIdleCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := startLogged(t)
@@ -77,7 +77,7 @@ func BenchmarkIdleWeek(b *testing.B) {
 	}
 }
 
-func TestFailoverAfterADoze(t *testing.T) {
+func TestFailoverAfterIdleMode(t *testing.T) {
 	for name, fault := range map[string]func(*mqtest.Cluster, int32){
 		"kill":    (*mqtest.Cluster).Kill,
 		"isolate": (*mqtest.Cluster).Isolate,
@@ -103,8 +103,8 @@ func TestFailoverAfterADoze(t *testing.T) {
 	}
 }
 
-// Clients that only poll let the cluster doze, and still get what falls due, at once.
-func TestPollingInADoze(t *testing.T) {
+// Clients that only poll let the cluster enter idle mode, and still get what falls due, at once.
+func TestPollingInIdleMode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t)
 		client := c.Connect()
@@ -118,14 +118,14 @@ func TestPollingInADoze(t *testing.T) {
 		go q.Receive(t.Context(), func(context.Context, *mq.Message) error { handled <- time.Now(); return nil })
 		go consumer.Handle(t.Context(), mq.HandleConfig{}, func(context.Context, *mq.Record) error { handled <- time.Now(); return nil })
 		time.Sleep(9 * time.Minute)
-		require.True(t, memnet.Pace(c.Network).Dozing())
+		require.True(t, memnet.Pace(c.Network).Idle())
 		require.WithinDuration(t, due, <-handled, time.Second)
 		require.WithinDuration(t, due, <-handled, time.Second)
 	})
 }
 
-// Deadlines that fall into a doze are kept to the second.
-func TestDeadlinesInADoze(t *testing.T) {
+// Deadlines that fall into idle mode are kept to the second.
+func TestDeadlinesInIdleMode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t)
 		client := c.Connect()
@@ -157,7 +157,7 @@ func TestDeadlinesInADoze(t *testing.T) {
 }
 
 // Brokers keep looking at a queue whose records or ids something holds back, and at a priority that it has yet to read.
-func TestQueueThatIsHeldBackLetsTheClusterDoze(t *testing.T) {
+func TestQueueThatIsHeldBackLetsTheClusterIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1})
 		client := c.Connect()
@@ -168,26 +168,26 @@ func TestQueueThatIsHeldBackLetsTheClusterDoze(t *testing.T) {
 		settleOne(t, q, nil)
 		require.NoError(t, q.Send(t.Context(), &mq.Message{TTL: 15 * time.Minute}))
 		require.NoError(t, newQueue(t, client, mq.QueueConfig{Priorities: 2}).Send(t.Context(), &mq.Message{Priority: 1}))
-		expiry, dozing := time.Now().Add(15*time.Minute), 0
+		expiry, idleMode := time.Now().Add(15*time.Minute), 0
 		for range 16 {
 			time.Sleep(time.Minute)
-			if memnet.Pace(c.Network).Dozing() {
-				dozing++
+			if memnet.Pace(c.Network).Idle() {
+				idleMode++
 			}
 		}
-		require.GreaterOrEqual(t, dozing, 8)
+		require.GreaterOrEqual(t, idleMode, 8)
 		require.WithinDuration(t, expiry, c.WaitRecords("dead", 1)[0].Timestamp, 2*time.Second)
 	})
 }
 
-func TestOpenTableLetsTheClusterDoze(t *testing.T) {
+func TestOpenTableLetsTheClusterIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1})
 		prices, err := table.Open(t.Context(), c.Connect(), table.Config[int]{Topic: "prices"})
 		require.NoError(t, err)
 		defer prices.Close()
 		time.Sleep(10 * time.Minute)
-		require.True(t, memnet.Pace(c.Network).Dozing())
+		require.True(t, memnet.Pace(c.Network).Idle())
 		require.NoError(t, prices.Err())
 		require.NoError(t, prices.Put(t.Context(), "tea", 3))
 	})

@@ -135,7 +135,7 @@ func (c *Cluster) context() (context.Context, context.CancelFunc) {
 
 func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
 
-// wake ends the doze of an idle cluster.
+// wake ends the cluster's idle mode.
 func (c *Cluster) wake() { memnet.Pace(c.Network).Wake() }
 
 // Host is the name of a broker's host on Network.

@@ -82,8 +82,8 @@ func TestHoldAndHandshake(t *testing.T) {
 	})
 }
 
-// A session outlives a doze, and expires on time once its client is gone.
-func TestSessionsInADoze(t *testing.T) {
+// A session outlives idle mode, and expires on time once its client is gone.
+func TestSessionsInIdleMode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t)
 		client, watcher := e.ConnectConfig(zk.ClientConfig{SessionTimeout: 2 * time.Second}), e.Connect()
@@ -148,7 +148,7 @@ func TestSilentClientAfterIdleTime(t *testing.T) {
 	})
 }
 
-func TestFaultEndsADoze(t *testing.T) {
+func TestFaultEndsIdleMode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
 		e.Connect()

@@ -95,8 +95,8 @@ func (p *Pace) Hold(held bool) {
 	p.Wake()
 }
 
-// Dozing reports whether timers are being stretched.
-func (p *Pace) Dozing() bool {
+// Idle reports whether timers are being stretched.
+func (p *Pace) Idle() bool {
 	if p == nil {
 		return false
 	}

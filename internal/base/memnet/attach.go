@@ -34,12 +34,12 @@ func Attached[T any](network any) (value T) {
 	return value
 }
 
-// Pace returns the pace of the parties on a network, which is nil unless Doze was called.
+// Pace returns the pace of the parties on a network, which is nil unless EnableIdleMode was called.
 func Pace(network any) *beat.Pace { return Attached[*beat.Pace](network) }
 
-// Doze gives the network a pace, unless something listens on it already: all servers of a cluster must share it, or
-// none. Every fault of the network wakes them, and keeps them awake while it lasts.
-func (n *Network) Doze() {
+// EnableIdleMode gives the network a pace, unless something listens on it already: all servers of a cluster must share
+// it, or none. Every fault of the network wakes them, and keeps them awake while it lasts.
+func (n *Network) EnableIdleMode() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.mu.listeners) == 0 && Pace(n) == nil {

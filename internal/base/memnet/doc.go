@@ -11,8 +11,8 @@
 // When it ends, all goes on at once, unless BackOff was called. After Reset both ends notice at once, as when a process
 // dies and its kernel resets the connections.
 //
-// For mqtest and zktest a network can also open TCP ports (Expose), slow down an idle cluster's timers (Doze), and hand
-// values to the servers on it (Attach).
+// For mqtest and zktest a network can also open TCP ports (Expose), slow down an idle cluster's timers
+// (EnableIdleMode), and hand values to the servers on it (Attach).
 //
 // # Locks
 //

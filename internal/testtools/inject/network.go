@@ -10,8 +10,8 @@ import (
 // peerPort is where the servers of an ensemble in memory listen for one another. No client needs it.
 const peerPort = 2888
 
-// Prepare readies a network for a test's servers. Inside a synctest bubble they may doze, and the watchdog looks after
-// the bubble. With realPorts they get TCP ports, until the test ends.
+// Prepare readies a network for a test's servers. Inside a synctest bubble they may enter idle mode, and the watchdog
+// looks after the bubble. With realPorts they get TCP ports, until the test ends.
 func Prepare(t testing.TB, n *memnet.Network, realPorts bool) {
 	t.Helper()
 	bubble := stacks.Current().Bubble
@@ -19,7 +19,7 @@ func Prepare(t testing.TB, n *memnet.Network, realPorts bool) {
 	case inBubble && realPorts:
 		t.Fatal("RealPorts cannot be used inside a synctest bubble: its time stands still while a goroutine waits for a socket")
 	case inBubble:
-		n.Doze()
+		n.EnableIdleMode()
 		bubbles.watch(bubble, t.Name())
 	case realPorts:
 		t.Cleanup(n.Expose(peerPort))

@@ -377,7 +377,7 @@ func TestSilentFrames(t *testing.T) {
 }
 
 // A connection that waits for its own responses holds nothing that others need.
-func TestWaitingForRoom(t *testing.T) {
+func TestWaitingForBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		_, dial, _ := startServer(t, nil)

@@ -202,7 +202,7 @@ func (s *Server) janitor() {
 	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
 	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
 	for {
-		began, dozing := time.Now(), s.cfg.Pace.Dozing()
+		began, idleMode := time.Now(), s.cfg.Pace.Idle()
 		select {
 		case <-s.ctx.Done():
 			return
@@ -215,11 +215,11 @@ func (s *Server) janitor() {
 		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
 		}
 		for c := range s.mu.conns {
-			if dozing && c.lastFrame.Load() < now-1 { // it was idle for all the ticks that were left out
+			if idleMode && c.lastFrame.Load() < now-1 { // it was idle for all the ticks that were left out
 				c.lastFrame.Add(min(0, 1-int64(time.Since(began)/janitorPeriod)))
 			}
 			if why, level := c.overdue(now, idle, stall); why != "" {
-				if dozing && level == slog.LevelInfo { // or thousands of idle connections fill the log of a test's week
+				if idleMode && level == slog.LevelInfo { // or thousands of idle connections fill the log of a test's week
 					level = slog.LevelDebug
 				}
 				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)

@@ -72,15 +72,15 @@ func TestZnodesHaveACLs(t *testing.T) {
 		}}
 		require.Zero(t, r.do(1, alter).(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode)
 
-		stranger, err := ens.Connect(ctx)
+		otherClient, err := ens.Connect(ctx)
 		require.NoError(t, err)
-		defer stranger.Close()
-		_, _, err = stranger.Get(ctx, "/config/brokers/1")
+		defer otherClient.Close()
+		_, _, err = otherClient.Get(ctx, "/config/brokers/1")
 		require.ErrorIs(t, err, zk.ErrNoAuth)
 		seen := 0
 		var walk func(path string)
 		walk = func(path string) {
-			children, _, err := stranger.Children(ctx, path)
+			children, _, err := otherClient.Children(ctx, path)
 			if path == "/config/brokers" || path == "/config/users" {
 				require.ErrorIs(t, err, zk.ErrNoAuth)
 				return
@@ -91,7 +91,7 @@ func TestZnodesHaveACLs(t *testing.T) {
 				if child == "/zookeeper" {
 					continue
 				}
-				_, err := stranger.Set(ctx, child, nil, zk.AnyVersion)
+				_, err := otherClient.Set(ctx, child, nil, zk.AnyVersion)
 				require.ErrorIs(t, err, zk.ErrNoAuth, child)
 				seen++
 				walk(child)

@@ -48,14 +48,14 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 
 // A topic whose records have all expired frees their disk space without another append, and goes on under another
 // leader.
-func TestQuietTopicGivesItsRoomBack(t *testing.T) {
+func TestQuietTopicFreesItsDiskSpace(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: brokercfg.Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		for range 20 {
 			r.mustProduce("t", 0, -1, records(nil, strings.Repeat("a", 10_000)))
 		}
 		for _, id := range c.IDs() {
 			p, _ := c.Broker(id).host.Find("t", 0)
-			testwait.Until(t, "only the last batch takes room", func() bool { return p.(*replicahost.Replica).Log().Size() < 20_000 })
+			testwait.Until(t, "only the last batch takes space", func() bool { return p.(*replicahost.Replica).Log().Size() < 20_000 })
 		}
 		leader := c.Leader("t", 0)
 		require.NoError(t, c.Kill(leader))

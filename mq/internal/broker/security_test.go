@@ -192,7 +192,7 @@ func TestLoginComesFirst(t *testing.T) {
 	})
 }
 
-func TestStrangersMakeRoom(t *testing.T) {
+func TestUnauthenticatedClientsAreEvicted(t *testing.T) {
 	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{MaxConnections: 10}}, func(t *testing.T, g *guarded) {
 		early := g.dial(1, anybody("ann"))
 		for range 100 {
@@ -210,8 +210,8 @@ func TestStrangersMakeRoom(t *testing.T) {
 }
 
 // Each unauthenticated client finishes the TLS handshake, announces the largest request that it may, and stalls.
-func TestStrangersCostLittle(t *testing.T) {
-	const strangers = 200
+func TestUnauthenticatedClientsCostLittle(t *testing.T) {
+	const connections = 200
 	ca := testcert.New(t.TempDir())
 	secure, err := tlsconn.Load(tlsconn.Stores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File})
 	require.NoError(t, err)
@@ -226,7 +226,7 @@ func TestStrangersCostLittle(t *testing.T) {
 		return int64(m.HeapAlloc + m.StackInuse)
 	}
 	before, addr := held(), c.Broker(1).Addrs()[1]
-	for range strangers {
+	for range connections {
 		nc, err := net.Dial("tcp", addr)
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = nc.Close() })
@@ -235,7 +235,7 @@ func TestStrangersCostLittle(t *testing.T) {
 		_, err = tc.Write(append(binary.BigEndian.AppendUint32(nil, 64<<10), 0, byte(kmsg.ApiVersions), 0, 0))
 		require.NoError(t, err)
 	}
-	each := (held() - before) / strangers
+	each := (held() - before) / connections
 	t.Logf("%d bytes of heap and stack for each", each)
 	require.Less(t, each, int64(64<<10))
 }

@@ -57,7 +57,7 @@ func TestConsumerFetchSession(t *testing.T) {
 			small.MaxBytes = 1
 			got := fetch(small).Topics[0].Partitions
 			require.Len(t, got, 1)
-			require.Equal(t, want, got[0].Partition, "partitions take turns in answers that have room for one")
+			require.Equal(t, want, got[0].Partition, "partitions take turns in answers that have space for one")
 		}
 		require.EqualValues(t, kerr.InvalidFetchSessionEpoch, fetch(sessionFetch(id, 3)).ErrorCode)
 	})

@@ -94,7 +94,7 @@ type Watcher struct {
 	Unheard func()
 	// Overdue is called as often while a peer that sends them has been silent for three Periods, and less than Silence.
 	Overdue func()
-	// Pace may be nil. While it dozes, so does the peer, and silence does not count.
+	// Pace may be nil. In idle mode the peer slows down too, and silence does not count.
 	Pace *beat.Pace
 }
 

@@ -268,7 +268,7 @@ func (s *loop) goLive(t *tree.Tree) {
 	if t.Applied() == 0 {
 		s.moveState = moveState{blank: true}
 	}
-	s.tellCard()
+	s.announceInfo()
 	s.poll = poll{} // it concerned the old tree
 	conns := s.clientList(nil)
 	for _, c := range conns {

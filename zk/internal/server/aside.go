@@ -169,8 +169,8 @@ func (s *loop) mayStartOver(err error) bool {
 	if !ok {
 		return false
 	}
-	card, connected := s.cards[d.Leader]
-	if connected && !s.sameEnsemble(card) {
+	info, connected := s.peerInfos[d.Leader]
+	if connected && !s.sameEnsemble(info) {
 		return false
 	}
 	s.diverged = d
@@ -189,7 +189,7 @@ func (s *loop) startOver() {
 	}
 	s.diverged = nil
 	rec, _ := s.peer.Recovered()
-	if !s.sameEnsemble(s.cards[d.Leader]) {
+	if !s.sameEnsemble(s.peerInfos[d.Leader]) {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
 	}
@@ -212,12 +212,12 @@ func (s *loop) startOver() {
 	s.startProtocol(zab.Recovered{HasEpochs: rec.HasEpochs, AcceptedEpoch: d.Epoch})
 }
 
-// sameEnsemble reports whether a peer's card, which may be nil, names this server's ensemble, or this server holds
+// sameEnsemble reports whether a peer's peerInfo, which may be nil, names this server's ensemble, or this server holds
 // nothing that a client of another ensemble may have written.
-func (s *loop) sameEnsemble(card *peerCard) bool {
+func (s *loop) sameEnsemble(info *peerInfo) bool {
 	own := &s.identity
 	noClientWrites := !own.sure && !own.imported
-	return card != nil && (card.ensemble == own.id || card.movedFrom(own.id) != 0 || noClientWrites)
+	return info != nil && (info.ensemble == own.id || info.movedFrom(own.id) != 0 || noClientWrites)
 }
 
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.

@@ -39,7 +39,7 @@ func (c *conn) wroteLocked() {
 		c.cutOffLocked(errSlowClient)
 	}
 	if cap(c.output.buf) > c.output.paid {
-		c.payLocked(c.output.buf, false)
+		c.reserveLocked(c.output.buf, false)
 	}
 }
 
@@ -51,8 +51,8 @@ func (c *conn) cutOffLocked(why error) {
 	}
 }
 
-// waitForRoom blocks the reader goroutine while the client has too much unread output.
-func (c *conn) waitForRoom() {
+// waitForDrain blocks the reader goroutine while the client has too much unread output.
+func (c *conn) waitForDrain() {
 	c.output.Lock()
 	defer c.output.Unlock()
 	for c.fullLocked() && !c.output.closed {
@@ -103,11 +103,11 @@ func (c *conn) flush(few bool) {
 	if err != nil {
 		n = 0 // the writer goroutine will get the error again
 	}
-	c.gaveLocked(out, n)
+	c.endWriteLocked(out, n)
 }
 
 // takeLocked removes all output, and returns it with the bytes that it holds of Server.budget. The caller is the
-// only writer until it calls gaveLocked.
+// only writer until it calls endWriteLocked.
 func (c *conn) takeLocked() (out []byte, taken int64) {
 	o := &c.output
 	out, taken = o.buf, int64(o.paid-outputShare)
@@ -116,8 +116,8 @@ func (c *conn) takeLocked() (out []byte, taken int64) {
 	return out, taken
 }
 
-// gaveLocked completes a write of the first n bytes of out, and queues the rest again.
-func (c *conn) gaveLocked(out []byte, n int) {
+// endWriteLocked completes a write of the first n bytes of out, and queues the rest again.
+func (c *conn) endWriteLocked(out []byte, n int) {
 	o := &c.output
 	o.writing = false
 	if n < len(out) && !o.closed {
@@ -149,7 +149,7 @@ func (c *conn) write() {
 			_, err = c.net.Write(out)
 		}
 		if nowait.HungUp(err) {
-			c.forsake(err)
+			c.onClientHangUp(err)
 			return
 		}
 		if err != nil {
@@ -157,14 +157,14 @@ func (c *conn) write() {
 			return
 		}
 		c.output.Lock()
-		c.gaveLocked(out, len(out))
+		c.endWriteLocked(out, len(out))
 		c.output.Unlock()
 	}
 }
 
-// forsake closes the output of a client that has hung up. The reader goroutine continues with the remaining
+// onClientHangUp closes the output of a client that has hung up. The reader goroutine continues with the remaining
 // requests, unless the connection was due to end after its output.
-func (c *conn) forsake(why error) {
+func (c *conn) onClientHangUp(why error) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	c.closeOutputLocked()

@@ -82,7 +82,7 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	}
 	r := reader{c: c, tree: c.s.tree.Load(), out: c.output.buf, canWait: canWait}
 	bytes := r.reply(xid, op, body)
-	if c.output.closed || !r.hasRoom() {
+	if c.output.closed || !r.reserveOutput() {
 		return true, r.lacks
 	}
 	c.output.buf, c.output.largest = r.out, max(c.output.largest, bytes)
@@ -91,9 +91,9 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	return c.fullLocked(), 0
 }
 
-// hasRoom reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A read
-// arms its one-shot watch only after that, since a read without budget is repeated.
-func (r *reader) hasRoom() bool {
+// reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A
+// read arms its one-shot watch only after that, since a read without budget is repeated.
+func (r *reader) reserveOutput() bool {
 	if r.exceeded() != nil {
 		return false
 	}
@@ -101,7 +101,7 @@ func (r *reader) hasRoom() bool {
 		return true
 	}
 	if r.lacks == 0 {
-		r.lacks = r.c.payLocked(r.out, true)
+		r.lacks = r.c.reserveLocked(r.out, true)
 	}
 	return r.lacks == 0
 }
@@ -231,7 +231,7 @@ func (r *reader) getData(body *jute.Reader) jute.Code {
 	}
 	stat := r.dataStat(n)
 	r.out = stat.Append(jute.AppendBuffer(r.out, n.Data()))
-	if watching && r.hasRoom() && !r.watch(path, watch.Data) {
+	if watching && r.reserveOutput() && !r.watch(path, watch.Data) {
 		return jute.CodeQuotaExceeded
 	}
 	return jute.CodeOK
@@ -288,7 +288,7 @@ func (r *reader) children(body *jute.Reader) (tree.Node, jute.Code) {
 		return n, code
 	}
 	r.out = n.AppendChildrenRecord(r.out)
-	if watching && r.hasRoom() && !r.watch(path, watch.Child) {
+	if watching && r.reserveOutput() && !r.watch(path, watch.Child) {
 		return n, jute.CodeQuotaExceeded
 	}
 	return n, jute.CodeOK

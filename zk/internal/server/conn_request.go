@@ -69,7 +69,7 @@ func (q *requestReader) serve() error {
 		q.tell()
 		q.flush()
 		q.taken, q.synced = 0, false
-		q.c.waitForRoom()
+		q.c.waitForDrain()
 		if err := q.fill(); err != nil {
 			if nowait.HungUp(err) {
 				q.c.waitIdle()
@@ -216,7 +216,7 @@ func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
 	case jute.OpPing:
 		if full := q.c.ping(&body); full {
 			q.flush()
-			q.c.waitForRoom()
+			q.c.waitForDrain()
 		}
 		return nil
 	case jute.OpAuth:
@@ -272,7 +272,7 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 	if full {
 		q.flush()
-		q.c.waitForRoom()
+		q.c.waitForDrain()
 	}
 	return err
 }

@@ -358,19 +358,19 @@ func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
 	s.watchdog.Leave()
 	if !s.ledger.Admits(size, overdraft, budget, voters, others) {
 		if s.refusedAt == 0 {
-			s.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is room")
+			s.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space")
 		}
 		s.refusedAt = now + 1
 		return false
 	}
 	if need == space.Ordinary && s.refusedAt != 0 && now-s.refusedAt > refusalsEnd {
 		s.refusedAt = 0
-		s.log.Info("the disks have room again")
+		s.log.Info("the disks have free space again")
 	}
 	return true
 }
 
-// logsRefusal reports whether a write that is refused for lack of room gets an entry, which fails. A server of an
+// logsRefusal reports whether a write that is refused for lack of space gets an entry, which fails. A server of an
 // earlier release needs one to respond in order. And a compaction frees the log's last segment only when an entry
 // follows it.
 func (s *loop) logsRefusal(origin zab.ServerID) bool {
@@ -413,7 +413,7 @@ func (s *loop) keepSpace(housekeeping bool) {
 			if due {
 				s.compactDue, s.compactZxid = true, last
 				s.keepSpace(false)
-			} else if shrunk && worthwhile { // the disk has room, so the next snapshot can wait
+			} else if shrunk && worthwhile { // the disk has space, so the next snapshot can wait
 				s.compactedBytes = bytes
 			}
 		}})

@@ -34,7 +34,7 @@
 //	metrics.go                                                    statistics under ZooKeeper's names
 //	stats.go                                                      statistics as users read them
 //	conn.go conn_read.go conn_output.go conn_lease.go conn_backlog.go output_budget.go   one client connection
-//	peer_receive.go peer_hello.go peer_link.go peer_card.go       connections between servers
+//	peer_receive.go peer_hello.go peer_link.go peer_info.go       connections between servers
 //	snapshot.go counters.go local.go                              snapshots, counters, local sessions
 //	state.go mailbox.go                                           state that all parts share
 //	config.go member.go auth.go identity.go peer_codec.go limits.go   no dependency on a running server

@@ -62,8 +62,8 @@ func (s *Server) PeerDown(id zab.ServerID) { s.peerDown(id) }
 
 // Told returns what the server says of itself to others: whether it holds nothing, and its accepted epoch.
 func (s *Server) Told() (empty bool, accepted uint32) {
-	c := s.card.Load()
-	return c.has(cardEmpty), c.accepted
+	c := s.info.Load()
+	return c.has(infoEmpty), c.accepted
 }
 
 // Request asks for a write.

@@ -116,9 +116,9 @@ func (q *requestReader) serveLarge(w fourLetterCommand) error {
 	var b strings.Builder
 	w.answer(s, &b)
 	n := int64(max(0, b.Cap()-outputShare))
-	roomy := n == 0 || s.budget.wait(c, n)
+	reserved := n == 0 || s.budget.wait(c, n)
 	s.largeResponses.release()
-	if !roomy {
+	if !reserved {
 		return errClosing
 	}
 	return c.writeResponse(b.String(), n)

@@ -146,7 +146,7 @@ func propertyID(name string, value []byte) (id ensembleID, ok bool) {
 
 // treeIdentity returns the identity of a committed tree. Old versions imported trees without an ensemble id. Such a
 // tree's id is a hash of its contents, so equal imports get equal ids. That id is certain only until the first write
-// (see tellCard), after which peers may derive the id from the session secret.
+// (see announceInfo), after which peers may derive the id from the session secret.
 func treeIdentity(t *tree.Tree) identity {
 	for _, name := range []string{ensembleProperty, secretProperty} {
 		if id, ok := propertyID(name, t.Property(name)); ok {

@@ -96,9 +96,9 @@ func powerFails(t *testing.T, at, servers int64, before func(h *house), kept int
 	return served
 }
 
-// What a server has on its disk its card has said before: another one that has lost its disk
+// A server announces its state before storing it: another server that has lost its disk
 // must not take it for a server without data, and itself for one of a new ensemble.
-func TestCardsAreAheadOfDisks(t *testing.T) {
+func TestPeerInfosAreAheadOfDisks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHouse(t, false)
 		var servers [4]atomic.Pointer[server.Server]

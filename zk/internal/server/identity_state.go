@@ -17,15 +17,15 @@ import (
 // it cannot have forgotten an acknowledgement (R3).
 //
 // Each server records the voters of its history on disk (noteVoters), and announces them with its ensemble id
-// (tellCard). A server without a vote examines the announcements of all others (excuse). It votes at once if no
-// server has data, or if one server holds the whole history and never counted this server's vote.
+// (announceInfo). A server without a vote examines the announcements of all others (voteExemption). It votes at once if
+// no server has data, or if one server holds the whole history and never counted this server's vote.
 
 // identityState is what the loop knows about this server's history and those of its peers.
 type identityState struct {
 	identity  identity
 	voters    []zab.ServerID             // the servers whose votes have counted for the history
 	votersSet bool                       // voters is known
-	cards     map[zab.ServerID]*peerCard // the newest of each connected peer
+	peerInfos map[zab.ServerID]*peerInfo // the newest of each connected peer
 	accepting uint32                     // the greatest epoch that the disk was told to accept
 	protocol  zab.Config                 // what the peer was made with
 	yielding  bool                       // see yield
@@ -34,7 +34,7 @@ type identityState struct {
 
 // recoverIdentity finds out which ensemble the history is of.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
-	s.cards = make(map[zab.ServerID]*peerCard)
+	s.peerInfos = make(map[zab.ServerID]*peerInfo)
 	s.toldNew = rec.Bootstrap && !rec.HasEpochs && !rec.Repairing
 	s.identity = treeIdentity(s.tree.Load())
 	s.identity.find(rec.Entries)
@@ -53,10 +53,10 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	return err
 }
 
-// tellCard rebuilds this server's peerInfo, and sends it to all peers if it has changed.
-func (s *loop) tellCard() {
+// announceInfo rebuilds this server's peerInfo, and sends it to all peers if it has changed.
+func (s *loop) announceInfo() {
 	st := s.peer.Status()
-	c := &peerCard{
+	c := &peerInfo{
 		ensemble: s.identity.id, electorate: electorateHash(&Membership{Servers: s.cfg.Servers}), voters: s.voters,
 		accepted: max(st.AcceptedEpoch, s.accepting), current: st.CurrentEpoch, last: st.LastZxid, directory: s.directory(),
 		moves: s.identity.moves, features: featureClocks,
@@ -68,39 +68,39 @@ func (s *loop) tellCard() {
 		}
 	}
 	untouched := s.identity.imported && s.identity.at == 0 && st.LastZxid == s.applied
-	set(cardSure, s.identity.sure || untouched)
+	set(infoSure, s.identity.sure || untouched)
 	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
-	set(cardRepairing, repairing)
-	set(cardEmpty, st.LastZxid == 0 && !repairing)
-	set(cardVoters, s.votersSet)
-	set(cardMoving, s.placing.Load() != placeKnown)
-	set(cardJoinSecret, s.admission != nil)
+	set(infoRepairing, repairing)
+	set(infoEmpty, st.LastZxid == 0 && !repairing)
+	set(infoVoters, s.votersSet)
+	set(infoMoving, s.placing.Load() != placeKnown)
+	set(infoJoinSecret, s.admission != nil)
 	rec, _ := s.peer.Recovered()
-	set(cardPart, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
+	set(infoPart, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
 	ms := s.peer.Memberships()
-	set(cardConfigured, ms.Active.Version != 0 || ms.Pending != nil)
-	if old := s.card.Load(); old != nil {
-		if c.says(old) {
+	set(infoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
+	if old := s.info.Load(); old != nil {
+		if c.sameAs(old) {
 			return
 		}
 		c.incarnation, c.serial = old.incarnation, old.serial+1
 	} else {
 		c.incarnation = s.rand.Uint64()
 	}
-	s.card.Store(c)
+	s.info.Store(c)
 	for _, l := range *s.links.Load() {
-		l.sendCard(c)
+		l.sendInfo(c)
 	}
 }
 
-// repeatCard sends the peerInfo again while there is no leader. A peer may learn of an old connection's end after
+// repeatInfo sends the peerInfo again while there is no leader. A peer may learn of an old connection's end after
 // the new connection's handshake, and then drops the peerInfo of that handshake.
-func (s *loop) repeatCard() {
+func (s *loop) repeatInfo() {
 	if s.role.Established {
 		return
 	}
 	for _, l := range *s.links.Load() {
-		l.sendCard(s.card.Load())
+		l.sendInfo(s.info.Load())
 	}
 }
 
@@ -116,15 +116,15 @@ func (s *Server) directory() string {
 	return dir
 }
 
-func (s *loop) onCard(from zab.ServerID, c *peerCard) {
-	if old := s.cards[from]; c != nil && old != nil && old.incarnation == c.incarnation && old.serial > c.serial {
+func (s *loop) onPeerInfo(from zab.ServerID, c *peerInfo) {
+	if old := s.peerInfos[from]; c != nil && old != nil && old.incarnation == c.incarnation && old.serial > c.serial {
 		return // a newer one has arrived on the other connection
 	}
-	s.cards[from] = c
+	s.peerInfos[from] = c
 
 	own := &s.identity
 	ownUncommitted := !own.sure && !own.imported && own.at != 0
-	otherCommitted := c != nil && c.has(cardSure) && own.id != c.ensemble
+	otherCommitted := c != nil && c.has(infoSure) && own.id != c.ensemble
 	if ownUncommitted && otherCommitted {
 		s.yielding = true
 	}
@@ -148,18 +148,18 @@ func (s *loop) noteHistory(w *zab.Write) {
 			s.identity.unproven = nil
 		}
 	}
-	s.tellCard()
+	s.announceInfo()
 }
 
 // noteProperty updates the identity after a property has been applied.
 func (s *loop) noteProperty(name string, value []byte) {
 	if id, ok := propertyID(name, value); ok && !s.identity.sure {
 		s.identity.id, s.identity.at, s.identity.sure, s.identity.imported = id, 0, true, false
-		s.tellCard()
+		s.announceInfo()
 	}
 	if name == movesProperty {
 		s.identity.takeMoves(value)
-		s.tellCard()
+		s.announceInfo()
 		s.publishStatus()
 	}
 }
@@ -192,8 +192,8 @@ func (s *loop) beforeDoing(rd *zab.Ready) {
 		}
 	}
 	s.accepting = max(s.accepting, w.Epochs.Accepted)
-	if s.card.Load().has(cardEmpty) {
-		s.tellCard()
+	if s.info.Load().has(infoEmpty) {
+		s.announceInfo()
 	}
 }
 
@@ -221,7 +221,7 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 		return
 	}
 	s.voters, s.votersSet = ids, true
-	s.tellCard()
+	s.announceInfo()
 }
 
 // settleIn handles a server that holds no writes of clients. The server discards its history if a peer has a
@@ -251,16 +251,16 @@ func (s *loop) settleIn() {
 	if st.Voter || !s.cfg.votes() || s.repairing.Load() {
 		return
 	}
-	why, least := s.excuse()
+	why, least := s.voteExemption()
 	switch why {
-	case excusedAsFirst:
+	case exemptAsFirst:
 		s.log.Info("every server is there and has no data: the ensemble begins")
 		rec.Bootstrap = true
 		rec.AcceptedEpoch = max(rec.AcceptedEpoch, least.Epoch)
-	case excusedAsNewcomer:
+	case exemptAsNewcomer:
 		s.log.Info("this server never had a vote in what the others hold: it takes that over")
 		rec.Newcomer, rec.Least = true, least
-	case notExcused:
+	case notExempt:
 		return
 	}
 	s.startProtocol(rec)
@@ -273,8 +273,8 @@ func (s *loop) revokeBootstrap(st *zab.Status) bool {
 		s.toldNew = false // it has taken part since, and remembers
 		return false
 	}
-	for id, c := range s.cards {
-		if c != nil && !c.has(cardEmpty) {
+	for id, c := range s.peerInfos {
+		if c != nil && !c.has(infoEmpty) {
 			s.toldNew = false
 			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
 			return true
@@ -320,46 +320,46 @@ func (s *loop) startProtocol(rec zab.Recovered) {
 	if s.role != (zab.Role{}) {
 		s.onRole(&zab.Role{}) // the new peer says nothing of what the old one was
 	}
-	s.tellCard()
+	s.announceInfo()
 }
 
-// excuse says why a server without data may vote before a leader has synchronized it.
-type excuse uint8
+// voteExemption says why a server without data may vote before a leader has synchronized it.
+type voteExemption uint8
 
 const (
-	notExcused        excuse = iota
-	excusedAsFirst           // no server has data
-	excusedAsNewcomer        // one server holds the whole history, and never counted this server's vote
+	notExempt        voteExemption = iota
+	exemptAsFirst                  // no server has data
+	exemptAsNewcomer               // one server holds the whole history, and never counted this server's vote
 )
 
-// excuse decides whether this server may vote without data. It needs the peerInfo of every configured server, since
-// an absent one might hold writes that this server has forgotten.
+// voteExemption decides whether this server may vote without data. It needs the peerInfo of every configured server,
+// since an absent one might hold writes that this server has forgotten.
 //
 // A newcomer votes for no candidate that is behind least. A server of a new ensemble follows no epoch up to
 // least.Epoch, because it may have accepted such an epoch and forgotten that.
-func (s *loop) excuse() (why excuse, least zab.Vote) {
-	own := s.card.Load()
-	var holder *peerCard // the peer that holds the whole history
+func (s *loop) voteExemption() (why voteExemption, least zab.Vote) {
+	own := s.info.Load()
+	var holder *peerInfo // the peer that holds the whole history
 	var given []zab.ServerID
 	var accepted uint32
-	begun := !own.has(cardEmpty)
+	begun := !own.has(infoEmpty)
 	for _, spec := range s.cfg.Servers {
 		if spec.ID == s.cfg.ID {
 			continue
 		}
-		c := s.cards[zab.ServerID(spec.ID)]
+		c := s.peerInfos[zab.ServerID(spec.ID)]
 		if c == nil || c.electorate != own.electorate {
-			return notExcused, least
+			return notExempt, least
 		}
-		begun = begun || !c.has(cardEmpty)
+		begun = begun || !c.has(infoEmpty)
 		switch {
-		case c.has(cardEmpty):
+		case c.has(infoEmpty):
 			accepted = max(accepted, c.accepted)
 			continue
-		case c.has(cardPart):
+		case c.has(infoPart):
 			continue
-		case c.has(cardConfigured) || !c.has(cardVoters) || len(c.voters) > 1, holder != nil && holder.ensemble != c.ensemble:
-			return notExcused, least
+		case c.has(infoConfigured) || !c.has(infoVoters) || len(c.voters) > 1, holder != nil && holder.ensemble != c.ensemble:
+			return notExempt, least
 		case c.holdsAll(spec.ID) && (holder == nil || least.Compare(c.vote()) > 0):
 			holder, least = c, c.vote()
 		}
@@ -367,19 +367,19 @@ func (s *loop) excuse() (why excuse, least zab.Vote) {
 	}
 	switch {
 	case !begun:
-		return excusedAsFirst, zab.Vote{Epoch: accepted}
+		return exemptAsFirst, zab.Vote{Epoch: accepted}
 	case holder == nil:
-		return notExcused, least
+		return notExempt, least
 	}
 	for _, id := range given {
-		c := s.cards[id]
-		lacksData := c == nil || c.has(cardEmpty) || c.has(cardPart)
+		c := s.peerInfos[id]
+		lacksData := c == nil || c.has(infoEmpty) || c.has(infoPart)
 		if id != given[0] || lacksData || !c.holdsAll(int64(id)) {
-			return notExcused, least
+			return notExempt, least
 		}
 		least = c.vote()
 	}
-	return excusedAsNewcomer, least
+	return exemptAsNewcomer, least
 }
 
 // votes says whether the server has a vote by its own configuration.
@@ -423,7 +423,7 @@ func (s *loop) reviewPlace() bool {
 	own, majority := active.movedIn(book, s.cfg.ID)
 	followsMajority := s.invited || ((s.blank || !member) && !s.reached)
 	confined := (own && !s.reached) || (!own && majority && followsMajority)
-	if leader := s.cards[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(cardMoving) {
+	if leader := s.peerInfos[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(infoMoving) {
 		confined = false // no move is under way, and the list is out of date
 	}
 	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
@@ -467,7 +467,7 @@ func (s *loop) followMove() {
 	}
 	if s.reviewPlace() {
 		s.connectMembers()
-		s.tellCard()
+		s.announceInfo()
 		s.publishStatus()
 	}
 	leadsMove := s.lead != nil && s.placing.Load() == placeConfined && s.identity.sure

@@ -219,7 +219,7 @@ func TestVotersOfReconfiguration(t *testing.T) {
 
 // The new servers were told to begin, and serve. The one that has the data of its own
 // keeps them, says so, and so do the others.
-func TestHistoryOfStrangers(t *testing.T) {
+func TestHistoryOfAnotherEnsemble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHouse(t, false)
 		h.start(1, true, specs(1)...)

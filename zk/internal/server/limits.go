@@ -111,7 +111,7 @@ func (s *slab[T]) take(more int) *T {
 // byteSlab is a slab of byte slices.
 type byteSlab struct{ free []byte }
 
-// take returns an empty slice with room for n bytes. more is how many others of
+// take returns an empty slice with space for n bytes. more is how many others of
 // that size will likely be taken soon.
 func (s *byteSlab) take(n, more int) []byte {
 	if n > len(s.free) {

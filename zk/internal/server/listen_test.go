@@ -136,7 +136,7 @@ func TestServersServeWhileTheyMove(t *testing.T) {
 	})
 }
 
-// One of a server's two network cards is taken away. It is heard at the other one.
+// One of a server's two network interfaces is taken away. It is heard at the other one.
 func TestFirstOfSeveralAddressesGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFlock(t, nil)

@@ -80,7 +80,7 @@ func (s *loop) onEvent(e *event) {
 		s.peer.Step(*e.message)
 		s.tellMembers(e.message)
 	case eventUnreachable:
-		delete(s.cards, e.peer)
+		delete(s.peerInfos, e.peer)
 		s.ledger.Forget(int64(e.peer))
 		s.peer.Unreachable(e.peer)
 	case eventHeard:
@@ -89,8 +89,8 @@ func (s *loop) onEvent(e *event) {
 		s.onClientHeard()
 	case eventWork:
 		s.onWork(e.peer, e.work)
-	case eventCard:
-		s.onCard(e.peer, e.card)
+	case eventPeerInfo:
+		s.onPeerInfo(e.peer, e.info)
 	case eventReached:
 		s.reached = true
 		s.followMove()
@@ -213,8 +213,8 @@ func (s *loop) onPersisted(e *event) {
 	if kind == zab.WriteCurrentEpoch && e.err == nil {
 		s.endRepair()
 	}
-	if kind == zab.WriteCurrentEpoch && s.card.Load().has(cardPart) {
-		s.tellCard()
+	if kind == zab.WriteCurrentEpoch && s.info.Load().has(infoPart) {
+		s.announceInfo()
 	}
 	if s.yielding {
 		s.settleIn()
@@ -252,7 +252,7 @@ func (s *loop) onTick() {
 	s.mendMembership()
 	s.followMove()
 	s.noteAwaited()
-	s.repeatCard()
+	s.repeatInfo()
 	s.explainWaiting(now)
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
 	s.forgetClosed()
@@ -285,7 +285,7 @@ func (s *loop) sleep() {
 	if !s.role.Established || s.writing != nil || s.aside.isOpen() {
 		s.pace.Wake()
 	}
-	if !busy && n > 1 && !s.pace.Dozing() { // in idle mode, all servers count one tick a round
+	if !busy && n > 1 && !s.pace.Idle() { // in idle mode, all servers count one tick a round
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
 			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}

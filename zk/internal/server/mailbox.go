@@ -22,7 +22,7 @@ const (
 	eventHeard                            // peer
 	eventClientHeard                      // nothing: see conn.hear
 	eventWork                             // peer, work
-	eventCard                             // peer, card
+	eventPeerInfo                         // peer, info
 	eventReached                          // nothing: a member that has not moved has dialed this server
 	eventInvited                          // nothing: a member has dialed from the new address that Servers has for it
 	eventSubmission                       // submission
@@ -37,7 +37,7 @@ type event struct {
 	peer       zab.ServerID
 	message    *zab.Message
 	work       *peerWork
-	card       *peerCard // nil from a peer whose version has no cards
+	info       *peerInfo // nil from a peer whose version has no peerInfos
 	submission *submission
 	write      zab.WriteID
 	zxid       zab.Zxid

@@ -95,7 +95,7 @@ func (r *outputBudget) force(c *conn, n int64) bool {
 	pressed := r.used > r.max/2
 	r.mu.Unlock()
 	if pressed {
-		r.makeRoom()
+		r.evictStalled()
 	}
 	return ok
 }
@@ -172,7 +172,7 @@ func (r *outputBudget) wait(c *conn, n int64) bool {
 	r.grantLocked()
 	r.mu.Unlock()
 	for {
-		again := time.NewTimer(r.makeRoom())
+		again := time.NewTimer(r.evictStalled())
 		select {
 		case <-w.granted:
 			again.Stop()
@@ -202,8 +202,8 @@ func (r *outputBudget) leave(w *outputWait, place *list.Element) {
 	}
 }
 
-// makeRoom disconnects stalled clients until the waiting replies fit. It returns the time until the next check.
-func (r *outputBudget) makeRoom() time.Duration {
+// evictStalled disconnects stalled clients until the waiting replies fit. It returns the time until the next check.
+func (r *outputBudget) evictStalled() time.Duration {
 	again := outputGrace
 	var gone []*conn
 	now := time.Now()
@@ -237,9 +237,9 @@ func (r *outputBudget) bytes() int64 {
 	return r.used
 }
 
-// payLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns the
-// missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
-func (c *conn) payLocked(out []byte, canWait bool) (lacks int64) {
+// reserveLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns
+// the missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
+func (c *conn) reserveLocked(out []byte, canWait bool) (lacks int64) {
 	o, budget := &c.output, &c.s.budget
 	need := int64(cap(out) - o.paid) // above 0
 	granted := o.granted

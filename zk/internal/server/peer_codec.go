@@ -20,13 +20,13 @@ import (
 //	frameSnap a zab SNAP message, to which the chunks up to an empty one belong
 //	frameChunk bytes of a snapshot
 //	frameWork  work between a server and its leader, see peerWork
-//	frameCard  a peerCard that differs from the one in the hello
+//	frameInfo  a peerInfo that differs from the one in the hello
 const (
 	frameZab   = 1
 	frameSnap  = 2
 	frameChunk = 3
 	frameWork  = 4
-	frameCard  = 5
+	frameInfo  = 5
 
 	peerFrameHead     = 5         // bytes before the body
 	peerFrameBytesMax = 128 << 20 // a PROPOSAL is bounded by the batch limit and one largest request
@@ -35,7 +35,7 @@ const (
 
 var errPeerFrame = errors.New("zk: malformed frame of a peer")
 
-// beginPeerFrame appends room for the length, and the kind.
+// beginPeerFrame appends space for the length, and the kind.
 func beginPeerFrame(dst []byte, kind byte) []byte { return append(dst, 0, 0, 0, 0, kind) }
 
 func endPeerFrame(dst []byte, start int) []byte {

@@ -28,9 +28,9 @@ import (
 //	→ "VVZB" version=3 flags(1) from(8) to(8) nonce(16) length(1) address   flags: 1 a secret is there, 2 confined
 //	← nonce(16) mac(32)                                                     with a secret only
 //	→ mac(32)                                                               with a secret only
-//	→ card                                                                  see peerCard
-//	← card
-//	⇄ proofs                                                                if both cards ask; see admission
+//	→ peerInfo
+//	← peerInfo
+//	⇄ proofs                                                                if both peerInfos ask; see admission
 //
 // address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
 // A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
@@ -40,9 +40,9 @@ import (
 // A server at a new address is confined (moveState). Releases that do not know that flag hang up on it, so a copy of a
 // directory cannot disturb them either.
 //
-// Version 2 has no cards. A server that knows only version 2 hangs up on version 3. The dialer then retries with
+// Version 2 has no peerInfos. A server that knows only version 2 hangs up on version 3. The dialer then retries with
 // version 2 and a downgrade mark at the end of the nonce, as in TLS 1.3. A server that knows version 3 hangs up on that
-// mark, so a broken connection cannot make two servers do without cards.
+// mark, so a broken connection cannot make two servers do without peerInfos.
 const (
 	peerMagic      = 0x56565a42 // "VVZB"
 	peerVersion    = 3
@@ -121,12 +121,12 @@ func (s *Server) mac(who string, h *peerHello, response []byte) []byte {
 	return m.Sum(nil)
 }
 
-// helloCards are the cards that a handshake has exchanged.
-type helloCards struct{ sent, received *peerCard }
+// helloInfos are the peerInfos that a handshake has exchanged.
+type helloInfos struct{ sent, received *peerInfo }
 
 // dialHello runs the dialer's side of the handshake in the given version. It returns errPeerOld if the other side may
-// know only an older version. It also returns the cards, which are nil in the old version.
-func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *helloCards, error) {
+// know only an older version. It also returns the peerInfos, which are nil in the old version.
+func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *helloInfos, error) {
 	if err := conn.SetDeadline(time.Now().Add(peerDialTimeout)); err != nil {
 		return nil, nil, err
 	}
@@ -178,22 +178,22 @@ func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, 
 		if err := s.admitPeer(conn, &h, nil); err != nil {
 			return nil, nil, err
 		}
-		s.hearCard(to, nil)
+		s.hearInfo(to, nil)
 		return conn, nil, conn.SetDeadline(time.Time{})
 	}
-	mine := s.card.Load()
+	mine := s.info.Load()
 	if _, err := conn.Write(mine.append(nil)); err != nil {
 		return nil, nil, asOldPeer(err)
 	}
-	theirs, err := readCard(conn)
+	theirs, err := readInfo(conn)
 	if err != nil {
 		return nil, nil, asOldPeer(err)
 	}
-	if err := s.acceptCard(conn, &h, to, theirs); err != nil {
+	if err := s.acceptInfo(conn, &h, to, theirs); err != nil {
 		return nil, nil, err
 	}
-	s.hearCard(to, theirs)
-	return conn, &helloCards{mine, theirs}, conn.SetDeadline(time.Time{})
+	s.hearInfo(to, theirs)
+	return conn, &helloInfos{mine, theirs}, conn.SetDeadline(time.Time{})
 }
 
 // asOldPeer wraps err to say that the peer may have an older version, unless err is a timeout or a bad frame.
@@ -206,7 +206,7 @@ func asOldPeer(err error) error {
 
 // acceptHello runs the acceptor's side of the handshake, which identifies and authorizes the dialer. With an error, the
 // id is only the dialer's unverified claim, if it made one.
-func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, error) {
+func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerInfo, error) {
 	if err := conn.SetDeadline(time.Now().Add(peerHelloTimeout)); err != nil {
 		return nil, 0, nil, err
 	}
@@ -240,36 +240,36 @@ func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, 
 	if err := s.demandSecret(conn, &h); err != nil {
 		return nil, h.from, nil, err
 	}
-	card, err := s.exchangeCards(conn, &h)
+	info, err := s.exchangeInfos(conn, &h)
 	if err != nil {
 		return nil, h.from, nil, err
 	}
 	s.said.Store(h.from, h.address)
 	s.connect(spec, false)
-	return conn, h.from, card, conn.SetDeadline(time.Time{})
+	return conn, h.from, info, conn.SetDeadline(time.Time{})
 }
 
-// exchangeCards ends the handshake on the acceptor's side. It returns the dialer's card, or nil if the dialer has an
-// older version.
-func (s *Server) exchangeCards(conn net.Conn, h *peerHello) (*peerCard, error) {
+// exchangeInfos ends the handshake on the acceptor's side. It returns the dialer's peerInfo, or nil if the dialer has
+// an older version.
+func (s *Server) exchangeInfos(conn net.Conn, h *peerHello) (*peerInfo, error) {
 	if h.version == peerVersionOld {
 		return nil, cmp.Or(s.admitPeer(conn, h, nil), s.checkAddress(h.from, h.address))
 	}
-	theirs, err := readCard(conn)
+	theirs, err := readInfo(conn)
 	if err == nil {
 		err = s.checkHolder(h, theirs)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if _, err := conn.Write(s.card.Load().append(nil)); err != nil {
+	if _, err := conn.Write(s.info.Load().append(nil)); err != nil {
 		return nil, err
 	}
-	return theirs, s.acceptCard(conn, h, h.from, theirs)
+	return theirs, s.acceptInfo(conn, h, h.from, theirs)
 }
 
-// acceptCard ends a hello with cards, on either side. A peer's card counts only once the peer is admitted.
-func (s *Server) acceptCard(conn net.Conn, h *peerHello, peer zab.ServerID, theirs *peerCard) error {
+// acceptInfo ends a hello with peerInfos, on either side. A peer's peerInfo counts only once the peer is admitted.
+func (s *Server) acceptInfo(conn net.Conn, h *peerHello, peer zab.ServerID, theirs *peerInfo) error {
 	if err := s.admitPeer(conn, h, theirs); err != nil {
 		return err
 	}
@@ -278,14 +278,14 @@ func (s *Server) acceptCard(conn net.Conn, h *peerHello, peer zab.ServerID, thei
 			return err
 		}
 	}
-	return s.checkCard(peer, theirs)
+	return s.checkInfo(peer, theirs)
 }
 
 // meet tells the loop what an authenticated dialer shows about this server's place, and refuses one that a confined
 // server must not hear.
-func (s *Server) meet(h *peerHello, theirs *peerCard) error {
-	mine, placing := s.card.Load(), s.placing.Load()
-	same, later := theirs.has(cardSure) && theirs.ensemble == mine.ensemble, theirs.movedFrom(mine.ensemble) != 0
+func (s *Server) meet(h *peerHello, theirs *peerInfo) error {
+	mine, placing := s.info.Load(), s.placing.Load()
+	same, later := theirs.has(infoSure) && theirs.ensemble == mine.ensemble, theirs.movedFrom(mine.ensemble) != 0
 	moved := s.book.Load().has(int64(h.from), h.address) && !s.isAt(h.from, h.address)
 	switch {
 	case placing == placeOpen && moved && (same || later):
@@ -293,7 +293,7 @@ func (s *Server) meet(h *peerHello, theirs *peerCard) error {
 		if h.flags&helloConfined != 0 {
 			return errPeerAgain
 		}
-	case placing == placeConfined && same && theirs.has(cardConfigured) && !theirs.has(cardMoving):
+	case placing == placeConfined && same && theirs.has(infoConfigured) && !theirs.has(infoMoving):
 		s.inbox.push(event{kind: eventReached})
 	case placing != placeConfined && moved && h.flags&helloConfined != 0:
 		return errPeerAgain // mayJoin took it for an invitation
@@ -318,7 +318,7 @@ func (s *Server) checkAddress(id zab.ServerID, address string) error {
 // checkHolder refuses a second process under a member's id. The id belongs to the process that answers at the member's
 // address. That one may have vanished without closing its connections, so it has to show a sign of life: a heartbeat,
 // a frame or, since earlier releases may send neither, the handshake of a new connection.
-func (s *Server) checkHolder(h *peerHello, theirs *peerCard) error {
+func (s *Server) checkHolder(h *peerHello, theirs *peerInfo) error {
 	spec, member := s.member(int64(h.from))
 	l := s.link(h.from)
 	if !member || l == nil || l.holder.Load() == theirs.incarnation {
@@ -345,10 +345,10 @@ func (s *Server) checkHolder(h *peerHello, theirs *peerCard) error {
 	return nil
 }
 
-// checkSender ends an incoming connection that a handshake would refuse by now. card is nil for a peer of version 2.
-func (s *Server) checkSender(id zab.ServerID, card *peerCard) error {
-	if l := s.link(id); l != nil && card != nil {
-		if holder := l.holder.Load(); holder != 0 && holder != card.incarnation {
+// checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
+func (s *Server) checkSender(id zab.ServerID, info *peerInfo) error {
+	if l := s.link(id); l != nil && info != nil {
+		if holder := l.holder.Load(); holder != 0 && holder != info.incarnation {
 			if _, member := s.member(int64(id)); member {
 				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
 			}
@@ -523,7 +523,7 @@ func (s *Server) openAdmission() {
 
 // admitPeer applies Config.PeerJoinSecret to the other end of a hello, on either side. theirs is nil for a peer of
 // version 2.
-func (s *Server) admitPeer(conn net.Conn, h *peerHello, theirs *peerCard) error {
+func (s *Server) admitPeer(conn net.Conn, h *peerHello, theirs *peerInfo) error {
 	if s.admission == nil {
 		return nil
 	}
@@ -534,7 +534,7 @@ func (s *Server) admitPeer(conn net.Conn, h *peerHello, theirs *peerCard) error 
 	_, listed := s.member(int64(id))
 	err := s.admission.Admit(admission.Peer{
 		Conn: conn, ID: uint8(id), Hello: h.append(nil), Dialed: dialed, Listed: listed,
-		HasSecret: theirs != nil && theirs.has(cardJoinSecret),
+		HasSecret: theirs != nil && theirs.has(infoJoinSecret),
 	})
 	if err != nil {
 		return fmt.Errorf("%w: server %d: %w", errPeerRefused, id, err)

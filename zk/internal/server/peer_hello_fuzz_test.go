@@ -32,11 +32,11 @@ func notStarted(f *testing.F, cfg Config) *Server {
 	require.NoError(f, err)
 	s := newServer(cfg)
 	s.begin(&Membership{Servers: cfg.Servers})
-	s.card.Store(&peerCard{})
+	s.info.Store(&peerInfo{})
 	return s.Server
 }
 
-// FuzzPeerHello hears what a stranger says at a peer's door, both ways: no panic,
+// FuzzPeerHello feeds arbitrary bytes to the peer handshake, both ways: no panic,
 // nothing that grows with what is said, no byte read behind a hello. What is
 // accepted is written as what was read, comes from who may be a peer, and nobody gets
 // past the secret who does not know it.
@@ -79,7 +79,7 @@ func FuzzPeerHello(f *testing.F) {
 			require.NotEqual(t, s.cfg.ID, spec.ID)
 			require.Equal(t, zab.ServerID(s.cfg.ID), h.to)
 			if spec.ID != 2 {
-				require.True(t, s.cfg.ReconfigEnabled && spec.Observer, "a stranger")
+				require.True(t, s.cfg.ReconfigEnabled && spec.Observer, "a non-member")
 			}
 			conn := &scriptConn{says: bytes.NewReader(said[len(used):])}
 			err = s.demandSecret(conn, &h)

@@ -63,7 +63,7 @@ func TestPeersKnowEachOther(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		edit func(a *authority, cfg *server.Config, host string)
-		last func(a *authority, cfg *server.Config) // makes the third one a stranger
+		last func(a *authority, cfg *server.Config) // makes the third server untrusted
 	}{
 		{
 			"secret",
@@ -90,12 +90,12 @@ func TestPeersKnowEachOther(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a := newAuthority(t)
-				stranger := true
+				untrusted := true
 				f := newFlock(t, func(cfg *server.Config) {
 					host, _, err := net.SplitHostPort(cfg.Clients[0].Address)
 					require.NoError(t, err)
 					c.edit(a, cfg, host)
-					if cfg.ID == 3 && stranger {
+					if cfg.ID == 3 && untrusted {
 						c.last(a, cfg)
 					}
 				})
@@ -109,7 +109,7 @@ func TestPeersKnowEachOther(t *testing.T) {
 				require.Error(t, f.servers[3].Ready(ctx))
 				require.Equal(t, epoch, f.servers[f.leader()].Status().Epoch, "no election because of it")
 				require.NoError(t, f.servers[3].Close())
-				stranger = false
+				untrusted = false
 				f.start(3, false, specs(1, 2, 3)...)
 				f.ready(3)
 			})

@@ -39,8 +39,8 @@ const (
 // connection, only a few election messages are queued.
 type link struct {
 	peer     zab.ServerID
-	hello    func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloCards, error)
-	card     *atomic.Pointer[peerCard]
+	hello    func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloInfos, error)
+	info     *atomic.Pointer[peerInfo]
 	said     func() string // the address in the peer's last hello; may be empty
 	turn     int           // index into addresses; owned by run
 	stop     context.CancelFunc
@@ -63,11 +63,11 @@ type link struct {
 		addresses []string // of the peer, tried in turn
 		queue     []outgoing
 		bytes     int
-		room      int       // bytes allowed beyond queueMax until all is sent: see expect
+		allowance int       // bytes allowed beyond queueMax until all is sent: see expect
 		moved     time.Time // when the peer last read something
 		since     time.Time // when it was connected
 		connected bool
-		cards     bool // the peer accepts handshake updates
+		takesInfo bool // the peer accepts handshake updates
 		broken    bool // the queue overflowed: start over
 		ended     bool // see watch
 		closed    bool
@@ -91,10 +91,10 @@ type outgoing struct {
 func newLink(s *Server, spec ServerSpec) *link {
 	l := &link{
 		peer: zab.ServerID(spec.ID), network: s.cfg.Peers,
-		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloCards, error) {
+		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloInfos, error) {
 			return s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
 		},
-		card: &s.card, pace: s.pace,
+		info: &s.info, pace: s.pace,
 		said: func() string {
 			address, _ := s.said.Load(zab.ServerID(spec.ID))
 			text, _ := address.(string)
@@ -232,11 +232,11 @@ func (l *link) flush(few bool) {
 	if n > 0 {
 		l.mu.moved = time.Now()
 	}
-	l.gaveLocked(out, n)
+	l.endWriteLocked(out, n)
 }
 
-// gaveLocked completes a direct write of n bytes.
-func (l *link) gaveLocked(frames []byte, n int) {
+// endWriteLocked completes a direct write of n bytes.
+func (l *link) endWriteLocked(frames []byte, n int) {
 	l.mu.writing = false
 	if n < len(frames) {
 		l.mu.full = true
@@ -251,14 +251,14 @@ func (l *link) gaveLocked(frames []byte, n int) {
 	if len(l.mu.queue) > 0 {
 		l.mu.cond.Broadcast()
 	} else {
-		l.mu.room = 0
+		l.mu.allowance = 0
 	}
 }
 
 // overflows reports whether too much is queued for the peer. A peer that keeps reading may have several times more: the
 // history that synchronizes it is queued all at once, and reconnecting would queue it all again.
 func (l *link) overflows() bool {
-	bytes := l.mu.bytes - l.mu.room
+	bytes := l.mu.bytes - l.mu.allowance
 	return bytes > peerQueueFactor*l.queueMax || (bytes > l.queueMax && time.Since(l.mu.moved) > peerStallMax)
 }
 
@@ -270,7 +270,7 @@ func (l *link) expect(bytes int) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.room = max(l.mu.room, bytes)
+	l.mu.allowance = max(l.mu.allowance, bytes)
 }
 
 func (l *link) sendZab(m *zab.Message) {
@@ -286,10 +286,10 @@ func (l *link) sendZab(m *zab.Message) {
 	})
 }
 
-func (l *link) sendCardLocked(c *peerCard) {
+func (l *link) sendInfoLocked(c *peerInfo) {
 	l.sendLocked(true, nil, func(dst []byte) []byte {
 		start := len(dst)
-		return endPeerFrame(c.append(beginPeerFrame(dst, frameCard)), start)
+		return endPeerFrame(c.append(beginPeerFrame(dst, frameInfo)), start)
 	})
 }
 
@@ -334,9 +334,9 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	address := l.mu.addresses[l.turn%len(l.mu.addresses)]
 	l.mu.Unlock()
 	l.turn++
-	conn, cards, err := l.greet(ctx, &address, peerVersion)
+	conn, infos, err := l.greet(ctx, &address, peerVersion)
 	if errors.Is(err, errPeerOld) {
-		conn, cards, err = l.greet(ctx, &address, peerVersionOld)
+		conn, infos, err = l.greet(ctx, &address, peerVersionOld)
 	}
 	if err != nil {
 		return nil, err
@@ -351,21 +351,21 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.since, l.mu.at = l.mu.moved, address
 	l.mu.direct, l.mu.cheap = nowait.New(conn)
 	l.deadline = writeDeadline{}
-	if l.mu.cards = cards != nil; !l.mu.cards {
+	if l.mu.takesInfo = infos != nil; !l.mu.takesInfo {
 		return conn, nil
 	}
-	if newest := l.card.Load(); newest != cards.sent {
-		l.sendCardLocked(newest)
+	if newest := l.info.Load(); newest != infos.sent {
+		l.sendInfoLocked(newest)
 	}
 	if slices.Contains(l.mu.addresses, address) {
-		l.holder.Store(cards.received.incarnation)
+		l.holder.Store(infos.received.incarnation)
 		l.signs.Add(1)
 	}
 	return conn, nil
 }
 
 // greet dials an address, or the peer's previous one, and does the handshake.
-func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *helloCards, error) {
+func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *helloInfos, error) {
 	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
 	if before := Moved(*address, *address, l.said()); err != nil && before != *address {
 		*address = before // the peer cannot learn its new port until it is reached at the old one
@@ -375,11 +375,11 @@ func (l *link) greet(ctx context.Context, address *string, version byte) (net.Co
 		return nil, nil, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // if it ends during the hello
-	conn, cards, err := l.hello(ctx, raw, *address, version)
+	conn, infos, err := l.hello(ctx, raw, *address, version)
 	if err != nil {
 		_ = raw.Close()
 	}
-	return conn, cards, err
+	return conn, infos, err
 }
 
 // isConnected reports whether the peer is reached. l may be nil.
@@ -392,12 +392,12 @@ func (l *link) isConnected() bool {
 	return l.mu.connected
 }
 
-// sendCard sends the peer what has changed since the handshake.
-func (l *link) sendCard(c *peerCard) {
+// sendInfo sends the peer what has changed since the handshake.
+func (l *link) sendInfo(c *peerInfo) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.connected && l.mu.cards {
-		l.sendCardLocked(c)
+	if l.mu.connected && l.mu.takesInfo {
+		l.sendInfoLocked(c)
 	}
 }
 
@@ -453,7 +453,7 @@ func (l *link) drain(conn net.Conn) error {
 			}
 		}
 		l.mu.Lock()
-		l.gaveLocked(batch[0].frames, len(batch[0].frames))
+		l.endWriteLocked(batch[0].frames, len(batch[0].frames))
 		l.mu.Unlock()
 	}
 }
@@ -528,7 +528,7 @@ func (l *link) disconnect() {
 	for _, o := range l.mu.queue {
 		o.snapshot.release()
 	}
-	l.mu.queue, l.mu.bytes, l.mu.room, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
+	l.mu.queue, l.mu.bytes, l.mu.allowance, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
 	l.mu.direct, l.mu.writing, l.mu.full, l.mu.ended = nil, false, false, false
 	l.holder.Store(0)
 }

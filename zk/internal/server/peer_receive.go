@@ -198,7 +198,7 @@ func (r *refusals) due(who string) bool {
 }
 
 func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.ServerID) error {
-	conn, id, card, err := s.acceptHello(raw)
+	conn, id, info, err := s.acceptHello(raw)
 	if err != nil {
 		return &refusedError{id, err}
 	}
@@ -209,16 +209,16 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 	if s.receivers.identify(id, raw) {
 		s.peerDown(id) // what the older connection had not delivered is lost
 	}
-	s.hearCard(id, card)
+	s.hearInfo(id, info)
 	back := s.link(id)
 	if back != nil {
 		back.renew()
 	}
-	if card != nil { // a peer of version 2 may never read
+	if info != nil { // a peer of version 2 may never read
 		ctx, cancel := context.WithCancel(s.ctx)
 		defer cancel()
 		dates := s.dates
-		if card.features&featureClocks == 0 {
+		if info.features&featureClocks == 0 {
 			dates = nil
 		}
 		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, s.pace, dates, s.keeper.Budget) })
@@ -236,7 +236,7 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 		}
 		kind, body, err := r.frame()
 		if err == nil && waits {
-			err = s.checkSender(id, card)
+			err = s.checkSender(id, info)
 		}
 		if err != nil {
 			return err
@@ -345,16 +345,16 @@ func (r *peerReader) handle(kind byte, body []byte) error {
 			return err
 		}
 		r.pending = append(r.pending, event{kind: eventWork, peer: r.from, work: w})
-	case frameCard:
-		c, err := readCard(bytes.NewReader(body))
+	case frameInfo:
+		c, err := readInfo(bytes.NewReader(body))
 		if err != nil {
 			return err
 		}
-		if err := r.s.checkCard(r.from, c); err != nil {
+		if err := r.s.checkInfo(r.from, c); err != nil {
 			return err
 		}
 		r.tell() // earlier messages go to the loop first
-		r.s.hearCard(r.from, c)
+		r.s.hearInfo(r.from, c)
 	default:
 		return fmt.Errorf("%w: kind %d", errPeerFrame, kind)
 	}

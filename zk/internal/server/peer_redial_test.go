@@ -24,8 +24,8 @@ func TestIdleLinkDialsAgain(t *testing.T) {
 		require.NoError(t, err)
 		defer time.AfterFunc(time.Minute, func() { _ = peer.Close() }).Stop()
 		l := &link{
-			network: network, card: new(atomic.Pointer[peerCard]), log: slog.New(slog.DiscardHandler),
-			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloCards, error) {
+			network: network, info: new(atomic.Pointer[peerInfo]), log: slog.New(slog.DiscardHandler),
+			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloInfos, error) {
 				return c, nil, nil
 			},
 			said: func() string { return "" }, onDown: func(zab.ServerID) {},

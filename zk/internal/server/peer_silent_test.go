@@ -38,8 +38,8 @@ func TestLinkToAPeerWithoutHeartbeats(t *testing.T) {
 			}
 		}()
 		l := &link{
-			network: network.Host("own"), card: new(atomic.Pointer[peerCard]), log: slog.New(slog.DiscardHandler), queueMax: 1 << 20,
-			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloCards, error) {
+			network: network.Host("own"), info: new(atomic.Pointer[peerInfo]), log: slog.New(slog.DiscardHandler), queueMax: 1 << 20,
+			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *helloInfos, error) {
 				return c, nil, nil
 			},
 			said: func() string { return "" }, onDown: func(zab.ServerID) { downs.Add(1) },

@@ -305,7 +305,7 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 	s.reviewPlace()
 	s.connectMembers()
 	s.publishStatus()
-	s.tellCard()
+	s.announceInfo()
 }
 
 // notePlaces records the servers' addresses. The newest configuration decides, committed or not, unless the server is

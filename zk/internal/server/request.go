@@ -153,8 +153,8 @@ func (s *loop) finish(r *submission, o outcome) {
 	r.conn.reject(r.op, s.applied, o.code)
 }
 
-// answerRefused responds to the writes that the leader had no room for, once the earlier ones of their connections have
-// their responses.
+// answerRefused responds to the writes that the leader had no space for, once the earlier ones of their connections
+// have their responses.
 func (s *loop) answerRefused() {
 	s.refused = slices.DeleteFunc(s.refused, func(r *submission) bool {
 		if s.requests[r.before] != nil {

@@ -220,7 +220,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
 	}
 	s.recoverPlace()
-	s.tellCard()
+	s.announceInfo()
 	return nil
 }
 
@@ -286,7 +286,7 @@ func (s *Server) trouble() error {
 		err = errors.New("it is under repair")
 	}
 	if err == nil && s.keeper.Exhausted() {
-		err = errors.New("its disk is full, and it has room only for deletions")
+		err = errors.New("its disk is full, and it has space only for deletions")
 	}
 	return err
 }

@@ -100,7 +100,7 @@ func (s *loop) explainWaiting(now time.Duration) {
 func (s *loop) whyNoLeader() string {
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
-	own := s.card.Load()
+	own := s.info.Load()
 	var missing, without, other, foreign []string
 	holders := 0
 	for _, spec := range s.expected() {
@@ -108,7 +108,7 @@ func (s *loop) whyNoLeader() string {
 		if spec.ID == s.cfg.ID {
 			continue
 		}
-		card, there := s.cards[id]
+		info, there := s.peerInfos[id]
 		if text, is := s.foreign.Load(id); is {
 			foreign = append(foreign, fmt.Sprint(text))
 			continue
@@ -116,14 +116,14 @@ func (s *loop) whyNoLeader() string {
 		switch {
 		case !there:
 			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, s.link(id).describe()))
-		case card != nil && card.electorate != own.electorate:
+		case info != nil && info.electorate != own.electorate:
 			other = append(other, fmt.Sprint(spec.ID))
 		}
 		switch {
-		case card == nil || spec.Observer:
-		case card.has(cardEmpty) || card.has(cardPart):
+		case info == nil || spec.Observer:
+		case info.has(infoEmpty) || info.has(infoPart):
 			without = append(without, fmt.Sprint(spec.ID))
-		case !card.holdsAll(spec.ID):
+		case !info.holdsAll(spec.ID):
 			holders++
 		}
 	}
@@ -139,7 +139,7 @@ func (s *loop) whyNoLeader() string {
 	if len(other) > 0 {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(other, ", "))
 	}
-	lacks := own.has(cardEmpty) || own.has(cardPart)
+	lacks := own.has(infoEmpty) || own.has(infoPart)
 	switch damaged := s.underRepair(); {
 	case len(damaged) > 0:
 		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), majorityRemedy)
@@ -148,7 +148,7 @@ func (s *loop) whyNoLeader() string {
 			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(without, ", "))
 	case lacks && !s.peer.Status().Voter && holders > 0:
 		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
-	case own.has(cardEmpty) && !s.peer.Status().Voter:
+	case own.has(infoEmpty) && !s.peer.Status().Voter:
 		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +
 			"Only if those that are missing have no data either may a majority begin without them: each of its servers then is started once with -new (Config.Bootstrap)")
 	}
@@ -172,7 +172,7 @@ func (s *loop) expected() []ServerSpec {
 // underRepair lists the servers that are known to be under repair.
 func (s *loop) underRepair() (ids []string) {
 	for _, spec := range s.cfg.Servers {
-		if card := s.cards[zab.ServerID(spec.ID)]; (card != nil && card.has(cardRepairing)) || (spec.ID == s.cfg.ID && s.repairing.Load()) {
+		if info := s.peerInfos[zab.ServerID(spec.ID)]; (info != nil && info.has(infoRepairing)) || (spec.ID == s.cfg.ID && s.repairing.Load()) {
 			ids = append(ids, fmt.Sprint(spec.ID))
 		}
 	}

@@ -78,7 +78,7 @@ type Server struct {
 	linksMu   sync.Mutex
 	said      sync.Map // by zab.ServerID: the address in its last hello
 	foreign   sync.Map // by zab.ServerID: why a peer of another ensemble is refused
-	card      atomic.Pointer[peerCard]
+	info      atomic.Pointer[peerInfo]
 	waiting   atomic.Pointer[string]     // why there is no leader; nil unless one has long been missing
 	initial   atomic.Pointer[Membership] // what the history begins with
 	active    atomic.Pointer[Membership]

@@ -76,7 +76,7 @@ func TestMembershipRefuses(t *testing.T) {
 }
 
 // A peer never mistakes an unknown member for itself, however many other servers it has heard of.
-func TestMemberBehindManyStrangers(t *testing.T) {
+func TestMemberBehindManyNonMembers(t *testing.T) {
 	p, err := New(testConfig(1, 3), Recovered{Bootstrap: true})
 	require.NoError(t, err)
 	for id := ServerID(10); id < 10+2*contactsMax; id++ {

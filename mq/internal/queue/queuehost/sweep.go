@@ -189,7 +189,7 @@ func (s *Service) sweep() {
 
 // waitWhileIdle delays the next round while a test's cluster is idle, but not beyond the expiry of a message.
 func (k *sweeper) waitWhileIdle() {
-	if !k.s.cfg.Pace.Dozing() {
+	if !k.s.cfg.Pace.Idle() {
 		return
 	}
 	now := k.s.now()

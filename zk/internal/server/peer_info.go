@@ -14,13 +14,13 @@ import (
 // errForeign refuses a peer of another ensemble. Synchronizing with it would destroy the writes of one side.
 var errForeign = errors.New("zk: the data of another ensemble")
 
-// peerCard describes a server's history. The server sends it in the handshake, and again after a change:
+// peerInfo describes a server's history. The server sends it in the handshake, and again after a change:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
 //	voters(1) id(1)… directory [moves(1) move… [features(1)]]
 //
 // Later versions may add flags, or append fields, which length includes.
-type peerCard struct {
+type peerInfo struct {
 	flags       byte
 	incarnation uint64 // of the process; serials count within it
 	serial      uint32
@@ -31,7 +31,7 @@ type peerCard struct {
 	accepted, current uint32
 	last              zab.Zxid
 	// voters are the servers whose votes have counted for the sender's history. A single other server means that the
-	// history came from that server, which knows the voters. The field is valid only with cardVoters.
+	// history came from that server, which knows the voters. The field is valid only with infoVoters.
 	voters    []zab.ServerID
 	directory string // for error messages
 	moves     []move // that have led to ensemble
@@ -39,26 +39,26 @@ type peerCard struct {
 }
 
 const (
-	cardSure       = 1 << iota // ensemble is committed
-	cardEmpty                  // there is no history
-	cardVoters                 // voters is known
-	cardConfigured             // the history names the voters, see Config.ReconfigEnabled
-	cardPart                   // the server has copied only a part of another server's history
-	cardRepairing              // it has set damaged files aside; for older releases it also says cardPart
-	cardMoving                 // it may join a move of its ensemble, see moveState
+	infoSure       = 1 << iota // ensemble is committed
+	infoEmpty                  // there is no history
+	infoVoters                 // voters is known
+	infoConfigured             // the history names the voters, see Config.ReconfigEnabled
+	infoPart                   // the server has copied only a part of another server's history
+	infoRepairing              // it has set damaged files aside; for older releases it also says infoPart
+	infoMoving                 // it may join a move of its ensemble, see moveState
 
-	cardJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
+	infoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 
 	featureClocks = 1 // it reads reports of clocks among the heartbeats
 
-	cardHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // bytes behind the length, at least
-	cardBytesMax     = 8 << 10
-	cardDirectoryMax = 4 << 10
+	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // bytes behind the length, at least
+	infoBytesMax     = 8 << 10
+	infoDirectoryMax = 4 << 10
 )
 
-func (c *peerCard) has(flag byte) bool { return c.flags&flag != 0 }
+func (c *peerInfo) has(flag byte) bool { return c.flags&flag != 0 }
 
-func (c *peerCard) append(dst []byte) []byte {
+func (c *peerInfo) append(dst []byte) []byte {
 	start := len(dst)
 	dst = append(dst, 0, 0, c.flags)
 	dst = binary.BigEndian.AppendUint64(dst, c.incarnation)
@@ -72,7 +72,7 @@ func (c *peerCard) append(dst []byte) []byte {
 	for _, id := range c.voters {
 		dst = append(dst, byte(id))
 	}
-	directory := c.directory[:min(len(c.directory), cardDirectoryMax)]
+	directory := c.directory[:min(len(c.directory), infoDirectoryMax)]
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(directory)))
 	dst = append(dst, directory...)
 	if len(c.moves) > 0 || c.features != 0 {
@@ -85,36 +85,36 @@ func (c *peerCard) append(dst []byte) []byte {
 	return dst
 }
 
-// readCard reads exactly one peerInfo.
-func readCard(r io.Reader) (*peerCard, error) {
+// readInfo reads exactly one peerInfo.
+func readInfo(r io.Reader) (*peerInfo, error) {
 	var head [2]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return nil, err
 	}
 	n := int(binary.BigEndian.Uint16(head[:]))
-	if n < cardHead || n > cardBytesMax {
-		return nil, fmt.Errorf("%w: a card of %d bytes", errPeerFrame, n)
+	if n < infoHead || n > infoBytesMax {
+		return nil, fmt.Errorf("%w: peer information of %d bytes", errPeerFrame, n)
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {
 		return nil, err
 	}
-	return decodeCard(b)
+	return decodeInfo(b)
 }
 
-// decodeCard decodes the bytes after the length.
-func decodeCard(b []byte) (*peerCard, error) {
-	short := fmt.Errorf("%w: a card of %d bytes", errPeerFrame, len(b))
-	if len(b) < cardHead {
+// decodeInfo decodes the bytes after the length.
+func decodeInfo(b []byte) (*peerInfo, error) {
+	short := fmt.Errorf("%w: peer information of %d bytes", errPeerFrame, len(b))
+	if len(b) < infoHead {
 		return nil, short
 	}
-	c := &peerCard{
+	c := &peerInfo{
 		flags: b[0], incarnation: binary.BigEndian.Uint64(b[1:]), serial: binary.BigEndian.Uint32(b[9:]),
 		ensemble: ensembleID(b[13:29]), electorate: binary.BigEndian.Uint64(b[29:]),
 		accepted: binary.BigEndian.Uint32(b[37:]), current: binary.BigEndian.Uint32(b[41:]), last: zab.Zxid(binary.BigEndian.Uint64(b[45:])),
 	}
-	n := int(b[cardHead-1])
-	if b = b[cardHead:]; len(b) < n+2 {
+	n := int(b[infoHead-1])
+	if b = b[infoHead:]; len(b) < n+2 {
 		return nil, short
 	}
 	for _, id := range b[:n] {
@@ -135,19 +135,19 @@ func decodeCard(b []byte) (*peerCard, error) {
 	return c, nil
 }
 
-// says reports whether c has no change from o that peers need to learn.
-func (c *peerCard) says(o *peerCard) bool {
+// sameAs reports whether c has no change from o that peers need to learn.
+func (c *peerInfo) sameAs(o *peerInfo) bool {
 	return c.flags == o.flags && c.ensemble == o.ensemble && c.electorate == o.electorate && slices.Equal(c.voters, o.voters) &&
-		(!c.has(cardEmpty) || c.accepted == o.accepted)
+		(!c.has(infoEmpty) || c.accepted == o.accepted)
 }
 
 // foreign reports whether the two servers have committed different ensemble ids.
-func (c *peerCard) foreign(o *peerCard) bool {
-	return c.ensemble != o.ensemble && c.has(cardSure) && o.has(cardSure)
+func (c *peerInfo) foreign(o *peerInfo) bool {
+	return c.ensemble != o.ensemble && c.has(infoSure) && o.has(infoSure)
 }
 
 // movedFrom returns the zxid at which the server's ensemble gave up that identity by a move, or 0.
-func (c *peerCard) movedFrom(id ensembleID) zab.Zxid {
+func (c *peerInfo) movedFrom(id ensembleID) zab.Zxid {
 	if i := slices.IndexFunc(c.moves, func(m move) bool { return m.from == id }); i >= 0 {
 		return c.moves[i].at
 	}
@@ -155,13 +155,13 @@ func (c *peerCard) movedFrom(id ensembleID) zab.Zxid {
 }
 
 // vote is what the server votes for itself with, whatever its id.
-func (c *peerCard) vote() zab.Vote { return zab.Vote{Epoch: c.current, Zxid: c.last} }
+func (c *peerInfo) vote() zab.Vote { return zab.Vote{Epoch: c.current, Zxid: c.last} }
 
 // holdsAll reports whether the sender, whose id is given, holds every acknowledged write. That is certain only if it
 // was the sole voter, or no server has voted yet. One of several voters may lack writes, and a newcomer's vote could
 // make it the leader.
-func (c *peerCard) holdsAll(id int64) bool {
-	return c.has(cardVoters) && (len(c.voters) == 0 || (len(c.voters) == 1 && c.voters[0] == zab.ServerID(id)))
+func (c *peerInfo) holdsAll(id int64) bool {
+	return c.has(infoVoters) && (len(c.voters) == 0 || (len(c.voters) == 1 && c.voters[0] == zab.ServerID(id)))
 }
 
 // electorateHash is equal where configurations have the same servers vote.
@@ -175,18 +175,18 @@ func electorateHash(m *Membership) uint64 {
 	return h.Sum64()
 }
 
-// checkCard refuses a peer whose history is another ensemble's. Both sides say so. Where one side has moved on from the
+// checkInfo refuses a peer whose history is another ensemble's. Both sides say so. Where one side has moved on from the
 // other's identity, the side that is behind decides whether it follows.
-func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
-	mine := s.card.Load()
+func (s *Server) checkInfo(from zab.ServerID, theirs *peerInfo) error {
+	mine := s.info.Load()
 	left, consent := theirs.movedFrom(mine.ensemble), s.consent.Load()
-	peerMayFollow := theirs.has(cardMoving) && mine.movedFrom(theirs.ensemble) != 0
+	peerMayFollow := theirs.has(infoMoving) && mine.movedFrom(theirs.ensemble) != 0
 	mayFollowPeer := left != 0 && 0 <= consent && consent <= int64(left.Epoch())
 	switch {
 	case !mine.foreign(theirs), peerMayFollow, mayFollowPeer:
 		s.foreign.Delete(from)
 		return nil
-	case left != 0 && consent < 0 && mine.has(cardMoving):
+	case left != 0 && consent < 0 && mine.has(infoMoving):
 		return errPeerAgain // once it is invited
 	}
 	address, _ := s.said.Load(from)
@@ -207,7 +207,7 @@ func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 
 const foreignRemedy = "decide whose data stay; stop each server that has the others, move its directory away and start it again: it takes what is there"
 
-// hearCard passes a peerInfo to the loop. c is nil for a peer of version 2.
-func (s *Server) hearCard(from zab.ServerID, c *peerCard) {
-	s.inbox.push(event{kind: eventCard, peer: from, card: c})
+// hearInfo passes a peerInfo to the loop. c is nil for a peer of version 2.
+func (s *Server) hearInfo(from zab.ServerID, c *peerInfo) {
+	s.inbox.push(event{kind: eventPeerInfo, peer: from, info: c})
 }

@@ -22,8 +22,8 @@ const (
 	ringMax  = 512 << 10 // what the network in memory holds on the way to a client
 )
 
-// roomy starts a server of its own with a znode /big.
-func roomy(t *testing.T, total int) (*zktest.Ensemble, *zk.Client) {
+// startWithBudget starts a server of its own with a znode /big.
+func startWithBudget(t *testing.T, total int) (*zktest.Ensemble, *zk.Client) {
 	e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutputBytesTotalMax: total}})
 	c := e.Connect()
 	_, err := c.Create(t.Context(), "/big", make([]byte, bigBytes), zk.Persistent)
@@ -53,7 +53,7 @@ func unread(e *zktest.Ensemble) int64 { return e.Server(1).Stats().UnreadBytes }
 func TestClientsThatNeverRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const conns, total = 100, 16 << 20
-		e, c := roomy(t, total)
+		e, c := startWithBudget(t, total)
 		reader := newSession(t, e, 1)
 		reader.raw(pipe(2))
 		require.NoError(t, reader.big())
@@ -95,12 +95,12 @@ func TestClientsThatNeverRead(t *testing.T) {
 	})
 }
 
-// Many who read, all at once and far more than there is room for, wait for each
+// Many who read, all at once and far more than there is space for, wait for each
 // other, and none is cut off.
 func TestClientsThatReadAreAllServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const conns, each = 60, 4
-		e, c := roomy(t, 4<<20)
+		e, c := startWithBudget(t, 4<<20)
 		dropped := e.Server(1).Stats().ConnectionsDropped
 		var all []*wire
 		for range conns {
@@ -135,7 +135,7 @@ func TestClientsThatReadAreAllServed(t *testing.T) {
 func TestUnreadEventsAndQueuedReadsHaveALimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const conns, total, events, slow = 30, 8 << 20, 600, 16
-		e, c := roomy(t, total)
+		e, c := startWithBudget(t, total)
 		watch := request(1, jute.OpAddWatch, &jute.PathTypeRequest{Path: "/", Type: jute.AddWatchPersistentRecursive})
 		var idle []*wire
 		for range conns {
@@ -179,11 +179,11 @@ func TestUnreadEventsAndQueuedReadsHaveALimit(t *testing.T) {
 	})
 }
 
-// A watch is not left behind by a read that has to wait for room: the event
+// A watch is not left behind by a read that has to wait for space: the event
 // comes behind the answer, once.
 func TestWatchOfAReadThatWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e, c := roomy(t, 4<<20)
+		e, c := startWithBudget(t, 4<<20)
 		idle := newSession(t, e, 1)
 		idle.raw(pipe(20))
 		synctest.Wait()

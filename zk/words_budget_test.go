@@ -58,9 +58,9 @@ func TestAnswersOfWordsHaveALimit(t *testing.T) {
 	})
 }
 
-// Quotas can make mntr long. Then it takes room as large words do, and is not
+// Quotas can make mntr long. Then it takes space as large words do, and is not
 // answered where there can be none.
-func TestMntrOfManyQuotasTakesRoom(t *testing.T) {
+func TestMntrOfManyQuotasTakesBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const namespaces = 1000
 		for total, told := range map[int]int{0: 4 * namespaces, 256 << 10: 0} {

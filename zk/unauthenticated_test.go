@@ -15,7 +15,7 @@ import (
 )
 
 // Whoever can do no more than connect does not fill the log (S18).
-func TestStrangersDoNotFillTheLog(t *testing.T) {
+func TestUnauthenticatedClientsDoNotFillTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log warnings
 		e := zktest.Start(t, zk.EnsembleConfig{Logger: slog.New(&log)})
@@ -33,9 +33,9 @@ func TestStrangersDoNotFillTheLog(t *testing.T) {
 	})
 }
 
-// More strangers than there are places at the peer ports, who say nothing there and come
+// More unauthenticated clients than there are places at the peer ports, who say nothing there and come
 // back when they are closed, do not keep a server from the others.
-func TestStrangersAtThePeerPort(t *testing.T) {
+func TestUnauthenticatedClientsAtThePeerPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t)
 		ctx, stop := context.WithCancel(t.Context())
