@@ -82,6 +82,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("zk: entry %v cannot be applied: %w", e.Zxid, err)
 	}
+
 	s.compareDigest(&env)
 	if len(s.held) > 0 {
 		s.releaseReplies()
@@ -94,18 +95,21 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if own != nil { // entries keep a connection's order, so a write without one was refused, even if that news is lost
 		s.refuse(s.requests[own.before])
 	}
+
 	t := s.tree.Load()
 	t.Apply(int64(e.Zxid), &s.txn, &s.res)
 	s.noteDigest(e.Zxid, t.Digest())
 	if s.txn.Kind == tree.KindSetProperty {
 		s.noteProperty(s.txn.Name, s.txn.Value)
 	}
+
 	s.ledger.Applied(len(e.Data))
 	s.appliedSince++
 	s.appliedBytes += len(e.Data)
 	s.applied = e.Zxid
 	s.batch.zxid = e.Zxid
 	s.batch.events = append(s.batch.events, s.res.Events...)
+
 	s.followSessions(&env)
 	s.warnOfQuota()
 	if s.res.RefusedBy != "" && s.lead != nil {

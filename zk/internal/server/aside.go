@@ -258,6 +258,7 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	damaged := func(format string, args ...any) error {
 		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
 	}
+
 	if (rec.Repairing || last < rec.EpochStart) && s.lone() {
 		voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
 		switch {
@@ -273,6 +274,7 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		}
 		rec.HasEpochs, rec.Repairing = true, false
 	}
+
 	mayVote := rec.HasEpochs || rec.Bootstrap || rec.Newcomer
 	if last != 0 && !mayVote && !s.cfg.othersVote() {
 		return damaged("the file epochs is missing")

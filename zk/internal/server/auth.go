@@ -69,7 +69,9 @@ func (c *Config) validateAuth(fail func(format string, args ...any)) {
 			fail("AuthSchemes: the scheme %q is built in", name)
 		}
 	}
-	if user, hash, found := strings.Cut(c.SuperDigest, ":"); c.SuperDigest != "" && (!found || user == "" || hash == "") {
+	user, hash, found := strings.Cut(c.SuperDigest, ":")
+	malformed := !found || user == "" || hash == ""
+	if c.SuperDigest != "" && malformed {
 		fail("SuperDigest is not of the form user:digest") // not quoted: it may be a password
 	}
 	if h, known := digestAlgorithms[c.DigestAlgorithm]; !known || !h.Available() {

@@ -196,6 +196,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)
 	setDefault(&c.ContainersPerMinute, defaultContainersPerMinute)
 	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
+
 	if c.Peers == nil {
 		c.Peers = tcp{}
 	}
@@ -208,6 +209,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	if c.FS == nil && c.DataDir != "" {
 		c.FS = vfs.OS
 	}
@@ -261,6 +263,7 @@ func (c *Config) validate() error {
 		fail("Relocate needs ReconfigEnabled")
 	}
 	c.validateAuth(fail)
+
 	for name, v := range map[string]int{
 		"InitLimit": c.InitLimit, "SyncLimit": c.SyncLimit, "FrameBytesMax": c.FrameBytesMax, "OutstandingMax": c.OutstandingMax,
 		"OutstandingBytesMax": c.OutstandingBytesMax,

@@ -139,6 +139,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 		}
 		return nil, nil
 	}
+
 	own, known := cfg.AuthSchemes[scheme]
 	if !known || own.Authenticate == nil {
 		return nil, fmt.Errorf("%w: scheme %.40q is not known", errAuthRefused, scheme)

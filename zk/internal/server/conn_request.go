@@ -108,6 +108,7 @@ func (q *requestReader) fill() error {
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
 	}
+
 	if len(q.buf) == cap(q.buf) || (q.filled && cap(q.buf) < clientReadBytes) {
 		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that requests which never end cannot fill the heap
 			if q.grown = q.acquireOf(q.c.s.arriving); !q.grown {
@@ -126,6 +127,7 @@ func (q *requestReader) fill() error {
 		}
 		q.buf = append(slices.Grow([]byte(nil), size), q.buf...)
 	}
+
 	if q.c.readOnly { // nobody else expires its session
 		if err := q.c.net.SetReadDeadline(time.Now().Add(q.c.timeout)); err != nil {
 			return err
@@ -209,7 +211,8 @@ func (q *requestReader) handle(frame []byte) error {
 
 // dispatch executes a request.
 func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
-	if q.c.readOnly && !isRead(h.Op) && h.Op != jute.OpAuth && h.Op != jute.OpSASL {
+	isLogin := h.Op == jute.OpAuth || h.Op == jute.OpSASL
+	if q.c.readOnly && !isRead(h.Op) && !isLogin {
 		return q.handleReadOnly(&h)
 	}
 	switch h.Op {
@@ -358,12 +361,14 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.answer(h, jute.CodeMarshallingError)
 	}
+
 	if c.s.cfg.MayWrite != nil && !c.s.cfg.mayWrite(&q.txn) {
 		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeNoAuth
 	}
 	if c.local.Load() && !q.localWrite() {
 		return io.EOF
 	}
+
 	more := (len(q.buf) - q.from) / (4 + size) // writes of this size that may be buffered
 	w := q.writes.take(more)
 	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: size}
@@ -373,6 +378,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	if !c.enqueue(&w.op) {
 		return io.EOF
 	}
+
 	txn := tree.AppendTxn(q.txns.take(size+txnMoreBytes, more), &q.txn)
 	q.txn.Ops = nil
 	if cap(q.txn.Op.ACL) > aclKeepMax {

@@ -43,11 +43,13 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 	if err != nil {
 		return err
 	}
+
 	s.stats.hellos.Add(1)
 	c.kinds = hello.ShowKinds
 	if readOnly {
 		return s.openReadOnly(c, hello)
 	}
+
 	answer := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
 	var timeout int32
 	c.lease.opened = time.Since(s.started)
@@ -64,6 +66,7 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 	if err != nil && !errors.Is(err, errRefused) {
 		return err
 	}
+
 	c.append(jute.EndFrame(answer.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
 		c.finishOutput()
@@ -106,6 +109,7 @@ func (s *Server) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequ
 		c.pauseRefused()
 		return 0, fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(txn.Session))
 	}
+
 	c.session = txn.Session
 	if txn.Kind == tree.KindAttachSession {
 		if err := s.endFormer(ctx, c); err != nil {
@@ -121,6 +125,7 @@ func (s *Server) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequ
 		c.local.Store(true)
 		return timeout, nil
 	}
+
 	o, ok := s.ask(ctx, &submission{kind: workWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
 	switch {
 	case ok && o.code == jute.CodeSessionExpired:

@@ -277,6 +277,7 @@ func readState(cfg *Config) (t *tree.Tree, epochs zab.Epochs, err error) {
 		}
 		return err
 	}
+
 	var txn tree.Txn
 	var res tree.Result
 	apply := func(e zab.Entry) error {
@@ -290,6 +291,7 @@ func readState(cfg *Config) (t *tree.Tree, epochs zab.Epochs, err error) {
 		t.Apply(int64(e.Zxid), &txn, &res)
 		return nil
 	}
+
 	rec, err := txnlog.Read(txnlog.Config{
 		FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger, Restore: restore,
 	}, apply)
@@ -364,6 +366,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		return out, err
 	}
 	defer func() { err = errors.Join(err, remains.Close()) }()
+
 	t := replay.published()
 	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(remains.Voters)}
 	for _, d := range remains.Damage {
@@ -381,6 +384,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	default:
 		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
 	}
+
 	if !apply || len(out.Damage) == 0 {
 		return out, nil
 	}

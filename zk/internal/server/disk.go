@@ -384,14 +384,17 @@ func (s *loop) logsRefusal(origin zab.ServerID) bool {
 // keepSpace refills the reserves after enough writes, and at each housekeeping while they are short. It starts the
 // compaction that refill has prepared.
 func (s *loop) keepSpace(housekeeping bool) {
-	if s.compactDue && s.applied >= s.compactZxid && !s.snapshotting && !s.poll.disputed {
+	maySnapshot := !s.snapshotting && !s.poll.disputed
+	if s.compactDue && s.applied >= s.compactZxid && maySnapshot {
 		s.compact()
 	}
+
 	step, spent, bytes := s.keeper.Base()/8, s.ledger.Spent(), s.snapshotBytes()
 	shrunk := housekeeping && s.compactedBytes-bytes >= step
 	if s.refilling || (spent-s.refilledAt < step && !shrunk && !(housekeeping && s.keeper.Short())) {
 		return
 	}
+
 	// Without purging, the operator has asked to keep all history.
 	mayCompact := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.snapshotting
 	worthwhile := mayCompact &&

@@ -202,12 +202,15 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 		}
 		e.members[id] = m
 	}
+
 	if err := foreign(cfg); err != nil {
 		return err
 	}
-	if !bootstrap && 2*len(blank) >= cfg.Servers && !cfg.Server.ReconfigEnabled && !whole {
+	lacksMajority := !bootstrap && 2*len(blank) >= cfg.Servers
+	if lacksMajority && !cfg.Server.ReconfigEnabled && !whole {
 		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
 	}
+
 	for _, id := range e.IDs() { // mark all before starting any, so an interrupted start has no effect
 		m := e.members[id]
 		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
@@ -346,6 +349,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 			return fmt.Errorf("zk: server %d has not stopped yet: %w", id, ctx.Err())
 		}
 	}
+
 	killed := new(atomic.Bool)
 	cfg.killed = killed
 	if memory, ok := fs.(*vfs.Mem); ok && e.diskHook == nil {
@@ -362,6 +366,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		}
 		return nil
 	})
+
 	s, err := Start(ctx, cfg)
 	if err != nil {
 		return err

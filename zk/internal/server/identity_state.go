@@ -62,6 +62,7 @@ func (s *loop) announceInfo() {
 		moves: s.identity.moves, features: featureClocks,
 	}
 	s.noteConsent(st.CurrentEpoch)
+
 	set := func(flag byte, on bool) {
 		if on {
 			c.flags |= flag
@@ -79,6 +80,7 @@ func (s *loop) announceInfo() {
 	set(infoPart, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
 	ms := s.peer.Memberships()
 	set(infoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
+
 	if old := s.info.Load(); old != nil {
 		if c.sameAs(old) {
 			return
@@ -117,7 +119,9 @@ func (s *Server) directory() string {
 }
 
 func (s *loop) onPeerInfo(from zab.ServerID, c *peerInfo) {
-	if old := s.peerInfos[from]; c != nil && old != nil && old.incarnation == c.incarnation && old.serial > c.serial {
+	old := s.peerInfos[from]
+	sameProcess := c != nil && old != nil && old.incarnation == c.incarnation
+	if sameProcess && old.serial > c.serial {
 		return // a newer one has arrived on the other connection
 	}
 	s.peerInfos[from] = c
@@ -238,6 +242,7 @@ func (s *loop) settleIn() {
 	if !idle || yieldMustWait || awaitsRepair {
 		return
 	}
+
 	if s.yielding {
 		s.yield(&st)
 		st = s.peer.Status()
@@ -248,6 +253,7 @@ func (s *loop) settleIn() {
 		st = s.peer.Status()
 		rec, _ = s.peer.Recovered()
 	}
+
 	if st.Voter || !s.cfg.votes() || s.repairing.Load() {
 		return
 	}
@@ -343,6 +349,7 @@ func (s *loop) voteExemption() (why voteExemption, least zab.Vote) {
 	var given []zab.ServerID
 	var accepted uint32
 	begun := !own.has(infoEmpty)
+
 	for _, spec := range s.cfg.Servers {
 		if spec.ID == s.cfg.ID {
 			continue
@@ -365,6 +372,7 @@ func (s *loop) voteExemption() (why voteExemption, least zab.Vote) {
 		}
 		given = append(given, c.voters...)
 	}
+
 	switch {
 	case !begun:
 		return exemptAsFirst, zab.Vote{Epoch: accepted}
@@ -423,7 +431,9 @@ func (s *loop) reviewPlace() bool {
 	own, majority := active.movedIn(book, s.cfg.ID)
 	followsMajority := s.invited || ((s.blank || !member) && !s.reached)
 	confined := (own && !s.reached) || (!own && majority && followsMajority)
-	if leader := s.peerInfos[s.role.Leader]; !own && s.role.Established && leader != nil && !leader.has(infoMoving) {
+	leader := s.peerInfos[s.role.Leader]
+	leaderSettled := s.role.Established && leader != nil && !leader.has(infoMoving)
+	if !own && leaderSettled {
 		confined = false // no move is under way, and the list is out of date
 	}
 	// A configuration counts before it is applied, and the identity that precedes it only afterwards.

@@ -214,6 +214,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 			return true
 		}
 	}
+
 	encoded := w.Data
 	if size := envelopeBytes + len(encoded); !s.hasMemoryFor(txn, size) || (!s.ledger.Covered(size) && !s.hasSpaceFor(txn, size)) {
 		if !s.logsRefusal(from) {
@@ -222,6 +223,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 		}
 		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
 	}
+
 	data := appendEnvelope(s.lead.entries.take(envelopeBytes+len(encoded), entriesAtATime-1), envelope{
 		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})

@@ -37,6 +37,7 @@ func (s *loop) touchSessions() {
 	}
 	s.pinged.Store(false)
 	s.touchLocals()
+
 	var overdue []*conn
 	s.touched = s.touched[:0]
 	s.pub.RLock()
@@ -58,6 +59,7 @@ func (s *loop) touchSessions() {
 		}
 	}
 	s.pub.RUnlock()
+
 	for _, c := range overdue {
 		c.close(errNotRenewed)
 	}

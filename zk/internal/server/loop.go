@@ -234,6 +234,7 @@ func (s *loop) onTick() {
 		s.stats.leads(s.peer, len(s.lead.barriers))
 	}
 	s.offerSnapshots()
+
 	now := time.Since(s.started)
 	s.advanceClock(now)
 	s.reap(now)
@@ -243,6 +244,7 @@ func (s *loop) onTick() {
 		}
 		return
 	}
+
 	s.housekept = now
 	s.dates.Read() // logs a step, on followers too
 	s.startOver()
@@ -255,12 +257,14 @@ func (s *loop) onTick() {
 	s.repeatInfo()
 	s.explainWaiting(now)
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
+
 	s.forgetClosed()
 	s.touchSessions()
 	s.expireSessions()
 	s.dropStranded(now)
 	s.checkReadOnly(now)
 	s.checkPoll(now)
+
 	s.keepSpace(true)
 	s.snapshotIfDue()
 	s.purgeIfDue(now)

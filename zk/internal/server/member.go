@@ -37,6 +37,7 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 	if id < 1 || id > ServerIDMax {
 		return spec, fmt.Errorf("%w: %d is not between 1 and %d", errServerID, id, ServerIDMax)
 	}
+
 	peers, client, hasClient := strings.Cut(strings.TrimSpace(value), ";")
 	if hasClient && client != "" {
 		address, err := parseClientAddress(client)
@@ -45,6 +46,7 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 		}
 		spec.Client = address
 	}
+
 	list := strings.Split(peers, "|")
 	if len(list) > addressesMax {
 		return spec, fmt.Errorf("%d addresses, more than %d", len(list), addressesMax)
@@ -234,6 +236,7 @@ func ParseMembership(text string) (Membership, error) {
 			return m, fmt.Errorf("zk: membership: %w", err)
 		}
 	}
+
 	groups, weights := make(map[int64]int64), make(map[int64]int64)
 	for line := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == ',' || r == '\r' }) {
 		line = strings.TrimSpace(line)
@@ -248,6 +251,7 @@ func ParseMembership(text string) (Membership, error) {
 			return m, fmt.Errorf("zk: membership: %.100q: %w", line, err)
 		}
 	}
+
 	for i := range m.Servers {
 		s := &m.Servers[i]
 		if g, ok := groups[s.ID]; ok {

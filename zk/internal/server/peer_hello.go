@@ -210,6 +210,7 @@ func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerInfo, 
 	if err := conn.SetDeadline(time.Now().Add(peerHelloTimeout)); err != nil {
 		return nil, 0, nil, err
 	}
+
 	var shown *tls.Conn
 	if s.cfg.PeerTLS != nil {
 		cfg := s.cfg.PeerTLS.Clone()
@@ -224,6 +225,7 @@ func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerInfo, 
 		}
 		conn = shown
 	}
+
 	h, err := readHello(conn)
 	if err != nil {
 		return nil, 0, nil, err
@@ -240,6 +242,7 @@ func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerInfo, 
 	if err := s.demandSecret(conn, &h); err != nil {
 		return nil, h.from, nil, err
 	}
+
 	info, err := s.exchangeInfos(conn, &h)
 	if err != nil {
 		return nil, h.from, nil, err

@@ -334,6 +334,7 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	address := l.mu.addresses[l.turn%len(l.mu.addresses)]
 	l.mu.Unlock()
 	l.turn++
+
 	conn, infos, err := l.greet(ctx, &address, peerVersion)
 	if errors.Is(err, errPeerOld) {
 		conn, infos, err = l.greet(ctx, &address, peerVersionOld)
@@ -341,6 +342,7 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.closed {
@@ -351,6 +353,7 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.since, l.mu.at = l.mu.moved, address
 	l.mu.direct, l.mu.cheap = nowait.New(conn)
 	l.deadline = writeDeadline{}
+
 	if l.mu.takesInfo = infos != nil; !l.mu.takesInfo {
 		return conn, nil
 	}

@@ -205,6 +205,7 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 	if !slot.Pass(descriptors.Server) {
 		return &refusedError{id, errNoDescriptors}
 	}
+
 	*from = id
 	if s.receivers.identify(id, raw) {
 		s.peerDown(id) // what the older connection had not delivered is lost
@@ -223,6 +224,7 @@ func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.Ser
 		}
 		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, s.pace, dates, s.keeper.Budget) })
 	}
+
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), s: s, from: id}
 	defer r.tell()
 	for {

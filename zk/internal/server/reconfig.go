@@ -65,6 +65,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 		req.Decode(&r)
 		err = r.Err()
 	}
+
 	active, pending := s.active.Load(), s.peer.Memberships().Pending
 	switch {
 	case err != nil:
@@ -76,6 +77,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 	case req.ConfigVersion != anyVersion && req.ConfigVersion != active.Version:
 		return nil, jute.CodeBadVersion
 	}
+
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
 	permitted := s.cfg.SkipACL || s.tree.Load().Allowed(n.ACL(), jute.PermWrite, txn.Auth)
 	m, err := active.changed(&req)
@@ -93,6 +95,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 		s.log.Warn("reconfiguration refused", "err", err)
 		return nil, jute.CodeBadArguments
 	}
+
 	if err := s.peer.CheckMembership(m.zab()); errors.Is(err, zab.ErrNoQuorum) {
 		return nil, jute.CodeNewConfigNoQuorum
 	}
@@ -108,6 +111,7 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 		next, err := ParseMembership(*req.Members)
 		return &next, err
 	}
+
 	servers := make(map[int64]ServerSpec)
 	for _, s := range m.Servers {
 		if s.Group != 0 {
@@ -115,6 +119,7 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 		}
 		servers[s.ID] = s
 	}
+
 	for leaving := range strings.SplitSeq(*cmp.Or(req.Leaving, new(string)), ",") {
 		if leaving == "" {
 			continue
@@ -125,6 +130,7 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 		}
 		delete(servers, id)
 	}
+
 	for joining := range strings.SplitSeq(*cmp.Or(req.Joining, new(string)), ",") {
 		if joining == "" {
 			continue
@@ -145,6 +151,7 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 		}
 		servers[id] = spec
 	}
+
 	next := &Membership{}
 	for _, id := range slices.Sorted(maps.Keys(servers)) {
 		next.Servers = append(next.Servers, servers[id])

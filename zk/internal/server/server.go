@@ -110,6 +110,7 @@ func newServer(cfg Config) *loop {
 		arriving: newLimiter(4 * max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)),
 		watches:  watch.New[*conn](), clients: make(map[uint64]*conn), bySession: make(map[int64]*conn),
 	}}
+
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.end = s.Close
 	s.joinTest(s.expireNow)
@@ -121,6 +122,7 @@ func newServer(cfg Config) *loop {
 	if len(cfg.Servers) > 1 {
 		s.stats.lookings.Store(1)
 	}
+
 	s.serving.init()
 	s.readOnly.init()
 	s.aside.init()
@@ -173,6 +175,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	} else if nothing && !s.cfg.othersVote() {
 		return fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir)
 	}
+
 	s.openAdmission()
 	if err := s.recoverIdentity(&rec); err != nil {
 		return err
@@ -180,6 +183,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	rec.Committed = committedIn(rec.Snapshot, rec.Entries)
 	s.applied = rec.Snapshot
 	s.noteDigest(s.applied, s.tree.Load().Digest())
+
 	ticks := func(d time.Duration) int { return max(1, int(d/s.tick)) }
 	pc := zab.Config{
 		ID: zab.ServerID(s.cfg.ID), Rand: s.rand,
@@ -202,6 +206,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	if s.cfg.shortHistory {
 		pc.WindowBytesMax = min(pc.WindowBytesMax, shortHistoryBytes)
 	}
+
 	initial := s.initialMembership(&rec)
 	s.begin(&initial)
 	pc.Initial = *initial.zab()
@@ -211,6 +216,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	} else {
 		s.warnOfStored(&rec)
 	}
+
 	s.protocol = pc
 	s.peer, err = zab.New(pc, rec)
 	if errors.Is(err, zab.ErrRecovered) {

@@ -36,7 +36,8 @@ func (s *loop) checkReadOnly(now time.Duration) {
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
 	hasSecret := s.serving.isOpen() || s.tree.Load().Property(secretProperty) != nil // a server keeps its tree while it serves
-	s.serving.set((s.lead != nil || s.fence.passed) && hasSecret && s.placing.Load() != placeConfined)
+	hasLeader := s.lead != nil || s.fence.passed
+	s.serving.set(hasLeader && hasSecret && s.placing.Load() != placeConfined)
 }
 
 // dropStranded closes clients' connections when there has been no leader for a
@@ -101,6 +102,7 @@ func (s *loop) whyNoLeader() string {
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
 	own := s.info.Load()
+
 	var missing, without, other, foreign []string
 	holders := 0
 	for _, spec := range s.expected() {
@@ -127,6 +129,7 @@ func (s *loop) whyNoLeader() string {
 			holders++
 		}
 	}
+
 	if s.placing.Load() == placeConfined {
 		say("addresses have changed, so this server waits for a majority that was started with the same new list, or for the others to take its address")
 	}
@@ -139,6 +142,7 @@ func (s *loop) whyNoLeader() string {
 	if len(other) > 0 {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(other, ", "))
 	}
+
 	lacks := own.has(infoEmpty) || own.has(infoPart)
 	switch damaged := s.underRepair(); {
 	case len(damaged) > 0:

@@ -137,6 +137,7 @@ func (s *Server) counters() Stats {
 	for i := range st.reads {
 		latencies = append(latencies, &st.reads[i].summary)
 	}
+
 	now := time.Since(s.started)
 	out := Stats{
 		Status: s.Status(), Uptime: now,
@@ -159,6 +160,7 @@ func (s *Server) counters() Stats {
 		SnapshotTime: distribution(&st.snapshot), SnapshotErrors: st.snapshotErrors.Load(),
 		HistoriesSetAside: st.historiesSetAside.Load(), DigestMismatches: st.digestMismatches.Load(), LastSnapshot: st.lastSnap.Load(),
 	}
+
 	if since := st.leadSince.Load(); since > 0 {
 		out.LeaderUptime = now - time.Duration(since-1)
 	}
