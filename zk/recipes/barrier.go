@@ -132,6 +132,7 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 			removeLater(b.c, node{path: path})
 		}
 	}()
+
 	for {
 		state := b.state.on(b.path)
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
@@ -232,8 +233,9 @@ func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err 
 			ops = append(ops, zk.CheckOp(zk.JoinPath(b.path, name), zk.AnyVersion))
 		}
 		_, err = b.c.Multi(ctx, ops...)
-		// Somebody has opened it, or left: look again.
-		if err != nil && !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNoNode) && !lostResponse(ctx, err) {
+		// If another party has opened the barrier or left it, look again.
+		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoNode)
+		if err != nil && !raced && !lostResponse(ctx, err) {
 			return 0, err
 		}
 	}
