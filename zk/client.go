@@ -190,6 +190,7 @@ func (cfg *ClientConfig) setDefaults() error {
 			errs = append(errs, fmt.Errorf("zk: ClientConfig.SASL: %w", err))
 		}
 	}
+
 	if cfg.Network == nil {
 		cfg.Network = new(tcpNetwork)
 	}

@@ -135,6 +135,7 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 	if _, err := c.supportedOp(r.typ); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
 	if (full || r.done == nil) && c.del.busy() { // inCallback is slow
@@ -152,6 +153,7 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 		c.mu.Unlock()
 		return err
 	}
+
 	done := ctx.Done()
 	switch {
 	case done == nil:

@@ -220,6 +220,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	defer probe.Stop()
 	pace, stretched := memnet.Pace(cn.c.cfg.Network), false
 	pace.Enlist(cn.c.SessionID())
+
 	for pinged, probed, resumed := int64(0), int64(0), int64(0); ; {
 		select {
 		case <-cn.stop:

@@ -71,6 +71,7 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 	if len(items) == 0 {
 		return items, false
 	}
+
 	d.mu.Lock()
 	n := 0
 	for i := range items {
@@ -97,6 +98,7 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 		d.mu.queue = append(d.mu.queue, items[:n]...)
 		clear(items)
 	}
+
 	restart := queued && d.mu.ended
 	if restart {
 		d.mu.ended = false
@@ -104,6 +106,7 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 	drain = queued && canDrain && !d.mu.taken && !restart
 	d.mu.taken = d.mu.taken || drain
 	d.mu.Unlock()
+
 	switch {
 	case restart:
 		go d.run()
@@ -181,6 +184,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 		}
 		return item{}, false
 	}
+
 	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // the queue may never become empty
 		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
 		clear(d.mu.queue[n:])

@@ -45,6 +45,7 @@ func (cn *clientConn) detectFeatures() error {
 		c.probeRefused = false // the program may log in on this connection, and then the next probe passes
 		return nil
 	}
+
 	cn.xid++
 	q := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
 	q = (&jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(AnyWatches)}).Append(q)
@@ -64,6 +65,7 @@ func (cn *clientConn) detectFeatures() error {
 	if err != nil {
 		return fmt.Errorf("first request: %w", err)
 	}
+
 	d := jute.NewReader(response)
 	var h jute.ReplyHeader
 	h.Decode(&d)
@@ -75,6 +77,7 @@ func (cn *clientConn) detectFeatures() error {
 		c.servers.Store(knows34)
 		return errOlder
 	}
+
 	c.servers.Store(knowsCreate2)
 	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
 		c.probeRefused = true

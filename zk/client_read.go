@@ -180,6 +180,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	case jute.XidAuth:
 		return cn.authLocked(h)
 	}
+
 	r, err := cn.answeredLocked(h)
 	if err != nil {
 		return err
@@ -191,6 +192,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	if r.abandoned && r.typ != jute.OpRemoveWatches { // a removal of watches takes effect even if nobody waits
 		return nil
 	}
+
 	r.buf = append(r.buf[:0], d.Rest()...)
 	cn.watchesLocked(r)
 	cn.items = finished(cn.items, r)

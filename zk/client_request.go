@@ -321,6 +321,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 		}
 		return nil, badOp(name, o.path, "a "+o.name()+" does not go into it")
 	}
+
 	r := c.newRequest(name, "", typ)
 	r.again = read
 	r.ops = slices.Clone(ops)
@@ -514,6 +515,7 @@ func (r *request) decodeMulti(d *jute.Reader, chroot string) {
 	if d.Err() != nil {
 		return
 	}
+
 	r.results = make([]OpResult, len(p.Results))
 	failed := false
 	for i := range p.Results {

@@ -308,6 +308,7 @@ func (c *Client) dismiss(cn *clientConn) {
 	defer c.mu.Unlock()
 	c.mu.conn = nil
 	c.mu.writerIdle = false
+
 	var again requestList
 	var items []item
 	lostWrite := false // an earlier write has failed
@@ -335,6 +336,7 @@ func (c *Client) dismiss(cn *clientConn) {
 			items = finished(items, r)
 		}
 	}
+
 	ended := endedBy(cn.err).Final()
 	if lostWrite && !ended {
 		behind := c.mu.queue.remove(func(r *request) bool { return !r.again })
@@ -360,6 +362,7 @@ func (c *Client) end(state State) {
 	}
 	err := finalError(state)
 	c.mu.refuse = err
+
 	var items []item
 	for r := c.mu.queue.pop(); r != nil; r = c.mu.queue.pop() {
 		c.answeredLocked(r)
@@ -375,6 +378,7 @@ func (c *Client) end(state State) {
 		items = append(items, item{ev: ev, ws: ws})
 	})
 	c.mu.watches = watchTable{}
+
 	for _, space := range c.mu.waiters {
 		close(space)
 	}
@@ -383,6 +387,7 @@ func (c *Client) end(state State) {
 		w.stop()
 		c.forgetLocked(w)
 	}
+
 	close(c.done) // first, so that a callback for the final state sees Done closed
 	c.del.add(items)
 	c.mu.Unlock()

@@ -149,6 +149,7 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 		q = jute.SetWatchesRequest{Two: two, RelativeZxid: seen}
 		size = 0
 	}
+
 	for _, k := range [...]watchKind{watchData, watchExist, watchRecursive, watchChild, watchPersistent} {
 		if k == watchChild && len(t[watchRecursive]) > 0 && len(t[watchChild]) > 0 {
 			flush() // a server arms recursive ones last, see besideFrames
@@ -176,6 +177,7 @@ func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []b
 	if r.watchKind != watchRecursive && len(t[watchPersistent])+len(t[watchRecursive]) == 0 {
 		return nil
 	}
+
 	var beside watchTable // the paths alone
 	kept := false
 	keep := func(k watchKind) bool {
@@ -186,6 +188,7 @@ func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []b
 		kept = kept || there
 		return there
 	}
+
 	kind := r.watchKind
 	if r.w == nil {
 		switch {
@@ -209,6 +212,7 @@ func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []b
 	if !kept {
 		return nil
 	}
+
 	for x := sent.head; x != nil; x = x.next {
 		if x.typ == jute.OpRemoveWatches {
 			beside.remove(x.removeKind, x.watchPath)
