@@ -172,6 +172,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	case backupwire.Znodes:
 		return b.readZnodes(dst)
 	}
+
 	l := b.logs[req.Part]
 	switch {
 	case l == nil || l.Problem != "":

@@ -111,6 +111,7 @@ func (b *Broker) start(ctx context.Context) error {
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
+
 	b.host = replicahost.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
@@ -123,11 +124,13 @@ func (b *Broker) start(ctx context.Context) error {
 	}}
 	b.queues.groups, b.host.KeepsUnfinished = b.groups, b.queues.KeepsUnfinished
 	b.host.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
+
 	b.groups.shards.Start()
 	b.txns.shards.Start()
 	b.host.Start()
 	b.wg.Go(func() { b.changes.run(b.ctx) })
 	b.wg.Go(b.clocks.run)
+
 	session, err := b.firstSession(ctx)
 	if err != nil {
 		return err
@@ -137,6 +140,7 @@ func (b *Broker) start(ctx context.Context) error {
 	if open := b.openZnodes(); open != "" {
 		b.cfg.Logger.Warn(open)
 	}
+
 	b.wg.Go(func() { b.keepAlive(session) })
 	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
 	return b.view.Await(ctx, func(img *metadata.Image) bool {

@@ -38,7 +38,7 @@ func newClockWatch(b *parts, stepped func()) *clockWatch {
 	return &clockWatch{parts: b, stepped: stepped, wake: make(chan struct{}, 1), mute: map[int32]int64{}, named: map[int32]bool{}}
 }
 
-// imageChanged triggers a comparison when new brokers have registered.
+// imageChanged triggers a comparison when the registered brokers have changed.
 func (w *clockWatch) imageChanged(before, img *metadata.Image) {
 	if before.BrokersMark() != img.BrokersMark() {
 		wake.Up(w.wake)

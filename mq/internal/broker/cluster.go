@@ -186,6 +186,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Properties = map[string]string{lingerKey: "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network, cfg.Owner = c.network, c.owner()
+
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
 		cfg.Zookeeper, cfg.BackUpZnodes = c.ensembleClient(), c.backUpEnsemble
@@ -204,6 +205,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	c.mu.Lock()
 	cfg.Seed = c.mu.rng.Uint64()
 	c.mu.Unlock()
+
 	if m.disk != nil {
 		cfg.DataDir, cfg.FS = "", m.disk
 	} else {

@@ -212,6 +212,7 @@ func (c *NodeConfig) takeNested() error {
 	if dir := cmp.Or(b.DataDir, s.DataDir); c.DataDir == "" && c.FS == nil && dir != "" {
 		c.DataDir, c.FS, b.DataDir = dir, cmp.Or(b.FS, s.FS), ""
 	}
+
 	var o overwritten
 	o.note("Broker.BrokerID", b.BrokerID > 0 && b.BrokerID != c.ID)
 	o.note("Broker.FS", differs(b.FS, c.FS))
@@ -225,6 +226,7 @@ func (c *NodeConfig) takeNested() error {
 		l := &b.Listeners[0]
 		o.note("the addresses of Broker.Listeners[0]", l.Address+l.Advertised != "" || l.Network != nil)
 	}
+
 	o.note("Server.ID", differs(s.ID, configkeys.ServerID(c.ID)))
 	o.note("Server.Servers", len(s.Servers) > 0)
 	o.note("Server.Peers", differs(s.Peers, zk.Network(c.Network)))
@@ -234,6 +236,7 @@ func (c *NodeConfig) takeNested() error {
 	o.note("Server.FS", differs(s.FS, c.FS))
 	o.note("Server.Logger", differs(s.Logger, c.Logger))
 	o.warn("NodeConfig", c.Logger, b.Logger, s.Logger)
+
 	if c.FS == nil && c.DataDir == "" {
 		c.FS = vfs.NewMem()
 	}

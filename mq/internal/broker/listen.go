@@ -45,6 +45,7 @@ func (b *Broker) listen(ctx context.Context) error {
 	if login := b.cfg.InterBrokerSASL; login != nil {
 		tlsrenew.LogTo(login.TokenTLS, b.cfg.Logger)
 	}
+
 	b.cfg.Listeners = slices.Clone(b.cfg.Listeners)
 	for i, l := range b.cfg.Listeners {
 		tlsrenew.LogTo(l.TLS, b.cfg.Logger)

@@ -92,6 +92,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.cfg.uniteServers(ctx); err != nil {
 		return err
 	}
+
 	if err := n.startServer(ctx, fresh); err != nil {
 		return err
 	}
@@ -107,6 +108,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
 	}
+
 	n.cfg.Broker.BackUpZnodes = n.Server.WriteBackup
 	if n.Broker, err = Start(ctx, n.cfg.Broker); err != nil {
 		return err
@@ -114,6 +116,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.saveMembers(len(n.Server.Membership().Servers))
 	n.serving.Store(true)
 	n.wg.Go(n.keep)
+
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
 		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once

@@ -110,6 +110,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if len(live) > 1 && n.joined.IsZero() {
 		n.joined = time.Now()
 	}
+
 	var promoted []zk.ServerSpec
 	for _, s := range members.Servers {
 		voters += oneIf(!s.Observer)
@@ -121,6 +122,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if len(promoted) > 0 && voters+len(promoted) >= votersMin {
 		return n.reconfigure(ctx, members, promoted...)
 	}
+
 	grown := int(n.grown.Load())
 	moves, lacking := widen(&n.Broker.cfg, img, grown, live)
 	if len(moves) > 0 {
@@ -133,6 +135,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if grown == 1 && time.Since(n.joined) < 2*wire.LookoutMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
+
 	// A topic may just have been placed on fewer brokers, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
 	if _, lacking = widen(&n.Broker.cfg, n.Broker.view.Image(), grown, live); lacking > 0 {
@@ -188,6 +191,7 @@ func widen(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (mo
 			factors[name] = min(usualFactor(c, name), len(nodes))
 		}
 	}
+
 	holds, leads, copying := map[int32]int{}, map[int32]int{}, 0
 	for _, name := range slices.Sorted(maps.Keys(factors)) {
 		t := img.Topics.Get(name)
@@ -206,6 +210,7 @@ func widen(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (mo
 			}
 		}
 	}
+
 	moves = moves[:min(len(moves), max(wideningMax-copying, 0))]
 	for i := range moves {
 		m := &moves[i]

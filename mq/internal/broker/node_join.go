@@ -111,6 +111,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	if len(n.cfg.Voters) > 0 {
 		return nil // see followVoters
 	}
+
 	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
 	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
 	for _, s := range n.cfg.Server.Servers {
@@ -118,6 +119,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 			cfg.Servers = append(cfg.Servers, s.Client)
 		}
 	}
+
 	connecting, cancel := context.WithTimeout(ctx, 2*nodeTick)
 	defer cancel()
 	c, err := zk.Connect(connecting, cfg)
@@ -128,6 +130,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		return nil
 	}
 	defer c.Close()
+
 	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
 	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*nodePatience)
 	defer cancel()
@@ -141,6 +144,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
 		return nil
 	}
+
 	for ; ; _ = retry.Sleep(asking, nodeTick) {
 		members, _, err := c.Config(asking)
 		was, ok := memberOf(members, own.ID)

@@ -20,6 +20,7 @@ func (c *NodeConfig) closeEnsemble() error {
 	if !c.Broker.ZookeeperSetACL {
 		return nil
 	}
+
 	var owners []zk.ID
 	var secret []byte
 	if login := client.SASL; login != nil {
@@ -45,6 +46,7 @@ func (c *NodeConfig) closeEnsemble() error {
 	if len(owners) == 0 {
 		return errors.New("ZookeeperSetACL needs a login: Broker.Zookeeper.SASL, or Broker.Zookeeper.Auth")
 	}
+
 	policy, own := znodeacl.New(client.Chroot, owners...), s.MayWrite
 	c.Broker.Znodes = policy
 	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {

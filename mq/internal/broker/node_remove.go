@@ -116,6 +116,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 	if err != nil || (wasRemoved && !member) {
 		return out, err
 	}
+
 	if session := n.Broker.view.Session(); session != nil { // a node that has just started must count as running
 		session.AwaitRegistrations(ctx)
 	}
@@ -134,6 +135,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		}
 		n.log.Info("a node is being removed", "removing", id, "partitions", plan.left[id])
 	}
+
 	text := fmt.Sprintf("%d partitions have yet to leave it", plan.left[id])
 	if plan.left[id] == 0 {
 		text = "its vote and its registration have yet to end"
@@ -166,6 +168,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	if len(leaving) == 0 {
 		return nil
 	}
+
 	plan := n.planRemoval(members, n.Broker.view.Image(), leaving)
 	if len(plan.moves) > 0 {
 		n.log.Info("moving partitions off nodes that are being removed", "starting", len(plan.moves), "nodes", leaving)
@@ -179,6 +182,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 		return nil
 	}
 	id := leaving[at]
+
 	// A topic may just have been placed there, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
 	if plan = n.planRemoval(members, n.Broker.view.Image(), leaving); plan.left[id] > 0 {
@@ -190,6 +194,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	if plan.lacksQuorum() != "" {
 		return nil
 	}
+
 	change := zk.Reconfiguration{Version: members.Version}
 	for _, s := range members.Servers {
 		s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s))

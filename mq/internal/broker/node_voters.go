@@ -63,6 +63,7 @@ func (c *NodeConfig) placeVoter(own nodeHost) error {
 		}
 		return net.JoinHostPort(host, port)
 	}
+
 	quorum := cmp.Or(s.PeerListen, peer.HostPort(cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name), own.quorum))
 	s.PeerListen = place("the controller listener", quorum, own.name, s.PeerTLS != nil, "give it TLS")
 	for i := range b.Listeners {

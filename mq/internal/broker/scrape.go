@@ -139,6 +139,7 @@ func (q *scraper) groups() {
 	for _, g := range list.Groups {
 		byType[g.GroupType] = append(byType[g.GroupType], g.Group)
 	}
+
 	for names := range slices.Chunk(byType["classic"], scrapeGroupsMax) {
 		for _, g := range scrapeAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
 			if q.ok(g.ErrorCode) {
@@ -147,6 +148,7 @@ func (q *scraper) groups() {
 		}
 		q.committed(names)
 	}
+
 	for names := range slices.Chunk(byType["consumer"], scrapeGroupsMax) {
 		for _, g := range scrapeAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
 			if q.ok(g.ErrorCode) {
@@ -155,6 +157,7 @@ func (q *scraper) groups() {
 		}
 		q.committed(names)
 	}
+
 	for names := range slices.Chunk(byType["share"], scrapeGroupsMax) {
 		req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
 		for _, g := range scrapeAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {

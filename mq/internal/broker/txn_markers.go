@@ -72,6 +72,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 	}
 	results := make(chan result, len(to))
 	done := func(part txn.Partition, code kerr.Code) { results <- result{part, code} }
+
 	img := t.view.Image()
 	remote := map[int32][]txn.Partition{}
 	for _, part := range to {
@@ -93,6 +94,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 	for leader, parts := range remote {
 		t.markers.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
 	}
+
 	for range to {
 		switch a := <-results; a.code {
 		case kerr.None, kerr.InvalidProducerEpoch: // a newer producer epoch means that the marker was written long ago
@@ -166,10 +168,12 @@ func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 		}
 		req.Markers = append(req.Markers, m)
 	}
+
 	got, err := c.Ask(req)
 	if err != nil {
 		return err
 	}
+
 	resp := got.(*kmsg.WriteTxnMarkersResponse)
 	for i, p := range requests {
 		if i >= len(resp.Markers) || len(resp.Markers[i].Topics) != len(p.partitions) {

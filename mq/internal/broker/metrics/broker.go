@@ -143,6 +143,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 			hosted = append(hosted, row[*replicahost.ReplicaStats]{withPartition(l, r.Topic, r.Partition), r})
 		}
 	}
+
 	table(p, states, brokerColumns)
 	p.family("vivarium_compaction_seconds_total", "Time of the compactions that ended.")
 	for _, s := range states {

@@ -39,6 +39,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case <-r.Context().Done():
 		return
 	}
+
 	scope := r.URL.Query().Get("scope")
 	running := slices.DeleteFunc(h.brokers(), func(b *broker.Broker) bool { return b == nil || b.Err() != nil })
 	switch {
@@ -53,6 +54,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no broker runs", http.StatusServiceUnavailable)
 		return
 	}
+
 	w.Header().Set("Content-Type", promtext.ContentType)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Vary", "Accept-Encoding")
@@ -67,6 +69,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if scope != "cluster" {
 		p.brokers(running, h.several)
 	}
+
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
 	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
