@@ -196,6 +196,7 @@ func (c *conn) finish(cl *call, inline bool) {
 		cl.capture()
 		return
 	}
+
 	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
 	c.mu.Lock()
 	cl.done = true
@@ -208,6 +209,7 @@ func (c *conn) finish(cl *call, inline bool) {
 	if cl.session != nil {
 		c.advanceLocked(cl.session)
 	}
+
 	if c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done {
 		c.mu.Unlock()
 		return

@@ -34,6 +34,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	refuse := func(code kerr.Code, message string) {
 		reply(consumergroup.HeartbeatReply{Code: code, Message: message})
 	}
+
 	switch {
 	case req.Group == "":
 		refuse(kerr.InvalidRequest, "GroupId can't be empty.")
@@ -48,6 +49,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 		refuse(kerr.UnsupportedVersion, "Some brokers do not offer the consumer group protocol.")
 		return
 	}
+
 	hb := consumergroup.Heartbeat{
 		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
@@ -93,6 +95,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
 		wire.SetSessionTimeout(&resp.UnknownTags, millis)
 	}
+
 	for _, name := range distinct(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = name

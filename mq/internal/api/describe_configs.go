@@ -31,6 +31,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 	req.Resources = distinctBy(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
+
 	for i := range req.Resources {
 		rr := &req.Resources[i]
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName}
@@ -102,7 +103,9 @@ func (s *Server) checkBrokerName(name string) string {
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, len(values))
 	for _, v := range values {
-		if _, set := own[v.Name]; (v.Internal && !set) || (len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name)) {
+		_, set := own[v.Name]
+		hidden := v.Internal && !set
+		if hidden || (len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name)) {
 			continue
 		}
 		shown := func(value string) *string {

@@ -16,6 +16,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	resp := response[*kmsg.DescribeTopicPartitionsResponse](cl)
 	defer cl.reply(resp)
 	img := cl.clientImage()
+
 	var names []string
 	for i := range req.Topics {
 		names = append(names, req.Topics[i].Topic)
@@ -34,6 +35,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	if len(names) == 0 {
 		names = img.TopicNames()
 	}
+
 	free := min(max(int(req.ResponsePartitionLimit), 1), describedPartitionsMax)
 	first, _ := slices.BinarySearch(names, from.Topic)
 	for _, name := range names[first:] {

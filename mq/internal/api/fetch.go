@@ -78,6 +78,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
 		cl.kind = followerFetch
 	}
+
 	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
 	if cl.version >= fetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
@@ -85,6 +86,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 			return
 		}
 	}
+
 	op := cl.c.beginFetch()
 	if follower := who.Follower >= 0; follower != op.follower {
 		op.unwatch()
@@ -100,12 +102,14 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		return
 	}
 	op.find(s, &who)
+
 	body, total, settled := op.build(cl.begin())
 	ready := settled || total >= op.bytesMin
 	if ready || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
 		op.respond(body)
 		return
 	}
+
 	*cl.buf = body
 	cl.release()
 	op.wait(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
@@ -165,6 +169,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		op.cl.held = min(int64(total), free)
 		responses.put(free - op.cl.held)
 	}()
+
 	w := &op.w
 	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
 	id := int32(0)
@@ -196,6 +201,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		w.tags()
 		topics++
 	}
+
 	w.setCount(topicsAt, topics)
 	w.trailer()
 	body, w.b, w.res = w.b, nil, backend.ReadResult{}

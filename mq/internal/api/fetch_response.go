@@ -147,6 +147,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	at := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
 	start := len(w.b)
+
 	res := backend.ReadResult{Code: part.code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	if part.p != nil {
 		w.read = part.read
@@ -161,6 +162,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
 		w.b, res = w.b[:start], backend.ReadResult{Code: kerr.ThrottlingQuotaExceeded, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	}
+
 	n, w.res = len(w.b)-start, res
 	w.fixed(w.b[at:start], part.index, &res, n)
 	served := res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred
@@ -171,6 +173,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	if !w.flexible() {
 		return n, bad
 	}
+
 	// At most one of Kafka's tags: its number, its size, then the structure with no tags of its own.
 	tagsAt := len(w.b)
 	switch {

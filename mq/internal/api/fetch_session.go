@@ -272,12 +272,14 @@ func (op *sessionFetch) try(anyway bool) bool {
 	if !anyway && len(urgent) == 0 {
 		return false
 	}
+
 	responses := &op.s.responses
 	wanted := 0
 	for _, q := range urgent {
 		wanted = min(wanted+q.read.MaxBytes, op.bytesMax)
 	}
 	free := responses.some(int64(wanted))
+
 	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(free)
 	count := op.w.header(op.id) // the response has one topic entry for each partition
 	op.readParts(urgent, false)
@@ -285,6 +287,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 		anyway = true
 		op.readParts(op.takeChanged(false), true)
 	}
+
 	op.cl.held = min(int64(op.total), free)
 	responses.put(free - op.cl.held)
 	if !anyway {
@@ -292,6 +295,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 		op.cl.release()
 		return false
 	}
+
 	op.endWithClock()
 	op.w.setCount(count, op.sent)
 	body := op.w.b
@@ -362,7 +366,9 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 			return
 		}
 		// A follower that has started again counts as complete only after its first response.
-		if first, deleted := q.logStart < 0, res.LogStart > q.logStart; !news && !res.Urgent && !first && !deleted {
+		first, deleted := q.logStart < 0, res.LogStart > q.logStart
+		urgent := res.Urgent || first || deleted
+		if !news && !urgent {
 			op.note(q, false)
 			op.w.b = op.w.b[:at]
 			return

@@ -95,6 +95,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if cl.steady {
 		body = cl.req.AppendTo(nil)
 	}
+
 	req := requestFor(cl.key)
 	req.SetVersion(cl.version)
 	if wire.Decode(req, slices.Clone(body)) != nil {
@@ -106,6 +107,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
 		r.addSessionPartitions(fetch)
 	}
+
 	img := r.s.backend.Metadata.Image()
 	intercept.NameTopics(req, func(id [16]byte) string { return topicName(img, id) })
 	respond := hook.Intercept(&intercept.Request{
@@ -118,6 +120,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if respond == nil {
 		return false, nil
 	}
+
 	r.noteFetch(nil, nil)
 	ctx, cancel := context.WithCancel(r.s.ctx)
 	defer cancel()
@@ -131,6 +134,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 		}
 		return resp
 	})
+
 	if resp == nil || r.enqueue(cl) != nil {
 		return true, net.ErrClosed
 	}
@@ -170,6 +174,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	cl.req.SetVersion(cl.version)
 	req.SetVersion(cl.version)
 	captured, resp := cl.captured, req.ResponseKind()
+
 	var err error
 	if cl.key == kmsg.ApiVersions {
 		err = cl.apiVersions(req.AppendTo(nil))
@@ -182,6 +187,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	if err != nil && len(captured) == 0 {
 		return nil, err
 	}
+
 	select {
 	case <-ctx.Done():
 		return nil, net.ErrClosed

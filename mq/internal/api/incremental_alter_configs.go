@@ -45,11 +45,13 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	if out := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return nil, out
 	}
+
 	known, own := s.configsOf(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
 	for _, d := range known {
 		present[d.Name], lists[d.Name] = d.Default, d.Type == kmsg.ConfigTypeList
 	}
 	maps.Copy(present, own)
+
 	for i := range rr.Configs {
 		if c := &rr.Configs[i]; c.Value == nil && c.Op != kmsg.IncrementalAlterConfigOpDelete {
 			return nil, withoutValue(c.Name)

@@ -20,6 +20,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 			requested[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
 		}
 	}
+
 	var ends listedEnds
 	for i := range req.Topics {
 		rt := &req.Topics[i]

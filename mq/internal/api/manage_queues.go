@@ -67,8 +67,10 @@ func (a *access) needQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 	if name == "" { // all queues
 		return nil
 	}
+
 	group := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
 	topics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
+
 	var needs []*queueadmin.Error
 	switch op {
 	case queueadmin.CountDelayed, queueadmin.CountMessages:

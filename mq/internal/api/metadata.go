@@ -20,6 +20,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	if s.cfg.AwaitFailover != nil {
 		s.cfg.AwaitFailover(cl.c.working)
 	}
+
 	img := cl.clientImage()
 	resp.ControllerID = img.Controller
 	if wire.Tagged(&req.UnknownTags, wire.DigestTag) != nil && img == s.backend.Metadata.Image() {
@@ -33,6 +34,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 			resp.Brokers = append(resp.Brokers, b)
 		}
 	}
+
 	all := req.Topics == nil || (cl.version == 0 && len(req.Topics) == 0)
 	if all {
 		for _, name := range img.TopicNames() {
@@ -56,6 +58,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)
 	}
+
 	if gateway := wire.Tagged(&req.UnknownTags, wire.GatewayTag); gateway != nil {
 		s.describeGatewayLogin(string(gateway), cl, resp)
 	}

@@ -97,6 +97,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 		}
 	}
 	requested = distinct(requested)
+
 	var offsets []classicgroup.OffsetFetched
 	code := s.backend.Consumers.ValidateFetch(g.Group, text(g.MemberID), g.MemberEpoch)
 	if code == kerr.None {
@@ -106,6 +107,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	if code != kerr.None {
 		return resp
 	}
+
 	for i := range offsets {
 		o := &offsets[i]
 		id, _, exists := img.Topic(o.Topic)

@@ -51,6 +51,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
 	cl.prompt = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && onePartition
+
 	refuse := kerr.None
 	switch {
 	case cl.version < produceVersionMin:
@@ -60,6 +61,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	case req.TransactionID != nil && severalProducers(req):
 		refuse = kerr.InvalidProducerIDMapping
 	}
+
 	op.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	at := 0 // the partition's index in joined
 	for i := range req.Topics {
@@ -73,6 +75,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		op.left += len(rt.Partitions)
 	}
 	op.cold.Expect(op.left - 1)
+
 	var joined []*backend.Joined
 	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
 		joined = op.join(s, req)
@@ -89,6 +92,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		}
 	}
 	op.cold.Wait()
+
 	op.mu.Lock()
 	op.left--
 	if op.left == 0 {
@@ -121,6 +125,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition, out.ErrorCode = rp.Partition, pendingCode
 	done := func(r backend.AppendResult) { op.done(out, r, acks) }
+
 	if refuse == kerr.None && join != nil {
 		refuse = join.Code
 	}
@@ -142,6 +147,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 			return
 		}
 	}
+
 	switch {
 	case refuse != kerr.None:
 		done(backend.AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
@@ -327,6 +333,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
 	}
 	at, requested := 0, 0
+
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {
 			rp, here := &req.Topics[i].Partitions[j], at
@@ -346,6 +353,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
 		}
 	}
+
 	for range requested {
 		select {
 		case a := <-responses:

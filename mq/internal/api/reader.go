@@ -108,6 +108,7 @@ func (r *reader) readOne() error {
 	if _, err := io.ReadFull(r.br, head[4:]); err != nil {
 		return r.readEnd(err)
 	}
+
 	key := kmsg.Key(binary.BigEndian.Uint16(head[4:]))
 	a := apis.Get()[key]
 	if a == nil {
@@ -123,6 +124,7 @@ func (r *reader) readOne() error {
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)
+
 	// The connection holds no shared budget while it waits for its own responses.
 	r.frameSince.Store(0)
 	r.cutWaiting()
@@ -135,11 +137,13 @@ func (r *reader) readOne() error {
 		}
 		defer r.s.queued.put(size)
 	}
+
 	r.frameSince.Store(max(r.s.ticks.Load(), 1))
 	if err := r.readBody(head[4:], int(size)); err != nil {
 		return r.readEnd(err)
 	}
 	r.frameSince.Store(0)
+
 	err := r.handle(a)
 	largeProduce := key == kmsg.Produce && size > readBufferBytes
 	if largeProduce && r.br.Size() < produceBufferBytes && r.br.Buffered() == 0 {

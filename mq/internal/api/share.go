@@ -37,6 +37,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		s.renewMembers(cl, renewals)
 		return
 	}
+
 	receiverConfig, malformed := receiverConfigOf(&req.UnknownTags)
 	var agreement *share.Agreement
 	reply := func(r consumergroup.HeartbeatReply) {
@@ -55,6 +56,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		}
 		cl.reply(resp)
 	}
+
 	hb := consumergroup.Heartbeat{
 		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: cl.c.memberHost(), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 	}

@@ -84,6 +84,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		}
 	}
 	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
+
 	acks := 0
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
@@ -99,6 +100,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 			op.Forgotten = append(op.Forgotten, share.Part{Topic: t.TopicID, Index: index})
 		}
 	}
+
 	var malformed string
 	if op.Epoch == backend.ShareOpen {
 		op.ReceiverConfig, malformed = receiverConfigOf(&req.UnknownTags)

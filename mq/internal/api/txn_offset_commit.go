@@ -32,6 +32,7 @@ func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
 		}
 	}
+
 	reply := func(code kerr.Code) {
 		if code == kerr.CoordinatorLoadInProgress && cl.version < txnOffsetsLoadingVersion {
 			code = kerr.CoordinatorNotAvailable
@@ -46,6 +47,7 @@ func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 		}
 		cl.reply(resp)
 	}
+
 	switch {
 	case !c.anyExists:
 		reply(kerr.None)

@@ -72,6 +72,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		}
 		return &relay.Response{Code: r.Code}, nil
 	}
+
 	rest := kmsg.Key(req.Key()).Request()
 	rest.SetVersion(req.GetVersion())
 	if err := wire.Decode(rest, req.AppendTo(nil)); err != nil {
@@ -80,6 +81,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	if key := kmsg.Key(req.Key()); key == kmsg.CreateACLs || key == kmsg.DeleteACLs {
 		r.Selector = Selector{} // their results are known only by position, so all fail
 	}
+
 	failed := r.repeat(req, req)
 	if !r.ofWhole(req) { // the broker keeps the fetch session going, and lists the brokers
 		if fetch, ok := rest.(*kmsg.FetchRequest); ok {
@@ -87,6 +89,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		}
 		return r.overwrite(req, serve(rest), failed)
 	}
+
 	v := reflect.ValueOf(rest).Elem()
 	whole := r.picks(subject{}.with(v, "")) || req.Key() == kmsg.Fetch.Int16() || !r.carries(failed)
 	if code := field(reflect.ValueOf(failed).Elem(), "ErrorCode"); whole && code.IsValid() {
