@@ -33,6 +33,9 @@ type refusedLogin string
 
 func (e refusedLogin) Error() string { return string(e) }
 
+// errRefusedAgain ends a connection whose login is already logged and counted: see lastRefusal.
+var errRefusedAgain = errors.New("the login is refused by another mechanism too")
+
 // refuseLogin counts a refused login, and returns its error.
 func (s *Server) refuseLogin(format string, args ...any) error {
 	s.refusedLogins.Add(1)
@@ -231,6 +234,9 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	}
 	if err != nil {
 		_ = retry.Sleep(r.s.ctx, loginFailurePause)
+		if r.s.lastRefusal.note(r.client.Host, l.mechanism, err.Error()) {
+			return nil, errRefusedAgain
+		}
 		return nil, r.s.refuseLogin("login by %s: %v", l.mechanism, err)
 	}
 	if !l.succeeded {

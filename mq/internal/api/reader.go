@@ -77,7 +77,7 @@ func (r *reader) read() {
 	}
 	if _, refused := errors.AsType[refusedLogin](err); refused {
 		r.s.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
-	} else if !quietEnd(err) {
+	} else if !quietEnd(err) && !errors.Is(err, errRefusedAgain) {
 		r.s.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	}
 	r.close()

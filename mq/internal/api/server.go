@@ -98,6 +98,7 @@ type Server struct {
 	times     requestTimes
 	// refusedLogins counts the calls of refuseLogin.
 	refusedLogins atomic.Int64
+	lastRefusal   lastRefusal
 	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.
 	connLog, accessLog limitedLog
 

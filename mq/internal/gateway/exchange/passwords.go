@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// A client of the gateway names no mechanism, so the gateway finds one. The brokers log and count each attempt as a
-// refused login, so it leaves out those that cannot succeed.
+// A client of the gateway names no mechanism, so the gateway finds one. It leaves out those that cannot succeed,
+// since a broker delays each refusal, and logs the first.
 
 const plainMechanism = "PLAIN"
 

@@ -31,6 +31,8 @@ func TestRefusedLoginIsOneWarning(t *testing.T) {
 	}{
 		{mq.SASLConfig{Mechanisms: []string{"SCRAM-SHA-512"}}, "SCRAM-SHA-512", "ann"},
 		{mq.SASLConfig{}, "SCRAM-SHA-256", "ann"},
+		{mq.SASLConfig{PlainUsers: bob}, "SCRAM-SHA-512", "ann"},
+		{mq.SASLConfig{PlainUsers: bob}, "SCRAM-SHA-512", "bob"},
 		{mq.SASLConfig{SCRAMUsers: bob}, "SCRAM-SHA-512", "bob"},
 		{mq.SASLConfig{Mechanisms: []string{"PLAIN"}, PlainUsers: bob}, "SCRAM-SHA-512", "bob"},
 	} {
