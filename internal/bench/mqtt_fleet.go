@@ -17,8 +17,8 @@ import (
 // fleetRounds is how often each device wakes before the server is stopped.
 const fleetRounds = 2
 
-// A fleet is devices with stored sessions. Each gets one numbered command while it sleeps.
-type fleet struct {
+// A deviceFleet is devices with stored sessions. Each gets one numbered command while it sleeps.
+type deviceFleet struct {
 	server      *mqttServer
 	devices     int
 	controllers chan *mqttClient // idle connections for sending commands
@@ -28,7 +28,7 @@ type fleet struct {
 // again, and all devices return at once. It fails if a device is refused or misses a command.
 func fleetCost(devices int, stop os.Signal) mqttLoad {
 	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
-		f := &fleet{server: s, devices: clientsFor(env, devices), controllers: make(chan *mqttClient, 16)}
+		f := &deviceFleet{server: s, devices: clientsFor(env, devices), controllers: make(chan *mqttClient, 16)}
 		if err := s.connect(ctx, cap(f.controllers), func(int) []string { return nil }, 0); err != nil {
 			return 0, err
 		}
@@ -75,7 +75,7 @@ func fleetCost(devices int, stop os.Signal) mqttLoad {
 }
 
 // each calls do for every device, spread evenly over a period.
-func (f *fleet) each(ctx context.Context, period time.Duration, do func(device int) error) error {
+func (f *deviceFleet) each(ctx context.Context, period time.Duration, do func(device int) error) error {
 	var calls errgroup.Group
 	for i := range f.devices {
 		calls.Go(func() error {
@@ -93,7 +93,7 @@ func sleeperHello(device int) *packet.Connect {
 }
 
 // enroll creates a device's session.
-func (f *fleet) enroll(ctx context.Context, device int) error {
+func (f *deviceFleet) enroll(ctx context.Context, device int) error {
 	hello := sleeperHello(device)
 	c, err := dialSession(ctx, f.server.addr, hello, []string{"commands/" + hello.ClientID + "/#"}, 1)
 	if err != nil {
@@ -103,7 +103,7 @@ func (f *fleet) enroll(ctx context.Context, device int) error {
 }
 
 // wake connects a device, publishes a reading, and takes the commands up to the one with a number.
-func (f *fleet) wake(ctx context.Context, device, command int) (*mqttClient, error) {
+func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClient, error) {
 	c, err := dialSession(ctx, f.server.addr, sleeperHello(device), nil, 0)
 	if err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func (f *fleet) wake(ctx context.Context, device, command int) (*mqttClient, err
 }
 
 // sleep disconnects a device, and sends it the command with a number.
-func (f *fleet) sleep(c *mqttClient, command int) error {
+func (f *deviceFleet) sleep(c *mqttClient, command int) error {
 	defer c.conn.Close()
 	if _, err := c.conn.Write(packet.Append(nil, packet.V311, &packet.Disconnect{})); err != nil {
 		return err
