@@ -160,13 +160,13 @@ func dialMQTT(ctx context.Context, addr, id string, filters []string, qos byte) 
 // dialSession returns a client whose connection fails at the deadline of ctx.
 func dialSession(ctx context.Context, addr string, hello *packet.Connect, filters []string, qos byte) (*mqttClient, error) {
 	id := hello.ClientID
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	conn, err := dialAndSend(ctx, addr, hello)
 	if err != nil {
 		return nil, err
 	}
 	c := &mqttClient{id: id, conn: conn, reader: packet.Reader{Source: conn, Version: packet.V311, FromServer: true}}
 	deadline, _ := ctx.Deadline()
-	err = errors.Join(conn.SetDeadline(deadline), c.request(hello))
+	err = errors.Join(conn.SetDeadline(deadline), c.awaitGrant(hello))
 	if err == nil && len(filters) > 0 {
 		subscribe := &packet.Subscribe{ID: 1}
 		for _, filter := range filters {
@@ -180,11 +180,33 @@ func dialSession(ctx context.Context, addr string, hello *packet.Connect, filter
 	return c, nil
 }
 
-// request sends a CONNECT or a SUBSCRIBE, and fails unless all of it is granted.
+// dialing bounds the connections that have yet to send their CONNECT. One process that dials thousands at once would
+// leave them silent for seconds, as no device does.
+var dialing = make(chan struct{}, 32)
+
+func dialAndSend(ctx context.Context, addr string, hello *packet.Connect) (net.Conn, error) {
+	dialing <- struct{}{}
+	defer func() { <-dialing }()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(packet.Append(nil, packet.V311, hello)); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return conn, nil
+}
+
+// request sends a SUBSCRIBE, and fails unless all of it is granted.
 func (c *mqttClient) request(p packet.Packet) error {
 	if _, err := c.conn.Write(packet.Append(nil, packet.V311, p)); err != nil {
 		return err
 	}
+	return c.awaitGrant(p)
+}
+
+// awaitGrant reads the response to a CONNECT or a SUBSCRIBE.
+func (c *mqttClient) awaitGrant(p packet.Packet) error {
 	response, err := c.reader.Read()
 	switch r := response.(type) {
 	case nil:
