@@ -64,8 +64,10 @@ type backend struct {
 	resync         chan struct{} // capacity 1: events of fences may have been missed
 
 	upgrade struct { // see upgraded
-		asking sync.Once
-		done   chan struct{}
+		asking     sync.Once
+		brokers    chan struct{}
+		all        atomic.Bool               // the last look found no broker and no lock of an earlier release
+		oldGateway atomic.Pointer[time.Time] // when a gateway of one last took a lock
 	}
 
 	mu struct {
@@ -81,7 +83,7 @@ func newBackend(g *Gateway) *backend {
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
 	b.resends.waiting = map[session.Position][]*resendBatch{}
-	b.upgrade.done = make(chan struct{})
+	b.upgrade.brokers = make(chan struct{})
 	b.queues = queues{bytesMax: int64(g.cfg.queuesBytesMax()), pins: map[*session.Message]int{}}
 	b.store.limitExpiry = g.cfg.limitExpiry
 	b.store.seen = func(name string, state *session.State, bytes int) {
@@ -165,6 +167,8 @@ func (b *backend) add(c *conn) error {
 	switch {
 	case b.mu.draining || b.g.server.Open().Err() != nil:
 		return mq.ErrClosed
+	case c.disconnects != b.g.disconnects.Load():
+		return refusal(packet.ServerUnavailable, "the users have changed during the login")
 	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
 		b.g.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, c.info.User)
 		return refusal(packet.QuotaExceeded, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
@@ -233,6 +237,10 @@ func (b *backend) fenceChanged(e zk.Event) {
 	switch e.Type {
 	case zk.EventResync:
 		wake.Up(b.resync)
+	case zk.EventCreated:
+		if isOldFence(e.Path) {
+			b.upgrade.oldGateway.Store(new(time.Now()))
+		}
 	case zk.EventDataChanged, zk.EventDeleted:
 		b.mu.Lock()
 		c := b.mu.conns[zk.BaseName(e.Path)]

@@ -30,21 +30,22 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 // conn is a client's connection. One goroutine reads and handles its packets. Another writes, and exists only while
 // there is something to write.
 type conn struct {
-	b         *backend
-	socket    net.Conn
-	nowait    nowait.Conn // the socket, or nil if it can only block
-	info      ClientInfo
-	sender    []byte // info.ID
-	limits    session.Limits
-	keepAlive time.Duration
-	bridge    bool // the client is another broker, which wants its retain flags and no echoes
-	durable   bool // the session outlasts the connection
-	ctx       context.Context
-	cancel    context.CancelCauseFunc
-	changed   chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
-	writing   sync.WaitGroup
-	staging   sync.WaitGroup // the goroutine of writeStaged
-	account   *gateway.Account
+	b           *backend
+	socket      net.Conn
+	nowait      nowait.Conn // the socket, or nil if it can only block
+	info        ClientInfo
+	sender      []byte // info.ID
+	limits      session.Limits
+	keepAlive   time.Duration
+	disconnects int64 // of the gateway, before the login was checked
+	bridge      bool  // the client is another broker, which wants its retain flags and no echoes
+	durable     bool  // the session outlasts the connection
+	ctx         context.Context
+	cancel      context.CancelCauseFunc
+	changed     chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
+	writing     sync.WaitGroup
+	staging     sync.WaitGroup // the goroutine of writeStaged
+	account     *gateway.Account
 
 	// These belong to the reading goroutine.
 	reader      packet.Reader
@@ -71,6 +72,7 @@ type conn struct {
 		packetBegan  time.Time      // zero unless a large packet is incomplete
 
 		changed  bool // acknowledgements have come since the last save
+		split    bool // the last save has left the session split
 		saved    time.Time
 		progress int64 // of the feed, at the last save
 

@@ -126,6 +126,7 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 		return nil, err
 	}
 	guest.Spoke()
+	c.disconnects = g.disconnects.Load()
 	p := first.(*packet.Connect) // the reader takes no other
 	props := &p.Properties
 	c.keepAlive = time.Duration(p.KeepAlive) * time.Second
@@ -179,8 +180,8 @@ func (c *conn) open(p *packet.Connect) error {
 	if err != nil {
 		return err
 	}
-	if err := c.account.Grant(len(c.info.ID) + len(c.info.User) + will.Size()); err != nil {
-		return overBudget(err)
+	if err := c.grantConnection(ctx, p.CleanStart, will); err != nil {
+		return err
 	}
 
 	state, present, err := c.takeSession(ctx, p.CleanStart, expiry > 0 || will != nil)
@@ -218,6 +219,18 @@ func (c *conn) open(p *packet.Connect) error {
 	return nil
 }
 
+// grantConnection counts the memory for a connection. A client that resumes a session is admitted for longer than a
+// new one.
+func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
+	bytes := len(c.info.ID) + len(c.info.User) + will.Size()
+	if !clean && c.account.Exhausted() {
+		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again in takeSession
+			return overBudget(c.account.Regrant(bytes))
+		}
+	}
+	return overBudget(c.account.Grant(bytes))
+}
+
 // openingContext bounds open by stepTimeout, or by busyTimeout if the gateway is healthy by then. When a whole fleet
 // returns at once, a refusal would only waste the work that has been done for the client.
 func (c *conn) openingContext() (context.Context, context.CancelFunc) {
@@ -239,10 +252,10 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	f := c.b.feed
 	bytes, plain := 0, false
 	for _, sub := range state.Subscriptions {
-		bytes += subscriptionBytes(sub.Filter)
+		bytes += subscriptionBytes(&sub)
 		plain = plain || !isShared(sub.Filter)
 	}
-	if err := c.account.Grant(bytes); err != nil {
+	if err := c.account.Regrant(bytes); err != nil {
 		return nil, nil, overBudget(err)
 	}
 

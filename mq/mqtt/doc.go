@@ -34,7 +34,7 @@
 //   - A publication of QoS 2 is written once, and a subscriber with QoS 2 gets it once.
 //   - The messages of one client to one topic keep their order. A repeated message of QoS 1 may follow later ones.
 //   - A will is written once. If its gateway dies, another sends it when the dead one's ZooKeeper session has expired.
-//   - A slow subscriber delays nobody and loses nothing. It goes on from the log at its own pace.
+//   - A slow subscriber goes on from the log at its own pace. Within Config.MemoryBytesMax it delays nobody.
 //   - A session that outlasts its connection gets the messages of QoS 1 and 2 that it has missed.
 //
 // # Limits

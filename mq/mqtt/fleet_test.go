@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // fetched returns how many bytes of publications the broker has sent to all readers.
@@ -177,11 +178,19 @@ func TestQoS2DoesNotSaveManySubscriptionsAgain(t *testing.T) {
 		publisher.publish("late", "next", 2)
 		c.receive("late", "next")
 
+		stored := func() string {
+			c.quiet(6 * time.Second)
+			data, _, err := store.Get(s.ctx, "/mqtt/sessions/c")
+			require.NoError(s, err)
+			return string(data)
+		}
+		require.Contains(s, stored(), `"format":2`)
+		_, err := store.Create(s.ctx, "/mqtt/fences/OFANEARLIERRELEASE", nil, zk.Ephemeral)
+		require.NoError(s, err)
+		require.Contains(s, stored(), `"format":1`)
+
 		c.disconnect()
 		s.awaitZnodes("/mqtt/progress", 0)
-		data, _, err := store.Get(s.ctx, "/mqtt/sessions/c")
-		require.NoError(s, err)
-		require.Contains(s, string(data), `"format":1`, "earlier releases read a session whose client has left")
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
@@ -33,6 +34,8 @@ type Gateway struct {
 	cancel   context.CancelFunc
 	server   *gateway.Server
 	backends *gateway.Supervisor[*backend]
+
+	disconnects atomic.Int64 // counts the calls of Disconnect
 }
 
 // Start listens, and connects to the cluster. If the cluster does not serve within 3 s, as while it is short of nodes,
@@ -103,7 +106,9 @@ func (g *Gateway) Clients() (clients []ClientInfo) {
 
 // Disconnect ends the connections to this gateway for which match returns true, as when a user's password has been
 // withdrawn. It does not wait for them. Their sessions stay, and their wills are sent if Authorize allows that.
+// Clients that are logging in at that moment must connect again.
 func (g *Gateway) Disconnect(match func(ClientInfo) bool) {
+	g.disconnects.Add(1)
 	b, _ := g.backends.Current()
 	if b == nil {
 		return

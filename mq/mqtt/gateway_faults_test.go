@@ -169,3 +169,20 @@ func TestWillIsAuthorizedAgainWhenItIsSent(t *testing.T) {
 		require.Empty(s, s.cluster.Records("mqtt.retained"))
 	})
 }
+
+func TestDisconnectReachesALoginUnderWay(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		checked := make(chan struct{})
+		g := s.start(1, mqtt.Config{Authenticate: func(context.Context, *mqtt.Login) error {
+			<-checked
+			return nil
+		}})
+		c := g.dial(packet.V5)
+		c.send(clean("c"))
+		synctest.Wait()
+
+		g.Disconnect(func(mqtt.ClientInfo) bool { return true })
+		close(checked)
+		require.Equal(s, packet.ServerUnavailable, expect[*packet.Connack](c).Code)
+	})
+}

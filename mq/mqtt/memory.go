@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
 // MemoryBytesMax has three parts, so that no use of memory can starve another. A quarter is for the queues, and a
@@ -41,7 +42,14 @@ const (
 )
 
 // subscriptionBytes estimates the memory for a subscription of a connected client.
-func subscriptionBytes(topicFilter string) int { return 640 + filter.MemoryBytes(topicFilter) }
+func subscriptionBytes(sub *session.Subscription) int {
+	const fixedBytes, mapBytes = 640, 400
+	bytes := fixedBytes + filter.MemoryBytes(sub.Filter)
+	if sub.From != nil {
+		bytes += mapBytes + sub.From.StoredSize()
+	}
+	return bytes
+}
 
 // overBudget turns the error of an account, which may be nil, into a refusal.
 func overBudget(err error) error {

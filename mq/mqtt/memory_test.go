@@ -119,6 +119,12 @@ func TestBudgetCoversTheMemoryOfSubscriptions(t *testing.T) {
 			require.Equal(s, 5000, c.subscribeMany(format, 5000, 1))
 			require.Less(s, liveHeap()-heap, g.metric("memory_bytes")-counted, format)
 		}
+		c := g.connect(clean("one by one"))
+		heap, counted := liveHeap(), g.metric("memory_bytes")
+		for i := range 1500 {
+			c.subscribe(fmt.Sprint("single/", i, "/state"), 1)
+		}
+		require.Less(s, liveHeap()-heap, g.metric("memory_bytes")-counted)
 		require.Equal(s, 4800, g.connect(durable("stored")).subscribeMany("homeassistant/sensor/entity-%d/state", 4800, 1))
 	})
 }
@@ -231,5 +237,50 @@ func TestLoweredExpiryEndsStoredSessions(t *testing.T) {
 		require.Equal(s, 1, g.metric("stored_sessions"))
 		testwait.Sleep(3 * time.Second)
 		g.connect(durable("new"))
+	})
+}
+
+func TestStalledClientsWithLittleMemoryStopNoLargeMessage(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10, InFlightMax: 1})
+		for i := range 12 {
+			g.connect(clean(fmt.Sprint(i))).subscribe("news", 1)
+		}
+		publisher, good, news := g.connect(clean("p")), g.connect(clean("good")), strings.Repeat("x", 30<<10)
+		good.subscribe("good", 1)
+		publisher.publish("news", news, 1)
+		publisher.publish("news", news, 1)
+		publisher.publish("good", news+news, 1)
+		good.receive("good", news+news)
+	})
+}
+
+func TestStoredSessionReturnsWhileNewClientsAreRefused(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		user := strings.Repeat("x", 3000) // takes more than a refused subscription leaves
+		device := g.connect(as(user, durable("device")))
+		device.subscribeMany("t/%d", 10, 1)
+		device.disconnect()
+		synctest.Wait()
+
+		greedy := g.connect(clean("greedy"))
+		greedy.subscribeMany("%d", 1000, 1)
+		greedy.subscribeMany("more%d", 100, 1) // takes what the first packet had reserved
+		require.Equal(s, packet.QuotaExceeded, g.try(as(user, durable("new"))).ack.Code)
+		require.True(s, g.connect(as(user, durable("device"))).ack.SessionPresent)
+	})
+}
+
+func TestSubscriptionsThatWouldOverflowTheZnodeAreRefused(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.cluster.CreateTopic("mqtt.messages", 64)
+		g := s.start(1, mqtt.Config{InFlightMax: 1})
+		c, publisher := g.connect(durable("c")), g.connect(clean("p"))
+		c.subscribe("t", 1)
+		publisher.publish("t", "in flight", 1)
+		publisher.publish("t", "waits, so that each subscription stores its start", 1)
+		expect[*packet.Publish](c)
+		require.InDelta(s, 3000, c.subscribeMany("homeassistant/sensor/entity-%d/state", 4800, 1), 500)
 	})
 }

@@ -14,6 +14,9 @@ const (
 	// queueBytesMax bounds the messages that wait in memory for one client, and queueBytesMin does while the queues
 	// are full.
 	queueBytesMax, queueBytesMin = 1 << 20, 16 << 10
+	// queueBytesFree is what a client may hold without counting towards full queues. The gateway never takes that back,
+	// so many stalled clients would otherwise keep the queues full for good.
+	queueBytesFree = 32 << 10
 	// stallTimeout is how long a client may hold much memory and take no message while the queues are full.
 	stallTimeout = 30 * time.Second
 
@@ -23,9 +26,10 @@ const (
 // queues counts the memory for the messages on their way to all clients. A message counts for each client that awaits
 // it, except that a large one counts once for all that have pinned it. It is safe for concurrent use.
 type queues struct {
-	bytesMax int64
-	bytes    atomic.Int64
-	starving atomic.Bool // a client may be starved
+	bytesMax  int64
+	bytes     atomic.Int64
+	freeBytes atomic.Int64 // the part of bytes that is within queueBytesFree
+	starving  atomic.Bool  // a client may be starved
 
 	mu   sync.Mutex
 	pins map[*session.Message]int
@@ -39,7 +43,10 @@ type queueCount struct {
 	stalled        time.Duration    // for which it has taken nothing while they were
 }
 
-func (q *queues) full() bool { return q.bytes.Load() > q.bytesMax }
+// used returns the bytes that count towards bytesMax.
+func (q *queues) used() int64 { return q.bytes.Load() - q.freeBytes.Load() }
+
+func (q *queues) full() bool { return q.used() > q.bytesMax }
 
 // pin replaces the message in one of a client's slots. Either message may be nil.
 func (q *queues) pin(slot **session.Message, m *session.Message) {
@@ -125,6 +132,7 @@ func (c *conn) setCountLocked(bytes int, first *session.Message) {
 	c.b.queues.pin(&c.mu.queue.first, first)
 	if bytes != c.mu.queue.bytes {
 		c.b.queues.bytes.Add(int64(bytes - c.mu.queue.bytes))
+		c.b.queues.freeBytes.Add(int64(min(bytes, queueBytesFree) - min(c.mu.queue.bytes, queueBytesFree)))
 		c.mu.queue.bytes = bytes
 	}
 }
@@ -153,7 +161,7 @@ func (c *conn) checkQueue() {
 	if q.starved {
 		c.b.queues.starving.Store(true)
 	}
-	if q.first != nil || q.writing != nil || q.bytes > 2*queueBytesMin {
+	if q.first != nil || q.writing != nil || q.bytes > queueBytesFree {
 		q.stalled += reclaimPeriod
 	}
 	if q.stalled > stallTimeout {

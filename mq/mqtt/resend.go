@@ -2,10 +2,12 @@ package mqtt
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -17,22 +19,22 @@ const resendFetchBytes = 16 << 10
 // resendSkipMax is how many records between two such messages are read, to save a seek.
 const resendSkipMax = 100
 
-// findSent returns the messages whose PUBLISH must be repeated, from the index or else from the logs.
+// findSent returns the messages whose PUBLISH must be repeated, from the index or else from the logs. It reads only
+// while the queues have space.
 func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
 	if len(sent) == 0 {
 		return nil, nil
 	}
 	found := map[session.Position]*session.Message{}
-	read, err := c.b.readSent(ctx, c.b.feed.recallSent(sent, found))
+	missing := c.b.feed.recallSent(sent, found)
 
-	bytes := 0
-	for at, m := range read {
-		found[at] = m
-		bytes += m.Size
+	for attempts := 1; len(missing) > 0 && c.b.queues.full(); attempts++ {
+		if retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
+			return nil, c.b.g.reachedMemory(c.info.User, queuesPart)
+		}
 	}
-	if bytes > 2*queueBytesMin && c.b.queues.full() {
-		return nil, c.b.g.reachedMemory(c.info.User, queuesPart)
-	}
+	read, err := c.b.readSent(ctx, missing)
+	maps.Copy(found, read)
 	return found, err
 }
 

@@ -20,8 +20,13 @@ const splitFilterBytes = 2 << 10
 func (c *conn) wantsSave(progress int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.s != nil && c.durable && !c.mu.stopped &&
-		(c.mu.changed || (c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod))
+	if c.mu.s == nil || !c.durable || c.mu.stopped {
+		return false
+	}
+
+	outdated := c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod
+	mustJoin := c.mu.split && !c.b.allReadSplitSessions()
+	return c.mu.changed || outdated || mustJoin
 }
 
 // save stores the session. If that fails, it stops the connection.
@@ -59,7 +64,8 @@ func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
 		state.Cluster = c.b.clusterID
 	}
 	worthSplitting := c.durable && s.ProgressOnly() && s.FilterBytes() >= splitFilterBytes
-	if maySplit && worthSplitting && c.b.isUpgraded() {
+	c.mu.split = maySplit && worthSplitting && c.b.allReadSplitSessions()
+	if c.mu.split {
 		c.lock.serial++
 		state.Progress, state.Serial = c.lock.fence, c.lock.serial
 		if c.lock.split {

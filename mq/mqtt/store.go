@@ -104,7 +104,7 @@ type lock struct {
 }
 
 func (s *store) newLock(name string) *lock {
-	return &lock{s: s, name: name, fence: rand.Text(), uncontested: time.Now()}
+	return &lock{s: s, name: name, fence: rand.Text() + fenceSuffix, uncontested: time.Now()}
 }
 
 // creation returns the operations that create the lock's znodes.

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"context"
 	"math"
-	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
@@ -13,6 +12,9 @@ import (
 // storedFilterBytesMax bounds the subscriptions of a stored session, which must fit a znode with the rest.
 const storedFilterBytesMax = 512 << 10
 
+// storedSubscriptionBytesMax bounds them with the offsets at which they begin, which are stored until they are passed.
+const storedSubscriptionBytesMax = 768 << 10
+
 // subscribe holds the client's messages back until it has replied, so that retained messages come before newer ones.
 func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
@@ -20,6 +22,9 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	}
 	found := c.b.feed.ends.find()
 	from, epochs := c.b.feed.start(found)
+	if c.hasPassed(from) {
+		from = nil
+	}
 	older := c.holdMessages(found)
 
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
@@ -85,17 +90,27 @@ func (c *conn) holdMessages(found session.Offsets) session.Offsets {
 	return c.place.backlog
 }
 
-// plainSubscriptions returns the client's subscriptions without the shared ones.
 func (c *conn) plainSubscriptions() []*session.Subscription {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(c.mu.s.Subscriptions(), func(sub *session.Subscription) bool { return isShared(sub.Filter) })
+	return c.mu.s.PlainSubscriptions()
+}
+
+// hasPassed reports whether the client can never be offered a record below some offsets.
+func (c *conn) hasPassed(offsets session.Offsets) bool {
+	f := c.b.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.place.reader == &f.mu.tail && c.mu.s.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
 }
 
 // grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
-func (c *conn) grantSubscription(topicFilter string) error {
+func (c *conn) grantSubscription(sub *session.Subscription) error {
 	c.mu.Lock()
-	known, count, bytes := c.mu.s.Subscription(topicFilter) != nil, c.mu.s.SubscriptionCount(), c.mu.s.FilterBytes()
+	known, count := c.mu.s.Subscription(sub.Filter) != nil, c.mu.s.SubscriptionCount()
+	bytes, startBytes := c.mu.s.FilterBytes(), c.mu.s.StartBytes()
 	c.mu.Unlock()
 	if known {
 		return nil
@@ -105,8 +120,9 @@ func (c *conn) grantSubscription(topicFilter string) error {
 		c.b.g.limits.Reached("SubscriptionsMax", c.b.cfg.SubscriptionsMax, c.info.User, "client", c.info.ID)
 		return refusal(packet.QuotaExceeded, "the session has %d subscriptions, which is SubscriptionsMax", count)
 	}
-	if c.durable || isShared(topicFilter) {
-		if bytes+session.StoredSize(topicFilter) > storedFilterBytesMax {
+	if c.durable || isShared(sub.Filter) {
+		bytes += session.StoredSize(sub.Filter)
+		if bytes > storedFilterBytesMax || bytes+startBytes+sub.From.StoredSize() > storedSubscriptionBytesMax {
 			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "remedy", "wildcards, or a clean session")
 			return refusal(packet.QuotaExceeded, "the filters of a stored session take %d bytes at most", storedFilterBytesMax)
 		}
@@ -114,12 +130,12 @@ func (c *conn) grantSubscription(topicFilter string) error {
 			return err
 		}
 	}
-	return overBudget(c.account.Grant(subscriptionBytes(topicFilter)))
+	return overBudget(c.account.Grant(subscriptionBytes(sub)))
 }
 
 // addSubscription adds a subscription to the session and the feed, or replaces one without a gap.
 func (c *conn) addSubscription(sub *session.Subscription, handling packet.RetainHandling) error {
-	if err := c.grantSubscription(sub.Filter); err != nil {
+	if err := c.grantSubscription(sub); err != nil {
 		return err
 	}
 
@@ -180,6 +196,7 @@ func (c *conn) removeSubscription(topicFilter string) bool {
 	f.mu.Lock()
 	c.mu.Lock()
 	f.unsubscribeLocked(c, topicFilter)
+	sub := c.mu.s.Subscription(topicFilter)
 	existed, s := c.mu.s.Unsubscribe(topicFilter), c.mu.shares[topicFilter]
 	delete(c.mu.shares, topicFilter)
 	c.mu.Unlock()
@@ -188,7 +205,7 @@ func (c *conn) removeSubscription(topicFilter string) bool {
 		s.detach(c)
 	}
 	if existed {
-		c.account.Release(subscriptionBytes(topicFilter))
+		c.account.Release(subscriptionBytes(sub))
 	}
 	return existed
 }

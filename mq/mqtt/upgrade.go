@@ -3,6 +3,9 @@ package mqtt
 import (
 	"context"
 	"slices"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -12,29 +15,43 @@ import (
 // keyPatternSetting is the setting of a queue that makes brokers pass over the records of other MQTT topics.
 const keyPatternSetting = "queue.key.pattern"
 
-// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The release that added
-// it also added split sessions, and gateways are upgraded with their brokers. The first call begins to ask.
+const (
+	// fenceSuffix ends the names of the fences of gateways that read split sessions.
+	fenceSuffix = "-2"
+	// oldGatewayMemory is how long a gateway of an earlier release counts as running after it has taken a lock. It
+	// leaves no other trace.
+	oldGatewayMemory = time.Hour
+)
+
+func isOldFence(name string) bool { return !strings.HasSuffix(name, fenceSuffix) }
+
+// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The first call begins
+// to ask.
 func (b *backend) upgraded() <-chan struct{} {
-	b.upgrade.asking.Do(func() {
-		b.wg.Go(func() {
-			for !b.brokersKnowKeyPattern() {
-				if retry.Sleep(b.ctx, tidyPeriod) != nil {
-					return
-				}
-			}
-			close(b.upgrade.done)
-		})
-	})
-	return b.upgrade.done
+	b.upgrade.asking.Do(func() { b.wg.Go(b.watchReleases) })
+	return b.upgrade.brokers
 }
 
-func (b *backend) isUpgraded() bool {
-	select {
-	case <-b.upgraded():
-		return true
-	default:
-		return false
+// watchReleases keeps asking, because a node of an earlier release may return.
+func (b *backend) watchReleases() {
+	announce := sync.OnceFunc(func() { close(b.upgrade.brokers) })
+	for b.ctx.Err() == nil {
+		brokersKnow := b.brokersKnowKeyPattern()
+		if brokersKnow {
+			announce()
+		}
+		fences, err := b.store.Children(b.ctx, fencesDir)
+		b.upgrade.all.Store(brokersKnow && err == nil && !slices.ContainsFunc(fences, isOldFence))
+		_ = retry.Sleep(b.ctx, tidyPeriod)
 	}
+}
+
+// allReadSplitSessions reports whether there is no sign of a gateway of an earlier release: neither a broker of one,
+// in whose process it may run, nor a lock.
+func (b *backend) allReadSplitSessions() bool {
+	b.upgraded()
+	seen := b.upgrade.oldGateway.Load()
+	return b.upgrade.all.Load() && (seen == nil || time.Since(*seen) > oldGatewayMemory)
 }
 
 // brokersKnowKeyPattern asks each broker. A failure counts as no.

@@ -129,6 +129,7 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 
 	old := s.current.Load()
 	next := &access{logins: newLogins(f.users, f.rules), removed: map[string]bool{}}
+	next.limitsIDs = next.limitsIDs || old.limitsIDs // removing the last such rule must not free all ids
 	maps.Copy(next.removed, old.removed)
 	for user := range old.users {
 		next.removed[user] = true

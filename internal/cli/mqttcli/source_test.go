@@ -63,3 +63,13 @@ func TestChangedFileAppliesWithoutARestart(t *testing.T) {
 func usersWho(holds func(user string) bool) string {
 	return strings.Join(slices.DeleteFunc([]string{"ann", "bob"}, func(user string) bool { return !holds(user) }), "")
 }
+
+func TestRemovingTheLastConnectRuleFreesNoID(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mqtt.conf")
+	require.NoError(t, os.WriteFile(path, []byte(sample+"allow ann connect lamp\n"), 0o600))
+	source, err := Load(path, slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+
+	require.NoError(t, source.apply(sample, func(func(mqtt.ClientInfo) bool) {}))
+	require.ErrorIs(t, source.authenticate(t.Context(), &mqtt.Login{ClientID: "door", User: "ann", Password: []byte("secret")}), errClientID)
+}

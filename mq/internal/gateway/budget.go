@@ -78,6 +78,14 @@ func (a *Account) Grant(bytes int) error {
 	return a.report(a.addWithin(bytes, b.bytesMax-b.bytesMax/8, b.userBytesMax-b.userBytesMax/8))
 }
 
+// Regrant is Grant for what has been granted before, such as the subscriptions of a session that returns. It may use a
+// thirty-second more of the budget and of the share, which new clients cannot take.
+func (a *Account) Regrant(bytes int) error {
+	return a.report(a.addWithin(bytes, regrantMax(a.budget.bytesMax), regrantMax(a.budget.userBytesMax)))
+}
+
+func regrantMax(whole int) int { return whole - whole/8 + whole/32 }
+
 // Reserve is Grant for something that passes, such as an incomplete packet. It may use the whole budget and share.
 func (a *Account) Reserve(bytes int) error {
 	return a.report(a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax))
@@ -89,9 +97,9 @@ func (a *Account) Await(ctx context.Context, bytes int) error {
 }
 
 // AwaitLarge is Await that leaves a sixteenth, as ReserveLarge does. It leaves less if the bytes would otherwise never
-// fit beside what Grant has granted.
+// fit beside what is granted.
 func (a *Account) AwaitLarge(ctx context.Context, bytes int) error {
-	limit := func(whole int) int { return min(whole-whole/8+max(whole/16, bytes), whole) }
+	limit := func(whole int) int { return min(regrantMax(whole)+max(whole/32, bytes), whole) }
 	return a.awaitWithin(ctx, bytes, limit(a.budget.bytesMax), limit(a.budget.userBytesMax))
 }
 

@@ -86,10 +86,12 @@ type Session struct {
 	limits      Limits
 	subs        map[string]*Subscription
 	filterBytes int
-	subsChanged bool // since the last Snapshot
+	startBytes  int             // see StartBytes
+	plain       []*Subscription // the result of PlainSubscriptions, or nil
+	subsChanged bool            // since the last Snapshot
 	usedQoS2    bool
 	overtaken   bool            // see TakeOvertaken
-	owed        []*Subscription // that await retained messages
+	owed        []*Subscription // that await retained messages; all but the first may have been removed
 	retained    []*Message      // those for owed[0], once supplied
 	queue       []Delivery      // waiting from head on
 	head        int
@@ -136,11 +138,13 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 // becomes part of the state.
 func (s *Session) Snapshot(state *State, offered Offsets) {
 	s.SnapshotProgress(state, offered)
+	s.startBytes = 0
 	for _, sub := range s.Subscriptions() {
 		stored := *sub
 		if state.Next.Reaches(sub.From) {
 			stored.From = nil
 		}
+		s.startBytes += stored.From.StoredSize()
 		state.Subscriptions = append(state.Subscriptions, stored)
 	}
 	s.subsChanged = false

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 )
 
 // The versions of a State's encoding. A new field that older releases may drop needs no new format.
@@ -44,6 +45,18 @@ func (o Offsets) Reaches(other Offsets) bool {
 		}
 	}
 	return true
+}
+
+// StoredSize returns about how much the offsets add to an encoded State.
+func (o Offsets) StoredSize() (bytes int) {
+	var digits [20]byte
+	for log, list := range o {
+		bytes += len(`,"from":{"":[]}`) + len(log)
+		for _, offset := range list {
+			bytes += 1 + len(strconv.AppendInt(digits[:0], offset, 10))
+		}
+	}
+	return bytes
 }
 
 // Clone returns a copy that shares no memory with o.

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 )
 
 // Subscriptions returns the subscriptions, sorted by filter.
@@ -20,6 +22,20 @@ func (s *Session) SubscriptionCount() int { return len(s.subs) }
 
 // FilterBytes returns the sum of the subscriptions' StoredSize.
 func (s *Session) FilterBytes() int { return s.filterBytes }
+
+// StartBytes bounds the sum of the StoredSize of the subscriptions' From in the next Snapshot.
+func (s *Session) StartBytes() int { return s.startBytes }
+
+// PlainSubscriptions returns the subscriptions without the shared ones. The caller must not change the slice.
+func (s *Session) PlainSubscriptions() []*Subscription {
+	if s.plain == nil {
+		s.plain = slices.DeleteFunc(s.Subscriptions(), func(sub *Subscription) bool {
+			group, _ := filter.SplitShared(sub.Filter)
+			return group != ""
+		})
+	}
+	return s.plain
+}
 
 // ProgressOnly reports whether the session has used QoS 2, and its subscriptions are as in the last Snapshot.
 func (s *Session) ProgressOnly() bool { return s.usedQoS2 && !s.subsChanged && len(s.owed) == 0 }
@@ -37,7 +53,8 @@ func (s *Session) Subscribe(sub *Subscription) {
 		s.subs = map[string]*Subscription{}
 	}
 	s.subs[sub.Filter] = sub
-	s.subsChanged = true
+	s.subsChanged, s.plain = true, nil
+	s.startBytes += sub.From.StoredSize()
 	s.filterBytes += StoredSize(sub.Filter)
 	if sub.Owed != (Span{}) {
 		s.owed = append(s.owed, sub)
@@ -46,20 +63,27 @@ func (s *Session) Subscribe(sub *Subscription) {
 
 // Unsubscribe removes a subscription, and reports whether there was one. Messages that already wait are still sent.
 func (s *Session) Unsubscribe(filter string) bool {
-	sub := s.subs[filter]
-	if sub == nil {
+	if s.subs[filter] == nil {
 		return false
 	}
 	delete(s.subs, filter)
-	s.subsChanged = true
+	s.subsChanged, s.plain = true, nil
 	s.filterBytes -= StoredSize(filter)
-	if i := slices.Index(s.owed, sub); i >= 0 {
-		s.owed = slices.Delete(s.owed, i, i+1)
-		if i == 0 {
-			s.retained = nil
-		}
-	}
+	s.pruneOwed()
 	return true
+}
+
+// pruneOwed drops removed subscriptions from the front of owed. It drops the others only when they are many, since a
+// search for each would make one large packet quadratic.
+func (s *Session) pruneOwed() {
+	removed := func(sub *Subscription) bool { return s.subs[sub.Filter] != sub }
+	for len(s.owed) > 0 && removed(s.owed[0]) {
+		s.owed[0], s.retained = nil, nil
+		s.owed = s.owed[1:]
+	}
+	if len(s.owed) > 2*len(s.subs) {
+		s.owed = slices.DeleteFunc(s.owed, removed)
+	}
 }
 
 // Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
@@ -105,6 +129,7 @@ func (s *Session) closeOwed() {
 		s.owed[0] = nil
 		s.owed = s.owed[1:]
 		s.subsChanged = true
+		s.pruneOwed()
 	}
 }
 
