@@ -61,43 +61,58 @@ func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op
 	return nil
 }
 
-// RetryNow makes messages that wait for a retry ready at once, and returns how many were still waiting. It takes the
-// Refs that Retrying has yielded; without any it retries all. The delivery counts like any other. After a failure of a
-// broker the number may be inexact.
+// RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still
+// waiting. The delivery counts like any other. After a failure of a broker the number may be inexact. With
+// DurableLocks it spares a message that an earlier leader may have locked.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {
-	n, err := q.retryNow(ctx, refs)
-	return int(n), q.failed("retry messages of", err)
+	if _, err := parseAttemptRefs(refs); err != nil {
+		return 0, q.failed("retry messages of", err)
+	}
+
+	total := 0
+	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
+		chosen, _ := parseAttemptRefs(some)
+		n, err := q.retryChosen(ctx, chosen)
+		total += n
+		if err != nil {
+			return total, q.failed("retry messages of", err)
+		}
+	}
+	return total, nil
 }
 
-func (q *Queue) retryNow(ctx context.Context, refs []string) (total int64, _ error) {
-	const what = "retrying messages now"
-	var requests []queueadmin.ByPartition[[]int64]
-	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
-		chosen, err := parseAttemptRefs(some)
-		if err != nil {
-			return 0, err
-		}
-		requests = append(requests, chosen)
-	}
-	if len(refs) == 0 {
-		requests = append(requests, nil) // all messages
-	}
+// RetryAllNow is RetryNow for all messages that wait for a retry.
+func (q *Queue) RetryAllNow(ctx context.Context) (int, error) {
+	n, err := q.retryChosen(ctx, nil)
+	return n, q.failed("retry messages of", err)
+}
 
+// retryChosen retries some messages, or all if chosen is nil. While a partition has no leader it repeats the request,
+// but not for the partitions that are done: their messages may have failed again, and would use up their deliveries.
+func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[]int64]) (retried int, _ error) {
+	const what = "retrying messages now"
 	queue, _, err := q.lookUp(ctx, what)
 	if err != nil {
 		return 0, err
 	}
-	for _, chosen := range requests {
-		queue.Chosen = chosen
-		_, n, err := q.everywhere(ctx, what, queueadmin.RetryNow, queue)
-		total += n
+
+	queue.Chosen, queue.From = chosen, queueadmin.ByPartition[int64]{}
+	err = q.c.manage(ctx, what, false, func(ctx context.Context, cluster *queueadmin.Cluster) error {
+		results, err := cluster.Do(ctx, queueadmin.RetryNow, queue)
 		if err != nil {
-			return total, err
+			return manageError(what, err)
 		}
-	}
-	return total, nil
+		for _, part := range results[queue.Name].Parts {
+			retried += int(part.Changed)
+			if !part.Unfinished {
+				queue.From.Set(part.Topic, part.Index, -1)
+			}
+		}
+		return manageError(what, results[queue.Name].Error)
+	})
+	return retried, err
 }
 
 // parseAttemptRefs returns the offsets that some Refs of Retrying name.

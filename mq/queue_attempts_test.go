@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func (t *queueTest) infoOf(q *Queue) QueueInfo {
 
 func requireAttemptsFail(t *queueTest, q *Queue, want error) {
 	t.Helper()
-	_, err := q.RetryNow(t.ctx)
+	_, err := q.RetryAllNow(t.ctx)
 	require.ErrorIs(t, err, want)
 	for _, list := range []iter.Seq2[*ListedMessage, error]{q.Running(t.ctx), q.Retrying(t.ctx)} {
 		var last error
@@ -51,7 +52,7 @@ func TestRetryNow(t *testing.T) {
 	withQueues(t, 3, func(t *queueTest) {
 		cfg := QueueConfig{Priorities: 2, RetryBackoff: time.Hour}
 		q := t.queue(cfg)
-		t.changed(0)(q.RetryNow(t.ctx))
+		t.changed(0)(q.RetryAllNow(t.ctx))
 		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("low"), ID: "7"}, &Message{Value: []byte("high"), Priority: 1}))
 		release := make(chan struct{})
 		receiver := t.start(cfg, func(m *Message) error {
@@ -74,6 +75,7 @@ func TestRetryNow(t *testing.T) {
 			_, err := q.RetryNow(t.ctx, low.Ref, ref)
 			require.ErrorIs(t, err, ErrInvalidRequest, ref)
 		}
+		t.changed(0)(q.RetryNow(t.ctx))
 		t.changed(0)(q.RetryNow(t.ctx, "other:0-0", "orders:9-0", "orders:0-9"))
 		t.changed(1)(q.RetryNow(t.ctx, high.Ref, high.Ref))
 		t.elapse(10 * time.Second) // the lock is renewed meanwhile
@@ -91,9 +93,33 @@ func TestRetryNow(t *testing.T) {
 		receiver.stop()
 		t.restartAll()
 		require.Len(t, t.listed(q.Retrying(t.ctx)), 2)
-		t.changed(2)(q.RetryNow(t.ctx))
+		t.changed(2)(q.RetryAllNow(t.ctx))
 		t.restartAll()
 		require.ElementsMatch(t, []string{"low/2", "high/3"}, t.receive(q, 5*time.Second, nil))
+	})
+}
+
+func TestRetryNowRetriesOnceWhileAPartitionHasNoLeader(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}, {2}}}))
+		producer, err := t.c.NewProducer(ProducerConfig{Partitioner: ManualPartitioner})
+		require.NoError(t, err)
+		require.NoError(t, producer.SendSync(t.ctx, &Record{Topic: "orders"}))
+		var deliveries atomic.Int32
+		cfg := QueueConfig{RetryBackoff: time.Hour}
+		defer t.start(cfg, func(*Message) error {
+			deliveries.Add(1)
+			return errors.New("down")
+		}).stop()
+		require.NoError(t, t.cluster.Stop(t.ctx, 2))
+		t.elapse(10 * time.Second)
+
+		ctx, cancel := context.WithTimeout(t.ctx, 10*time.Second)
+		defer cancel()
+		n, err := t.queue(cfg).RetryAllNow(ctx)
+		require.Error(t, err)
+		require.Equal(t, 1, n)
+		require.EqualValues(t, 2, deliveries.Load())
 	})
 }
 
@@ -116,6 +142,10 @@ func TestDroppedMessagesAreCounted(t *testing.T) {
 		t.receive(q, 2*time.Second, nil)
 		require.EqualValues(t, 6, t.infoOf(q).Dropped)
 		require.Zero(t, t.infoOf(keeps).Dropped)
+
+		_, err = q.Purge(t.ctx)
+		require.NoError(t, err)
+		require.Zero(t, t.infoOf(q).Dropped)
 	})
 }
 
@@ -144,7 +174,7 @@ func TestLimitOfUnfinishedMessagesIsLogged(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.Take(), line))
 		require.Len(t, t.listed(q.Retrying(ctx)), share.PendingMax)
 		receiver.stop()
-		t.changed(share.PendingMax)(q.RetryNow(ctx))
+		t.changed(share.PendingMax)(q.RetryAllNow(ctx))
 		require.Equal(t, "ready=20005", t.counts(q))
 	})
 }

@@ -51,7 +51,7 @@ type QueueInfo struct {
 	Dying int64
 	// Dead counts the queue's dead letters that were neither redriven nor dropped.
 	Dead int64
-	// Dropped counts the messages that the queue has lost since it began or its offsets were reset: those that it gave
+	// Dropped counts the messages that the queue has lost since its last Purge or reset of offsets: those that it gave
 	// up without a topic for dead letters, and the offsets that retention removed before it had finished them.
 	Dropped int64
 	// OldestLock is for how long the longest running delivery has lasted. It shows a handler that hangs.

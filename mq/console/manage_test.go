@@ -61,12 +61,13 @@ func TestWhatIsWrongWithJobs(t *testing.T) {
 			}
 			return map[string]error{"fail": fmt.Errorf("try %d", m.Deliveries), "reject": mq.Reject(nil)}[string(m.Value)]
 		})
-		list.until("detail", `'alerts':\['1 dropped','handler busy for 1\d s'\]`)
+		list.until("detail", `'alerts':\['1 dropped','handler busy for 3\d s'\]`)
 		page := b.watch("queue&name=q")
 		page.until("detail", `'handled':1,'failed':2.*'running':.*'hang'.*'retrying':.*'t:0-0'.*'try 1'`)
 		b.call("queue", `{"queue":"q","action":"retry","refs":["0-0"]}`, http.StatusBadRequest)
 		require.JSONEq(b, `{"count":1}`, b.call("queue", `{"queue":"q","action":"retry","refs":["t:0-0"]}`, http.StatusOK))
 		page.until("detail", `'try 2'`)
+		require.JSONEq(b, `{"count":1}`, b.call("queue", `{"queue":"q","action":"retryAll"}`, http.StatusOK))
 
 		groups := b.watch("groups")
 		require.NoError(b, q.Pause(b.Context()))

@@ -22,6 +22,8 @@ const (
 	listedMax, listedBytesMax = 200, 256
 	// listingWait is how long that page waits for a list.
 	listingWait = time.Second
+	// busyAfter is how long a delivery lasts before its queue is marked. It is the default duration of a lock.
+	busyAfter = 30 * time.Second
 )
 
 // queueRow is a queue with its counts.
@@ -84,7 +86,7 @@ func alertsOf(info *queueadmin.Info) (alerts []string) {
 	if info.Receivers == 0 && info.Ready+info.Retrying+info.Blocked > 0 {
 		alerts = append(alerts, "no receiver")
 	}
-	if held := time.Duration(info.LockMillis) * time.Millisecond; held >= patience {
+	if held := time.Duration(info.LockMillis) * time.Millisecond; held >= busyAfter {
 		alerts = append(alerts, "handler busy for "+rounded(held))
 	}
 	if info.AtLimit {
@@ -259,6 +261,8 @@ func act(ctx context.Context, q *mq.Queue, action string, refs []string) (out qu
 		out.Kept, err = q.Delete(ctx)
 	case "retry":
 		n, err = q.RetryNow(ctx, refs...)
+	case "retryAll":
+		n, err = q.RetryAllNow(ctx)
 	case "cancel":
 		n, err = q.CancelDelayed(ctx, refs...)
 	case "redrive":

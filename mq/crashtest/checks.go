@@ -11,6 +11,9 @@ import (
 // checkPeriod is how often a check looks for outputs that are still missing.
 const checkPeriod = 10 * time.Second
 
+// copiesMax is how many inputs may have the same id on average. Beyond it, a lost input would hardly ever show.
+const copiesMax = 4
+
 // Flow says which output belongs to which input. Checks read committed records only.
 type Flow struct {
 	// From is the topic of the inputs, and To that of the outputs.
@@ -70,6 +73,7 @@ func (r *Round) awaitOutputs(flow Flow) *comparison {
 type index struct {
 	ids     []string // each once, by partition and offset
 	records map[string][]*mq.Record
+	size    int // the number of records
 }
 
 func indexByID(records []*mq.Record, idOf func(*mq.Record) string) index {
@@ -87,6 +91,7 @@ func indexByID(records []*mq.Record, idOf func(*mq.Record) string) index {
 			x.ids = append(x.ids, id)
 		}
 		x.records[id] = append(x.records[id], record)
+		x.size++
 	}
 	return x
 }
@@ -123,6 +128,10 @@ func (c *comparison) missing() error {
 	if len(c.inputs.ids) == 0 {
 		return fmt.Errorf("%s has no record with an id, so there is nothing to check", c.From)
 	}
+	if c.inputs.size > copiesMax*len(c.inputs.ids) {
+		return fmt.Errorf("the %d records of %s have only %d ids, which would hide a loss: give each input its own", c.inputs.size, c.From, len(c.inputs.ids))
+	}
+
 	id, count := c.inputs.find(func(id string) bool { return c.outputs.records[id] == nil })
 	if count == 0 {
 		return nil

@@ -66,15 +66,19 @@ func (f *fault) run() {
 	f.request = holdNext(f.cluster, f.service, kind.aim, f.skip)
 	if f.request == nil {
 		f.story.add("no hit: a fault has waited %v for a %s of %s", recoveryTime, kind.aim.name, f.service.name)
+		f.victim = f.awaitBusyProcess()
+		f.crashOne()
 		return
 	}
 	f.victim = f.request.sender
 	kind.apply(f)
 }
 
-// awaitBusyProcess waits until the service works and has just got inputs, and picks a process.
+// awaitBusyProcess waits until the service works and has just got inputs, and picks a process. It prefers one that
+// has worked, since another may have no partition with inputs.
 func (f *fault) awaitBusyProcess() *Process {
-	if request := holdNext(f.cluster, f.service, work, 0); request != nil {
+	request := holdNext(f.cluster, f.service, work, 0)
+	if request != nil {
 		request.pass()
 	}
 	select {
@@ -83,6 +87,9 @@ func (f *fault) awaitBusyProcess() *Process {
 	}
 	time.Sleep(f.offset)
 
+	if request != nil && !request.sender.killed.Load() {
+		return request.sender
+	}
 	candidates := f.service.living()
 	if len(candidates) == 0 { // all wait for their restart
 		candidates = f.service.processes()

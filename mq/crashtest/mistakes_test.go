@@ -18,8 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/crashtest"
 )
 
-// mistake is planted in a correct service. None shows without a fault. internal/interop/testkit has those of services
-// on franz-go and kafka-go.
+// mistake is planted in a correct service. internal/interop/testkit has those of services on franz-go and kafka-go.
 type mistake string
 
 const (

@@ -67,7 +67,11 @@ func (p *Process) Alive() bool {
 	if !p.killed.Load() {
 		p.crashPoint.pass(p)
 	}
-	return !p.killed.Load()
+	if p.killed.Load() {
+		<-p.dead // or the caller could still report its failure to a broker
+		return false
+	}
+	return true
 }
 
 // kill ends the process as kill -9 does. The network goes before the context. Otherwise the service would commit and

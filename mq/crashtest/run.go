@@ -25,6 +25,8 @@ type Config struct {
 	Seeds int
 	// Faults is how many faults each call of Disturb makes. 0: 6.
 	Faults int
+	// Timeout bounds the virtual time of a round, so that one which hangs fails. 0: an hour, and five minutes a fault.
+	Timeout time.Duration
 	// Cluster configures each round's cluster as for mqtest.Start, except that it has one ZooKeeper server and no log
 	// by default. It must name nothing that rounds would share: no network, ensemble, directory or backup.
 	Cluster mq.ClusterConfig
@@ -37,6 +39,8 @@ func (c *Config) check() error {
 		return fmt.Errorf("Config.Seeds is %d, want 0 or more", c.Seeds)
 	case c.Faults < 0:
 		return fmt.Errorf("Config.Faults is %d, want 0 or more", c.Faults)
+	case c.Timeout < 0:
+		return fmt.Errorf("Config.Timeout is %v, want 0 or more", c.Timeout)
 	case sharesNetwork, c.Cluster.Ensemble != nil, len(c.Cluster.Zookeeper.Servers) > 0:
 		return errors.New("Config.Cluster has a Network, an Ensemble or Zookeeper.Servers, but each round needs its own")
 	case c.Cluster.DataDir != "", c.Cluster.Broker.DataDir != "", c.Cluster.Backup != nil:
@@ -94,9 +98,16 @@ func runRound(t *testing.T, cfg Config, seed uint64, round func(*testing.T, *Rou
 	cluster.Patience = patience
 
 	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, faults: cmp.Or(cfg.Faults, 6)}
-	defer r.stopServices()
-	round(t, r)
-	if r.disturbances == 0 {
-		t.Error("crashtest: the round has not called Disturb, so no fault was tried")
+	running := startTask(func() {
+		defer r.stopServices()
+		round(t, r)
+		if r.disturbances == 0 {
+			t.Error("crashtest: the round has not called Disturb, so no fault was tried")
+		}
+	})
+
+	timeout := cmp.Or(cfg.Timeout, time.Hour+time.Duration(r.faults)*5*time.Minute)
+	if !running.wait(timeout) {
+		t.Errorf("crashtest: the round has not ended within Config.Timeout, %v of virtual time:\n%s", timeout, running.stack())
 	}
 }

@@ -44,6 +44,7 @@ func TestMisuseIsNamed(t *testing.T) {
 		"panic":         {func(r *crashtest.Round) { disturb(r, burst) }, `(?s)billing-\d panics: out of tea.*crashtest_test.burst`},
 		"deaf service":  {func(r *crashtest.Round) { disturb(r, hang) }, `(?s)billing-\d has not returned 20s after its context ended.*crashtest_test.hang`},
 		"one topic":     {func(r *crashtest.Round) { r.CheckAtLeastOnce(crashtest.Flow{From: "a", To: "a"}) }, "needs two topics"},
+		"hanging round": {func(*crashtest.Round) { select {} }, `(?s)not ended within Config.Timeout.*run_test.go.*to run it again`},
 		"hanging load": {func(r *crashtest.Round) {
 			r.Service("billing", 1, billing)
 			r.Disturb(func(int) { select {} })
@@ -76,6 +77,7 @@ func TestChecks(t *testing.T) {
 		{atLeastOnce, "a1 b1' a2", "a1", `2 of 3 inputs are missing in out; the first is "b1" (in-2 offset 0, sent at `},
 		{atLeastOnce, "a1", "b1", `ids like "b1", so check Flow.ID`},
 		{atLeastOnce, "-", "a1", "nothing to check"},
+		{atLeastOnce, "a1 a1 a1 a1 a1", "a1", "would hide a loss"},
 		{exactlyOnce, "a1 a1 a2", "a2 a1 - -", passes},
 		{exactlyOnce, "a1 a2", "a1", "are missing"},
 		{exactlyOnce, "a1 a2", "a1 a2 a2'", `1 of 2 inputs are doubled in out; the first is "a2"`},

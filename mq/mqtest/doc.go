@@ -34,5 +34,5 @@
 // down, so that time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
 //
 // A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
-// about 10 s of real time, and after 45 s more the test binary ends.
+// about 10 s of real time, and after 45 s more the test binary ends, once no other test runs.
 package mqtest

@@ -89,7 +89,11 @@ func (c *call) cancel(q *mq.Queue) error {
 }
 
 func (c *call) retry(q *mq.Queue) error {
-	n, err := q.RetryNow(c.ctx, c.words...) // with -all there are none
+	if c.all {
+		n, err := q.RetryAllNow(c.ctx)
+		return c.counted("retried", int64(n), err)
+	}
+	n, err := q.RetryNow(c.ctx, c.words...)
 	return c.changedChosen("retried", n, err)
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/crashtest"
 )
 
-// mistake is planted in a correct service. None shows without a fault.
+// mistake is planted in a correct service.
 type mistake string
 
 const (

@@ -19,9 +19,11 @@ import (
 const (
 	lookPeriod = 3 * time.Second
 	// A bubble in which nothing runs is reported after blockedLooks looks without a change. After fatalLooks the test
-	// binary ends, since go test may show no output before that.
+	// binary ends, since go test may show no output before that. It goes on while another test runs, which may hold
+	// what the bubble waits for.
 	blockedLooks, fatalLooks = 1, 15
-	// A bubble in which a goroutine runs may just have much to do. It is reported later, and never ended.
+	// A bubble in which a goroutine runs may just have much to do. It is reported later, and ended only if that
+	// goroutine is a service of package crashtest.
 	busyLooks = 10
 	// culpritsShownMax bounds the stacks in a report.
 	culpritsShownMax = 3
@@ -92,18 +94,34 @@ func (w *watchdog) look(out io.Writer) (hopeless string) {
 
 	for id, b := range w.watched {
 		b.compare(members[id])
-		culprits := slices.DeleteFunc(members[id], isDurablyBlocked)
+		culprits := slices.DeleteFunc(slices.Clone(members[id]), isDurablyBlocked)
 		busy := slices.ContainsFunc(culprits, isBusy)
 		switch {
 		case len(culprits) == 0 && b.unchanged > 0: // the bubble has ended
 			delete(w.watched, id)
 		case busy && b.unchanged == busyLooks, !busy && b.unchanged == blockedLooks:
 			report(out, b.test, culprits)
-		case !busy && b.unchanged >= fatalLooks:
+		case b.unchanged >= fatalLooks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
 			hopeless = b.test
+			delete(members, id)
+		}
+	}
+
+	for _, others := range members {
+		if slices.ContainsFunc(others, isRunningTest) {
+			return ""
 		}
 	}
 	return hopeless
+}
+
+func isCrashTestService(g stacks.Goroutine) bool {
+	return strings.Contains(g.Frames, "/crashtest.(*service).")
+}
+
+// isRunningTest reports whether a goroutine is that of a test which waits neither for its turn nor for a subtest.
+func isRunningTest(g stacks.Goroutine) bool {
+	return strings.Contains(g.Frames, "\ntesting.tRunner(") && !strings.HasPrefix(waiter(g), "testing.")
 }
 
 // compare notes whether the same goroutines are blocked at the same places as at the last look.

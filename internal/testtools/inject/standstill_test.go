@@ -58,6 +58,24 @@ func TestBubbleThatWaitsForAnOuterChannel(t *testing.T) {
 	require.Equal(t, t.Name(), hopeless)
 }
 
+func TestBubbleMayWaitForAnotherTest(t *testing.T) {
+	var mu sync.Mutex
+	var other sync.WaitGroup
+	locked, release := make(chan struct{}), make(chan struct{})
+	other.Go(func() {
+		t.Run("slow", func(*testing.T) {
+			mu.Lock()
+			defer mu.Unlock()
+			close(locked)
+			<-release
+		})
+	})
+	<-locked
+	_, hopeless := watchStuck(t, mu.Lock, func() { close(release) }, "waits for a mutex")
+	other.Wait()
+	require.Empty(t, hopeless)
+}
+
 func TestBusyBubbleIsReportedButNotEnded(t *testing.T) {
 	var released atomic.Bool
 	spin := func() {

@@ -68,7 +68,7 @@ const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No mess
   [{ title: 'Next try', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
   (button, refs) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
-    return [button('Retry chosen now', 'retry', success, null, refs), button('Retry all now', 'retry', success)];
+    return [button('Retry chosen now', 'retry', success, null, refs), button('Retry all now', 'retryAll', success)];
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
@@ -108,7 +108,7 @@ function tiles(q) {
 function advice({ dropped, deadLetters, atLimit }) {
   const cure = deadLetters ? '' : ' Give the queue a topic for dead letters to keep what it gives up.';
   return [
-    dropped > 0 && notice(`The queue has lost ${plural(dropped, 'message')}: given up without a dead letter, or removed by retention.${cure}`, 'bad'),
+    dropped > 0 && notice(`The queue has lost ${plural(dropped, 'message')}: given up without a dead letter, or removed by retention.${cure} A purge resets this count.`, 'bad'),
     atLimit && notice('A partition has reached its limit of unfinished messages. Newer ones wait until some are finished.', 'bad'),
   ];
 }

@@ -88,7 +88,7 @@ type Queue struct {
 	// Cancel has delay.Entry.First of messages, by partition.
 	Cancel map[int32][]int64 `json:"cancel,omitempty"`
 	Unused []string          `json:"unused,omitempty"`
-	// From is like Cursor, for ListRunning and ListRetrying.
+	// From is like Cursor, for ListRunning and ListRetrying. RetryNow skips the partitions with a negative one.
 	From ByPartition[int64] `json:"from,omitempty"`
 	// Chosen has the offsets for RetryNow. Empty: all.
 	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`

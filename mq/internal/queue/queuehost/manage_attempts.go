@@ -79,6 +79,11 @@ func listedAttempt(place queueadmin.Place, a share.Attempt, r *share.Record) que
 
 // retryNow ends the waits of the chosen messages. It starts the queue's partition only if some message waits there.
 func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
+	if t.q.From[t.topic][t.Index] < 0 {
+		t.part.Unfinished = false
+		return
+	}
+
 	waits := false
 	if !t.inspect(ctx, func(core *share.Partition, _ int64) { waits = len(core.Retrying(0, 1)) > 0 }) {
 		return

@@ -12,7 +12,7 @@ const lastErrorBytesMax = 256
 // outcomes is what a Partition remembers of past deliveries, for administrators.
 type outcomes struct {
 	dropped         int64 // see State.Dropped
-	handled, failed int64 // verdicts since NewPartition
+	handled, failed int64 // deliveries since NewPartition
 	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
 	lastErrors map[int64]unique.Handle[string]
 }
@@ -23,15 +23,16 @@ func (o *outcomes) note(offset int64, verdict int8, remark *Remark) {
 		o.handled++
 		return
 	}
-	if verdict == Gap || remark.Untouched {
-		return
+	if verdict != Gap && !remark.Untouched {
+		o.noteFailure(offset, remark.Reason)
 	}
+}
 
+func (o *outcomes) noteFailure(offset int64, text string) {
 	o.failed++
 	if o.lastErrors == nil {
 		o.lastErrors = map[int64]unique.Handle[string]{}
 	}
-	text := remark.Reason
 	if len(text) > lastErrorBytesMax {
 		text = strings.ToValidUTF8(text[:lastErrorBytesMax], "") + "…"
 	}
@@ -52,7 +53,7 @@ type Attempt struct {
 	At int64
 	// Deliveries counts those that have begun.
 	Deliveries int
-	// LastError is "" unless a member has told it to this Partition.
+	// LastError is "" unless a delivery by this Partition has failed.
 	LastError string
 }
 
@@ -79,7 +80,10 @@ func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 // RetryNow ends the waits of the chosen records. It returns their number, and the change that saves this.
 func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
 	for i := range p.entries {
-		if e := &p.entries[i]; e.phase == waiting && chosen(e.offset) {
+		e := &p.entries[i]
+		// An earlier leader's durable lock was saved as a wait, and its member may still be at work.
+		mayBeLocked := p.set.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.set.LockDuration
+		if e.phase == waiting && !mayBeLocked && chosen(e.offset) {
 			e.due = 0
 			p.held = append(p.held, e.offset)
 			p.place(now, e)

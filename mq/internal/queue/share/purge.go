@@ -11,7 +11,7 @@ type Tally struct {
 	First, Next int64
 	// LockMillis is the age of the oldest lock.
 	LockMillis int64
-	// Handled and Failed count the verdicts since NewPartition. Dropped is State.Dropped.
+	// Handled and Failed count the deliveries since NewPartition. Dropped is State.Dropped.
 	Handled, Failed, Dropped int64
 	AtLimit                  bool
 }
@@ -55,6 +55,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 // had not read. To save the purge, the caller calls Confirm and waits for that change, twice: a record whose release is
 // being saved is finished only after that.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
+	p.outcomes.dropped = 0
 	purged = p.trimBacklogs(p.next)
 	for i := range p.entries {
 		e := &p.entries[i]

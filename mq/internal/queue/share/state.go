@@ -57,7 +57,8 @@ type State struct {
 	Window, SuspectsEnd int64
 	// Backlogged is about how many records Run.More stands for.
 	Backlogged int64
-	// Dropped counts the records that were given up without a dead letter, or left the log unfinished.
+	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge
+	// resets it.
 	Dropped int64
 }
 

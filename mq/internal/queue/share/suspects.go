@@ -173,6 +173,7 @@ func (p *Partition) ifCutShort(e *entry) (count int16, suspect bool) {
 
 // cutShort ends a delivery whose receiver has vanished, or whose lock has run out.
 func (p *Partition) cutShort(e *entry) {
+	p.outcomes.noteFailure(e.offset, "the receiver ended or lost its lock")
 	e.count, e.suspect = p.ifCutShort(e)
 	p.locks--
 	p.decide(e, Open, 0)

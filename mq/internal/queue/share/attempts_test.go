@@ -1,0 +1,17 @@
+package share
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestRetryNowSparesTheDurableLockOfAnEarlierLeader(t *testing.T) {
+	set := &Settings{}
+	set.DurableLocks, set.LockDuration, set.DeliveriesMax, set.LocksMax = true, 1000, 5, 10
+	p := NewPartition(0, "g", set, State{Next: 2, Recall: 2, Runs: []Run{{Count: 1, Due: 900}, {First: 1, Last: 1, Count: 1, Due: 5000}}})
+
+	retried, _ := p.RetryNow(0, func(int64) bool { return true })
+	require.EqualValues(t, 1, retried)
+	require.Equal(t, []Attempt{{At: 900, Deliveries: 1}}, p.Retrying(0, 10))
+}
