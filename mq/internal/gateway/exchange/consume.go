@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -189,7 +190,7 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 	}
 	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
-	q.counted = 0
+	q.counted, q.consumerStarted = 0, time.Now()
 	ok(k.tag)
 	k.s.dispatchLocked()
 	return nil
@@ -348,7 +349,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	}
 	err := b.touch(ctx, q)
 	if err == nil && !q.exclusive() {
-		err = q.awaitOthers(ctx, sourceKey{c.user, true})
+		err = cmp.Or(q.awaitNewConsumer(ctx), q.awaitOthers(ctx, sourceKey{c.user, true}))
 	} else if err == nil && debt > 0 {
 		err = retry.Sleep(ctx, debt)
 	}
@@ -366,6 +367,34 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 		}
 	}
 	return q.takeDespiteLocks(ctx, c.user)
+}
+
+// receiverStartTime is how long a Get gives way to a new consumer, whose receiver must first join its share group.
+const receiverStartTime = time.Second
+
+// awaitNewConsumer waits while a consumer that has just started takes messages, and the queue has some. In RabbitMQ it
+// would have got those at once, and before any later Get.
+func (q *queue) awaitNewConsumer(ctx context.Context) error {
+	q.b.mu.Lock()
+	deadline := q.consumerStarted.Add(receiverStartTime)
+	q.b.mu.Unlock()
+
+	for attempts := 1; time.Until(deadline) > 0; attempts++ {
+		q.b.mu.Lock()
+		wanted := slices.ContainsFunc(slices.Collect(maps.Values(q.sources)), (*source).wantedLocked)
+		q.b.mu.Unlock()
+		if !wanted {
+			return nil
+		}
+
+		if ready, err := q.count(ctx, false); ready == 0 {
+			return err
+		}
+		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // replyTo is the name of the pseudo-queue of direct replies. A channel that consumes it gets an exclusive queue without

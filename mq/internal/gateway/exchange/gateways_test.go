@@ -521,5 +521,8 @@ func TestLaterFeaturesAwaitTheLastGateway(t *testing.T) {
 			require.Equal(s, 11, c.status(queue).Messages)
 			require.Equal(s, strings.Fields(want), c.drain(queue))
 		}
+		infos, err := s.kafka.Queues(s.ctx, "amqp.after")
+		require.NoError(s, err)
+		require.Equal(s, 11, infos[0].Priorities)
 	})
 }

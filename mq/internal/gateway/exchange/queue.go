@@ -36,10 +36,11 @@ type queue struct {
 	counted   int
 	countedAt time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
-	used          time.Time
-	limiter       limiter
-	outlet        outlet
-	nextLockCheck time.Time // see watchLocksLocked
+	used            time.Time
+	limiter         limiter
+	outlet          outlet
+	nextLockCheck   time.Time // see watchLocksLocked
+	consumerStarted time.Time // of the latest one in this gateway
 	// expiries are the times at which messages that this gateway has stored expire, in order.
 	expiries       []time.Time
 	expiry         *time.Timer

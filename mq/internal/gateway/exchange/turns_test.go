@@ -112,3 +112,16 @@ func TestRunOfGetsCountsRarely(t *testing.T) {
 		get(117)
 	})
 }
+
+func TestGetDoesNotOvertakeANewConsumer(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q")
+		require.Nil(s, c.get("q", true)) // its receiver has started
+		c.send("q", "a", "b")
+		c.Qos(1, false)
+		c.consume("q")
+		require.Equal(s, []string{"b"}, c.drain("q"))
+		c.expect("a")
+	})
+}

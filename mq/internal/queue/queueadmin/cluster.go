@@ -171,10 +171,10 @@ type Info struct {
 // Bases returns the queue's topics of priority 0, and the number of priorities that have a topic.
 func (d *Definition) Bases() (bases []string, priorities int) {
 	for _, topic := range d.Topics {
-		if base := share.BaseTopic(topic); base == topic || !slices.Contains(d.Topics, base) {
+		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
 			bases, priorities = append(bases, topic), max(priorities, 1)
 		} else {
-			priorities = max(priorities, int(topic[len(topic)-1]-'0')+1)
+			priorities = max(priorities, level+1)
 		}
 	}
 	return bases, priorities
