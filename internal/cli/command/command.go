@@ -51,6 +51,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 		fmt.Fprint(stderr, overview())
 		return cmdline.ExitCode(2)
 	}
+
 	name, args := args[0], args[1:]
 	switch {
 	case slices.Contains(helpFlags, name):
@@ -58,6 +59,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	case name == "-version" || name == "--version":
 		name = "version"
 	}
+
 	c, _ := find(name)
 	switch script := kafkacli.Find(name); {
 	case c.run != nil && len(args) == 1 && slices.Contains(helpFlags, args[0]):

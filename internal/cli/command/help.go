@@ -127,10 +127,12 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	zsh := slices.Equal(words, []string{"zsh"})
 	if !zsh && !slices.Equal(words, []string{"bash"}) {
 		return fmt.Errorf("%w: completion needs bash or zsh, not %q", cmdline.ErrUsage, strings.Join(words, " "))
 	}
+
 	var names, cases strings.Builder
 	for _, s := range sections() {
 		for _, c := range s.commands {
@@ -147,6 +149,7 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) er
 			}
 		}
 	}
+
 	script := bashCompletion
 	if zsh {
 		script = zshCompletion

@@ -25,17 +25,20 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") { // as for kafka-server-start.sh
 		args = append([]string{"-config"}, args...)
 	}
+
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}
 	if !f.sources.given() {
 		return fmt.Errorf("%w: broker needs -config or -env", cmdline.ErrUsage)
 	}
+
 	log := f.log.newLog(stderr)
 	file, err := f.sources.load(log)
 	if err != nil {
 		return err
 	}
+
 	if file.KRaft() {
 		node, err := convert(file, log, (*mq.FileConfig).NodeConfig)
 		if err != nil {
@@ -46,10 +49,12 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if f.nodeOnly != (nodeOnlyFlags{}) {
 		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -amqp*, -stomp*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
 	}
+
 	cfg, err := convert(file, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {
 		return err
 	}
+
 	if cmdline.JavaOption(os.Getenv, "zookeeper.sasl.client") == "false" {
 		cfg.Zookeeper.SASL = nil
 	}

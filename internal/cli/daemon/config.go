@@ -69,8 +69,8 @@ func warnOfTemporaryDir(dir string, log *slog.Logger) {
 // zookeeperOptionVariables hold the Java options of zookeeper-server-start.sh and of zkServer.sh. A later one wins.
 var zookeeperOptionVariables = []string{"SERVER_JVMFLAGS", "JVMFLAGS", "KAFKA_OPTS"}
 
-// takeJavaOptions gives a zoo.cfg that names no JAAS file the one in the environment's Java options. It adds a warning
-// for each other option that Apache ZooKeeper's server would read, because some of them protect it.
+// takeJavaOptions takes the JAAS file from the environment's Java options, if zoo.cfg names none. It adds a warning for
+// each other option that Apache ZooKeeper's server would read, because some of those options protect the server.
 func takeJavaOptions(file *zk.FileConfig) {
 	var jaas, from string
 	for _, variable := range zookeeperOptionVariables {

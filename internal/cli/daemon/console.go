@@ -43,6 +43,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*secure, *jaas); err != nil {
 		return err
 	}
+
 	if *servers != "" {
 		cfg.Zookeeper.Servers = strings.Split(*servers, ",")
 	}
@@ -54,6 +55,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if *check {
 		return checked(stdout, nil)
 	}
+
 	l, err := net.Listen("tcp", address(int(*port), 1))
 	if err != nil {
 		return fmt.Errorf("-port: %w", err)

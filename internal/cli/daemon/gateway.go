@@ -136,7 +136,7 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	return &gateway{name: p.name, site: at, web: f.web, config: config}, nil
 }
 
-// together calls do for all gateways at once, so that their waits for a cluster that does not serve do not add up.
+// together calls do for all gateways concurrently, so that their waits for an unavailable cluster do not add up.
 func (all gateways) together(do func(*gateway) error) error {
 	errs := make([]error, len(all))
 	var calls sync.WaitGroup

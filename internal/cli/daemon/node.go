@@ -80,6 +80,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}
+
 	sources := &f.sources
 	switch byHosts := *hosts != ""; {
 	case byHosts && (*id < 1 || *id > math.MaxInt32 || *data == ""), !byHosts && !sources.given():
@@ -94,6 +95,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			sources.Overrides = append(sources.Overrides, "log.dirs="+*data, "metadata.log.dir=")
 		}
 	}
+
 	log := f.log.newLog(stderr)
 	file, err := sources.load(log)
 	if err != nil {
@@ -102,10 +104,12 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if *hosts == "" && !file.KRaft() {
 		return errNodeUsage
 	}
+
 	cfg, err := convert(file, log, (*mq.FileConfig).NodeConfig)
 	if err != nil {
 		return err
 	}
+
 	if *hosts != "" {
 		cfg.ID, cfg.Hosts, cfg.DataDir = int32(*id), strings.Split(*hosts, ","), *data
 	}
@@ -121,6 +125,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err != nil {
 		return err
 	}
+
 	if len(cfg.Voters) > 0 {
 		warnOfTemporaryDir(cmp.Or(cfg.Broker.DataDir, cfg.DataDir), log)
 	}
@@ -130,6 +135,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	case f.nodeOnly.survivor:
 		return recoverNode(&cfg, stdout)
 	}
+
 	stop, err := f.monitor.listen(log)
 	if err != nil {
 		return err
@@ -145,16 +151,19 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
+
 	if err := gateways.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
 		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerShutdownTimeout)
 		defer cancel()
 		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
 	}
+
 	gateways.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
 	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateways.addrs()
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
 	}
+
 	err = serve(ctx, service{
 		stoppable: nodeWithGateways{n, gateways}, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },

@@ -38,7 +38,8 @@ func findManager(log *slog.Logger) *manager {
 	}
 	m := &manager{conn: conn, log: log, period: statusPeriod}
 	pid := os.Getenv("WATCHDOG_PID")
-	if usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
+	forThisProcess := pid == "" || pid == strconv.Itoa(os.Getpid())
+	if usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 && forThisProcess {
 		m.watchdog, m.period = true, min(statusPeriod, max(time.Duration(usec)*time.Microsecond/2, time.Millisecond))
 	}
 	return m

@@ -102,8 +102,8 @@ type exchangeSettings struct {
 	skipDefinedUsers *bool
 }
 
-// keywords returns those of the settings. valid checks the configuration that has them, but for the definitions and
-// the user's share, which may depend on later lines.
+// keywords returns the file's keywords for these settings. valid checks the configuration after a keyword has changed
+// it. The definitions and the user's share are not checked then, because they may depend on later lines.
 func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[string]gatewayfile.Keyword {
 	return map[string]gatewayfile.Keyword{
 		"virtual-host": {Arguments: "NAME", Repeats: true, Apply: func(args []string) error {
@@ -146,6 +146,7 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
 		return soFar.Validate()
 	}
+
 	keywords := exchangeSettings{
 		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
 		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,

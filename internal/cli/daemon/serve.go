@@ -41,11 +41,13 @@ func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) e
 		case <-s.Done():
 		}
 	}
+
 	unfollow()
 	s.manager.notify("STOPPING=1", "STATUS=stopping")
 	if ctx.Err() == nil {
 		return errors.Join(s.Err(), s.Close())
 	}
+
 	log.Info("stopping")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout)
 	defer cancel()

@@ -60,12 +60,14 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return f, err
 	}
+
 	f.adoptStoredSize(set)
 	for name, n := range map[string]int{"-servers": f.servers, "-brokers": f.brokers} {
 		if n < 1 || n > membersMax {
 			return f, fmt.Errorf("%w: %s %d is not between 1 and %d", cmdline.ErrUsage, name, n, membersMax)
 		}
 	}
+
 	for name, p := range map[string]int{"-zk-port": f.zkPort, "-kafka-port": f.kafkaPort} {
 		if p < 0 || p > 65535-membersMax {
 			return f, fmt.Errorf("%w: %s %d is not a port", cmdline.ErrUsage, name, p)
@@ -74,7 +76,8 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	return f, f.console.validate()
 }
 
-// adoptStoredSize makes the size of the data's cluster the default if that has a single server, as after mq.Open.
+// adoptStoredSize takes the default size of the cluster from the data directory, if that directory holds a single
+// server, as after mq.Open.
 func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
 	given := map[string]bool{}
 	set.Visit(func(f *flag.Flag) { given[f.Name] = true })
@@ -109,11 +112,13 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	log := f.log.newLog(stderr)
 	settings, err := f.settings(log)
 	if err != nil {
 		return err
 	}
+
 	gateways, err := f.gateways.load(log)
 	if err != nil {
 		return err
@@ -138,6 +143,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := gateways.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
 		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
 	}
+
 	gateways.monitored(f.monitor, cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	addrs += gateways.addrs() + f.console.serve(cluster, log)
@@ -145,6 +151,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
 		f.suggest(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
 	}
+
 	manager.notify("READY=1")
 	unfollow := manager.follow(func() string { return statusLine(cmp.Or(ensemble.Health(), gateways.health()), "serves "+addrs) })
 	<-ctx.Done()
@@ -204,11 +211,13 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 	if s.broker, err = convert(file, log, (*mq.FileConfig).SharedConfig); err != nil {
 		return s, err
 	}
+
 	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil { // the login that zookeeper.set.acl needs
 		users := map[string]string{own.User: own.Password}
 		maps.Copy(users, s.server.SASLUsers)
 		s.login, s.server.SASLUsers = own, users
 	}
+
 	if s.login != nil {
 		s.server.SASLPassword = jaas.Except(s.server.SASLPassword, s.login.User)
 	}
@@ -218,7 +227,8 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 	return s, nil
 }
 
-// validate checks the servers' settings as those of one member. SharedConfig has checked the brokers'.
+// validate checks the ZooKeeper settings by applying them to an ensemble of one server. SharedConfig has already
+// checked the brokers' settings.
 func (s upSettings) validate() error {
 	const ensembleTickTime = 50 * time.Millisecond // the default of StartEnsemble
 	c := s.server
@@ -245,6 +255,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	if err != nil {
 		return nil, nil, err
 	}
+
 	s.broker.Zookeeper = zk.ClientConfig{} // its login is s.login
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
 		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
@@ -277,11 +288,13 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	if err != nil {
 		return zk.Config{}, nil, err
 	}
+
 	f.Server.Logger = log
 	takeJavaOptions(f)
 	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
 		return zk.Config{}, nil, err
 	}
+
 	if slices.Contains(f.Server.RequireAuth, "sasl") && f.JAASFile != "" {
 		brokers, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
 	}

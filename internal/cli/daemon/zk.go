@@ -44,17 +44,22 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := to.check(*isNew || from != (source{})); err != nil {
 		return err
 	}
-	if (from.apache != "" && from.snapshot != "") || (from.survivor && (from.apache != "" || from.snapshot != "")) {
+
+	bothImports := from.apache != "" && from.snapshot != ""
+	anyImport := from.apache != "" || from.snapshot != ""
+	if bothImports || (from.survivor && anyImport) {
 		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
 	}
 	if *check && (to.dir != "" || from != (source{})) {
 		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
 	}
+
 	log := logging.newLog(stderr)
 	file, err := zk.LoadConfig(*path)
 	if err != nil {
 		return err
 	}
+
 	file.JAASFile = cmp.Or(*jaas, file.JAASFile)
 	file.Server.Logger = log
 	takeJavaOptions(file)
@@ -62,6 +67,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err != nil {
 		return err
 	}
+
 	for _, w := range file.Warnings {
 		log.Warn(*path, "warning", w)
 	}
@@ -85,6 +91,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	if err != nil {
 		return err
 	}
+
 	if st, err := os.Stat(file.DataDir); err == nil && runtime.GOOS != "windows" && st.Mode()&0o002 != 0 && st.Mode()&fs.ModeSticky == 0 {
 		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "mode", st.Mode())
 	}
@@ -97,6 +104,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	if err != nil {
 		return file.Explain(err)
 	}
+
 	go keeper.keep()
 	defer keeper.close()
 	if marked {
@@ -104,6 +112,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 			log.Warn("mark of a new ensemble not removed", "err", err)
 		}
 	}
+
 	stop, err := serveAdmin(ctx, s, file, !cfg.Standalone || len(cfg.Servers) > 1, log)
 	if err != nil {
 		return errors.Join(err, s.Close())
@@ -175,6 +184,7 @@ func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (er
 		fmt.Fprintf(stdout, "recovered zxid=0x%x znodes=%d sessions=%d in %s\n", got.Zxid, got.Znodes, got.Sessions, cfg.DataDir)
 		return nil
 	}
+
 	if src.apacheLogs == "" {
 		src.apacheLogs = otherDir(src.apache, file)
 	}
@@ -182,6 +192,7 @@ func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (er
 		return fmt.Errorf("%s: directory is not empty: the server starts from what is there, without -import or -restore; to have other data in its place, stop the server, move that directory away%s, and do this again",
 			cfg.DataDir, map[bool]string{true: " (and " + cfg.DataLogDir + ")"}[cfg.DataLogDir != ""])
 	}
+
 	var got zk.Imported
 	if src.snapshot != "" {
 		f, err := os.Open(src.snapshot)

@@ -36,6 +36,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 			_ = h.Close()
 		}
 	}
+
 	open := func(what, host string, port int, handler http.Handler, must bool) error {
 		var lc net.ListenConfig
 		l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
@@ -52,6 +53,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		servers = append(servers, serveHTTP(l, what, handler, log))
 		return nil
 	}
+
 	if a := file.Admin; !a.Disabled {
 		host, port, url := cmp.Or(a.Address, "127.0.0.1"), a.Port, cmp.Or(a.CommandURL, "/commands")
 		if port == 0 && !a.Explicit {
@@ -65,6 +67,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 			return nil, err
 		}
 	}
+
 	if m := file.Metrics; m.Enabled {
 		mux := http.NewServeMux()
 		mux.Handle("/metrics", s.MetricsHandler())
@@ -94,7 +97,8 @@ func (e *export) flags(set *flag.FlagSet) {
 
 // check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
 func (e *export) check(other bool) error {
-	if (e.dir != "" && other) || (e.dir == "" && e.snapshot != "") {
+	snapshotWithoutDir := e.dir == "" && e.snapshot != ""
+	if (e.dir != "" && other) || snapshotWithoutDir {
 		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
 	}
 	return nil

@@ -128,6 +128,7 @@ func (f *File) Parse(text string, own map[string]Keyword) error {
 			return &properties.Error{Line: f.line, Key: key, Err: err}
 		}
 	}
+
 	if len(f.lines) == 0 {
 		return &properties.Error{Err: errors.New("the file has no settings")}
 	}
@@ -145,6 +146,7 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 	if err != nil {
 		return "", err
 	}
+
 	key = strings.ToLower(first.text)
 	k, ok := known[key]
 	if !ok { // the word is not repeated, because a line such as NAME:PASSWORD is one word
@@ -154,6 +156,7 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 		}
 		return "", fmt.Errorf("a line begins with #, or with a keyword and a blank: %s", strings.Join(names, ", "))
 	}
+
 	want := len(strings.Fields(k.Arguments))
 	args, err := arguments(rest, want)
 	switch {

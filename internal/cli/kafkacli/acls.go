@@ -58,6 +58,7 @@ func acls(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	store, err := openACLs(c)
 	if err != nil {
 		return err
@@ -73,6 +74,7 @@ func acls(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	c.awaitPropagation()
 	if c.release == kafka2 {
 		return listACLs(c, store, targets)
@@ -156,6 +158,7 @@ func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 			return strings.EqualFold(strings.TrimSpace(answers.Text()), "y"), nil
 		}
 	}
+
 	for _, t := range targets {
 		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), since(c, kafka4, "", " "), patternText(t.resource))
 		if len(t.acls) == 0 {
@@ -188,6 +191,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 		}
 		all = append(all, found...)
 	}
+
 	for _, principal := range c.allOr("principal", "") {
 		if principal != "" {
 			c.printf("ACLs for principal `%s`\n", principal)
@@ -255,6 +259,7 @@ func checkACLFlags(f *flags) error {
 			}
 		}
 	}
+
 	err := cmp.Or(
 		f.refuseController(), f.oneOf("bootstrap-server", "authorizer-properties"), f.oneOf("add", "list", "remove"),
 		f.excludes("list", "producer", "consumer", "allow-principal", "deny-principal", "allow-host", "deny-host"),
@@ -266,6 +271,7 @@ func checkACLFlags(f *flags) error {
 	if !f.has("producer") {
 		err = cmp.Or(err, f.excludes("consumer", "cluster", "transactional-id"))
 	}
+
 	if !f.has("list") { // with --remove --operation alone, the script removes the other operations too
 		err = cmp.Or(err, f.needs("add operation", "allow-principal", "deny-principal"))
 	}
@@ -280,10 +286,12 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 	if f.has("add") {
 		patterns = patterns[:2]
 	}
+
 	pattern := spelled(patterns, cmp.Or(f.text("resource-pattern-type"), "LITERAL"))
 	if pattern == "" {
 		return nil, usagef("--resource-pattern-type %q is none of %s", f.text("resource-pattern-type"), strings.Join(patterns, ", "))
 	}
+
 	for _, r := range aclResources {
 		if !f.has(r.flag) {
 			continue

@@ -70,10 +70,12 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	*v = (aclZnode{})
 	if len(found[0].Data) > 0 {
 		err = json.Unmarshal(found[0].Data, v)
 	}
+
 	for _, r := range found {
 		if !errors.Is(r.Err, zk.ErrNoNode) {
 			err = cmp.Or(err, r.Err)
@@ -82,6 +84,7 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	if err != nil {
 		return nil, fmt.Errorf("znode %s or its journal: %w", path, err)
 	}
+
 	entries, ok := replayed(v.ACLs, found[1].Data)
 	if !ok {
 		return nil, nil // it does not count, and the brokers too go by the list alone
@@ -90,7 +93,8 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	return []zk.Op{zk.DeleteOp(journal, found[1].Stat.Version)}, nil
 }
 
-// replayed returns a list after the lines of a journal; false if that is empty, damaged, or of another list.
+// replayed applies the lines of a journal to a list of ACLs. It returns false if the journal is empty or damaged, or
+// belongs to another list.
 func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 	list = slices.Clone(list)
 	for line := range bytes.Lines(journal) {
@@ -182,7 +186,9 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 func selects(f mq.ACLFilter, a mq.ACL) bool {
 	named := fits(f.Name, a.Name) && fits(f.Pattern, a.Pattern)
 	if f.Pattern == mq.ACLMatch {
-		named = f.Name == a.Name || (a.Pattern == mq.ACLLiteral && a.Name == "*") || (a.Pattern == mq.ACLPrefixed && strings.HasPrefix(f.Name, a.Name))
+		isWildcard := a.Pattern == mq.ACLLiteral && a.Name == "*"
+		isPrefix := a.Pattern == mq.ACLPrefixed && strings.HasPrefix(f.Name, a.Name)
+		named = f.Name == a.Name || isWildcard || isPrefix
 	}
 	return named && fits(f.Resource, a.Resource) && fits(f.Principal, a.Principal) && fits(f.Host, a.Host) && fits(f.Operation, a.Operation) && fits(f.Permission, a.Permission)
 }

@@ -49,14 +49,17 @@ func backUp(c *call) error {
 	if err := cmp.Or(c.oneOf("file"), c.atLeast(1, "keep-ms", "keep-bytes", "timeout-ms")); err != nil {
 		return err
 	}
+
 	name := c.text("file")
 	if name == standardStream && isTerminal(c.env.stdout) {
 		return usagef("standard output is a terminal: redirect it, or name a file")
 	}
+
 	c.timeout = milliseconds(c.number("timeout-ms", 60_000))
 	if err := c.connect("vivarium-backup"); err != nil {
 		return err
 	}
+
 	var info backup.Info
 	write := func(w io.Writer) (err error) {
 		info, err = backup.Write(c.ctx, c.client, w, backup.Config{
@@ -65,6 +68,7 @@ func backUp(c *call) error {
 		})
 		return cmp.Or(errors.Unwrap(err), err) // without the name of the operation, which the command adds
 	}
+
 	report, err := c.printf, error(nil)
 	if name == standardStream {
 		report, err = c.warnf, write(c.env.stdout) // not through the screen, for which a closed pipe is no failure
@@ -90,15 +94,18 @@ func replaceFile(name string, write func(io.Writer) error) error {
 		}
 		return cmp.Or(write(f), f.Close())
 	}
+
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.partial")
 	if err != nil {
 		return err
 	}
+
 	w := &syncingWriter{file: f}
 	w.syncs.SetLimit(1)
 	if err = cmp.Or(write(w), w.syncs.Wait()); err == nil {
 		err = f.Sync()
 	}
+
 	if err = cmp.Or(err, f.Close()); err == nil {
 		err = vfs.Rename(vfs.OS, f.Name(), name)
 	}

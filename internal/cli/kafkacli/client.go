@@ -55,6 +55,7 @@ func (c *call) connect(clientID string) error {
 	if len(cfg.Seeds) == 0 {
 		return usagef("--bootstrap-server is missing")
 	}
+
 	if c.env.network != nil {
 		cfg.Network = c.env.network
 	}
@@ -73,6 +74,7 @@ func producerConfig(s *settings) (mq.ProducerConfig, error) {
 	for codec := range mq.CompressionZstd + 1 {
 		codecs[codec.String()] = codec
 	}
+
 	cfg := mq.ProducerConfig{
 		Acks:                choice(s, "acks", "all", map[string]mq.Acks{"all": mq.AcksAll, "-1": mq.AcksAll, "1": mq.AcksLeader, "0": mq.AcksNone}),
 		DisableIdempotence:  !s.boolean("enable.idempotence", true),
@@ -86,6 +88,7 @@ func producerConfig(s *settings) (mq.ProducerConfig, error) {
 		TransactionalID:     s.text("transactional.id", ""),
 		AutoCreateTopics:    true,
 	}
+
 	if cfg.TransactionalID != "" {
 		cfg.TransactionTimeout = s.millis("transaction.timeout.ms")
 	}
@@ -123,6 +126,7 @@ func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 		FetchBytesMax:     s.count("fetch.max.bytes"),
 		PartitionBytesMax: s.count("max.partition.fetch.bytes"),
 	}
+
 	if s.boolean("enable.auto.commit", true) && cfg.Group != "" {
 		cfg.AutoCommitInterval = cmp.Or(s.millis("auto.commit.interval.ms"), 5*time.Second)
 	}
@@ -133,6 +137,7 @@ func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 			cfg.Assignors = append(cfg.Assignors, a)
 		}
 	}
+
 	if len(classes) > 0 && len(cfg.Assignors) == 0 {
 		s.refuse("partition.assignment.strategy", noJava)
 	}

@@ -55,6 +55,7 @@ func cluster(c *call) error {
 		c.printf("Cluster ID: %s\n", c.cluster.ID)
 		return nil
 	}
+
 	var rows [][]string
 	hostWidth, rackWidth := 0, 0
 	for _, b := range c.cluster.Brokers {

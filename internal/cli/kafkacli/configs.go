@@ -84,6 +84,7 @@ func parseEntities(f *flags) (all []entity, _ error) {
 			all[i].named, all[i].name = true, names[i]
 		}
 	}
+
 	if len(names) > len(all) {
 		return nil, usagef("each --entity-name and --entity-default needs its --entity-type")
 	}
@@ -97,6 +98,7 @@ func parseEntities(f *flags) (all []entity, _ error) {
 			}
 		}
 	}
+
 	var kinds []string
 	for _, e := range all {
 		if err := e.check(f); err != nil {
@@ -104,6 +106,7 @@ func parseEntities(f *flags) (all []entity, _ error) {
 		}
 		kinds = append(kinds, e.kind.name)
 	}
+
 	slices.Sort(kinds)
 	if len(all) != 1 && !slices.Equal(kinds, []string{"clients", "users"}) {
 		return nil, usagef("one --entity-type is needed, or users with clients")
@@ -186,6 +189,7 @@ func configs(c *call) error {
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
+
 	e := entities[0]
 	switch {
 	case c.has("describe") && e.kind.resource != 0:
@@ -237,6 +241,7 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return append(names, ""), true, err
 	}
+
 	err := ignoreUnsupported(request(c, c.toAny, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
 		if complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics); complete {
 			for _, res := range r.ConfigResources {
@@ -261,6 +266,7 @@ func describeConfigs(c *call, e entity) error {
 	if err != nil {
 		return err
 	}
+
 	if e.named {
 		if complete && !slices.Contains(names, e.name) && !c.has("all") && c.release >= kafka4 {
 			c.printf("The %s '%s' doesn't exist and doesn't have dynamic config.\n", e.kind.singular(), e.name)
@@ -268,6 +274,7 @@ func describeConfigs(c *call, e entity) error {
 		}
 		names = []string{e.name}
 	}
+
 	for i, name := range names {
 		c.doing("describing %s %d of %d", e.kind.singular(), i+1, len(names))
 		switch {

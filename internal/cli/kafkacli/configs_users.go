@@ -52,6 +52,7 @@ func checkUserChange(entities []entity, change configChange) error {
 	} else if e.kind.name == "users" && e.name != "" {
 		valid = slices.Concat(valid, slices.Sorted(maps.Keys(scramHashes)))
 	}
+
 	for _, key := range change.keys() {
 		value, set := change.set[key]
 		rate, err := strconv.ParseFloat(value, 64)
@@ -122,14 +123,18 @@ func describeUsers(c *call, entities []entity) error {
 		emitConfigs(c, found, limits)
 		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
 	})
+
 	e := entities[len(entities)-1]
-	if err != nil || e.kind.name != "users" || (e.named && e.name == "") {
+	isDefaultEntity := e.named && e.name == ""
+	if err != nil || e.kind.name != "users" || isDefaultEntity {
 		return err
 	}
+
 	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
 	if e.named { // in the list of all users, Kafka 2.7 returns the escaped names of the znodes
 		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
 	}
+
 	mechanisms := make(map[string][]string)
 	err = request(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
 		for _, u := range r.Results {
@@ -141,6 +146,7 @@ func describeUsers(c *call, entities []entity) error {
 		}
 		return responseError("users", r.ErrorCode, r.ErrorMessage)
 	})
+
 	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
 		for _, text := range mechanisms[name] {
 			key, value, _ := strings.Cut(text, "=")
@@ -161,6 +167,7 @@ func alterUsers(c *call, entities []entity, change configChange) error {
 	if len(slices.DeleteFunc(change.keys(), isSCRAM)) > 0 {
 		return usagef("quotas and passwords need a command each, since brokers cannot change both at once")
 	}
+
 	for _, key := range change.keys() {
 		var err error
 		user := mq.SCRAMUser{Name: entities[0].name, Mechanism: key}

@@ -64,6 +64,7 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 		}
 		return err
 	}
+
 	names, err := c.children(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
 	for _, name := range names {
 		one := slices.Clone(entities)

@@ -47,6 +47,7 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 			c.props.refuse("auto.offset.reset", "contradicts --from-beginning")
 		}
 	}
+
 	if c.has("partition") && c.props.has("group.id") {
 		c.props.refuse("group.id", "cannot be used with --partition")
 	}
@@ -55,6 +56,7 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	if err != nil || !c.has("partition") {
 		return cfg, err
 	}
+
 	where := strings.ToLower(cmp.Or(c.text("offset"), reset))
 	offset, named := map[string]int64{"earliest": mq.OffsetEarliest, "latest": mq.OffsetLatest}[where]
 	if !named {
@@ -120,10 +122,12 @@ func (p *printer) consume(run func() error) error {
 	if err := p.connect(c.tool.name); err != nil {
 		return err
 	}
+
 	c.progress(nil)
 	if c.toFile {
 		c.progress(func() string { return fmt.Sprintf("%d records", p.done.Load()) })
 	}
+
 	// The scripts end with status 0 after an error of the consumer.
 	if err := run(); err != nil && p.unfit == nil && c.outputError() == nil {
 		if errors.Is(err, errIdle) {
@@ -131,6 +135,7 @@ func (p *printer) consume(run func() error) error {
 		}
 		c.warnf("ERROR Error processing message, terminating consumer process: %v\n", err)
 	}
+
 	c.warnf("Processed a total of %d messages\n", p.done.Load())
 	if c.has("enable-systest-events") {
 		c.printf("shutdown_complete\n")

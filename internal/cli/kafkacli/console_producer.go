@@ -56,18 +56,22 @@ func consoleProducer(c *call) error {
 	if c.has("line-reader") && className(c.text("line-reader")) != "LineMessageReader" {
 		return usagef("--line-reader %s %s", c.text("line-reader"), noJava)
 	}
+
 	s, err := c.readSettings("reader-config", "reader-property")
 	if err != nil {
 		return err
 	}
+
 	parser, err := newLineParser(s)
 	if err != nil {
 		return err
 	}
+
 	p, err := c.newProducer("console-producer")
 	if err != nil {
 		return err
 	}
+
 	sender := &lineSender{c: c, p: p, records: sync.Pool{New: func() any { return new(mq.Record) }}}
 	err = sender.sendLines(parser)
 	// The lines before a bad one are written, and so are those before a signal: a second signal ends the process.
@@ -111,6 +115,7 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 	if !isTerminal(c.env.stdin) {
 		c.progress(s.status)
 	}
+
 	lines, stop := scanLines(c.ctx, c.env.stdin)
 	defer stop()
 	for {
@@ -140,6 +145,7 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 			return fmt.Errorf("line %d: %w", number, err)
 		}
 	}
+
 	if err := lines.Err(); err != nil {
 		return fmt.Errorf("line %d: %w", s.read.Load()+1, err)
 	}

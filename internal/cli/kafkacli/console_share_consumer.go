@@ -103,17 +103,20 @@ func consoleShareConsumer(c *call) error {
 	} else if c.has("reject") {
 		verdict = ackReject
 	}
+
 	format, err := newFormatter(c, func(dst []byte, _ *mq.Record) ([]byte, error) {
 		return fmt.Appendf(dst, "Delivery:%d", deliveries), nil
 	})
 	if err != nil {
 		return err
 	}
+
 	p := newPrinter(c, format)
 	m, err := newShareMember(&p.consumption, c.tool.name)
 	if err != nil {
 		return err
 	}
+
 	m.judge = func(r *mq.Record, count int) (int8, error) {
 		deliveries = count
 		if omitted, err := p.print(r, c.has("reject-message-on-error")); omitted || err != nil {
@@ -185,7 +188,8 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 		}
 	}
 	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
-		if (err != nil && !mayRetryShare(err)) || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
+		failedForGood := err != nil && !mayRetryShare(err)
+		if failedForGood || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
 			break
 		}
 		if failed := m.fetch(broker, wait); failed != nil {
@@ -240,17 +244,20 @@ func (m *shareMember) findLeaders() error {
 		m.leaders = nil
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(m.c.ctx, shareRequestTimeout)
 	defer cancel()
 	topic, err := m.c.client.DescribeTopic(ctx, m.c.text("topic"))
 	if err != nil {
 		return err
 	}
+
 	m.leaders = make(map[int32][]int32)
 	if topic.ID != m.topicID { // the topic was created anew
 		m.topicID = topic.ID
 		clear(m.sessions)
 	}
+
 	for _, a := range m.assigned {
 		for _, p := range topic.Partitions {
 			switch {
@@ -285,10 +292,12 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	if m.limit > 0 {
 		records = int32(min(m.limit-m.done.Load(), shareFetchRecordsMax))
 	}
+
 	topic := kmsg.ShareFetchRequestTopic{TopicID: m.topicID}
 	for _, p := range m.leaders[broker] {
 		topic.Partitions = append(topic.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: p})
 	}
+
 	resp, err := m.send(toBroker(broker), &kmsg.ShareFetchRequest{
 		Version: 2, GroupID: &m.group, MemberID: &m.id, ShareSessionEpoch: m.nextEpoch(broker), Topics: []kmsg.ShareFetchRequestTopic{topic},
 		MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, MaxBytes: m.bytesMax,
@@ -297,6 +306,7 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	fetched := resp.(*kmsg.ShareFetchResponse)
 	err = responseError(m.group, fetched.ErrorCode, fetched.ErrorMessage)
 	var acks []kmsg.ShareAcknowledgeRequestTopicPartition
@@ -308,6 +318,7 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 			}
 		}
 	}
+
 	if len(acks) == 0 {
 		return err
 	}
@@ -337,6 +348,7 @@ func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []
 			}
 		}
 	}
+
 	if m.stopped != nil || len(acquired) == 0 {
 		return nil
 	}

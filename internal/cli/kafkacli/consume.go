@@ -53,6 +53,7 @@ func (k *consumption) connect(clientID string) (err error) {
 			return usagef("%s: %v", c.typed("include"), err)
 		}
 	}
+
 	if err := c.connect(clientID); err != nil {
 		return err
 	}
@@ -60,6 +61,7 @@ func (k *consumption) connect(clientID string) (err error) {
 		k.matched, err = k.match(c.step())
 		return err
 	}
+
 	if k.cfg.Partitions == nil {
 		k.cfg.Topics = []string{c.text("topic")}
 	}
@@ -155,10 +157,12 @@ func (k *consumption) round() error {
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}
+
 	consumer, err := k.newConsumer()
 	if err != nil {
 		return err
 	}
+
 	var failed error
 	for r, err := range consumer.Records(ctx) {
 		if failed = k.handle(r, err); failed != nil {
@@ -169,6 +173,7 @@ func (k *consumption) round() error {
 			end(failed)
 		}
 	}
+
 	k.ended = time.Now()
 	k.positions = make(offsets)
 	maps.Copy(k.positions, k.cfg.Partitions)
@@ -177,11 +182,13 @@ func (k *consumption) round() error {
 			k.positions[tp] = position
 		}
 	}
+
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
 	if err := consumer.Shutdown(last); err != nil {
 		k.c.printError(err)
 	}
+
 	if failed != nil {
 		return failed
 	}

@@ -39,11 +39,13 @@ func copyTopics(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	from, errFrom := c.readSide("from")
 	to, errTo := c.readSide("to")
 	if err := cmp.Or(errFrom, errTo); err != nil {
 		return err
 	}
+
 	if !to.has("compression.type") {
 		to.set("compression.type", "lz4", "the default")
 	}
@@ -51,6 +53,7 @@ func copyTopics(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	cfg.Compression = producer.Compression
 	if cfg.Source, err = c.connectSide(from); err != nil {
 		return fmt.Errorf("source: %w", err)
@@ -59,6 +62,7 @@ func copyTopics(c *call) error {
 	if cfg.Target, err = c.connectSide(to); err != nil {
 		return fmt.Errorf("target: %w", err)
 	}
+
 	if c.has("verify") {
 		sum, err := transfer.Verify(c.ctx, cfg)
 		if err == nil {
@@ -67,6 +71,7 @@ func copyTopics(c *call) error {
 		}
 		return err
 	}
+
 	sum, err := transfer.Copy(c.ctx, cfg)
 	switch {
 	case err == nil:

@@ -43,12 +43,14 @@ func parseDeletions(text string) (offsets, error) {
 			Offset    *int64
 		}
 	}
+
 	if err := parseJSON(text, &file); err != nil {
 		return nil, err
 	}
 	if file.Partitions == nil {
 		return nil, errors.New(`"partitions" is missing`)
 	}
+
 	before := make(offsets)
 	for i, p := range file.Partitions {
 		if p.Topic == "" || p.Partition == nil || p.Offset == nil {
@@ -71,6 +73,7 @@ func deleteRecords(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	before, err := parseDeletions(text)
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.text("offset-json-file"), err)
@@ -78,6 +81,7 @@ func deleteRecords(c *call) error {
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
+
 	c.printf("Executing records delete operation\nRecords delete operation completed:\n")
 	for i, tp := range sortedPartitions(before) {
 		c.doing("partition %d of %d", i+1, len(before))

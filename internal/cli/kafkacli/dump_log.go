@@ -87,6 +87,7 @@ func (d *dump) file(path string) error {
 	if filepath.Ext(path) == ".seg" {
 		return d.segments(filepath.Dir(path), filepath.Base(path))
 	}
+
 	d.printf("Dumping %s\n", path)
 	read := map[string]func(*apacheFile) error{
 		".log": d.apacheLog, ".index": d.offsetIndex, ".timeindex": d.timeIndex, ".txnindex": d.txnIndex, ".snapshot": d.producers,
@@ -95,6 +96,7 @@ func (d *dump) file(path string) error {
 		d.c.warnf("Ignoring unknown file %s\n", path)
 		return nil
 	}
+
 	f, err := openApacheFile(path)
 	if err != nil {
 		return err
@@ -120,6 +122,7 @@ func (d *dump) segments(dir, only string) error {
 	if len(all) == 0 {
 		return fmt.Errorf("no segment with records is there: a partition's are in topics/TOPICID/PARTITION/log")
 	}
+
 	for _, s := range all {
 		d.printf("Dumping %s\n", filepath.Join(dir, s.File))
 		d.begin(s.File, int64(s.First), s.Bytes)
@@ -227,6 +230,7 @@ func dumpContents(f *flags) (formatter, error) {
 	case !f.has("print-data-log", "key-decoder-class", "value-decoder-class"):
 		return nil, nil
 	}
+
 	var decode [2]deserializer
 	for i, name := range []string{"key-decoder-class", "value-decoder-class"} {
 		if decode[i] = deserializers[cmp.Or(strings.TrimSuffix(className(f.text(name)), "Decoder"), "String")+"Deserializer"]; decode[i] == nil {
@@ -265,12 +269,14 @@ func (d *dump) batch(b []byte) error {
 	if err = cmp.Or(err, d.c.ctx.Err(), d.c.outputError()); err != nil {
 		return err
 	}
+
 	codec, horizon := mq.Compression(h.Attributes&codecBits).String(), " deleteHorizonMs: OptionalLong.empty"
 	if d.c.release == kafka2 {
 		codec, horizon = strings.ToUpper(codec), ""
 	} else if h.Attributes&deleteHorizonBit != 0 {
 		horizon = fmt.Sprintf(" deleteHorizonMs: OptionalLong[%d]", h.FirstTimestamp)
 	}
+
 	d.printf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: %d producerEpoch: %d partitionLeaderEpoch: %d isTransactional: %t isControl: %t%s",
 		h.FirstOffset, last, h.NumRecords, h.FirstSequence, sequenceAt(&h, last), h.ProducerID, h.ProducerEpoch, h.PartitionLeaderEpoch, h.Attributes&transactionalBit != 0, h.Attributes&controlBit != 0, horizon)
 	d.printf(" position: %d %s: %d size: %d magic: 2 compresscodec: %s crc: %d isvalid: %t\n",
@@ -278,6 +284,7 @@ func (d *dump) batch(b []byte) error {
 	if d.contents == nil && !d.c.has("deep-iteration") {
 		return nil
 	}
+
 	records, damage := mq.DecodeBatch(b, batchBytesMax)
 	bare := d.c.has("skip-record-metadata")
 	for i := range records {
@@ -295,6 +302,7 @@ func (d *dump) batch(b []byte) error {
 		}
 		_, _ = d.out.Write(append(line, '\n'))
 	}
+
 	if damage != nil {
 		return fmt.Errorf("position %d: %w", position, damage)
 	}
@@ -308,16 +316,19 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 		}
 		return len(b)
 	}
+
 	var keys []string
 	for _, header := range r.Headers {
 		keys = append(keys, escape.Name(header.Key))
 	}
+
 	word := since(d.c, kafka3, "Size", "size")
 	dst = fmt.Appendf(dst, " offset: %d %s: %d key%s: %d value%s: %d sequence: %d headerKeys: [%s]",
 		r.Offset, timestampType(r.LogAppendTime), r.Timestamp.UnixMilli(), word, size(r.Key), word, size(r.Value), sequenceAt(h, r.Offset), strings.Join(keys, ","))
 	if h.Attributes&controlBit == 0 || len(r.Key) < 4 {
 		return dst
 	}
+
 	kind := binary.BigEndian.Uint16(r.Key[2:])
 	if kind > 1 || len(r.Value) < 6 {
 		return fmt.Appendf(dst, " controlType: UNKNOWN(%d)", kind)
@@ -363,6 +374,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	if err != nil {
 		return err
 	}
+
 	var entries []indexEntry
 	for len(r.rest) > 0 {
 		e := read(r)
@@ -371,6 +383,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 		}
 		entries = append(entries, indexEntry{f.base + e.offset, e.value})
 	}
+
 	if d.c.has("index-sanity-check") {
 		if !slices.IsSortedFunc(entries, func(a, b indexEntry) int { return min(cmp.Compare(a.offset, b.offset), cmp.Compare(a.value, b.value)) }) {
 			return errors.New("the entries are out of order")
@@ -378,6 +391,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 		d.printf("%s passed sanity check.\n", f.Name())
 		return nil
 	}
+
 	log, err := openApacheFile(strings.TrimSuffix(f.Name(), filepath.Ext(f.Name())) + ".log")
 	if err != nil {
 		return err
@@ -387,12 +401,14 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	for _, e := range entries {
 		unseen[e] = e.value != 0
 	}
+
 	err = eachBatch(log, log.size, func(b []byte) error {
 		h, last, err := readBatchHeader(b, position)
 		delete(unseen, indexEntry{last, value(position, h.MaxTimestamp)})
 		position += int64(len(b))
 		return cmp.Or(err, d.c.ctx.Err())
 	})
+
 	for _, e := range entries {
 		if !d.c.has("verify-index-only") {
 			d.printf(format, e.offset, e.value)
@@ -420,6 +436,7 @@ func (d *dump) producers(f *apacheFile) error {
 	if version, sum := r.number(2), uint32(r.number(4)); version != 1 || sum != crc32.Checksum(r.rest, castagnoli) {
 		return errors.New("the snapshot is damaged, or not of version 1")
 	}
+
 	for r.take(4); len(r.rest) > 0; {
 		id, epoch, sequence, offset, delta, at, coordinator, open := r.number(8), r.number(2), r.number(4), r.number(8), r.number(4), r.number(8), r.number(4), r.number(8)
 		first := since(d.c, kafka3, "OptionalLong.empty", "None")

@@ -32,6 +32,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := cmdline.Parse(set, flags, stderr); err != nil {
 		return err
 	}
+
 	how, known := elections[*kind]
 	if !known {
 		return fmt.Errorf("%w: -type %q is neither preferred nor unclean", cmdline.ErrUsage, *kind)
@@ -39,10 +40,12 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if *all == (len(names) > 0) {
 		return fmt.Errorf("%w: elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]", cmdline.ErrUsage)
 	}
+
 	cfg, err := cmdline.KafkaClient(*server, *commandConfig)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	c, err := cmdline.ConnectKafka(ctx, cfg, func(line string) { fmt.Fprintln(stderr, "vivarium elect:", line) })
@@ -54,11 +57,13 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	if how == mq.ElectUnclean {
 		if err := printReplicas(ctx, c, partitions, stdout); err != nil {
 			return err
 		}
 	}
+
 	if err := c.ElectLeaders(ctx, how, partitions...); err != nil {
 		return err
 	}
@@ -135,10 +140,12 @@ func logEnd(ctx context.Context, c *mq.Client, broker int32, tp mq.TopicPartitio
 	if err != nil {
 		return "", err
 	}
+
 	topics := resp.(*kmsg.ListOffsetsResponse).Topics
 	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
 		return "", mq.ErrProtocol
 	}
+
 	p := topics[0].Partitions[0]
 	if p.ErrorCode != 0 {
 		return fmt.Sprintf("unknown=%q", mq.Error(p.ErrorCode).Error()), nil
@@ -160,10 +167,12 @@ func toElect(ctx context.Context, c *mq.Client, how mq.Election, names []string)
 		}
 		return partitions, nil
 	}
+
 	topics, err := c.Topics(ctx, names...)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			stray := how == mq.ElectPreferred && len(p.Replicas) > 0 && p.Leader != p.Replicas[0]

@@ -66,6 +66,7 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 		word, args = args[0], args[1:]
 		return word
 	}
+
 	for len(args) > 0 {
 		if isValue() {
 			f.stray = append(f.stray, next())

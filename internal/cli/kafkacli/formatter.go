@@ -25,11 +25,13 @@ func newFormatter(c *call, delivery formatter) (formatter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, part := range []string{"key", "value"} {
 		if name := part + "-deserializer"; c.has(name) {
 			s.set(part+".deserializer", c.text(name), c.typed(name))
 		}
 	}
+
 	switch className(c.text("formatter")) {
 	case "", "DefaultMessageFormatter", "LoggingMessageFormatter":
 		format := defaultFormatter(s, delivery)
@@ -67,6 +69,7 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 			columns = append(columns, f)
 		}
 	}
+
 	column("timestamp", func(dst []byte, r *mq.Record) ([]byte, error) {
 		return number(dst, timestampType(r.LogAppendTime), r.Timestamp.UnixMilli())
 	})

@@ -75,12 +75,14 @@ func getOffsets(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	at, named := namedTimes[c.text("time")]
 	if !named {
 		if at, err = strconv.ParseInt(c.text("time"), 10, 64); err != nil || at < offsetPendingUpload {
 			return usagef("--time %q is neither a time in milliseconds nor a word such as earliest", c.text("time"))
 		}
 	}
+
 	if err := c.connect("GetOffsetShell"); err != nil {
 		return err
 	}
@@ -88,6 +90,7 @@ func getOffsets(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	var chosen []mq.TopicPartition
 	for _, t := range infos {
 		for _, tp := range partitionsOf(t) {
@@ -99,12 +102,14 @@ func getOffsets(c *call) error {
 			}
 		}
 	}
+
 	if len(chosen) == 0 {
 		return errors.New("no partition matches the flags")
 	}
 	if c.release > kafka2 { // these releases sort as text: 10 comes before 2
 		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(dashed(a), dashed(b)) })
 	}
+
 	found, failed := listOffsets(c, chosen, at)
 	for _, tp := range chosen {
 		emit(c, offsetRow{partitionName(tp), orNull(found[tp])})

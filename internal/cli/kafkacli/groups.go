@@ -97,6 +97,7 @@ func groups(c *call) error {
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
+
 	names := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
 	if c.has("list", "all-groups") {
 		all, err := c.client.ListGroups(c.step())
@@ -146,6 +147,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 			}
 		}
 	}
+
 	wanted := func(name, word string) bool {
 		return c.text(name) == "" || spelled(commaList(c.text(name)), word) != ""
 	}
@@ -163,6 +165,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 			width = max(width, len([]rune(g.Group)))
 		}
 	}
+
 	if c.tool.name == "share-groups" && c.has("state") {
 		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).when(false), col("STATE", 0)))
 	} else if c.has("state", "type") {
@@ -219,6 +222,7 @@ func deleteOffsets(c *call, name string) error {
 		}
 		asked = append(asked, partitions...)
 	}
+
 	req := &kmsg.OffsetDeleteRequest{Group: name}
 	for topic, numbers := range byTopic(asked) {
 		t := kmsg.OffsetDeleteRequestTopic{Topic: topic}
@@ -227,6 +231,7 @@ func deleteOffsets(c *call, name string) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
+
 	partly := false
 	err := request(c, groupCoordinator(c, name).route, req, func(r *kmsg.OffsetDeleteResponse) error {
 		for _, t := range r.Topics {
@@ -237,6 +242,7 @@ func deleteOffsets(c *call, name string) error {
 		}
 		return responseError(name, r.ErrorCode, nil)
 	})
+
 	for _, tp := range asked {
 		results[tp] = cmp.Or(err, results[tp])
 	}
@@ -297,6 +303,7 @@ func listAllGroups(c *call) error {
 	if c.has("group-type") && kind == "" {
 		return usagef("--group-type %q is none of %s", c.text("group-type"), strings.Join(allGroupTypes, ", "))
 	}
+
 	err := cmp.Or(c.oneOf("list"), c.apart("consumer", "share", "streams", "group-type"), c.apart("consumer", "share", "streams", "protocol"))
 	if err == nil {
 		err = c.connect(adminClientID)
@@ -304,10 +311,12 @@ func listAllGroups(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	all, err := c.client.ListGroups(c.step())
 	if err != nil {
 		return err
 	}
+
 	var rows [][]string
 	width := 20
 	for _, g := range all {
@@ -321,6 +330,7 @@ func listAllGroups(c *call) error {
 			width = max(width, len([]rune(g.Group)), len([]rune(g.ProtocolType)))
 		}
 	}
+
 	text := table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width))
 	titles, body, _ := strings.Cut(string(text), "\n")
 	c.printf("%s\n%s", titles, formatted(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank

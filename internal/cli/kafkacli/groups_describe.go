@@ -98,6 +98,7 @@ func printLag(c *call, g *group) error {
 	if err != nil {
 		return err
 	}
+
 	all, unassigned := sortedPartitions(committed), maps.Clone(committed)
 	for _, m := range g.Members {
 		for _, tp := range m.Assigned {
@@ -105,6 +106,7 @@ func printLag(c *call, g *group) error {
 			delete(unassigned, tp)
 		}
 	}
+
 	ends, failed := listOffsets(c, all, mq.OffsetLatest)
 	var rows [][]string
 	for _, m := range append(g.Members, mq.MemberInfo{ID: missing, Host: missing, ClientID: missing, Assigned: sortedPartitions(unassigned)}) {
@@ -132,11 +134,13 @@ func printLag(c *call, g *group) error {
 			rows = append(rows, []string{g.Group, tp.Topic, known(tp.Partition), known(at.LeaderEpoch), known(at.Offset), known(ends[tp]), lag, m.ID, m.Host, m.ClientID})
 		}
 	}
+
 	text := table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
 		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), col("CLIENT-ID", 0))
 	if c.release == kafka3 {
 		text = formatted(strings.TrimSuffix(string(text), "\n"))
 	}
+
 	if len(rows) > 0 {
 		c.printf("\n%s", text)
 	}
@@ -156,6 +160,7 @@ func printMembers(c *call, g *group) error {
 	if err != nil || (len(g.Members) == 0 && c.release == kafka2) {
 		return err
 	}
+
 	var rows [][]string
 	static, kinds := false, make(map[string]bool)
 	for _, m := range g.Members {
@@ -175,6 +180,7 @@ func printMembers(c *call, g *group) error {
 			known(more.MemberEpoch), assigned, known(d.AssignmentEpoch), assignmentText(c, target), upgraded,
 		})
 	}
+
 	verbose := c.has("verbose")
 	epochs := verbose && c.release >= kafka4
 	c.printf("\n%s", table(rows, growing("GROUP", 15), growing("CONSUMER-ID", 15), growing("GROUP-INSTANCE-ID", 17).when(static), growing("HOST", 15), growing("CLIENT-ID", 15),

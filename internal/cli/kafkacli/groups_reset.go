@@ -123,6 +123,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 	if err != nil {
 		return err
 	}
+
 	if !c.has("dry-run", "execute") {
 		c.warnf("WARN: nothing is changed without --execute\n")
 	}
@@ -133,6 +134,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 			return err
 		}
 	}
+
 	var rows [][]string
 	for i, name := range names {
 		if c.has("execute") && len(targets[i]) > 0 {
@@ -179,6 +181,7 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 	if err != nil || !inactive {
 		return nil, err
 	}
+
 	var partitions []mq.TopicPartition
 	switch {
 	case r.plan != nil:
@@ -207,6 +210,7 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 	if c.has("to-datetime", "by-duration") {
 		timed, noTime = listOffsets(c, partitions, r.at)
 	}
+
 	starts, noStart := listOffsets(c, partitions, mq.OffsetEarliest)
 	ends, noEnd := listOffsets(c, partitions, mq.OffsetLatest)
 	chosen := make(offsets)

@@ -127,6 +127,7 @@ func formatDate(pattern string, t time.Time) (string, error) {
 		'y': t.Year(), 'M': int(t.Month()), 'd': t.Day(), 'D': t.YearDay(),
 		'H': t.Hour(), 'h': (t.Hour()+11)%12 + 1, 'm': t.Minute(), 's': t.Second(), 'S': t.Nanosecond() / 1e6,
 	}
+
 	var text strings.Builder
 	for quoted := false; pattern != ""; {
 		letter, n := pattern[0], 1

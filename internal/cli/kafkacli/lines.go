@@ -48,6 +48,7 @@ func copyText(w io.Writer, r *bufio.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	lead := first[0]
 	marked := func(mark string) bool {
 		if lead != mark[0] {
@@ -77,7 +78,9 @@ func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
 		if err == nil {
 			units = append(units, order.Uint16(b))
 			firstOfPair := order.Uint16(b)&0xfc00 == 0xd800
-			if (len(units) < 1024 && r.Buffered() > 0) || (len(units) < 2048 && firstOfPair) {
+			moreBuffered := len(units) < 1024 && r.Buffered() > 0
+			splitsPair := len(units) < 2048 && firstOfPair
+			if moreBuffered || splitsPair {
 				continue
 			}
 		}
@@ -101,14 +104,17 @@ func newLineParser(s *settings) (*lineParser, error) {
 	for key, otherwise := range marks {
 		marks[key] = s.raw(key, otherwise)
 	}
+
 	p := &lineParser{
 		keys: s.boolean("parse.key", false), headers: s.boolean("parse.headers", false), lenient: s.boolean("ignore.error", false),
 		afterKey: []byte(marks["key.separator"]), afterHeaders: []byte(marks["headers.delimiter"]), afterHeaderKey: []byte(marks["headers.key.separator"]),
 	}
+
 	if s.has("null.marker") {
 		marks["null.marker"] = s.raw("null.marker", "")
 		p.null = []byte(marks["null.marker"])
 	}
+
 	for a := range marks {
 		for b := range marks {
 			if a < b && b != "key.separator" && marks[a] == marks[b] { // key.separator may equal any separator of the headers
@@ -116,6 +122,7 @@ func newLineParser(s *settings) (*lineParser, error) {
 			}
 		}
 	}
+
 	var err error
 	if p.betweenHeaders, err = regexp.Compile(marks["headers.separator"]); err != nil {
 		s.refuse("headers.separator", "is no regular expression")
@@ -138,19 +145,23 @@ func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 			return err
 		}
 	}
+
 	if p.keys {
 		if r.Key, line, err = p.cut(line, p.afterKey, "key.separator"); err != nil {
 			return err
 		}
 	}
+
 	r.Value = p.orNull(line)
 	if headers == nil {
 		return nil
 	}
+
 	pairs := p.betweenHeaders.Split(string(headers), -1)
 	for len(pairs) > 1 && pairs[len(pairs)-1] == "" {
 		pairs = pairs[:len(pairs)-1]
 	}
+
 	for _, pair := range pairs {
 		key, value, found := bytes.Cut([]byte(pair), p.afterHeaderKey)
 		switch {

@@ -50,10 +50,12 @@ func logDirs(c *call) error {
 	if err := c.connect("log-dirs-tool"); err != nil {
 		return err
 	}
+
 	ids, err := listedBrokers(c)
 	if err != nil {
 		return err
 	}
+
 	c.printf("Querying brokers for log directories information\n")
 	var brokers []object
 	for _, id := range ids {
@@ -85,10 +87,12 @@ func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object 
 			}
 		}
 	}
+
 	replicas := []object{}
 	for _, tp := range sortedPartitions(found) {
 		replicas = append(replicas, found[tp])
 	}
+
 	var failure any
 	if code := mq.Error(d.ErrorCode); code == mq.ErrKafkaStorageError {
 		failure = "org.apache.kafka.common.errors.KafkaStorageException"

@@ -101,6 +101,7 @@ func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, tell fu
 			led[leader] = append(led[leader], kmsg.ListOffsetsRequestTopicPartition{Partition: n, CurrentLeaderEpoch: -1, Timestamp: at})
 		}
 	}
+
 	for leader, asked := range led {
 		resp, err := c.client.RoundTrip(c.step(), leader, &kmsg.ListOffsetsRequest{
 			Version: 11, ReplicaID: -1, TimeoutMillis: c.brokerMillis(), Topics: []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: asked}},

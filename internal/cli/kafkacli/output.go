@@ -71,6 +71,7 @@ func (s *screen) startProgress(width int) {
 		wg.Wait()
 		s.progress(nil)
 	}
+
 	began := time.Now()
 	wg.Go(func() {
 		for wait := progressAfter; retry.Sleep(ctx, wait) == nil; wait = progressEvery {
@@ -204,6 +205,7 @@ func table(rows [][]string, columns ...column) formatted {
 			}
 		}
 	}
+
 	var text strings.Builder
 	for _, row := range append([][]string{titles}, rows...) {
 		gap := ""

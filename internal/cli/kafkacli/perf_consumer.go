@@ -163,14 +163,17 @@ func perfConsumer(c *call) error {
 	if k.cfg, err = perfConsumerConfig(c, m); err != nil {
 		return err
 	}
+
 	k.each = m.add
 	if err := k.connect(perfConsumerID); err != nil {
 		return err
 	}
+
 	titles := "start.time, end.time"
 	if c.has("show-detailed-stats") {
 		titles, m.every = "time, threadId", m.interval()
 	}
+
 	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
 	began := time.Now()
 	m.reported.since, m.unassigned = began, began
@@ -179,6 +182,7 @@ func perfConsumer(c *call) error {
 	} else if err != nil {
 		return err
 	}
+
 	ended := cmp.Or(k.ended, time.Now())
 	if m.every == 0 {
 		m.report(ended)
@@ -208,6 +212,7 @@ func perfShareConsumer(c *call) error {
 	if c.number("threads", 1) != 1 {
 		return usagef("--threads %s: this program runs one member; for more, run it several times", c.text("threads"))
 	}
+
 	member, err := newShareMember(k, "")
 	if err := cmp.Or(c.oneOf("topic"), m.checkCounts(), err); err != nil {
 		return err
@@ -215,6 +220,7 @@ func perfShareConsumer(c *call) error {
 	if err := k.connect(perfShareConsumerID); err != nil {
 		return err
 	}
+
 	c.release = kafka4 // older releases have no such script
 	m.begin(k, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
 	began := tally{since: time.Now()}
@@ -228,10 +234,12 @@ func perfShareConsumer(c *call) error {
 		}
 		return ackAccept, err
 	}
+
 	err = member.receive()
 	if err != nil && !errors.Is(err, errIdle) {
 		return err
 	}
+
 	if c.has("show-consumer-stats") {
 		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.props.text("client.id", perfShareConsumerID), m.shareFigures(began, k.ended))
 	}

@@ -89,6 +89,7 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 		}
 		m.steady.add(fractionalMillis(took), size)
 	}
+
 	m.written.Add(1)
 	m.all.add(fractionalMillis(took), size)
 	m.window.add(fractionalMillis(took), size)

@@ -84,10 +84,12 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 			return value
 		}, nil
 	}
+
 	delimiter, err := regexp.Compile(cmp.Or(c.text("payload-delimiter"), `\n`))
 	if err != nil {
 		return nil, usagef("--payload-delimiter: %v", err)
 	}
+
 	path, _ := filepath.Abs(c.text("payload-file"))
 	c.printf("Reading payloads from: %s\n", path)
 	text, err := c.readText("payload-file")
@@ -97,6 +99,7 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 			values = append(values, []byte(value))
 		}
 	}
+
 	if len(values) == 0 {
 		return nil, cmp.Or(err, usagef("--payload-file %s is empty", path))
 	}
@@ -131,6 +134,7 @@ func newLoad(c *call) (l *load, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l = &load{c: c, topic: c.text("topic"), total: c.number("num-records", 0)}
 	if l.rate, err = strconv.ParseFloat(c.text("throughput"), 64); err != nil || l.rate == 0 || math.IsNaN(l.rate) {
 		return nil, usagef("--throughput %q is neither a number above 0 nor -1", c.text("throughput"))
@@ -138,11 +142,13 @@ func newLoad(c *call) (l *load, err error) {
 	if c.number("warmup-records", 0) >= l.total {
 		return nil, usagef("--warmup-records has to be less than --num-records")
 	}
+
 	l.free.New = func() any {
 		r := new(timedRecord)
 		r.done = func(_ *mq.Record, err error) { l.finish(r, err) }
 		return r
 	}
+
 	rng := rand.New(rand.NewPCG(uint64(c.number("random-seed", 0)), 0))
 	if l.key, err = keySource(c.flags, rng); err == nil {
 		l.value, err = valueSource(c, rng)
@@ -157,12 +163,14 @@ func perfProducer(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	if c.has("transaction-duration-ms") && !c.props.has("transactional.id") {
 		c.props.set("transactional.id", "performance-producer-"+cryptorand.Text(), "--transaction-duration-ms")
 	}
 	if l.p, err = c.newProducer(perfProducerID); err != nil {
 		return err
 	}
+
 	l.meter = newSendMeter(c)
 	c.progress(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
 	for transactional := c.props.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
@@ -173,6 +181,7 @@ func perfProducer(c *call) error {
 			err = l.p.Send(c.ctx, &r.Record, r.done)
 		}
 	}
+
 	if err = cmp.Or(err, l.p.Flush(c.ctx)); err != nil {
 		return err
 	}

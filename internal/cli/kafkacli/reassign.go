@@ -87,12 +87,14 @@ func (m *mover) read() (err error) {
 			return fmt.Errorf("%s: %w", c.text(name), err)
 		}
 	}
+
 	if err := c.connect("reassign-partitions-tool"); err != nil {
 		return err
 	}
 	if m.brokers, err = listedBrokers(c); err != nil {
 		return err
 	}
+
 	if m.moving, err = reassignments(c); err == nil {
 		m.current, err = currentAssignment(c)
 	}
@@ -137,6 +139,7 @@ func (m *mover) execute() error {
 	if len(m.moving) > 0 && !c.has("additional") {
 		return errors.New("partitions are moving already; --additional starts more, or changes the throttle")
 	}
+
 	for _, tp := range sortedPartitions(m.plan) {
 		switch before[tp] = m.current[tp]; {
 		case before[tp] == nil:
@@ -147,23 +150,27 @@ func (m *mover) execute() error {
 			return fmt.Errorf("%s would have %d replicas instead of %d", dashed(tp), len(m.plan[tp]), len(m.sources(tp)))
 		}
 	}
+
 	c.printf("Current partition replica assignment\n\n%s\n\nSave this to use as the --reassignment-json-file option during rollback\n", before.json(m.dirs.current))
 	dirThrottle := c.number("replica-alter-log-dirs-throttle", -1)
 	if c.number("throttle", -1) >= 0 || dirThrottle >= 0 {
 		c.printf("Warning: You must run --verify periodically, until the reassignment completes, to ensure the throttle is removed.\n")
 	}
+
 	if c.number("throttle", -1) >= 0 {
 		if err := m.throttle(c.text("throttle")); err != nil {
 			return err
 		}
 		c.printf("The inter-broker throttle limit was set to %s B/s\n", c.text("throttle"))
 	}
+
 	if dirThrottle >= 0 {
 		if err := m.alterBrokers(m.dirs.plan.brokers(), configChange{set: map[string]string{dirRate: fmt.Sprint(dirThrottle)}}); err != nil {
 			return err
 		}
 		c.printf("The replica-alter-dir throttle limit was set to %d B/s\n", dirThrottle)
 	}
+
 	if err := m.alter(m.plan, "Successfully started partition reassignment%s for %s\n"); err != nil {
 		return err
 	}
@@ -182,6 +189,7 @@ func (m *mover) alter(p assignment, success string) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
+
 	err := request(m.c, m.c.toController, req, func(r *kmsg.AlterPartitionAssignmentsResponse) error {
 		errs := []error{responseError("reassignments", r.ErrorCode, r.ErrorMessage)}
 		for _, t := range r.Topics {
@@ -320,6 +328,7 @@ func parseReassignment(text string) (assignment, replicaDirs, error) {
 			Dirs      []string `json:"log_dirs"`
 		}
 	}
+
 	if err := parseJSON(text, &file); err != nil {
 		return nil, nil, err
 	}
@@ -342,6 +351,7 @@ func parseReassignment(text string) (assignment, replicaDirs, error) {
 			}
 		}
 	}
+
 	if len(all) == 0 {
 		return nil, nil, errors.New(`"partitions" is missing or empty`)
 	}
@@ -365,10 +375,12 @@ func (m *mover) generate() error {
 	if err != nil {
 		return err
 	}
+
 	var file struct{ Topics []struct{ Topic string } }
 	if err := parseJSON(text, &file); err != nil {
 		return fmt.Errorf("%s: %w", c.text("topics-to-move-json-file"), err)
 	}
+
 	wanted := make(map[string]bool)
 	for _, t := range file.Topics {
 		wanted[t.Topic] = true
@@ -376,6 +388,7 @@ func (m *mover) generate() error {
 			return fmt.Errorf("there is no topic %q", t.Topic)
 		}
 	}
+
 	maps.DeleteFunc(m.current, func(tp mq.TopicPartition, _ []int32) bool { return !wanted[tp.Topic] })
 	racks := make(map[int32]string)
 	for _, b := range c.cluster.Brokers {
@@ -383,6 +396,7 @@ func (m *mover) generate() error {
 			racks[b.ID] = b.Rack
 		}
 	}
+
 	if len(racks) > 0 && len(racks) < len(m.brokers) {
 		return errors.New("only some of the brokers have a rack; --disable-rack-aware ignores racks")
 	}

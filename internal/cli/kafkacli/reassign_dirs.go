@@ -69,6 +69,7 @@ func (m *mover) readDirs() error {
 			}
 		}
 	}
+
 	for _, r := range d.plan.sorted() {
 		if dirs, alive := online[r.broker]; alive && m.c.has("execute") && !slices.Contains(dirs, d.plan[r]) {
 			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", dashed(r.TopicPartition), d.plan[r], r.broker, dirs)
@@ -105,6 +106,7 @@ func (m *mover) verifyDirs() (moving bool) {
 	if len(d.plan) == 0 {
 		c.printf("\n")
 	}
+
 	for _, r := range d.plan.sorted() {
 		name, target := dashed(r.TopicPartition), d.plan[r]
 		moving = moving || d.future[r] != ""

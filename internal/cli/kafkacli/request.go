@@ -108,7 +108,8 @@ func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) 
 		if code, refused := errors.AsType[mq.Error](err); refused {
 			again = slices.Contains(retriableCodes, code)
 		}
-		if !again || (errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(nonIdempotent, kmsg.Key(req.Key()))) || retry.Sleep(ctx, retryPause) != nil {
+		unsafeToRepeat := errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(nonIdempotent, kmsg.Key(req.Key()))
+		if !again || unsafeToRepeat || retry.Sleep(ctx, retryPause) != nil {
 			return err
 		}
 	}

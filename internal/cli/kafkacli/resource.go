@@ -17,7 +17,7 @@ type resource struct {
 
 type configEntry = kmsg.DescribeConfigsResponseResourceConfig
 
-// configChange is what is to be set and removed.
+// configChange lists the configs to set and the configs to remove.
 type configChange struct {
 	set    map[string]string
 	remove []string
@@ -78,6 +78,7 @@ func alterResource(c *call, res resource, change configChange) error {
 	for _, key := range change.remove {
 		one.Configs = append(one.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpDelete, Value: new("")})
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(change.set)) {
 		one.Configs = append(one.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: new(change.set[key])})
 	}
@@ -91,6 +92,7 @@ func alterResource(c *call, res resource, change configChange) error {
 	if err != nil || res.kind == kmsg.ConfigResourceTypeBrokerLogger {
 		return err
 	}
+
 	settle(c, res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) bool {
 		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
 			return true // polling this broker is of no use

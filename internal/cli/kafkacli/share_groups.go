@@ -42,15 +42,18 @@ func shareGroups(c *call) error {
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
+
 	all, err := c.client.ListGroups(c.step())
 	if err != nil {
 		return err
 	}
+
 	var names []string
 	all = slices.DeleteFunc(all, func(g mq.GroupListing) bool { return g.Type != "share" })
 	for _, g := range all {
 		names = append(names, g.Group)
 	}
+
 	chosen := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
 	if c.has("all-groups") {
 		chosen = names
@@ -65,6 +68,7 @@ func shareGroups(c *call) error {
 	case c.has("delete-offsets"):
 		return deleteShareOffsets(c, chosen[0])
 	}
+
 	deleteGroups(c, "share", chosen, func(name string) error {
 		if !slices.Contains(names, name) { // the request would delete a consumer group too
 			return responseError(name, mq.ErrGroupIDNotFound.Code(), new("Group '"+name+"' is not a share group."))
@@ -225,6 +229,7 @@ func deleteShareOffsets(c *call, name string) error {
 		}
 		req.Topics = append(req.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: topic})
 	}
+
 	results := make(map[string]error)
 	err := request(c, groupCoordinator(c, name).route, req, func(r *kmsg.DeleteShareGroupOffsetsResponse) error {
 		for _, t := range r.Topics {
@@ -235,6 +240,7 @@ func deleteShareOffsets(c *call, name string) error {
 	if err != nil {
 		return err
 	}
+
 	var rows [][]string
 	for _, topic := range slices.Sorted(maps.Keys(results)) {
 		status := "Successful"

@@ -157,11 +157,13 @@ func (c *call) start(args []string) (err error) {
 		c.printf("%s.0 (vivarium)\n", releaseNames[c.release])
 		return nil
 	}
+
 	if len(c.tool.verbs) > 0 {
 		if err := c.takeVerb(c.tool.verbs); err != nil {
 			return err
 		}
 	}
+
 	for _, word := range c.stray {
 		c.printError(fmt.Errorf("%q belongs to no flag and is ignored", word)) // the scripts ignore it silently
 	}
@@ -231,6 +233,7 @@ func Links(_ context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) != 1 {
 		return fmt.Errorf("%w: links DIR", cmdline.ErrUsage)
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -238,6 +241,7 @@ func Links(_ context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := os.MkdirAll(args[0], 0o755); err != nil {
 		return err
 	}
+
 	for _, t := range scripts {
 		link := filepath.Join(args[0], t.script+".sh")
 		if target, _ := os.Readlink(link); target != self {

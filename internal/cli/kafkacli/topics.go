@@ -93,6 +93,7 @@ func topics(c *call) error {
 	if c.has("create") {
 		return createTopic(c)
 	}
+
 	chosen, err := chooseTopics(c)
 	switch {
 	case err != nil:
@@ -223,20 +224,24 @@ func createTopic(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	name := c.text("topic")
 	if strings.ContainsAny(name, "._") {
 		c.printf("WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') could collide. To avoid issues it is best to use either, but not both.\n")
 	}
+
 	if n := c.number("replication-factor", 1); n < 1 || n > math.MaxInt16 {
 		return scriptError("The replication factor must be between 1 and 32767 inclusive")
 	}
 	if c.number("partitions", 1) < 1 {
 		return scriptError("The partitions must be greater than 0")
 	}
+
 	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: int32(c.number("partitions", -1)), ReplicationFactor: int16(c.number("replication-factor", -1))}
 	for i, ids := range assignment {
 		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: ids})
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: new(configs[key])})
 	}
@@ -278,6 +283,7 @@ func alterTopics(c *call, chosen []*topic) error {
 	if err != nil {
 		return err
 	}
+
 	var failed error // the first topic that failed; the others are still changed
 	for i, t := range chosen {
 		c.doing("changing topic %d of %d", i+1, len(chosen))
@@ -303,10 +309,12 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		}
 		c.printf("WARNING: If partitions are increased for a topic that has a key, the partition logic or ordering of the messages will be affected\n")
 	}
+
 	more := kmsg.CreatePartitionsRequestTopic{Topic: t.Name, Count: int32(c.number("partitions", 0))}
 	if len(assignment) > 0 && len(assignment) != int(more.Count) {
 		return usagef("--replica-assignment names %d partitions, and has to name all %d", len(assignment), more.Count)
 	}
+
 	for _, ids := range assignment[min(len(t.Partitions), len(assignment)):] {
 		more.Assignment = append(more.Assignment, kmsg.CreatePartitionsRequestTopicAssignment{Replicas: ids})
 	}
@@ -320,6 +328,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 	if err != nil {
 		return err
 	}
+
 	settleTopic(c, t.Name, func(led int) bool { return led >= int(more.Count) })
 	if c.zookeeper != nil {
 		c.printf("Adding partitions succeeded!\n")

@@ -20,10 +20,12 @@ func describeTopics(c *call, chosen []*topic) error {
 	if ignoreUnsupported(err) != nil {
 		return err
 	}
+
 	complete := readTopicConfigs
 	if c.zookeeper != nil {
 		complete = readTopicZnodes
 	}
+
 	for i, t := range chosen {
 		c.doing("describing topic %d of %d", i+1, len(chosen))
 		err := complete(c, t)
@@ -63,6 +65,7 @@ func readTopicZnodes(c *call, t *topic) error {
 	if err := errors.Join(errConfig, errTopic, errLive); err != nil {
 		return err
 	}
+
 	t.configs = config.Config
 	for _, n := range slices.Sorted(maps.Keys(assigned.Partitions)) {
 		state := struct {
@@ -118,10 +121,12 @@ func eligibleLeaders(c *call, t *topic) (map[int32]formatted, error) {
 	for _, p := range t.Partitions {
 		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
 	}
+
 	req := &kmsg.DescribeTopicPartitionsRequest{
 		Topics:                 []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Name}},
 		ResponsePartitionLimit: int32(c.number("partition-size-limit-per-response", 2000)),
 	}
+
 	for more := !byTopicID(c); more; {
 		err := request(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
 			for _, t := range r.Topics {
@@ -150,22 +155,26 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	if t.ID != [16]byte{} && c.release > kafka2 {
 		id, row.ID = sprintf("\tTopicId: %s", uuidText(t.ID)), uuidText(t.ID)
 	}
+
 	if t.markedForDeletion {
 		doomed = "\tMarkedForDeletion: true"
 	}
 	if !c.has(troubleFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {
 		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), doomed)
 	}
+
 	if c.has("topics-with-overrides") {
 		if len(t.configs) > 0 {
 			emit(c, row)
 		}
 		return nil
 	}
+
 	eligible, err := eligibleLeaders(c, t)
 	if err != nil {
 		return err
 	}
+
 	for _, p := range t.Partitions {
 		wanted := !c.has(troubleFlags...) ||
 			(c.has("under-replicated-partitions") && len(p.ISR) < factor(p)) ||
@@ -186,6 +195,7 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		c.printf("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s%s%s%s\n",
 			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], doomed)
 	}
+
 	if len(row.Partitions) > 0 {
 		emit(c, row)
 	}

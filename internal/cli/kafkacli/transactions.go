@@ -58,6 +58,7 @@ func transactions(c *call) error {
 	if err == nil {
 		err = c.connect(adminClientID)
 	}
+
 	tp := mq.TopicPartition{Topic: c.text("topic"), Partition: int32(c.number("partition", 0))}
 	switch {
 	case err != nil:
@@ -122,7 +123,9 @@ func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transact
 	for _, b := range c.cluster.Brokers {
 		req.Version = 2
 		err := request(c, toBroker(b.ID), req, func(r *kmsg.ListTransactionsResponse) error {
-			if (req.DurationFilterMillis >= 0 && r.Version < 1) || (req.TransactionalIDPattern != nil && r.Version < 2) {
+			ignoresDuration := req.DurationFilterMillis >= 0 && r.Version < 1
+			ignoresPattern := req.TransactionalIDPattern != nil && r.Version < 2
+			if ignoresDuration || ignoresPattern {
 				return fmt.Errorf("broker %d is too old for this filter: %w", b.ID, mq.ErrUnsupportedVersion)
 			}
 			for _, t := range r.TransactionStates {
@@ -279,6 +282,7 @@ func findHanging(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	var rows [][]string
 	for i, tp := range partitions {
 		c.doing("searching partition %d of %d", i+1, len(partitions))
@@ -321,6 +325,7 @@ func abortTransaction(c *call, tp mq.TopicPartition) error {
 		}
 		p = all[i]
 	}
+
 	req := &kmsg.WriteTxnMarkersRequest{Version: 1, Markers: []kmsg.WriteTxnMarkersRequestMarker{{
 		ProducerID: p.ID, ProducerEpoch: int16(p.Epoch), CoordinatorEpoch: max(p.CoordinatorEpoch, 0),
 		Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}},

@@ -20,12 +20,15 @@ func (c *call) connectZookeeper(servers string) (err error) {
 			return err
 		}
 	}
+
 	if file := c.javaOption(cmdline.JAASOption); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
 		if cfg.SASL, err = zk.SASLLoginFromJAAS(file, cmp.Or(c.javaOption("zookeeper.sasl.clientconfig"), "Client")); err != nil {
 			c.printError(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
 		}
 	}
-	c.identified = cfg.SASL != nil || (cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil))
+
+	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
+	c.identified = cfg.SASL != nil || hasCertificate
 	c.doing("waiting for ZooKeeper at %s", servers)
 	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
 		return err
@@ -82,6 +85,7 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 	if len(ids) == 0 {
 		return nil, fmt.Errorf("no broker is registered at %s: are they running, and is the chroot that of their zookeeper.connect?", c.text("zookeeper"))
 	}
+
 	protocol := c.props.text("security.protocol", "PLAINTEXT")
 	for _, id := range ids {
 		var broker struct {
@@ -98,6 +102,7 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 			}
 		}
 	}
+
 	if len(addrs) == 0 {
 		return nil, fmt.Errorf("the brokers make this change, and none has a %s listener: say with --command-config how to reach them", protocol)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
 
-// file is what a file says.
+// file is a parsed configuration file of the MQTT gateway.
 type file struct {
 	gatewayfile.File
 	text  string

@@ -24,7 +24,7 @@ type logins struct {
 	limitsIDs bool
 	// decoy is hashed for an unknown user, so that the time of a refusal does not tell who exists.
 	decoy hash
-	// hashing bounds the logins that wait in hashing.Do, so that they do not crowd out those of the other gateways.
+	// hashing bounds the MQTT logins that wait in hashing.Do, so that they do not crowd out other gateways' logins.
 	hashing chan struct{}
 
 	mu    sync.Mutex
@@ -92,6 +92,7 @@ func (l *logins) checkPassword(ctx context.Context, address, user, password stri
 			return ctx.Err()
 		}
 	}
+
 	h, known := l.users[user]
 	if !known {
 		h = l.decoy

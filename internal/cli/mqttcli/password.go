@@ -88,14 +88,17 @@ func User(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) != 1 {
 		return fmt.Errorf("%w: mqtt-user NAME, with the password on standard input", cmdline.ErrUsage)
 	}
+
 	name, err := quoteName(args[0])
 	if err != nil {
 		return fmt.Errorf("%w: %w", cmdline.ErrUsage, err)
 	}
+
 	password, err := awaitPassword(ctx, os.Stdin, stderr)
 	if err != nil {
 		return err
 	}
+
 	h, err := newHash(password, iterationsDefault)
 	if err == nil {
 		_, err = fmt.Fprintf(stdout, "%suser %s %s\n", separator(stdout), name, h)
@@ -131,10 +134,12 @@ func awaitPassword(ctx context.Context, in *os.File, prompts io.Writer) (passwor
 		defer func() { _ = term.Restore(int(in.Fd()), state) }()
 		read = func() (string, error) { return askPassword(int(in.Fd()), prompts) }
 	}
+
 	type result struct {
 		password string
 		err      error
 	}
+
 	done := make(chan result, 1)
 	go func() {
 		password, err := read()
@@ -143,6 +148,7 @@ func awaitPassword(ctx context.Context, in *os.File, prompts io.Writer) (passwor
 		}
 		done <- result{password, err}
 	}()
+
 	select {
 	case r := <-done:
 		return r.password, r.err

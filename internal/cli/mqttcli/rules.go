@@ -41,6 +41,7 @@ func parseRule(rights, text string) (rule, error) {
 	if r.levels[0] == "$share" {
 		return r, errors.New("leave out $share/GROUP/: the rule for a filter also covers its shared subscriptions")
 	}
+
 	for _, level := range r.levels {
 		switch {
 		case level == userLevel, level == clientLevel:
@@ -50,13 +51,14 @@ func parseRule(rights, text string) (rule, error) {
 			return r, fmt.Errorf("%q: the wildcards are + for one level and # for the rest", level)
 		}
 	}
+
 	if err := filter.Check(text); err != nil {
 		return r, fmt.Errorf("%q: %w", text, err)
 	}
 	return r, nil
 }
 
-// subject is who asks.
+// subject identifies the client whose access is being checked.
 type subject struct{ user, client string }
 
 // covers reports whether the rule matches every name that asked does, which is a name or a filter.

@@ -52,6 +52,7 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if *id < 0 || *id > math.MaxInt32 {
 		return fmt.Errorf("%w: remove-node [-server HOST:PORT,…] -id N", cmdline.ErrUsage)
 	}
+
 	c, err := f.connect(ctx, stderr)
 	if err != nil {
 		return err
@@ -83,6 +84,7 @@ func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if err := cmdline.Parse(f.set, args, stderr); err != nil {
 		return err
 	}
+
 	c, err := f.connect(ctx, stderr)
 	if err != nil {
 		return err
@@ -102,6 +104,7 @@ func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 			}
 		}
 	})
+
 	moved, err := c.SpreadPartitions(ctx)
 	stop()
 	watcher.Wait()

@@ -84,10 +84,12 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 	if err := c.parse(args, stderr); err != nil {
 		return err
 	}
+
 	cfg, err := cmdline.KafkaClient(*c.server, *c.commandConfig)
 	if err != nil {
 		return err
 	}
+
 	var cancel context.CancelFunc
 	c.ctx, cancel = context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -95,6 +97,7 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 	if network != nil {
 		cfg.Network = network
 	}
+
 	if c.client, err = cmdline.ConnectKafka(c.ctx, cfg, warn); err != nil {
 		return err
 	}
@@ -102,6 +105,7 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 	if f, ok := stderr.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		defer cmdline.AfterPatience(func() { warn(c.verb.name + " is waiting for the brokers") })()
 	}
+
 	if err := c.verb.run(c); err != nil {
 		return fmt.Errorf("queues %s: %w", c.verb.name, err)
 	}
@@ -123,6 +127,7 @@ func (c *call) flags() *flag.FlagSet {
 		cfg.Filter.Subjects = append(cfg.Filter.Subjects, pattern)
 		return nil
 	})
+
 	cfg.Filter.Headers = map[string]string{}
 	set.Func("header", "declare: a header that messages must have, as `name=value`; may be repeated", func(pair string) error {
 		name, value, ok := strings.Cut(pair, "=")
@@ -132,6 +137,7 @@ func (c *call) flags() *flag.FlagSet {
 		cfg.Filter.Headers[name] = value
 		return nil
 	})
+
 	set.BoolVar(&cfg.Filter.AnyHeader, "any-header", false, "declare: one of the headers is enough")
 	set.BoolVar(&cfg.OrderByKey, "order-by-key", false, "declare: hold a message until the last one with its key is finished")
 	set.DurationVar(&cfg.DuplicateWindow, "duplicate-window", 0, "declare: pass over a message whose id was sent within this time")
@@ -176,6 +182,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	} else if err != nil {
 		return usagef("%v", err)
 	}
+
 	if len(words) == 0 {
 		words = []string{"list"}
 	}
@@ -183,6 +190,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if i < 0 {
 		return usagef("queues has no verb %q; -h lists them", words[0])
 	}
+
 	c.verb, c.words = verbs[i], words[1:]
 	set.Visit(func(f *flag.Flag) {
 		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
@@ -194,7 +202,10 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if err != nil || c.verb.name == "list" {
 		return err
 	}
-	if len(c.words) == 0 || (c.verb.name == "declare" && c.cfg.Topic == "") || (len(c.words) > 1) != (c.verb.words == withRefs && !c.all) {
+
+	lacksTopic := c.verb.name == "declare" && c.cfg.Topic == ""
+	needsRefs := c.verb.words == withRefs && !c.all
+	if len(c.words) == 0 || lacksTopic || (len(c.words) > 1) != needsRefs {
 		return usagef("queues %s %s", c.verb.name, c.verb.words)
 	}
 	c.cfg.Name, c.words = c.words[0], c.words[1:]

@@ -53,7 +53,7 @@ func (c *call) delete(q *mq.Queue) error {
 	return err
 }
 
-// chosen returns the references on the command line, or with -all those of a list.
+// chosen returns the message references on the command line or, with -all, the reference of every message in list.
 func (c *call) chosen(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
 	if !c.all {
 		return c.words, nil
@@ -67,7 +67,8 @@ func (c *call) chosen(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, 
 	return refs, nil
 }
 
-// changedChosen is counted for a call that takes references. One that was passed over is an error.
+// changedChosen reports the number of changed messages, as counted does. It also returns an error if a reference on the
+// command line changed no message.
 func (c *call) changedChosen(done string, n int, failure error) error {
 	named := map[string]bool{}
 	for _, ref := range c.words {
@@ -150,6 +151,7 @@ func (c *call) list() error {
 	if failure != nil && len(infos) == 0 {
 		return failure
 	}
+
 	if c.json {
 		out := []queueJSON{}
 		for _, i := range infos {
@@ -166,6 +168,7 @@ func (c *call) list() error {
 		_, err := fmt.Fprintln(c.stdout, escape.Lines(string(text)))
 		return cmp.Or(failure, err)
 	}
+
 	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "QUEUE\tTOPIC\tREADY\tLOCKED\tRETRYING\tBLOCKED\tDELAYED\tDEAD\tOLDEST\tRECEIVERS\tSTATE")
 	for _, i := range infos {
@@ -315,6 +318,7 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 	if !c.json {
 		fmt.Fprintf(table, "REF\t%s\tID\tKEY\tVALUE\n", titles)
 	}
+
 	separator := "["
 	for m, failure := range list {
 		if failure != nil && n == 0 {
@@ -337,6 +341,7 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 			break
 		}
 	}
+
 	if !c.json {
 		return cmp.Or(err, table.Flush())
 	}

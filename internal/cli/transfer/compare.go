@@ -77,7 +77,7 @@ func (cur *cursor) close() {
 	}
 }
 
-// comparison is about a partition's records from an offset of the target to the end of the copy.
+// comparison describes the records of a partition to compare: from an offset of the target to the end of the copy.
 type comparison struct {
 	*partition
 	from            int64
@@ -98,10 +98,12 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	if p.find(first) == len(p.runs) {
 		return 0, nil
 	}
+
 	originals := span{p.toSource(first), min(p.sourceEnd(), p.available.to)}
 	if c.readOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
 		originals.from = p.available.from
 	}
+
 	source := c.newCursor(c.Source, p.partition, originals)
 	defer source.close()
 	target := c.newCursor(c.Target, p.partition, span{first, p.end})
@@ -110,6 +112,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 		_, planned := p.toTarget(r.Offset)
 		return !planned && (c.journal.ledger.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r)))
 	}
+
 	target.passes = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 	original, copied := source.next(ctx), target.next(ctx)
 	for (original != nil || copied != nil) && source.err == nil && target.err == nil {

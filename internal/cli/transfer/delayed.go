@@ -72,6 +72,7 @@ func (c *copier) adopt(ctx context.Context) error {
 	if len(c.adopted) == len(c.topics) {
 		return nil
 	}
+
 	unsure := func(h *handover) bool { return !h.Sure && fresh(h.Topic) }
 	doubts := len(ledger.all(unsure)) > 0
 	if doubts {
@@ -82,10 +83,12 @@ func (c *copier) adopt(ctx context.Context) error {
 			return err
 		}
 	}
+
 	waiting, err := c.waitingInTarget(ctx, fresh)
 	if err != nil && (doubts || !errors.Is(err, mq.ErrTopicAuthorizationFailed)) {
 		return err
 	}
+
 	for id, m := range waiting {
 		if h := ledger.byID[id]; h == nil {
 			adopted := c.handoverOf(m, id)
@@ -95,10 +98,12 @@ func (c *copier) adopt(ctx context.Context) error {
 			ledger.change(h, func(h *handover) { h.Sure = true })
 		}
 	}
+
 	ledger.align(waiting)
 	if err := c.noteDeliveries(ctx, unsure); err != nil { // what does not wait has been delivered, or has never arrived
 		return err
 	}
+
 	for _, h := range ledger.all(unsure) {
 		ledger.drop(h)
 	}
@@ -142,6 +147,7 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return nil, inSource(err)
 	}
+
 	var others []*mq.DelayedMessage
 	inPlace := map[string]bool{}
 	for i := range all {
@@ -155,17 +161,20 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	return c.withoutMoved(others, inPlace), nil
 }
 
-// withoutMoved removes the handovers that the source has moved to other offsets. Such a message is equal to a handover
-// that is no longer in its place in the same partition, and is not due before it.
+// withoutMoved removes the messages that were already handed over, and that the source has since moved to other
+// offsets. Such a message equals a handover that has left its offset in the same partition, and is not due before that
+// handover.
 func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]bool) []*mq.DelayedMessage {
 	type likeness struct {
 		mq.TopicPartition
 		waitsIn, digest string
 	}
+
 	likenessOf := func(h *handover) likeness {
 		waitsIn, _, _ := strings.Cut(h.ID, "/")
 		return likeness{h.partition(), waitsIn, h.Digest}
 	}
+
 	gone := c.journal.ledger.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
 	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
 	dues := map[likeness][]int64{}
@@ -199,6 +208,7 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 	if began.Before(c.scanAt) {
 		return nil
 	}
+
 	messages, err := c.notHandedOver(ctx)
 	c.scanAt = began.Add(scanShare * time.Since(began))
 	messages = slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
@@ -212,6 +222,7 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 		}
 		return true
 	})
+
 	for chunk := range slices.Chunk(messages, handoverChunk) {
 		if err = cmp.Or(err, ctx.Err()); err == nil {
 			err = c.handOver(chunk)
@@ -227,6 +238,7 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	for _, m := range messages {
 		ledger.put(c.handoverOf(m, idOfMessage(m)))
 	}
+
 	if err := c.journal.write(nil); err != nil {
 		return err
 	}
@@ -241,10 +253,12 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 			outcomes[i] = err
 		}
 	}
+
 	flushErr := producer.Flush(c.patience)
 	if c.patience.Err() != nil { // other errors are among the outcomes
 		return inTarget(cmp.Or(flushErr, c.patience.Err()))
 	}
+
 	for i, m := range messages {
 		switch h, outcome := ledger.byID[idOfMessage(m)], outcomes[i]; {
 		case outcome == nil:

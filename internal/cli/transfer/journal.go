@@ -18,7 +18,8 @@ const (
 	journalSlackBytes = 16 << 20
 )
 
-// entry is a record of the journal, in JSON. It has handovers, or is about a partition, or else names the two clusters.
+// entry is a record of the journal, in JSON. It holds either handovers, or the progress of a partition, or the ids of
+// the two clusters.
 type entry struct {
 	Version int    `json:"version,omitempty"`
 	Source  string `json:"source,omitempty"` // the id of a cluster, or of a topic if that has one
@@ -102,6 +103,7 @@ func (j *journal) apply(payload []byte) error {
 	if err := json.Unmarshal(payload, &e); err != nil {
 		return fmt.Errorf("it is not that of a copy: %w", err)
 	}
+
 	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 	switch {
 	case e.Version == ledgerVersion && len(e.Handovers) > 0:
@@ -120,6 +122,7 @@ func (j *journal) apply(payload []byte) error {
 	case j.partitions[tp] == nil:
 		return fmt.Errorf("%s: %w", tp, errRuns)
 	}
+
 	p := j.partitions[tp]
 	if err := p.decode(e.From, e.Runs); err != nil {
 		return fmt.Errorf("%s: %w", tp, err)
@@ -135,7 +138,7 @@ func (j *journal) begin(tp mq.TopicPartition, sourceID, targetID string, at int6
 	return p
 }
 
-// write makes the ledger's changes durable, and after them those of the partitions, which may rest on them.
+// write makes the ledger's changes durable, and then the partitions' entries, which may depend on those changes.
 func (j *journal) write(entries []entry) error {
 	if j.log.Size() > j.sizeMax {
 		return j.rewrite()
@@ -165,7 +168,8 @@ func (j *journal) append(entries []entry) error {
 	return j.log.Sync()
 }
 
-// rewrite says everything again, then drops what came before. A crash in between leaves both, which mean the same.
+// rewrite compacts the journal: it writes the whole state, and then drops the older entries. A crash in between leaves
+// both copies, which describe the same state.
 func (j *journal) rewrite() error {
 	if err := j.log.Roll(); err != nil {
 		return err

@@ -197,8 +197,8 @@ func (l *ledger) targetDelivered(r *mq.Record) bool {
 	return len(same) > 0
 }
 
-// likeliest returns the one of some equal handovers, sorted by due time, that a delivery is taken for. One that the
-// target may never have got comes after those that are sure and due: otherwise it would pass for arrived, and be lost.
+// likeliest picks which of several identical delayed messages, sorted by due time, a delivery matches. It prefers a
+// message that is confirmed and due, because matching an unconfirmed message could hide its loss.
 func likeliest(same []*handover) *handover {
 	now := time.Now().UnixMilli()
 	for _, h := range same {
@@ -212,7 +212,8 @@ func likeliest(same []*handover) *handover {
 	return same[0]
 }
 
-// targetRemoved takes an offset whose record the target has removed for the delivery of the handover that is due first.
+// targetRemoved handles an offset whose record the target has removed. It assumes that the record was the delivery of
+// the handover that is due first.
 func (l *ledger) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 	var first *handover
 	for _, same := range l.of(tp).target.awaited {
@@ -239,7 +240,7 @@ func (l *ledger) align(waiting map[string]*mq.DelayedMessage) {
 	}
 }
 
-// interleaves says that the target's partition may have deliveries of its own from p.sure on.
+// interleaves reports whether the target may have delivered delayed messages into the partition at or after p.sure.
 func (l *ledger) interleaves(p *partition) bool {
 	target := &l.of(p.TopicPartition).target
 	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.sure)
@@ -254,7 +255,8 @@ func (l *ledger) cut(tp mq.TopicPartition, end int64) {
 	}
 }
 
-// restart is for a partition whose copy begins anew. What was delivered is gone, and what waits may have been dropped.
+// restart resets the delayed messages of a partition whose copy begins anew. The messages that the target had delivered
+// are gone. The waiting messages may have been dropped, so they become unconfirmed.
 func (l *ledger) restart(tp mq.TopicPartition) {
 	if l.pages[tp] == nil {
 		return

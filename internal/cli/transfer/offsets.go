@@ -9,8 +9,8 @@ import (
 // run is a stretch of records that have consecutive offsets on both sides.
 type run struct{ source, target, count int64 }
 
-// offsetMap says where the records of a partition are in the target, which has them from start to end. The offsets
-// there that belong to no run are those of delayed messages that the target has delivered itself.
+// offsetMap translates a partition's offsets from the source to the target, where the records lie between start and
+// end. A target offset outside every run holds a delayed message that the target has delivered itself.
 type offsetMap struct {
 	start, end int64
 	runs       []run
@@ -46,8 +46,8 @@ func (m *offsetMap) sourceEnd() int64 {
 	return last.source + last.count
 }
 
-// toTarget returns where the first record at or after an offset of the source is, or will be, and whether it has that
-// very offset.
+// toTarget returns the target's offset of the first record at or after an offset of the source. That record may not be
+// copied yet. exact says that the record has exactly the given source offset.
 func (m *offsetMap) toTarget(source int64) (target int64, exact bool) {
 	i := sort.Search(len(m.runs), func(i int) bool { return source < m.runs[i].source+m.runs[i].count })
 	if i == len(m.runs) {

@@ -31,6 +31,7 @@ func (c *copier) positions(ctx context.Context) (all []group, queues []*queue, e
 	if err != nil {
 		return nil, nil, inSource(err)
 	}
+
 	for _, g := range listed {
 		if !c.Groups(g.Group) {
 			continue
@@ -69,7 +70,7 @@ func (c *copier) translate(g group) offsets {
 	return all
 }
 
-// copyPositions commits the groups' positions in the target, but for groups that have moved there already.
+// copyPositions commits the groups' positions in the target. It skips the groups that already have members there.
 func (c *copier) copyPositions(ctx context.Context, groups []group) error {
 	for _, g := range groups {
 		c.begin("setting the positions of group %q in the target", g.name)
@@ -92,22 +93,26 @@ func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	if len(want) == 0 {
 		return nil
 	}
+
 	has, err := c.Target.CommittedOffsets(ctx, group)
 	if err != nil {
 		return err
 	}
+
 	for tp, o := range want {
 		if there := has[tp].Offset; there > o.Offset && there != c.committed[position{group, tp}] {
 			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
 			delete(want, tp)
 		}
 	}
+
 	if len(want) == 0 {
 		return nil
 	}
 	if err := c.Target.CommitOffsets(ctx, group, want); err != nil {
 		return err
 	}
+
 	for tp, o := range want {
 		c.committed[position{group, tp}] = o.Offset
 	}

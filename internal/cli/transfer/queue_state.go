@@ -37,6 +37,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		}
 		return mq.ShareState{Start: start}
 	}
+
 	page := c.journal.ledger.of(p.TopicPartition)
 	out := mq.ShareState{Detailed: true}
 	for _, r := range s.Unfinished {
@@ -49,6 +50,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 			out.Unfinished = append(out.Unfinished, r)
 		}
 	}
+
 	next, unread := readUpTo(p, page, s.Next)
 	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !off(q.settings[key].Value) })
 	if len(unread) > 0 && (selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax) {
@@ -60,6 +62,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		}
 		next, unread = unread[0], nil
 	}
+
 	for _, offset := range unread {
 		out.Unfinished = append(out.Unfinished, mq.ShareRecord{Offset: offset})
 	}
@@ -68,15 +71,16 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	if len(out.Unfinished) > 0 {
 		out.Start = out.Unfinished[0].Offset
 	}
+
 	if s.Recall < s.Next {
 		out.Recall = min(c.placeOf(p, s.Recall), next)
 	}
 	return out
 }
 
-// readUpTo takes a reader that has read the source up to an offset. It returns the target's offset after the last of
-// those records, and the offsets below that of records that it has not read, ascending. There are such only where the
-// target has delivered a delayed message in another place than the source.
+// readUpTo translates the position of a reader that has read the source up to an offset. next is the target's offset
+// after the last record that was read. unread lists, ascending, the offsets below next that were not read. It is empty
+// unless the two clusters have delivered a delayed message at different positions.
 func readUpTo(p *partition, page *page, source int64) (next int64, unread []int64) {
 	first, _ := p.toTarget(source)
 	next = first
@@ -88,11 +92,13 @@ func readUpTo(p *partition, page *page, source int64) (next int64, unread []int6
 			unread = append(unread, offset)
 		}
 	}
+
 	for offset := first; offset < next; offset++ {
 		if h := page.target.at[offset]; h == nil || !read(h) {
 			unread = append(unread, offset)
 		}
 	}
+
 	slices.Sort(unread)
 	for len(unread) > 0 && unread[len(unread)-1] == next-1 {
 		next, unread = next-1, unread[:len(unread)-1]
@@ -100,8 +106,7 @@ func readUpTo(p *partition, page *page, source int64) (next int64, unread []int6
 	return next, unread
 }
 
-// placeOf returns where a reader goes on in the target that has read the source up to an offset, so that it misses
-// nothing.
+// placeOf translates a reader's offset in the source to the offset in the target from which the reader misses nothing.
 func (c *copier) placeOf(p *partition, source int64) int64 {
 	next, unread := readUpTo(p, c.journal.ledger.of(p.TopicPartition), source)
 	if len(unread) > 0 {

@@ -60,7 +60,7 @@ const (
 	partSettings = "settings"
 )
 
-// readQueue reads a share group of the source; nil if it reads only topics that are not chosen.
+// readQueue reads a share group of the source. It returns nil if the group reads none of the chosen topics.
 func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err error) {
 	c.begin("asking the source for the state of queue %q", name)
 	q = &queue{name: name, priorities: shareStates{}}
@@ -131,7 +131,7 @@ func (c *copier) countPriorities(ctx context.Context, q *queue) error {
 	return nil
 }
 
-// settingChanges returns what makes a queue's settings in the target those of the source.
+// settingChanges returns the changes that make a queue's settings in the target equal to its settings in the source.
 func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.ConfigChange, _ error) {
 	if q.settings == nil {
 		return nil, nil
@@ -165,6 +165,7 @@ func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareSta
 			want[tp] = c.translateState(q, p, s)
 		}
 	}
+
 	if len(want) == 0 {
 		return nil, nil, 0, nil
 	}
@@ -172,6 +173,7 @@ func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareSta
 	if err != nil {
 		return nil, nil, 0, c.leaveQueue(q, len(want), partStates, "target", err)
 	}
+
 	for tp, s := range want {
 		if there, ok := has[tp]; ok && sameState(s, there) {
 			equal++
@@ -204,6 +206,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	if err != nil {
 		return err
 	}
+
 	c.sum.Queues += equal
 	used := false
 	for tp, s := range want {
@@ -213,10 +216,12 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 			used = true
 		}
 	}
+
 	detailed, err := c.Target.SetShareStates(ctx, q.name, want)
 	if err != nil {
 		return c.leaveQueue(q, len(want), partStates, "target", err)
 	}
+
 	for tp, s := range want {
 		c.queued[position{q.name, tp}] = finished(s)
 		if !detailed {
@@ -224,6 +229,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 			c.leaveDetails(q, s)
 		}
 	}
+
 	c.sum.Queues += len(want)
 	changes, err := c.settingChanges(ctx, q)
 	if used && len(changes) > 0 {

@@ -65,6 +65,7 @@ func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, 
 			break
 		}
 	}
+
 	for tp, s := range r.left {
 		at, err := r.Position(tp) // which has passed markers and aborted records too
 		if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// noteDeliveries reconciles the partitions that have a handover that passes test and that the target has not been seen
-// to deliver.
+// noteDeliveries looks for new deliveries in the target. It reconciles each partition that has an undelivered handover
+// for which test returns true.
 func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) error {
 	var partitions []*partition
 	seen := map[mq.TopicPartition]bool{}
@@ -55,6 +55,7 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 		}
 		entries = append(entries, p.since(from))
 	}
+
 	if len(entries) == 0 {
 		return nil
 	}
@@ -71,10 +72,12 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 			planned = append(planned, r.source+i)
 		}
 	}
+
 	var originals span
 	if len(planned) > 0 {
 		originals = span{max(planned[0], available.from), min(p.sourceEnd(), available.to)}
 	}
+
 	p.cut(min(p.sure, has.to))
 	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, span{max(p.end, has.from), has.to})
 	defer source.close()

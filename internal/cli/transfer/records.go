@@ -26,6 +26,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 	for _, s := range spans {
 		c.total += s.to - s.from
 	}
+
 	r, err := newReader(c.Source, maps.Clone(spans))
 	if err != nil {
 		return inSource(err)
@@ -50,6 +51,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 		c.done += passed
 		c.Progress(c.done, c.total)
 	}
+
 	var entries []entry
 	for tp, s := range spans {
 		p := c.journal.partitions[tp]
@@ -64,8 +66,8 @@ func (c *copier) notCopied(r *mq.Record) bool {
 	return c.journal.ledger.sourceDelivered(r) || c.keyless(r)
 }
 
-// keyless counts a record as left behind if it has no key though its topic has become a compacted one. No broker takes
-// such a record.
+// keyless reports whether a record has no key although its topic is now compacted. No broker takes such a record, so
+// keyless counts it as left behind.
 func (c *copier) keyless(r *mq.Record) bool {
 	if r.Key != nil || !c.topics[r.Topic].compacted {
 		return false
@@ -106,17 +108,20 @@ func (c *copier) write(records []*mq.Record) error {
 			fail(err)
 		}
 	}
+
 	for _, r := range records {
 		if ctx.Err() == nil {
 			done(r, c.send(ctx, r, done))
 		}
 	}
+
 	for _, p := range c.producers {
 		done(nil, p.Flush(ctx))
 	}
 	if ctx.Err() != nil {
 		return inTarget(context.Cause(ctx))
 	}
+
 	var mixed []*partition // with deliveries of the target among the records
 	for _, r := range records {
 		switch p := c.journal.partitions[partitionOf(r)]; {

@@ -19,6 +19,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 			return named && ((a.Resource == mq.ACLTopic && !c.Topics(a.Name)) || (a.Resource == mq.ACLGroup && !c.Groups(a.Name)))
 		}), err
 	}
+
 	users := func(client *mq.Client) ([]mq.SCRAMUser, error) {
 		all, err := client.SCRAMUsers(ctx)
 		for i := range all {
@@ -26,6 +27,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 		}
 		return all, err
 	}
+
 	quotas := func(client *mq.Client) (entities []mq.QuotaEntity, _ error) {
 		all, err := client.Quotas(ctx)
 		for _, q := range all {

@@ -39,7 +39,7 @@ var lenient = map[string]string{
 // batchBytesMax bounds a batch where the topic allows more.
 const batchBytesMax = 1_000_000
 
-// settings are those of a topic.
+// settings holds the current and the wanted configuration of a topic in the target.
 type settings struct {
 	want       map[string]string         // the overrides that the target's topic should have
 	has        map[string]mq.ConfigEntry // in the target
@@ -75,6 +75,7 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	if s.has, err = describe(ctx, c.Target, target.Name); err != nil {
 		return s, inTarget(err)
 	}
+
 	s.want, s.compacted = map[string]string{}, strings.Contains(source["cleanup.policy"].Value, "compact")
 	for name, e := range source {
 		there, known := s.has[name]
@@ -86,6 +87,7 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 			s.want[name] = e.Value
 		}
 	}
+
 	if n, _ := strconv.Atoi(s.want["min.insync.replicas"]); len(target.Partitions) > 0 && n > len(target.Partitions[0].Replicas) {
 		s.want["min.insync.replicas"] = strconv.Itoa(len(target.Partitions[0].Replicas))
 		c.warn("min.insync.replicas is lowered to the number of replicas", "topic", target.Name, "was", n)
@@ -112,6 +114,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(during)) {
 		if there := t.has[name]; own(there) && there.Value == during[name] {
 			continue
@@ -123,6 +126,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 			return inTarget(err)
 		}
 	}
+
 	t.batchBytes = batchBytesMax
 	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
 		if n, _ := strconv.Atoi(t.has[name].Value); n > 0 {
@@ -153,7 +157,8 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 func sameValue(a, b string) bool {
 	x, errX := strconv.ParseFloat(a, 64)
 	y, errY := strconv.ParseFloat(b, 64)
-	return (errX == nil && errY == nil && x == y) || strings.EqualFold(strings.ReplaceAll(a, " ", ""), strings.ReplaceAll(b, " ", ""))
+	sameNumber := errX == nil && errY == nil && x == y
+	return sameNumber || strings.EqualFold(strings.ReplaceAll(a, " ", ""), strings.ReplaceAll(b, " ", ""))
 }
 
 // restoreSettings ends the lenient settings.

@@ -91,11 +91,13 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	if known != nil && known.ID == source.ID && len(known.Partitions) >= len(source.Partitions) {
 		return nil
 	}
+
 	c.begin("preparing topic %s in the target", source.Name)
 	target, err := c.ensureTopic(ctx, source)
 	if err != nil {
 		return inTarget(err)
 	}
+
 	t := &topic{TopicInfo: source, letterSources: map[string]bool{}}
 	if t.settings, err = c.readSettings(ctx, target); err != nil {
 		return err
@@ -103,6 +105,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	if err := c.resume(ctx, t, target); err != nil { // first, so that somebody else's topic is never changed
 		return err
 	}
+
 	if len(target.Partitions) < len(source.Partitions) {
 		if err := c.Target.CreatePartitions(ctx, source.Name, len(source.Partitions)); err != nil {
 			return inTarget(err)
@@ -112,6 +115,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 			return err
 		}
 	}
+
 	c.topics[source.Name] = t
 	delete(c.adopted, source.Name)
 	c.sum.Topics = len(c.topics)
@@ -164,10 +168,12 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 	if err != nil {
 		return inTarget(err)
 	}
+
 	available, err := extents(ctx, c.Source, t.TopicInfo)
 	if err != nil {
 		return inSource(err)
 	}
+
 	var entries []entry
 	for i, has := range held {
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}

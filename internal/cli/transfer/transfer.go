@@ -45,7 +45,8 @@ type Summary struct {
 	// Verify sets Removed, the copied records that either cluster has since removed, and Behind, the source's offsets
 	// that are still to be copied.
 	Removed, Behind int64
-	// Delayed counts the messages that were handed over, or that wait in the target; Queues the partitions of queues.
+	// Delayed counts the messages that were handed over, or that wait in the target. Queues counts the partitions of
+	// queues.
 	Delayed, Queues int
 	// Left is what the target lacks. After Copy it covers only the records of that call.
 	Left []Left
@@ -110,6 +111,7 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, queued: map[position]int64{},
 		left: leftovers{}, readOnly: readOnly, delays: delays{adopted: map[string]bool{}}, warned: map[string]bool{},
 	}
+
 	patience, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer giveUp(nil)
 	ctx, cancel := context.WithCancel(ctx)
@@ -146,7 +148,8 @@ func (c *copier) open(ctx context.Context) error {
 	if err != nil {
 		return inTarget(err)
 	}
-	if source.ID == target.ID && len(source.Brokers) > 0 && len(target.Brokers) > 0 && source.Brokers[0] == target.Brokers[0] {
+	sameFirstBroker := len(source.Brokers) > 0 && len(target.Brokers) > 0 && source.Brokers[0] == target.Brokers[0]
+	if source.ID == target.ID && sameFirstBroker {
 		return fmt.Errorf("source and target are the same cluster, %s", source.ID)
 	}
 	c.brokers = len(target.Brokers)
@@ -156,34 +159,39 @@ func (c *copier) open(ctx context.Context) error {
 	return nil
 }
 
-// round copies up to the source's present end. Positions are read before the ends, so that their records are copied
-// when they are set.
+// round copies up to the source's present end. It reads the groups' positions before the end offsets, so that every
+// position refers to records that the round copies.
 func (c *copier) round(ctx context.Context) error {
 	chosen, err := c.chosen(ctx)
 	if err != nil {
 		return err
 	}
+
 	positions, queues, err := c.positions(ctx)
 	if err != nil {
 		return err
 	}
+
 	for _, info := range chosen {
 		if err := c.prepare(ctx, info); err != nil {
 			return fmt.Errorf("topic %s: %w", info.Name, err)
 		}
 	}
+
 	if c.altered {
 		c.altered = false
 		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return err
 		}
 	}
+
 	if err := c.copyMessages(ctx, chosen); err != nil {
 		return err
 	}
 	if err := c.copyPositions(ctx, positions); err != nil {
 		return err
 	}
+
 	c.sum.Queues = 0
 	for _, q := range queues {
 		if err := c.copyQueue(ctx, q); err != nil {

@@ -12,8 +12,8 @@ import (
 )
 
 // Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings,
-// positions, delayed messages and queues as they are now. The error joins the differences, of records the first in each
-// partition, and what is left behind but for the kinds of Config.Accept.
+// positions, delayed messages and queues as they are now. The error lists the differences, with only the first
+// differing record of each partition. It also lists the data left behind, except the kinds in Config.Accept.
 func Verify(ctx context.Context, cfg Config) (Summary, error) {
 	return with(ctx, cfg, true, func(ctx context.Context, c *copier) error {
 		chosen, err := c.chosen(ctx)
@@ -61,10 +61,12 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 	if len(target.Partitions) != len(source.Partitions) {
 		return []error{fmt.Errorf("it has %d partitions in the source and %d in the target", len(source.Partitions), len(target.Partitions))}
 	}
+
 	s, err := c.readSettings(ctx, target)
 	if err != nil {
 		return []error{err}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.want)) {
 		switch {
 		case satisfies(name, s.has[name].Value, s.want[name]):
@@ -84,10 +86,12 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 	if err != nil {
 		return []error{inSource(err)}
 	}
+
 	held, err := extents(ctx, c.Target, target)
 	if err != nil {
 		return []error{inTarget(err)}
 	}
+
 	for i, has := range held {
 		p := c.journal.partitions[mq.TopicPartition{Topic: source.Name, Partition: int32(i)}]
 		switch {
@@ -145,6 +149,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 			sourceFrom, targetFrom = min(sourceFrom, h.Source), min(targetFrom, h.Target, place)
 		}
 	}
+
 	if sourceFrom == available.to {
 		return nil
 	}
@@ -156,6 +161,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 			newest[string(r.Key)] = digestOf(r)
 		}
 	}
+
 	target := c.newCursor(c.Target, p, span{max(targetFrom, has.from), p.end})
 	defer target.close()
 	differing := map[string]bool{}
@@ -169,6 +175,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 			differing[string(r.Key)] = true
 		}
 	}
+
 	if len(differing) > 0 {
 		c.left.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
 			"the target has delivered a delayed message in another order than the source; "+startOver)
@@ -181,11 +188,13 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 	if err != nil {
 		return []error{err}
 	}
+
 	for _, q := range queues {
 		if err := c.verifyQueue(ctx, q); err != nil {
 			errs = append(errs, err)
 		}
 	}
+
 	for _, g := range groups {
 		want := c.translate(g)
 		if len(want) == 0 {

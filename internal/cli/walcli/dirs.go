@@ -37,6 +37,7 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
 	for _, path := range paths {
 		before := len(r.dirs)
@@ -47,6 +48,7 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			return fmt.Errorf("there is no data directory of a broker at or below %s", path)
 		}
 	}
+
 	if !slices.ContainsFunc(r.dirs, isBrokerDir) {
 		return fmt.Errorf("there is no data directory of a broker at or below %s", strings.Join(paths, " "))
 	}
@@ -60,11 +62,13 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			replicas = append(replicas, found...)
 		}
 	}
+
 	r.nameTopics(replicas, stderr)
 	rows := dirRows(replicas, *each)
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(rows)
 	}
+
 	table := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "TOPIC\tPARTITIONS\tPACKED\tBYTES\tDIRECTORY")
 	for _, row := range rows {
@@ -80,7 +84,7 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 // topicZnode matches the path of a topic's znode, below any chroot.
 var topicZnode = regexp.MustCompile(`/brokers/topics/([\w.-]+)$`)
 
-// nameTopics looks the topics that a broker has not named up in the znodes of stopped ZooKeeper servers.
+// nameTopics fills in the topic names that a broker's files lack, from the znodes of stopped ZooKeeper servers.
 func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 	unnamed := func(p mq.StoredReplica) bool { return p.Topic == "" }
 	var failed []error
@@ -104,6 +108,7 @@ func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 			replicas[i].Topic = cmp.Or(p.Topic, names[filepath.Base(filepath.Dir(p.Path))])
 		}
 	}
+
 	if slices.ContainsFunc(replicas, unnamed) {
 		for _, err := range failed {
 			fmt.Fprintln(stderr, "vivarium dirs:", err)

@@ -32,10 +32,12 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if *recoverTopics && !*apply {
 		return fmt.Errorf("%w: -recover-topics needs -apply; without both, the command lists the forgotten topics", cmdline.ErrUsage)
 	}
+
 	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout), apply: *apply, recoverTopics: *recoverTopics, rows: []repairRow{}}
 	if *asJSON {
 		r.out = io.Discard
 	}
+
 	for _, path := range paths {
 		before := len(r.dirs)
 		if err := r.find(filepath.Clean(path)); err != nil {
@@ -45,6 +47,7 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 			return noDataDir(path)
 		}
 	}
+
 	if r.recoverTopics && !slices.ContainsFunc(r.dirs, isOfBroker) {
 		return fmt.Errorf("-recover-topics needs the directory of a broker, and %s has none", strings.Join(paths, " "))
 	}
@@ -56,6 +59,7 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if err == nil {
 		err = r.verdict(paths)
 	}
+
 	if *asJSON { // also after an error: earlier directories may have been repaired
 		err = errors.Join(err, json.NewEncoder(stdout).Encode(r.rows))
 	}
@@ -84,7 +88,7 @@ func (r *dataRepair) verdict(paths []string) error {
 // membersFile lists the directories that a cluster's directory should have.
 const membersFile = "members"
 
-// memberName matches the directory of a broker or a server within that of a cluster or a node.
+// memberName matches the name of a broker's or a server's directory inside the directory of a cluster or a node.
 var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
 
 // enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
@@ -180,15 +184,18 @@ func (r *dataRepair) find(dir string) error {
 	if err != nil || r.entered[real] {
 		return err
 	}
+
 	r.entered[real] = true
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
+
 	data := isBrokerDir(dir) || isDamagedServerDir(dir)
 	if data {
 		r.dirs = append(r.dirs, dir)
 	}
+
 	r.dirs = append(r.dirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
@@ -202,7 +209,8 @@ func (r *dataRepair) find(dir string) error {
 	return r.ctx.Err()
 }
 
-// noDataDir returns the error for a path without a data directory, which may lie in one.
+// noDataDir returns the error for a path that contains no data directory. The path may itself be inside a data
+// directory.
 func noDataDir(path string) error {
 	abs, _ := filepath.Abs(path) // "" has no parents
 	for dir := filepath.Dir(abs); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -231,6 +239,7 @@ func (r *dataRepair) repair(dir string) error {
 			return err
 		}
 	}
+
 	report, err := zk.RepairDataDir(dir, r.logDirOf(dir), r.apply)
 	lines := mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost}
 	if err == nil && r.apply && len(report.Damage) > 0 { // some damage is left to the server
@@ -239,6 +248,7 @@ func (r *dataRepair) repair(dir string) error {
 			lines = mq.DataDirRepair{Left: after.Damage}
 		}
 	}
+
 	r.print(dir, lines, err)
 	if err == nil && report.Advice != "" {
 		r.rows[len(r.rows)-1].Advice = report.Advice
@@ -258,6 +268,7 @@ func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 	case r.apply && failed == nil && len(report.Damage) > 0:
 		state, lost = "repaired", "lost"
 	}
+
 	r.rows = append(r.rows, repairRow{Directory: dir, State: state, Damage: report.Damage, Lost: report.Lost, Left: report.Left, Aside: report.Aside})
 	fmt.Fprintf(r.out, "%s: %s\n", dir, state)
 	for _, part := range []struct {

@@ -26,7 +26,8 @@ const dumpBytesMax = 64
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	const synopsis = "check DIR… | dump DIR\n  check\tread all data below each DIR, with its checksums\n  dump\tprint the records of the log in DIR"
 	args, err := cmdline.Arguments("wal", synopsis, args, stderr)
-	if err == nil && len(args) == 2 && (args[1] == "-h" || args[1] == "--help") {
+	wantsHelp := len(args) == 2 && (args[1] == "-h" || args[1] == "--help")
+	if err == nil && wantsHelp {
 		_, err = cmdline.Arguments("wal", synopsis, args[1:], stderr)
 	}
 	if err != nil {
@@ -41,10 +42,12 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if _, err := os.Stat(args[1]); err == nil && !isLog(args[1]) {
 		return fmt.Errorf("%s is no log; wal check lists the logs below it", args[1])
 	}
+
 	l, err := wal.Open(args[1], wal.Config{ReadOnly: true})
 	if err != nil {
 		return err
 	}
+
 	for r, readErr := range l.All(0) {
 		if err = errors.Join(readErr, ctx.Err()); err != nil {
 			break
@@ -144,12 +147,14 @@ func (c *dataCheck) descend(dir string, owned bool) {
 	if c.ctx.Err() != nil || (err == nil && c.entered[real]) {
 		return
 	}
+
 	c.entered[real] = true
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		c.checked(dir, "", err)
 		return
 	}
+
 	log := isLog(dir)
 	switch {
 	case c.read[dir]:

@@ -14,8 +14,8 @@ import (
 // silenceMax is how long a connection that has not reached the gateway keeps its place while others wait for one.
 const silenceMax = time.Second
 
-// arrivals holds the latest connections, oldest first. It bounds those that the gateway's own limits do not count yet,
-// and lets no silent one keep clients out.
+// arrivals holds the latest connections, oldest first. It bounds the connections that the gateway's own limits do not
+// count yet, and keeps silent connections from locking clients out.
 type arrivals chan *arrival
 
 // arrival is an accepted connection.

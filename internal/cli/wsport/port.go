@@ -27,7 +27,7 @@ const (
 	farewellTimeout = time.Second
 )
 
-// Gateway is that of MQTT or of STOMP.
+// Gateway is an MQTT or STOMP gateway, which serves a connection after its upgrade to WebSocket.
 type Gateway interface {
 	ServeUpgraded(net.Conn, *http.Request)
 }

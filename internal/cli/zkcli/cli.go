@@ -44,29 +44,35 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if err := cmdline.Parse(set, args[:i], stderr); err != nil {
 		return err
 	}
+
 	rest, err := takeJSON(args[i:], asJSON)
 	if err != nil {
 		return err
 	}
+
 	security, err := cmdline.ZookeeperClient(*properties, *jaas)
 	if err != nil {
 		return err
 	}
+
 	sh := &shell{
 		ctx: ctx, out: &lines{w: stdout}, err: &lines{w: stderr}, server: *server, timeout: time.Duration(timeout),
 		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS, json: *asJSON,
 	}
+
 	sh.silent.Store(sh.json)
 	defer func() {
 		sh.silent.Store(true) // only quit and close print the Closed event
 		sh.close()
 	}()
+
 	if file, ok := stdin.(*os.File); ok && len(rest) == 0 && term.IsTerminal(int(file.Fd())) {
 		return sh.interact(file, stdout)
 	}
 	if !sh.json {
 		sh.greet(len(rest) > 0)
 	}
+
 	if err := sh.connect(*server); err != nil {
 		return err
 	}
@@ -75,6 +81,7 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 			return err
 		}
 	}
+
 	if len(rest) > 0 {
 		return sh.run(rest)
 	}
@@ -141,6 +148,7 @@ func (sh *shell) read(in io.Reader) error {
 		}
 		ended <- scan.Err()
 	}()
+
 	var last error
 	for {
 		select {

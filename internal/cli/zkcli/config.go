@@ -16,6 +16,7 @@ func showConfig(c *call) error {
 	if c.has("w") {
 		watch = append(watch, zk.Watch(c.watcher(dataWatchRemoved)))
 	}
+
 	m, st, err := c.client.Config(c.ctx, watch...)
 	if err != nil {
 		return at(zk.ConfigPath, err)
@@ -47,6 +48,7 @@ func reconfig(c *call) error {
 	case c.has("file") && c.has("members"):
 		return cliError("Can't use -file and -members together (conflicting non-incremental modes)")
 	}
+
 	change := zk.Reconfiguration{Version: -1}
 	if text, ok := c.opts["v"]; ok {
 		v, err := strconv.ParseInt(text, 16, 64)
@@ -55,10 +57,12 @@ func reconfig(c *call) error {
 		}
 		change.Version = v
 	}
+
 	parse := c.parseParts
 	if whole {
 		parse = c.parseWhole
 	}
+
 	if err := parse(&change); err != nil {
 		return err
 	}
@@ -108,6 +112,7 @@ func (c *call) parseParts(change *zk.Reconfiguration) error {
 			change.Joining = append(change.Joining, spec)
 		}
 	}
+
 	if c.has("remove") {
 		for one := range strings.SplitSeq(c.opts["remove"], ",") {
 			id, err := strconv.ParseInt(strings.TrimSpace(one), 10, 64)

@@ -93,6 +93,7 @@ func (sh *shell) connect(server string) error {
 	if err != nil {
 		return err
 	}
+
 	sh.close()
 	ctx, cancel := context.WithCancel(sh.ctx) // no timeout: zkCli keeps trying too
 	p := &connection{ready: make(chan struct{}), stop: cancel, net: new(attempts), servers: len(servers)}
@@ -106,6 +107,7 @@ func (sh *shell) connect(server string) error {
 			wake.Up(told) // only the first state is awaited
 		},
 	}
+
 	go func() {
 		defer cancel()
 		defer close(p.ready)
@@ -208,6 +210,7 @@ func (p *connection) watch(ctx context.Context, isNew bool, back time.Duration, 
 	if isNew {
 		before = 0
 	}
+
 	look := time.NewTicker(connectPollPeriod)
 	defer look.Stop()
 	for {

@@ -17,6 +17,7 @@ func checkPath(path string) error {
 	case strings.HasSuffix(path, "/"):
 		return cliError("Path must not end with / character")
 	}
+
 	chars := []rune(path)
 	slashOrEnd := func(i int) bool { return i >= len(chars) || chars[i] == '/' }
 	for i := 1; i < len(chars); i++ {

@@ -71,10 +71,12 @@ func setQuota(c *call) error {
 	if len(c.opts) != 1 {
 		return usageOf("setquota")
 	}
+
 	target := c.args[0]
 	if strings.HasPrefix(target, quotaRoot) {
 		return cliError("cannot set a quota under the path: " + quotaRoot)
 	}
+
 	for _, o := range quotaOptions {
 		text, ok := c.opts[o.option]
 		if !ok {
@@ -95,6 +97,7 @@ func setQuota(c *call) error {
 		}
 		limits[o.name] = n
 	}
+
 	if err := c.mayHaveQuota(target); err != nil {
 		return err
 	}
@@ -114,6 +117,7 @@ func (c *call) mayHaveQuota(target string) error {
 	if err := checkPath(quotaRoot + target); err != nil { // fails for the root
 		return err
 	}
+
 	err := c.walk(quotaRoot+target, func(paths []string) error {
 		for _, p := range paths {
 			if below, ok := strings.CutSuffix(p, quotaLimits); ok && below != quotaRoot+target {
@@ -125,6 +129,7 @@ func (c *call) mayHaveQuota(target string) error {
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
+
 	for i, r := range target {
 		if r != '/' || i == 0 {
 			continue
@@ -146,6 +151,7 @@ func (c *call) writeQuota(target string, limits quotaValues) error {
 	if err := c.client.EnsurePath(c.ctx, quotaRoot+target); err != nil {
 		return at(quotaRoot+target, err)
 	}
+
 	was, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
 		if _, err := c.client.Create(c.ctx, limitsPath, []byte(limits.String()), zk.Persistent); err != nil {
@@ -159,11 +165,13 @@ func (c *call) writeQuota(target string, limits quotaValues) error {
 	if err != nil {
 		return err
 	}
+
 	for name, n := range limits {
 		if n > -1 {
 			was[name] = n
 		}
 	}
+
 	if err := c.warnOfQuota(was, statsPath); err != nil {
 		return err
 	}
@@ -179,7 +187,10 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 	}
 	for _, w := range []struct{ name, hard string }{{countOf, countHardOf}, {bytesOf, bytesHardOf}} {
 		have := stats.of(w.name)
-		if soft, hard := limits.of(w.name), limits.of(w.hard); (soft > -1 && soft < have) || (hard > -1 && hard < have) {
+		soft, hard := limits.of(w.name), limits.of(w.hard)
+		overSoft := soft > -1 && soft < have
+		overHard := hard > -1 && hard < have
+		if overSoft || overHard {
 			c.out.println(fmt.Sprintf("[Warning]: the %s quota you create is less than the existing %s:%d", w.name, w.name, have))
 		}
 	}
@@ -223,6 +234,7 @@ func delQuota(c *call) error {
 	if err := checkPath(limitsPath); err != nil {
 		return err
 	}
+
 	limits, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
 		c.out.println("Quota does not exist for " + target)
@@ -231,6 +243,7 @@ func delQuota(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	if len(c.opts) > 0 {
 		for _, o := range quotaOptions {
 			if c.has(o.option) {
@@ -240,12 +253,14 @@ func delQuota(c *call) error {
 		_, err := c.client.Set(c.ctx, limitsPath, []byte(limits.String()), zk.AnyVersion)
 		return at(limitsPath, err)
 	}
+
 	dir := quotaRoot + target
 	for _, p := range []string{limitsPath, dir + quotaStats} {
 		if err := c.client.Delete(c.ctx, p, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return at(p, err)
 		}
 	}
+
 	for dir != quotaRoot {
 		err := c.client.Delete(c.ctx, dir, zk.AnyVersion)
 		if errors.Is(err, zk.ErrNotEmpty) {

@@ -82,6 +82,7 @@ func (e pathError) Error() string {
 		return "No quorum of new config is connected and up-to-date with the leader of last commmitted config - " +
 			"try invoking reconfiguration after new servers are connected and synced"
 	}
+
 	for _, known := range []struct {
 		err  error
 		text string
@@ -101,6 +102,7 @@ func (e pathError) Error() string {
 			return known.text + e.path
 		}
 	}
+
 	for code, text := range codeText {
 		if errors.Is(e.err, code) {
 			if e.path != "" {
@@ -174,23 +176,28 @@ func (sh *shell) command(words []string) error {
 		}
 		return unknownCommand(words[0])
 	}
+
 	if v.kind != offline && sh.client == nil && sh.pending == nil {
 		sh.out.println("Not connected")
 		return nil
 	}
+
 	opts, rest, ok := parseOptions(words[1:], v.options)
 	if !ok || len(rest) < v.least || (v.most >= 0 && len(rest) > v.most) {
 		return usageOf(words[0])
 	}
+
 	if v.kind == onPath {
 		if err := checkPath(rest[0]); err != nil {
 			return err
 		}
 	}
+
 	path := ""
 	if len(rest) > 0 && strings.HasPrefix(rest[0], "/") {
 		path = rest[0]
 	}
+
 	ctx, cancel := sh.begin(walks(words[0], opts))
 	defer cancel()
 	var err error
@@ -200,6 +207,7 @@ func (sh *shell) command(words []string) error {
 	if err == nil {
 		err = v.run(&call{shell: sh, name: words[0], ctx: ctx, opts: opts, args: rest})
 	}
+
 	switch cause := context.Cause(ctx); {
 	case err != nil && errors.Is(cause, errInterrupted):
 		return cause

@@ -25,19 +25,23 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}
+
 	host, port, err := net.SplitHostPort(*server)
 	if err != nil {
 		return fmt.Errorf("%w: -server: %w", cmdline.ErrUsage, err)
 	}
+
 	cfg, err := cmdline.ZookeeperClient(*properties, "")
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(stdout, "Client port found: %s. Client address: %s. Client SSL: %t.\n", port, host, cfg.TLS != nil)
 	text, err := sendFourLetterWord(ctx, *server, cfg.TLS, "srvr")
 	if ctx.Err() != nil {
 		return ctx.Err() // an interrupt says nothing about the server
 	}
+
 	for line := range strings.Lines(text) {
 		if err == nil && strings.HasPrefix(line, "Mode: ") {
 			_, err := io.WriteString(stdout, line)
@@ -58,6 +62,7 @@ func sendFourLetterWord(ctx context.Context, server string, secure *tls.Config, 
 	if secure != nil {
 		dialer = &tls.Dialer{Config: secure} // the name to verify is the server's host
 	}
+
 	c, err := dialer.DialContext(ctx, "tcp", server)
 	if err != nil {
 		return "", err

@@ -50,15 +50,18 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		}
 		return sh.complete(line, pos)
 	}
+
 	sh.greet(false)
 	if err := sh.connect(sh.server); err != nil {
 		return err
 	}
+
 	if !sh.wait {
 		_ = sh.await(promptWait) // the first command reports any error
 	} else if err := sh.await(sh.timeout); err != nil {
 		sh.err.println(err.Error())
 	}
+
 	var last error
 	for {
 		t.SetPrompt(sh.prompt())
@@ -107,6 +110,7 @@ func (sh *shell) complete(line string, pos int) (string, int, bool) {
 	case strings.HasPrefix(word, "/"):
 		found = sh.completePath(word)
 	}
+
 	if len(found) == 0 {
 		return line, pos, true
 	}
@@ -116,6 +120,7 @@ func (sh *shell) complete(line string, pos int) (string, int, bool) {
 			common = common[:len(common)-1]
 		}
 	}
+
 	if len(found) > 1 && common == word {
 		list := strings.Join(found, " ")
 		go sh.out.println(list) // the terminal holds its lock during this callback

@@ -140,6 +140,7 @@ func create(c *call) error {
 	if c.has("s") {
 		checked += "1" // the server appends the sequence number
 	}
+
 	if err := checkPath(checked); err != nil {
 		return err
 	}
@@ -173,17 +174,20 @@ func create(c *call) error {
 	case c.has("e"):
 		mode = zk.Ephemeral
 	}
+
 	var data []byte
 	var acl []zk.ACL
 	if len(c.args) > 1 {
 		data = []byte(c.args[1])
 	}
+
 	if len(c.args) > 2 {
 		var err error
 		if acl, err = parseACL(c.args[2]); err != nil {
 			return err
 		}
 	}
+
 	made, err := c.client.Create(c.ctx, c.args[0], data, mode, acl...)
 	if err == nil {
 		c.err.println("Created " + made)

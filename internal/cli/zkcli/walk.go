@@ -44,6 +44,7 @@ func removeAll(c *call) error {
 			err = nil
 		}
 	}
+
 	if e, ok := errors.AsType[*zk.OpError](err); ok {
 		root = e.Path
 	}
@@ -107,6 +108,7 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 	if err != nil {
 		return at(parent, err)
 	}
+
 	for i, name := range paths { // they are sorted
 		paths[i] = path.Join(parent, name)
 	}
@@ -115,6 +117,7 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 			return err
 		}
 	}
+
 	for chunk := range slices.Chunk(paths, walkChunk) {
 		below, err := c.withChildren(chunk)
 		if err != nil {
