@@ -185,6 +185,7 @@ func (c Config) WithDefaults() Config {
 	if c.Network == nil {
 		c.Network = &TCPNetwork{}
 	}
+
 	for i := range c.Listeners {
 		l := &c.Listeners[i]
 		l.Name = cmp.Or(l.Name, l.Protocol())
@@ -193,10 +194,12 @@ func (c Config) WithDefaults() Config {
 			l.Network = c.Network
 		}
 	}
+
 	c.InterBrokerListenerName = cmp.Or(c.InterBrokerListenerName, c.Listeners[0].Name)
 	if c.ZookeeperSetACL && c.Znodes == nil {
 		c.Znodes = znodeacl.New(c.Chroot())
 	}
+
 	c.QuotaWindow = cmp.Or(c.QuotaWindow, defaultQuotaWindow)
 	for _, k := range configkeys.Keys {
 		if k.Use == configkeys.InField {
@@ -209,7 +212,8 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// NoLogger replaces a nil Logger, and discards. A broker tells it from a discarding logger that the program has set.
+// NoLogger replaces a nil Logger, and discards its output. A broker compares its logger with NoLogger to learn whether
+// the program has set a logger.
 var NoLogger = slog.New(slog.DiscardHandler)
 
 // Storage returns the broker's file system and its data directories. Without FS and DataDir, each call returns a new

@@ -74,6 +74,7 @@ func (c *Config) startSources(k *configkeys.Key, value, def string) (shown strin
 	case known, inFile && k.Use != configkeys.DynamicOnly, inProperties, value != def:
 		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
 	}
+
 	if kafkas, ok := k.FileDefault(); ok && c.File.kafkaDefaults && len(out) > 0 {
 		def = kafkas
 	}
@@ -81,6 +82,7 @@ func (c *Config) startSources(k *configkeys.Key, value, def string) (shown strin
 		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
 		return value, out
 	}
+
 	for _, name := range k.Synonyms {
 		if written, ok := c.File.written[name]; ok {
 			add(name, written, kmsg.ConfigSourceStaticBrokerConfig)

@@ -153,9 +153,9 @@ func wideKey(name, overrides string, least, most int64) groupKey {
 	}
 }
 
-// KeepLaterLimits edits the configuration that results from changes. Where they set a wideKey or the key that it
-// overrides, it removes the other one, so that the group shows no value that has no effect. It returns an error if
-// they set the two to different values.
+// KeepLaterLimits edits config, which already includes changes. If changes set only a wideKey or only the key that it
+// overrides, the other key is removed, so that the group shows no value without effect. It returns an error if changes
+// set the two keys to different values.
 func KeepLaterLimits(config map[string]string, changes map[string]*string) error {
 	for _, pair := range [][2]string{{share.KeyQueueDeliveries, share.KeyDeliveriesMax}, {share.KeyQueueLock, share.KeyLockDuration}, {share.KeyQueueLocks, shareLocksMax}} {
 		wide, narrow := pair[0], pair[1]
@@ -365,6 +365,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 		_, set = c.Properties[key]
 		return c.property(configkeys.Find(key)), set
 	}
+
 	creates, _ := ofBroker(deadLetterAutoCreate)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
 	s := &share.Settings{
@@ -374,10 +375,12 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}
+
 	s.FixedWindow, s.Paused, s.Grace = s.DuplicateWindow > 0 && on(share.KeyFixedWindow), on(share.KeyPaused), g.number(share.KeyGrace)
 	if registry, err := share.ParseRegistry(g.own[share.KeyReceivers]); err == nil && img.ReceiverConfigs() {
 		s.Registry = registry
 	}
+
 	s.Backlogs = img.KeyBacklogs()
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.KeyPattern = share.KeyPattern(g.value(share.KeyKeyPattern))

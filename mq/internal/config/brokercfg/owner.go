@@ -6,9 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 )
 
-// Owner is what the cluster or node that has started a broker adds to it. It is zero for a broker on its own.
+// Owner holds the settings that a cluster or a node gives to the brokers that it starts. It is zero for a standalone
+// broker.
 type Owner struct {
-	// Token is random, and is shown by the clients that end with the owner. See wire.LifeTag.
+	// Token is a random value. The clients that end with the owner send it to the broker. See wire.LifeTag.
 	Token string
 	// Cluster says that all brokers are in this process.
 	Cluster bool

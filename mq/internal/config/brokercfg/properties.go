@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 )
 
-// CheckProperty applies the checks that configkeys.Key.Parse leaves out to a value that has passed it.
+// CheckProperty applies further checks to a value that configkeys.Key.Parse has accepted.
 func CheckProperty(name, value string) error {
 	if name == hostLimitsKey {
 		_, err := parseHostLimits(value)
@@ -116,7 +116,8 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 	return out
 }
 
-// OwnServer is the address of a node's server for its broker, on a network in memory that only the two share.
+// OwnServer is the address at which a node's broker reaches the node's ZooKeeper server, on a private in-memory
+// network.
 const OwnServer = "in-memory:1"
 
 // described returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
@@ -172,6 +173,7 @@ func (c *Config) described(k *configkeys.Key) (value string, listed bool) {
 		_, session := c.saslSummary()
 		return strconv.FormatInt(session.Milliseconds(), 10), true
 	}
+
 	if k.Use == configkeys.InField {
 		if value = k.Value(c); value == "0" && strings.HasSuffix(k.Name, ".replication.factor") {
 			value = strconv.Itoa(DefaultReplicas)

@@ -74,6 +74,7 @@ func (c *Config) validateSecurity(v *violations) {
 			c.validateInterBroker(v, &l)
 		}
 	}
+
 	if c.Authorizer != nil {
 		for _, p := range c.Authorizer.SuperUsers {
 			if err := acl.CheckPrincipal(p); err != nil {

@@ -107,15 +107,18 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		}
 		return now.current(k, replicas)
 	}
+
 	integer := func(name string) int64 { return number(value(name)) }
 	s := TopicSettings{MinInsync: int(integer("min.insync.replicas"))}
 	if replicas > 0 {
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
+
 	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
 	if t.Name == delay.Topic { // its stored value is the one that brokers of earlier releases insist on
 		s.Log.MaxMessageBytes = 2 * delay.LargeMessageBytesMax
 	}
+
 	s.Log.Topic = t.Name
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
@@ -123,16 +126,19 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		DirtyRatio: ratio, LagMin: integer("min.compaction.lag.ms"), LagMax: unbounded(integer("max.compaction.lag.ms")),
 		DeleteRetention: integer("delete.retention.ms"),
 	}
+
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), unbounded(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
+
 	if _, own := t.Config["segment.bytes"]; !own && strings.EqualFold(value(share.KeyDeleteFinished), "true") {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, finishedSegmentBytes)
 	}
 	if own := value("internal.segment.bytes"); own != "" {
 		s.Log.SegmentBytes = max(number(own), segmentBytesMin)
 	}
+
 	if n := integer("max.decompressed.message.bytes"); n < decompressedRecordBytesMax && !backend.InternalTopic(t.Name) {
 		s.Log.DecompressedRecordBytesMax = int(n)
 	}
@@ -143,6 +149,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
 		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax)), 0, 0
 	}
+
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
 	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
 	s.Log.RetentionBytes, s.Log.RetentionMillis = max(cmp.Or(integer("retention.bytes"), 1), -1), cmp.Or(integer("retention.ms"), 1)
@@ -151,6 +158,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	if ms := integer("flush.ms"); !s.Durable && ms != math.MaxInt64 {
 		s.FlushMillis = max(ms, 1)
 	}
+
 	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
 	if retention := s.Log.RetentionMillis; s.Retains && s.Log.Compacts && retention > 0 {
 		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))

@@ -39,6 +39,7 @@ func (c Config) Violations() []error {
 	if c.BrokerID < AnyID {
 		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
 	}
+
 	for field, value := range reflect.ValueOf(c).Fields() {
 		switch field.Name {
 		case "BrokerID", "LogRetention", "LogRetentionBytes", "LogScrubBytesPerSecond": // a negative value has a meaning
@@ -49,6 +50,7 @@ func (c Config) Violations() []error {
 			}
 		}
 	}
+
 	if len(c.Zookeeper.Servers) == 0 {
 		v.addf("Zookeeper.Servers is empty, want the address of at least one ZooKeeper server")
 	}
@@ -56,6 +58,7 @@ func (c Config) Violations() []error {
 	if d.GroupMinSessionTimeout > d.GroupMaxSessionTimeout {
 		v.addf("GroupMinSessionTimeout %v exceeds GroupMaxSessionTimeout %v", d.GroupMinSessionTimeout, d.GroupMaxSessionTimeout)
 	}
+
 	if d.GroupConsumerHeartbeatInterval >= d.GroupConsumerSessionTimeout {
 		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
 	}

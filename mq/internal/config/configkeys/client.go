@@ -17,7 +17,8 @@ func OfClient(all map[string]string) *File {
 	f := &File{values: map[string]string{}}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		f.values[name] = strings.TrimSpace(all[name])
-		if k := Find(name); k != nil && (strings.HasPrefix(name, "ssl.") || strings.HasPrefix(name, "sasl.") || k.Use == refused) {
+		isSecurityKey := strings.HasPrefix(name, "ssl.") || strings.HasPrefix(name, "sasl.")
+		if k := Find(name); k != nil && (isSecurityKey || k.Use == refused) {
 			if _, err := k.Parse(all[name]); err != nil {
 				f.Fail(name, "%w", err)
 			}

@@ -54,11 +54,13 @@ func Parse(name string, r io.Reader, check func(key, value string) error, settin
 	if err == nil {
 		all, err = properties.Parse(content)
 	}
+
 	if at, ok := errors.AsType[*properties.Error](err); ok {
 		f.Errors = append(f.Errors, &Error{name, at.Line, at.Key, at.Err})
 	} else if err != nil {
 		f.Fail("", "%w", err)
 	}
+
 	all = slices.DeleteFunc(all, func(p properties.Property) bool {
 		return slices.ContainsFunc(settings, func(s Setting) bool { return s.property.Key == strings.TrimSpace(p.Key) })
 	})
@@ -106,6 +108,7 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 	default:
 		return suspicious
 	}
+
 	if p.Key != k.Name {
 		f.checkPrefix(p.Key, k)
 	}
@@ -152,6 +155,7 @@ func (f *File) advise() {
 			f.warn(key, javaClass)
 		}
 	}
+
 	if key, frame := "message.max.bytes", number(f.Value("socket.request.max.bytes")); number(f.Value(key)) > frame {
 		f.warn(key, "no batch of more than socket.request.max.bytes, %d, can arrive", frame)
 	}
@@ -160,6 +164,7 @@ func (f *File) advise() {
 			f.warn(key, "has no effect without authorizer.class.name: every client may do everything")
 		}
 	}
+
 	if key := "group.consumer.assignors"; f.Value(key) != Find(key).Default {
 		f.warn(key, "has no effect: members choose between uniform, which is the default, and range")
 	}
@@ -289,6 +294,7 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 	if len(named) == 0 {
 		f.Fail(key, "names no directory")
 	}
+
 	seen := map[string]bool{}
 	for _, dir := range named {
 		switch apache := hasApacheData(dir) && !used(dir); {

@@ -91,12 +91,14 @@ func (f *File) section(names []string) *login {
 	if path == "" {
 		return nil
 	}
+
 	parsed, err := readJAAS(path)
 	if at, ok := errors.AsType[*jaas.Error](err); ok {
 		f.failAt(Error{File: path, Line: at.Line}, at.Err)
 	} else if err != nil {
 		f.failAt(Error{File: path}, err)
 	}
+
 	for _, name := range names {
 		if len(parsed[name]) == 0 {
 			continue

@@ -109,6 +109,7 @@ func views() (file, dynamic, topic []*Key) {
 			}
 		}
 	}
+
 	slices.SortFunc(file, func(a, b *Key) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(dynamic, func(a, b *Key) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(topic, func(a, b *Key) int { return cmp.Compare(a.Topic, b.Topic) })
@@ -173,6 +174,7 @@ func (k *Key) Parse(value string) (string, error) {
 			return "", fmt.Errorf("%.60q is neither true nor false", value)
 		}
 	}
+
 	if k.refusal != "" && value != k.Default && !slices.Contains(strings.Fields(k.builtIn), apacheClass(value)) {
 		return "", errors.New(k.refusal)
 	}
@@ -198,6 +200,7 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 	wrong := func(want string) (string, error) {
 		return "", fmt.Errorf("configuration %s is %.40q, want %s", name, value, want)
 	}
+
 	switch k.Type {
 	case int32s, int64s:
 		bits := 64

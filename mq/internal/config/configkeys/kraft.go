@@ -124,6 +124,7 @@ func (f *File) Quorum() (q Quorum) {
 			"For separate roles run vivarium zk, and brokers with zookeeper.connect", f.Value(rolesKey))
 		return q
 	}
+
 	if key := "zookeeper.connect"; f.Value(key) != "" {
 		f.warn(key, "has no effect with %s: the nodes are their own ensemble", rolesKey)
 	}
@@ -133,11 +134,13 @@ func (f *File) Quorum() (q Quorum) {
 	if len(f.Errors) > before {
 		return q
 	}
+
 	q.Listen, q.TLS = net.JoinHostPort(own.host, own.port), f.controllerTLS(own.name)
 	key := votersKey
 	if q.Voters = split(f.Value(key), ","); len(q.Voters) == 0 {
 		key, q.Voters = bootstrapKey, f.soleVoter(q.ID, own)
 	}
+
 	voters, err := ParseVoters(q.Voters)
 	i := slices.IndexFunc(voters, func(v Voter) bool { return v.ID == q.ID })
 	switch {
@@ -226,15 +229,18 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 		f.Fail(votersKey, "is missing: it lists all nodes, as ID@HOST:PORT")
 		return nil
 	}
+
 	host, port, err := net.SplitHostPort(servers[0])
 	if err != nil {
 		f.Fail(bootstrapKey, "%.100q is not HOST:PORT", servers[0])
 		return nil
 	}
+
 	_, advertised := f.advertised()
 	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
 		return strings.EqualFold(e.host, host) && (port == own.port || (e.sameName(own) && port == e.port))
 	})
+
 	local := loopback.IsHost(host) && (own.host == "" || own.isWildcard() || loopback.IsHost(own.host))
 	if len(servers) == 1 && (announced || (port == own.port && (local || strings.EqualFold(own.host, host)))) {
 		return []string{fmt.Sprint(id, "@", servers[0])}
@@ -252,9 +258,9 @@ func (f *File) SessionTimeout() time.Duration {
 	return Find(key).Duration(number(f.values[key]))
 }
 
-// NodeDirs returns the directories of log.dirs without duplicates, and the directory for the ensemble's data. That is
-// metadata.log.dir, or else the one of log.dirs that has such data, or else the first. It is an error if Apache
-// Kafka has used one of them, or a broker without a node, which used reports.
+// NodeDirs returns the directories of log.dirs without duplicates, and the directory for the ensemble's data. The
+// latter is metadata.log.dir, or else the log directory that has such data, or else the first log directory. It is an
+// error if Apache Kafka or a standalone broker has used a directory. used reports whether a broker has used one.
 func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata string) {
 	const metadataKey = "metadata.log.dir"
 	if metadata = f.Value(metadataKey); metadata != "" && hasApacheData(metadata) {

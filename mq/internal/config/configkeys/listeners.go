@@ -88,6 +88,7 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 	if len(f.Errors) > before {
 		return nil, ""
 	}
+
 	if !f.KRaft() && len(f.withoutControllers(slices.Clone(bound))) < len(bound) {
 		f.warn(controllerNamesKey, "these listeners are not opened: they serve no client")
 	}
@@ -96,6 +97,7 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		f.Fail(key, "names no listener for clients")
 		return nil, ""
 	}
+
 	for _, e := range advertised {
 		if !slices.ContainsFunc(bound, e.sameName) {
 			f.Fail(advertisedKey, "%s is not among the listeners", e.name)
@@ -104,6 +106,7 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 			f.Fail(advertisedKey, "clients cannot connect to %s: name this machine in advertised.listeners", e.host)
 		}
 	}
+
 	for _, e := range bound {
 		public := e
 		if i := slices.IndexFunc(advertised, e.sameName); i >= 0 {
@@ -117,10 +120,12 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		}
 		all = append(all, Listener{e.name, protocolOf[e.name], net.JoinHostPort(e.host, e.port), net.JoinHostPort(public.host, public.port)})
 	}
+
 	const byName, byProtocol = "inter.broker.listener.name", "security.inter.broker.protocol"
 	if f.has(byName) && f.has(byProtocol) {
 		f.Fail(byName, "%s is set too: keep one of them", byProtocol)
 	}
+
 	interBroker = strings.ToUpper(f.Value(f.first(byName, byProtocol)))
 	if !slices.ContainsFunc(advertised, endpoint{name: interBroker}.sameName) {
 		f.Fail(f.first(byName, byProtocol, advertisedKey), "brokers are to reach one another at the listener %.60q, which is not advertised: set %s to one that is", interBroker, byName)

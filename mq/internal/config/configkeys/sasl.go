@@ -47,6 +47,7 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 	if len(c.Mechanisms) == 0 {
 		f.Fail(key, "names no mechanism")
 	}
+
 	for _, mechanism := range c.Mechanisms {
 		if !f.supports(key, mechanism) {
 			continue
@@ -124,6 +125,7 @@ func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
 		l.TokenTLS = s.providerTLS(modules, url)
 		l.TokenURL, l.Scope, l.Extensions = url, cmp.Or(s.value("sasl.oauthbearer.scope"), option("scope")), modules.prefixed(moduleOf[mechanism], "extension_")
 	}
+
 	if option("tokenauth") == "true" {
 		s.failAt(modules.place, errors.New(noTokens))
 	}

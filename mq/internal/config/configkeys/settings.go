@@ -100,18 +100,21 @@ func FromEnvironment(environ []string, secretsDir string) (all []Setting) {
 			variables[name] = value
 		}
 	}
+
 	var derived []Setting
 	const advertisedName = "KAFKA_ADVERTISED_LISTENERS"
 	advertised := variables[advertisedName]
 	if advertised != "" && variables["KAFKA_LISTENERS"] == "" {
 		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.Get().ReplaceAllString(advertised, "://0.0.0.0:")))
 	}
+
 	for _, v := range secretVariables {
 		if file := strings.TrimSpace(variables[v.name]); file != "" && strings.Contains(advertised, "SSL://") {
 			derived = append(derived, secretSetting(v.name, v.key, filepath.Join(secretsDir, file)))
 			delete(variables, v.name)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		key := keySpelling.Replace(strings.ToLower(strings.TrimPrefix(name, variablePrefix)))
 		all = append(all, newSetting(name, key, variables[name]))
@@ -140,6 +143,7 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 	for i, s := range settings {
 		last[s.property.Key] = i
 	}
+
 	for i, s := range settings {
 		key := s.property.Key
 		if key == "" && s.err != nil {

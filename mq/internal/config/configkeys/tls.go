@@ -79,10 +79,12 @@ func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
 	if !ok {
 		f.Fail(key, "%.60q is not none, requested or required", f.Value(key))
 	}
+
 	if l.Protocol == "SASL_SSL" && key == "ssl.client.auth" && clientAuth != tls.NoClientCert {
 		f.warn(key, "does not hold for listener %s, which has SASL; %s would", l.Name, s.prefixes[0]+key)
 		clientAuth = tls.NoClientCert
 	}
+
 	if c = s.tls(clientAuth); c != nil && len(c.Certificates) == 0 {
 		f.Fail(s.key("ssl.keystore.location"), "is missing: listener %s needs a certificate and its key", l.Name)
 	}
@@ -111,6 +113,7 @@ func (f *File) providerTLS(modules *login, url string) *tls.Config {
 			f.warn(modules.place.Key, "the option ssl.%.60s is not known", name)
 		}
 	}
+
 	if len(values) == 0 {
 		return nil
 	}
@@ -118,6 +121,7 @@ func (f *File) providerTLS(modules *login, url string) *tls.Config {
 		f.warn(modules.place.Key, "the options ssl.* do not count for a URL of the identity provider that is not https")
 		return nil
 	}
+
 	options := OfClient(values)
 	options.Logger = f.Logger
 	c := scope{options, []string{""}}.tls(tls.NoClientCert)
