@@ -1,3 +1,3 @@
-// Package zoocfg reads how an Apache ZooKeeper is configured: zoo.cfg with its dynamic configuration and myid, JAAS
-// files, and what zkCli takes for TLS. Package zk declares what comes out for its users.
+// Package zoocfg reads Apache ZooKeeper's configuration: zoo.cfg with its dynamic configuration and myid, JAAS files,
+// and zkCli's TLS settings. Package zk exports the results to users.
 package zoocfg

@@ -120,25 +120,29 @@ func Load(path string) (*FileConfig, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f.checkDynamic()
 	if f.DynamicConfigFile != "" && len(f.errs) == 0 {
 		if err := f.readDynamic(); err != nil {
 			return nil, err
 		}
 	}
+
 	f.applyGroups()
 	f.applyAuth()
 	f.check()
 	if err := f.readMyID(); err != nil {
 		f.errs = append(f.errs, err)
 	}
+
 	if len(f.errs) > 0 {
 		return nil, errors.Join(f.errs...)
 	}
 	return f, nil
 }
 
-// MembersFile is where the lines server.N are or would be: the dynamic configuration file, or File if that names none.
+// MembersFile returns the file in which the server.N lines belong: the dynamic configuration file if there is one, and
+// otherwise File.
 func (f *FileConfig) MembersFile() string { return cmp.Or(f.DynamicConfigFile, f.File) }
 
 func newFileConfig(file string) *FileConfig {
@@ -163,10 +167,12 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 	if err != nil {
 		return readErrorOf(file, err)
 	}
+
 	props, err := properties.Parse(text)
 	if err != nil {
 		return readErrorOf(file, err)
 	}
+
 	for _, p := range properties.Last(props, func(old, p *properties.Property) {
 		f.warn("%s:%d: %s is in line %d, too, with another value: the last one counts, as there", file, p.Line, p.Key, old.Line)
 	}) {
@@ -222,6 +228,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 	case dynamic:
 		return errors.New("not a key of the dynamic configuration")
 	}
+
 	name := strings.TrimPrefix(key, "zookeeper.")
 	if strings.HasPrefix(name, "ssl.") {
 		f.Properties["zookeeper."+name] = value
@@ -230,6 +237,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 		}
 		return f.takeTLS(strings.TrimPrefix(name, "ssl."), value)
 	}
+
 	set, property := configKeys.Get()[name], isProperty(name)
 	if set == nil || property {
 		f.Properties[propertyName(name)] = value
@@ -287,6 +295,7 @@ func (f *FileConfig) applyGroups() {
 			index["0"] = i
 		}
 	}
+
 	keys := slices.Sorted(maps.Keys(f.groups)) // group before weight
 	for _, key := range keys {
 		kind, number, _ := strings.Cut(key, ".")
@@ -332,6 +341,7 @@ func (f *FileConfig) check() {
 	if f.lines["secureClientPort"] == 0 && f.SecureAddress != "" {
 		f.fail("secureClientPortAddress", "is set, but secureClientPort is not")
 	}
+
 	if f.ClientPort != 0 && f.ClientPort == f.SecureClientPort && f.ClientAddress == f.SecureAddress {
 		f.fail("secureClientPort", "is clientPort, too")
 	}
@@ -339,6 +349,7 @@ func (f *FileConfig) check() {
 	if c.MinSessionTimeout != 0 && c.MaxSessionTimeout != 0 && c.MinSessionTimeout > c.MaxSessionTimeout {
 		f.fail("minSessionTimeout", "is above maxSessionTimeout")
 	}
+
 	if len(f.Members) == 0 || len(f.errs) > 0 {
 		return
 	}
@@ -346,6 +357,7 @@ func (f *FileConfig) check() {
 	if err := m.Validate(); err != nil {
 		f.fail("", "%w", err)
 	}
+
 	switch voters := m.Participants(); {
 	case len(f.Members) > 1 && voters == 2:
 		f.warn("two participants: the ensemble stops when either does")
@@ -361,7 +373,9 @@ func (f *FileConfig) warn(format string, args ...any) {
 // checkDynamic refuses members in a file that names another one for them.
 func (f *FileConfig) checkDynamic() {
 	for _, key := range slices.Sorted(maps.Keys(f.lines)) {
-		if kind, _, dotted := strings.Cut(key, "."); f.DynamicConfigFile != "" && dotted && (kind == "server" || kind == "group" || kind == "weight") {
+		kind, _, dotted := strings.Cut(key, ".")
+		isMembershipKey := kind == "server" || kind == "group" || kind == "weight"
+		if f.DynamicConfigFile != "" && dotted && isMembershipKey {
 			f.fail(key, "must be in the dynamic configuration file %s", f.DynamicConfigFile)
 		}
 	}
@@ -407,6 +421,7 @@ func (f *FileConfig) readMyID() error {
 	if err != nil {
 		return readErrorOf(path, err)
 	}
+
 	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
 	text = strings.Trim(strings.TrimSpace(text), `"'`) // Windows' echo writes the quotes
 	id, err := strconv.ParseInt(text, 10, 64)

@@ -35,6 +35,7 @@ func Login(path, section string) (user, password string, err error) {
 	if err != nil {
 		return "", "", err
 	}
+
 	modules, there := j.sections[section]
 	if !there || len(modules) == 0 {
 		return "", "", &Error{File: path, Err: fmt.Errorf("there is no section %s", section)}
@@ -42,12 +43,14 @@ func Login(path, section string) (user, password string, err error) {
 	if err := j.check(section); err != nil {
 		return "", "", err
 	}
+
 	m := modules[0]
 	for _, option := range []string{"username", "password"} {
 		if _, there := m.Options[option]; !there {
 			return "", "", j.fail(m.Line, section, "%s is not set", option)
 		}
 	}
+
 	user, password = m.Options["username"], m.Options["password"]
 	if err := server.ValidateSASL(user, password); err != nil {
 		return "", "", j.fail(m.Line, section, "%w", err)

@@ -105,12 +105,12 @@ var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configK
 		"sslQuorumReloadCertFiles": boolKey(func(f *FileConfig) *bool { return &f.reloadPeerTLS }),
 		"client.certReload":        boolKey(func(f *FileConfig) *bool { return &f.reloadClientTLS }),
 
-		// What would make a server less strict than its operator believes is an error.
+		// These keys are refused, because ignoring them would make the server less strict than its operator believes.
 		"quorum.auth.enableSasl":         forbidden("true", noPeerSASL),
 		"quorum.auth.serverRequireSasl":  forbidden("true", noPeerSASL),
 		"quorum.auth.learnerRequireSasl": forbidden("true", noPeerSASL),
 
-		// What would make it less strict and does not is a warning.
+		// This key asks for a less strict server. Ignoring it is safe, so it causes only a warning.
 		"forceSync": forceSyncKey,
 
 		// Known to ZooKeeper, checked, and of no effect here.
@@ -285,7 +285,7 @@ func cnxnsKey(f *FileConfig, v string) error {
 	return err
 }
 
-// juteKey is the size of a frame, of which ours have less room than an int.
+// juteKey is the key for the maximum size of a frame. Our frames cannot be as large as the largest int.
 func juteKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, 1, math.MaxInt32)
 	if n > server.FrameBytesMaxAtMost {

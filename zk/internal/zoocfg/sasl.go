@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// saslConfig is what the keys of authentication say that is not a field of Config.
+// saslConfig holds the authentication settings that have no field in Config.
 type saslConfig struct {
 	section  string // zookeeper.sasl.serverconfig; empty: Server
 	required bool   // sessionRequireClientSASLAuth
@@ -28,7 +28,8 @@ func schemesKey(f *FileConfig, v string) error {
 	return nil
 }
 
-// requireClientSchemeKey is a key that the documentation of others has, and that no release since 3.5 reads.
+// requireClientSchemeKey warns about requireClientAuthScheme. Third-party guides mention that key, but no ZooKeeper
+// release since 3.5 reads it.
 func requireClientSchemeKey(f *FileConfig, v string) error {
 	f.warn("requireClientAuthScheme=%.40q does nothing, as in Apache ZooKeeper 3.9; sessionRequireClientSASLAuth=true turns away who does not authenticate by SASL", v)
 	return nil
@@ -87,6 +88,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		}
 		return nil, nil
 	}
+
 	section = cmp.Or(section, jaasServer)
 	j, err := loadJAAS(f.JAASFile)
 	if _, inside := errors.AsType[*Error](err); inside {
@@ -95,11 +97,13 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	if err != nil {
 		return nil, f.keyError(f.given(jaasKey), "%w", err)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(j.sections)) {
 		if modules := j.sections[name]; len(modules) > 0 && (name == "QuorumServer" || name == "QuorumLearner") {
 			f.warn("%s: section %s (%.100s) is not used: servers authenticate each other by TLS (sslQuorum)", f.JAASFile, name, modules[0].Class)
 		}
 	}
+
 	if _, there := j.sections[section]; !there {
 		if f.sasl.section != "" {
 			return nil, f.keyError(f.given(jaasSectionKey), "%s has no section %.60q", f.JAASFile, section)
@@ -107,10 +111,12 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		f.warn("%s has no section %s: clients cannot authenticate by SASL", f.JAASFile, section)
 		return nil, nil
 	}
+
 	users, err := f.usersOf(j, section)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(users) == 0 {
 		f.warn("%s: section %s has no %sNAME: clients cannot authenticate by SASL", f.JAASFile, section, jaasUserPrefix)
 	}
@@ -120,7 +126,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	return users, nil
 }
 
-// usersOf returns the passwords of a section, with that of the super user from its property.
+// usersOf returns the passwords of a JAAS section. A property can override the super user's password.
 func (f *FileConfig) usersOf(j *jaasFile, section string) (map[string]string, error) {
 	users, err := j.users(section)
 	password, set := f.Properties[superPasswordKey]

@@ -35,16 +35,19 @@ func (f *FileConfig) ServerConfig() (server.Config, error) {
 	if f.DataDir == "" {
 		fail("dataDir", "is not set")
 	}
+
 	c.DataDir = filepath.Join(f.DataDir, vivariumDir)
 	if f.DataLogDir != "" && f.DataLogDir != f.DataDir {
 		c.DataLogDir = filepath.Join(f.DataLogDir, vivariumDir)
 	}
+
 	c.TickTime = cmp.Or(c.TickTime, fileTickTime)
 	c.MinSessionTimeout = cmp.Or(c.MinSessionTimeout, 2*c.TickTime)
 	c.MaxSessionTimeout = cmp.Or(c.MaxSessionTimeout, 20*c.TickTime)
 	if c.MinSessionTimeout > c.MaxSessionTimeout {
 		fail("minSessionTimeout", "%v is above maxSessionTimeout %v", c.MinSessionTimeout, c.MaxSessionTimeout)
 	}
+
 	if _, said := f.lines["standaloneEnabled"]; !said {
 		c.Standalone = true
 	}
@@ -78,7 +81,7 @@ func (f *FileConfig) setJoinSecret(c *server.Config) error {
 	return nil
 }
 
-// identity fills in who the server is and who the others are.
+// identity fills in the server's id and the ensemble's members.
 func (f *FileConfig) identity(c *server.Config) error {
 	if len(f.Members) == 0 {
 		if !c.Standalone { // others could join it, at an address that nobody has said
@@ -88,10 +91,12 @@ func (f *FileConfig) identity(c *server.Config) error {
 		c.Servers = []server.ServerSpec{{ID: c.ID, Peer: "127.0.0.1:0"}}
 		return nil
 	}
+
 	c.ID, c.Servers = f.MyID, slices.Clone(f.Members)
 	if f.alone() {
 		c.ID = f.Members[0].ID
 	}
+
 	var errs []error
 	if len(f.Members) > 1 {
 		for _, key := range []string{"initLimit", "syncLimit"} {
@@ -100,14 +105,17 @@ func (f *FileConfig) identity(c *server.Config) error {
 			}
 		}
 	}
+
 	i := slices.IndexFunc(f.Members, func(m server.ServerSpec) bool { return m.ID == c.ID })
 	if i < 0 {
 		return errors.Join(append(errs, f.noSuchMember())...)
 	}
+
 	self := f.Members[i]
 	if f.Observer != self.Observer && f.lines["peerType"] != 0 {
 		f.warn("peerType differs from the role in server.%d, which counts", self.ID)
 	}
+
 	if f.ListenOnAll {
 		_, port, err := net.SplitHostPort(self.Peer)
 		errs = append(errs, err)
@@ -126,7 +134,8 @@ func (f *FileConfig) noSuchMember() error {
 	return &Error{File: f.MembersFile(), Err: fmt.Errorf("there is no server.%d, which the file %s says this is", id, filepath.Join(f.DataDir, "myid"))}
 }
 
-// Explain returns an error of StartServer with the file, line and key that it comes from, or as it is if that is none.
+// Explain adds to an error of StartServer the file, line and key that have caused it. It returns other errors
+// unchanged.
 func (f *FileConfig) Explain(err error) error {
 	if at, ok := errors.AsType[*server.AddressError](err); ok {
 		return f.keyError(f.keyOfAddress(at), "%w", err)
@@ -153,6 +162,7 @@ func (f *FileConfig) keyOfAddress(at *server.AddressError) string {
 	if f.hasZero && f.MyID == serverIDOfZero {
 		own = "server.0"
 	}
+
 	if f.alone() && len(f.Members) == 1 {
 		own = "server." + strconv.FormatInt(f.Members[0].ID, 10)
 	}
@@ -179,6 +189,7 @@ func (f *FileConfig) clients(c *server.Config) error {
 	if f.ClientPort != 0 || f.lines["clientPort"] != 0 {
 		plain = address(f.ClientAddress, f.ClientPort)
 	}
+
 	for _, m := range c.Servers {
 		if m.ID != c.ID || m.Client == "" {
 			continue
@@ -203,12 +214,14 @@ func (f *FileConfig) clients(c *server.Config) error {
 		}
 		plain = m.Client
 	}
+
 	if plain != "" {
 		c.Clients = append(c.Clients, server.Endpoint{Address: plain})
 		if host, port, _ := net.SplitHostPort(plain); server.IsUnspecified(host) {
 			f.warn("clients are heard on all interfaces, port %s, without TLS: no address is set", port)
 		}
 	}
+
 	if f.SecureClientPort != 0 || f.lines["secureClientPort"] != 0 {
 		t, err := f.ClientTLS()
 		if err == nil && t == nil {
@@ -217,6 +230,7 @@ func (f *FileConfig) clients(c *server.Config) error {
 		errs = append(errs, err)
 		c.Clients = append(c.Clients, server.Endpoint{Address: address(f.SecureAddress, f.SecureClientPort), TLS: t})
 	}
+
 	if len(c.Clients) == 0 {
 		f.warn("neither clientPort nor secureClientPort is set: no client will get in")
 	}
@@ -228,7 +242,7 @@ func (f *FileConfig) isSecureHost(host string) bool {
 	return server.IsUnspecified(host) || server.IsUnspecified(f.SecureAddress) || !differ(host, f.SecureAddress)
 }
 
-// differ says whether two hosts are certainly not the same: addresses that are not equal.
+// differ reports whether two hosts are certainly different, which it knows only for unequal IP addresses.
 func differ(a, b string) bool {
 	x, errX := netip.ParseAddr(a)
 	y, errY := netip.ParseAddr(b)

@@ -15,6 +15,7 @@ func (f *FileConfig) takeTLS(key, value string) error {
 	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
 		side, key = &f.peerTLS, quorum
 	}
+
 	if *side == nil {
 		*side = make(tlskeys.Keys)
 	}
