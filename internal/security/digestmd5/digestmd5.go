@@ -95,11 +95,13 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	if err != nil {
 		return "", nil, err
 	}
+
 	for _, name := range []string{"username", "nonce", "cnonce", "digest-uri", "response"} {
 		if _, there := d[name]; !there {
 			return "", nil, refused("a response without %s", name)
 		}
 	}
+
 	for _, want := range [][2]string{{"nc", nonceCount}, {"qop", protection}, {"charset", charset}} {
 		if got, there := d[want[0]]; there && got != want[1] {
 			return "", nil, refused("%s is %.40q, not %s", want[0], got, want[1])
@@ -113,12 +115,14 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	case nonce == "" || d["nonce"] != nonce:
 		return "", nil, refused("not a response to the challenge")
 	}
+
 	user = d["username"]
 	key, known := users[user] // an unknown user takes the same path with a zero key
 	e := exchange{key: key, nonce: nonce, cnonce: d["cnonce"], uri: d["digest-uri"]}
 	if id, there := d["authzid"]; there {
 		e.authzid = &id
 	}
+
 	equal := subtle.ConstantTimeCompare([]byte(e.response(clientMethod)), []byte(d["response"])) == 1
 	if !equal || !known {
 		return "", nil, refused("user %.60q: wrong name or password", user)

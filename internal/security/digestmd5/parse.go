@@ -50,6 +50,7 @@ func cutValue(s string) (value, rest string, ok bool) {
 		}
 		return s[:end], s[end:], s != ""
 	}
+
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {
 		switch s[i] {

@@ -81,8 +81,8 @@ func (f *follower) endRead(users map[string]string, err error) (firstFailure boo
 	return firstFailure
 }
 
-// Except returns a function like that of Follow, which may be nil, that reports no change for one user. It is for the
-// login of the process itself, which keeps its password until the next start.
+// Except wraps a function that Follow has returned, so that it reports no change for the user own. The process logs in
+// as that user, and keeps its password until the next start. If changes is nil, Except returns nil.
 func Except(changes func(user string) (string, bool), own string) func(user string) (string, bool) {
 	if changes == nil {
 		return nil

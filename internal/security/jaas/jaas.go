@@ -58,6 +58,7 @@ func Parse(text string) (File, error) {
 		}
 		file[name] = modules
 	}
+
 	if s.err != nil {
 		return nil, &Error{s.line, s.err}
 	}

@@ -39,15 +39,18 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 	if len(data) < 12+sha1.Size {
 		return nil, errJKSDamaged
 	}
+
 	body, digest := data[:len(data)-sha1.Size], data[len(data)-sha1.Size:]
 	if !p.unchecked && subtle.ConstantTimeCompare(hashed(secret, []byte(jksWhitening), body), digest) != 1 {
 		return nil, ErrPassword
 	}
+
 	r := jksReader{rest: body[4:]}
 	r.version = r.uint32()
 	if r.version != 1 && r.version != 2 {
 		return nil, fmt.Errorf("JKS of version %d is not supported", r.version)
 	}
+
 	s := new(Store)
 	for range r.uint32() {
 		tag := r.uint32()
@@ -70,6 +73,7 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 			return nil, errJKSDamaged
 		}
 	}
+
 	if r.err == nil && len(r.rest) > 0 {
 		r.err = errJKSDamaged
 	}
@@ -136,6 +140,7 @@ func (r *jksReader) key(secret []byte) (Key, error) {
 			break
 		}
 	}
+
 	if r.err != nil {
 		return Key{}, r.err
 	}
@@ -143,6 +148,7 @@ func (r *jksReader) key(secret []byte) (Key, error) {
 	if err != nil {
 		return Key{}, err
 	}
+
 	private, err := parseKey(der)
 	if err != nil {
 		return Key{}, err

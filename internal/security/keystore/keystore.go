@@ -126,6 +126,7 @@ func readPEM(data []byte, l *lock) (*Store, error) {
 			}
 		}
 	}
+
 	if private == nil {
 		return &Store{Trusted: certs}, nil
 	}

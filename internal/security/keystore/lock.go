@@ -131,10 +131,12 @@ func (l *lock) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	block, err := e.cipher(key)
 	if err != nil {
 		return nil, err
 	}
+
 	plain := decryptCBC(block, iv, data)
 	if _, err := sequence(plain); err != nil {
 		return nil, ErrPassword
@@ -159,6 +161,7 @@ func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err erro
 			IV        []byte
 		}
 	}
+
 	if err := unmarshal(parameters, &p); err != nil {
 		return nil, nil, nil, err
 	}
@@ -166,6 +169,7 @@ func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err erro
 	if d.HMAC.Algorithm != nil {
 		h = digestOf(d.HMAC.Algorithm)
 	}
+
 	e = encryptionOf(pbes2Encryptions, p.Encryption.Algorithm)
 	if !p.Derivation.Algorithm.Equal(oidPBKDF2) || h == nil || e == nil || (d.KeyBytes != 0 && d.KeyBytes != e.keyBytes) {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s with a key of %s and %s, which is not supported", p.Encryption.Algorithm, p.Derivation.Algorithm, d.HMAC.Algorithm)

@@ -85,19 +85,23 @@ func openPKCS12(data []byte, l, keys *lock) (*Store, error) {
 	if !bytes.Equal(pfx[0].Bytes, []byte{3}) {
 		return nil, errors.New("not version 3 of PKCS12")
 	}
+
 	safes, err := plainContent(pfx[1].FullBytes)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(pfx) == 3 {
 		if err := checkMAC(pfx[2].FullBytes, safes, l); err != nil {
 			return nil, err
 		}
 	}
+
 	parts, err := sequence(safes)
 	if err != nil {
 		return nil, err
 	}
+
 	var c contents
 	for _, p := range parts {
 		bags, err := openContent(p.FullBytes, l)
@@ -184,6 +188,7 @@ func (c *contents) add(der []byte, l *lock) error {
 	if err != nil {
 		return err
 	}
+
 	for _, raw := range bags {
 		var b safeBag
 		if err := unmarshal(raw.FullBytes, &b); err != nil {
@@ -254,6 +259,7 @@ func (c *contents) store() (*Store, error) {
 		}
 		s.Keys = append(s.Keys, key)
 	}
+
 	for _, cert := range c.certs {
 		if cert.trusted || len(c.keys) == 0 {
 			s.Trusted = append(s.Trusted, cert.Certificate)

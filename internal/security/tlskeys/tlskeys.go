@@ -181,15 +181,18 @@ func (k Keys) read(kind string) (data []byte, password string, err error) {
 	if data, err = ReadFile(path); err != nil {
 		return nil, "", &Error{kind + ".location", err}
 	}
+
 	found, err := keystore.TypeOf(data)
 	if err != nil {
 		return nil, "", &Error{kind + ".location", fmt.Errorf("%s: %w", path, err)}
 	}
+
 	// Java accepts JKS and PKCS12 under either type, and keytool writes PKCS12 to files named .jks. So only PEM has to
 	// match the declared type.
 	if said := strings.ToUpper(k[kind+".type"]); said != "" && (said == keystore.PEM) != (found == keystore.PEM) {
 		return nil, "", &Error{kind + ".type", fmt.Errorf("%s is %s, not %s", path, found, said)}
 	}
+
 	password = k[kind+".password"]
 	if file := k[kind+".passwordPath"]; file != "" { // overrides the password, as in ZooKeeper
 		text, err := ReadFile(file)

@@ -22,7 +22,7 @@ type origin struct {
 // For a configuration that has lost the mark, see adopt.
 const originKey = "ORIGIN"
 
-// originOf returns nil for a configuration that is neither filled by Load nor a copy of such a one.
+// originOf returns the origin of a configuration that Load has filled, or of a copy. Otherwise it returns nil.
 func originOf(c *tls.Config) *origin {
 	//lint:ignore SA1019 see originKey
 	if holder := c.NameToCertificate[originKey]; holder != nil {
@@ -47,11 +47,13 @@ func Load(c *tls.Config, f Files) error {
 	if err := s.trust.first(f.Trust); err != nil {
 		return err
 	}
+
 	o := &origin{source: s, first: &content{cert: s.keys.value, pool: s.trust.value}}
 	s.now.Store(o.first)
 	if o.first.cert.Leaf != nil {
 		c.Certificates = []tls.Certificate{o.first.cert}
 	}
+
 	if o.first.pool != nil {
 		o.pool = o.first.pool.Clone()
 	}
@@ -67,8 +69,8 @@ func Load(c *tls.Config, f Files) error {
 	return nil
 }
 
-// LogTo gives a logger to a configuration that was loaded without one. c may be nil. A logger that discards does
-// not displace that of another user of c.
+// LogTo gives a logger to a configuration that was loaded without one. c may be nil. LogTo ignores a logger that
+// discards its output, because another user of c may have given a real one.
 func LogTo(c *tls.Config, log *slog.Logger) {
 	if c != nil && originOf(c) != nil && log.Handler() != slog.DiscardHandler {
 		originOf(c).fallbackLog.Store(log)
@@ -138,6 +140,7 @@ func (o *origin) adopt(c *tls.Config) *tls.Config {
 	if c.NameToCertificate == nil && len(loaded.Certificates) > 0 { // beside a callback, c's own are placeholders
 		c.Certificates = loaded.Certificates
 	}
+
 	if c.GetCertificate == nil {
 		c.GetCertificate = loaded.GetCertificate
 	}
@@ -145,12 +148,14 @@ func (o *origin) adopt(c *tls.Config) *tls.Config {
 	if c.CipherSuites == nil {
 		c.CipherSuites = loaded.CipherSuites
 	}
+
 	if c.CurvePreferences == nil {
 		c.CurvePreferences = loaded.CurvePreferences
 	}
 	if c.NextProtos == nil {
 		c.NextProtos = loaded.NextProtos
 	}
+
 	c.RootCAs, c.ClientCAs = cmp.Or(c.RootCAs, loaded.RootCAs), cmp.Or(c.ClientCAs, loaded.ClientCAs)
 	c.MinVersion, c.MaxVersion = max(c.MinVersion, loaded.MinVersion), cmp.Or(c.MaxVersion, loaded.MaxVersion)
 	c.ClientAuth = max(c.ClientAuth, loaded.ClientAuth)
@@ -160,6 +165,7 @@ func (o *origin) adopt(c *tls.Config) *tls.Config {
 	} else if base != nil {
 		c.VerifyConnection = func(state tls.ConnectionState) error { return cmp.Or(own(state), base(state)) }
 	}
+
 	if own, base := c.VerifyPeerCertificate, loaded.VerifyPeerCertificate; own == nil {
 		c.VerifyPeerCertificate = base
 	} else if base != nil {

@@ -61,6 +61,7 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	if out.ServerName == "" {
 		out.ServerName, _, _ = net.SplitHostPort(address) // crypto/tls refuses an empty name
 	}
+
 	if hasOwnCallback(c) {
 		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: askingConn{nc, c}})
 		if err != nil && out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil {
@@ -74,6 +75,7 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 			}
 		}
 	}
+
 	if o := originOf(out); o != nil && o.SkipHostname && out.InsecureSkipVerify {
 		o.verifyWithoutHostname(out)
 	}
