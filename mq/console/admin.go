@@ -25,15 +25,18 @@ func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
 		Name, Partitions, Replicas string
 		Settings                   [][2]string
 	}
+
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
+
 	partitions, badPartitions := smallNumber("number of partitions", in.Partitions)
 	replicas, badReplicas := smallNumber("number of replicas", in.Replicas)
 	if err := errors.Join(badPartitions, badReplicas); err != nil {
 		return err
 	}
+
 	spec := mq.TopicSpec{Name: in.Name, Partitions: partitions, Replicas: replicas, Configs: map[string]string{}}
 	for _, pair := range in.Settings {
 		if _, again := spec.Configs[pair[0]]; again {
@@ -41,6 +44,7 @@ func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
 		}
 		spec.Configs[pair[0]] = pair[1]
 	}
+
 	if strings.HasPrefix(in.Name, "__") {
 		return badRequest("names that begin with __ belong to the brokers")
 	}
@@ -59,6 +63,7 @@ func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
 		Topic, Group, Name string
 		Value              *string // nil: back to the default
 	}
+
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
@@ -66,10 +71,12 @@ func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	if in.Name == "" || (in.Topic == "") == (in.Group == "") {
 		return badRequest("a setting needs its name, and either a topic or a group")
 	}
+
 	change := mq.ConfigChange{Name: in.Name, Delete: in.Value == nil}
 	if in.Value != nil {
 		change.Value = *in.Value
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), produceMax)
 	defer cancel()
 	if in.Group != "" {
@@ -121,25 +128,30 @@ func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(v.ctx, produceMax) // cut short, it would move only some partitions
 	defer cancel()
 	g, err := v.findGroup(ctx, in.Group)
 	if err != nil {
 		return err
 	}
+
 	offsets, err := in.offsets(ctx, client)
 	if err != nil {
 		return err
 	}
+
 	commits, states := map[mq.TopicPartition]mq.CommittedOffset{}, map[mq.TopicPartition]mq.ShareState{}
 	for tp, offset := range offsets {
 		commits[tp], states[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}, mq.ShareState{Start: offset}
 	}
+
 	if g.shares() {
 		_, err = client.SetShareStates(ctx, g.id, states)
 	} else {
 		err = client.CommitOffsets(ctx, g.id, commits)
 	}
+
 	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
 		return refuse(http.StatusConflict, "the group has members: stop them first")
 	} else if err == nil {
@@ -160,14 +172,17 @@ func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPa
 	case (at >= 0) != (in.To == "time" || in.To == "offset"):
 		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
 	}
+
 	t, err := describe(ctx, client, in.Topic, index)
 	if err != nil {
 		return nil, err
 	}
+
 	since := int64(mq.OffsetEarliest)
 	if in.To == "time" {
 		since = at
 	}
+
 	measure(ctx, client, t.parts, since)
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.parts {

@@ -49,7 +49,7 @@ type amqpQueue struct {
 	Topic     string   `json:"topic,omitempty"` // also the name of the mq.Queue; empty for an exclusive queue
 	Features  []string `json:"features,omitempty"`
 	Arguments string   `json:"arguments,omitempty"`
-	// The counts are -1 if they are not known, as those of an exclusive queue.
+	// A count is -1 if it is unknown, as it is for an exclusive queue.
 	Consumers      int   `json:"consumers"`
 	Ready          int64 `json:"ready"`
 	Unacknowledged int64 `json:"unacknowledged"`
@@ -64,7 +64,7 @@ type amqpBinding struct {
 	Arguments   string `json:"arguments,omitempty"`
 }
 
-// amqpList has the first listMax items that pass the filter, and the count of all those.
+// amqpList has the first listMax items that pass the filter, and the number of all items that pass it.
 type amqpList[T any] struct {
 	Items []T `json:"items,omitempty"`
 	Count int `json:"count"`
@@ -134,16 +134,19 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
 		return nil, err
 	}
+
 	slices.Sort(names)
 	names = slices.Compact(slices.Sorted(slices.Values(append(firstOf(names, listMax), "amqp"))))
 	var reads []zk.Op
 	for _, name := range names {
 		reads = append(reads, zk.GetOp("/"+name+"/"+topology.ExchangesDir), zk.GetOp("/"+name+"/"+topology.BindingsDir))
 	}
+
 	results, err := client.MultiRead(ctx, reads...)
 	if err != nil {
 		return nil, err
 	}
+
 	for i, name := range names {
 		if !errors.Is(results[2*i].Err, zk.ErrNoNode) && !errors.Is(results[2*i+1].Err, zk.ErrNoNode) {
 			roots = append(roots, name)
@@ -197,16 +200,19 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 			consumers[z.Consumer.QueueID]++
 		}
 	}
+
 	for _, host := range slices.Sorted(maps.Keys(hosts)) {
 		for _, name := range topology.BuiltinNames {
 			exchanges = append(exchanges, topology.Builtin(host, name))
 		}
 	}
+
 	for _, e := range exchanges {
 		exists[e.ID] = true
 		row := amqpExchange{amqpPlace{root, e.VirtualHost}, e.Name, e.Type, amqpFeatures(e.Durable, e.AutoDelete, e.Internal, "internal"), argumentText(e.Arguments)}
 		p.Exchanges.add(row, filter, e.VirtualHost, e.Name)
 	}
+
 	for _, z := range znodes {
 		if q := z.Queue; q != nil && exists[q.ID] {
 			row := amqpQueue{amqpPlace{root, q.VirtualHost}, q.Name, q.Topic, amqpFeatures(q.Durable, q.AutoDelete, q.Topic == "", "exclusive"), argumentText(q.Arguments), -1, -1, -1}
@@ -251,6 +257,7 @@ func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
 			asked, byTopic[q.Topic] = append(asked, queueadmin.Queue{Name: queueadmin.Name(q.Topic)}), &queues[i]
 		}
 	}
+
 	if len(asked) == 0 || !v.cfg.hasKafka() {
 		return nil
 	}
@@ -258,6 +265,7 @@ func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
 	if err != nil {
 		return err
 	}
+
 	infos, err := cluster.Count(ctx, asked...)
 	for _, info := range infos {
 		q := byTopic[info.Name]

@@ -51,6 +51,7 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 		t.Partitions = append(t.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, Timestamp: at})
 		asked[p.name()] = p
 	}
+
 	resp, err := ask[*kmsg.ListOffsetsResponse](ctx, client, leader, req)
 	if err != nil {
 		return nil, err
@@ -78,6 +79,7 @@ func measure(ctx context.Context, client *mq.Client, parts []*partition, since i
 			leaders = append(leaders, p.Leader)
 		}
 	}
+
 	sideBySide(ctx, leaders, func(ctx context.Context, _ int, leader int32) {
 		ends, err := listOffsets(ctx, client, leader, led[leader], mq.OffsetLatest)
 		if err != nil {

@@ -23,11 +23,11 @@ import (
 type Config struct {
 	// Cluster is a cluster in this process. The console shows its ensemble too, if that is in this process.
 	Cluster *mq.Cluster
-	// Kafka is how the console connects to brokers, ours or Apache's. No Seeds: by Cluster.Connect, with the brokers'
-	// own login.
+	// Kafka is how the console connects to brokers, ours or Apache's. If Seeds is empty, the console uses
+	// Cluster.Connect, with the brokers' own login.
 	Kafka mq.ClientConfig
-	// Zookeeper is how the console connects to the ensemble. No Servers: to that of Cluster, with SASL and Auth from
-	// here.
+	// Zookeeper is how the console connects to the ensemble. If Servers is empty, the console connects to the ensemble
+	// of Cluster, with the SASL and Auth of this field.
 	Zookeeper zk.ClientConfig
 	// AllowWrites lets viewers produce records, create topics, change settings, reset offsets, and manage queues, which
 	// includes purging and deleting them.
@@ -49,17 +49,20 @@ func (c *Config) validate() error {
 	if !c.hasKafka() && !c.hasZookeeper() {
 		errs = append(errs, errors.New("console: nothing to show: Config needs Cluster, Kafka.Seeds or Zookeeper.Servers"))
 	}
+
 	if c.AllowFaults && c.Cluster == nil {
 		errs = append(errs, errors.New("console: Config.AllowFaults needs Config.Cluster"))
 	}
 	if c.RequestsMax < 0 {
 		errs = append(errs, fmt.Errorf("console: Config.RequestsMax is %d", c.RequestsMax))
 	}
+
 	for _, entry := range c.Zookeeper.Servers {
 		if _, _, err := zk.ParseConnectString(entry); err != nil {
 			errs = append(errs, fmt.Errorf("console: Config.Zookeeper.Servers: %w", err))
 		}
 	}
+
 	for _, host := range c.Hosts {
 		if _, err := netip.ParseAddr(host); err != nil && (host == "" || strings.ContainsAny(host, ":/*, ")) {
 			errs = append(errs, fmt.Errorf("console: Config.Hosts has %q, which is not a name or an IP address without a port", host))

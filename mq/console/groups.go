@@ -123,6 +123,7 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 		slices.SortFunc(lists[i], func(a, b *group) int { return count(a.shares()) - count(b.shares()) }) // those that may hang come last
 		sideBySide(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client, shares) })
 	})
+
 	for _, g := range slices.Concat(lists...) {
 		s.groups[g.Name] = g
 	}
@@ -130,6 +131,7 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 	if t := s.topics["__consumer_offsets"]; t != nil && slices.ContainsFunc(t.parts, func(p *partition) bool { return p.Leader < 0 }) {
 		s.unlisted = mq.ErrCoordinatorNotAvailable
 	}
+
 	for name, old := range before.groups {
 		if g := s.groups[name]; g == nil && s.unlisted != nil {
 			s.groups[name] = old.remembered(s.unlisted)

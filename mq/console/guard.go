@@ -21,8 +21,8 @@ func protect(h http.Header) {
 	h.Set("Cache-Control", "no-store")
 }
 
-// admit refuses requests from elsewhere. The Host header counts too, since any site can point its own name at
-// 127.0.0.1; and a proxy on this machine speaks for others.
+// admit refuses requests from other machines, unless they name one of the hosts. It checks the Host header too, since
+// any site can point its own name at 127.0.0.1. A proxy on this machine counts as another machine.
 func admit(r *http.Request, hosts []string) error {
 	host := hostOf(r.Host)
 	if slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) }) {
@@ -39,8 +39,8 @@ func admit(r *http.Request, hosts []string) error {
 
 func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }
 
-// needOwnPage refuses what another site makes a browser ask. That includes reads: they cost work, and their duration
-// tells what a search has found.
+// needOwnPage refuses cross-origin requests. It refuses reads too, because they cost work, and because their duration
+// reveals what a search has found.
 func needOwnPage(r *http.Request) error {
 	asChange := *r
 	asChange.Method = http.MethodPost // Check lets every GET pass

@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// process is a server, or a broker in this process. These have a feed of their own, which goes on while a sample waits
-// for a broker.
+// process is a ZooKeeper server, or a broker in this process. Processes have their own feed, which stays current while
+// a sample waits for a broker.
 type process struct {
 	machine
 	Address string `json:"address,omitempty"` // of a server elsewhere

@@ -75,6 +75,7 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	if err != nil {
 		return err
 	}
+
 	passes := func(id string) bool { return strings.Contains(strings.ToLower(id), filter) }
 	var named, hashed []string // the znode of a long id has a checksum in its name, so only its data tells the id
 	for _, child := range slices.Sorted(slices.Values(children)) {
@@ -85,12 +86,14 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 			named = append(named, child)
 		}
 	}
+
 	children = append(named, hashed...)
 	out.Names, out.Count = append(out.Names, name), out.Count+len(children)
 	results, err := getChildren(ctx, client, parent, firstOf(children, listMax-len(out.Clients)))
 	if err != nil {
 		return err
 	}
+
 	for _, result := range results {
 		var c mqttClient
 		if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // also one that has just left

@@ -52,7 +52,9 @@ func number(field, text string, blank int64) (int64, error) {
 }
 
 func (q *query) matches(r *found) bool {
-	if (q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key))) || (q.since >= 0 && r.Timestamp < q.since) {
+	otherKey := q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key))
+	tooOld := q.since >= 0 && r.Timestamp < q.since
+	if otherKey || tooOld {
 		return false
 	}
 	if bytes.Contains(r.Key, q.text) || bytes.Contains(r.Value, q.text) {

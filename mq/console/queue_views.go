@@ -214,6 +214,7 @@ func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		Queue, Action string
 		Refs          []string
 	}
+
 	if _, err := v.beginWrite(w, r, &in); err != nil {
 		return err
 	}
@@ -238,6 +239,7 @@ func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		}
 		defer v.endRedrive()
 	}
+
 	out, err := act(ctx, q, in.Action, in.Refs)
 	v.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
@@ -283,15 +285,18 @@ func (v *visit) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 		Subjects                                            []string
 		OrderByKey                                          bool
 	}
+
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
+
 	priorities, badPriorities := smallNumber("number of priorities", in.Priorities)
 	deliveries, badDeliveries := smallNumber("number of deliveries", in.DeliveriesMax)
 	if err := errors.Join(badPriorities, badDeliveries); err != nil {
 		return err
 	}
+
 	q, err := client.NewQueue(mq.QueueConfig{
 		Name: in.Name, Topic: in.Topic, DeadLetters: in.DeadLetters, Priorities: priorities, DeliveriesMax: deliveries,
 		Filter: mq.Filter{Subjects: in.Subjects}, OrderByKey: in.OrderByKey,

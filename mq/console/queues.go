@@ -58,10 +58,12 @@ func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Clien
 	if err != nil {
 		return err
 	}
+
 	resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, g.Coordinator, shareOffsetsRequest(g))
 	if err != nil {
 		return err
 	}
+
 	for _, told := range resp.Groups {
 		err = codeError(told.ErrorCode)
 		for _, t := range told.Topics {
@@ -84,6 +86,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 			queues = append(queues, g)
 		}
 	}
+
 	sideBySide(ctx, queues, func(ctx context.Context, _ int, g *group) {
 		g.Queue = &queue{Dead: unknown}
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
@@ -99,6 +102,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 			}
 		}
 	})
+
 	for _, g := range queues {
 		s.countDead(g)
 	}
@@ -119,13 +123,17 @@ func (s *sample) countDead(g *group) {
 	if progress != nil && len(progress.members) == 0 {
 		delete(s.groups, progress.Name)
 	}
-	if (progress == nil && s.unlisted != nil) || (progress != nil && progress.err != nil) {
+
+	listingFailed := progress == nil && s.unlisted != nil
+	if listingFailed || (progress != nil && progress.err != nil) {
 		return // the last count stands
 	}
+
 	g.Queue.Dead = unknown
 	if t == nil {
 		return
 	}
+
 	for _, p := range t.parts {
 		var done share.Redriven
 		if progress != nil && progress.positions[p.name()] != nil {

@@ -12,8 +12,8 @@ import (
 const (
 	// pageRecords is the most records in a page of a search, and in an event of a tail.
 	pageRecords = 100
-	// previewBytes is how much a list has of a record's key, of its value and of its headers; wholeBytes is the same
-	// for a record by itself.
+	// previewBytes bounds each of a record's key, value and headers in a list. wholeBytes is the bound when a single
+	// record is shown.
 	previewBytes = 2 << 10
 	wholeBytes   = 1 << 20
 	// readMax bounds the reading for one page or event.
@@ -115,6 +115,7 @@ func (v *visit) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	if q.partition < 0 || q.offset < 0 {
 		return badRequest("a record needs a partition and an offset")
 	}
+
 	failed := refuse(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
 	err = v.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
 		p := t.parts[0]

@@ -60,6 +60,7 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 		st.dirs = []logDir{{Broker: id, Bytes: unknown, Free: unknown, Problem: explain(err)}}
 		return
 	}
+
 	st.sizes = map[mq.TopicPartition]exact{}
 	for _, in := range resp.Dirs {
 		dir := logDir{Broker: id, Path: in.Dir, Free: exact(in.UsableBytes), Problem: explain(codeError(in.ErrorCode))}
@@ -81,20 +82,24 @@ func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s, err := v.awaitSample(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	brokers, stored := s.answering(), map[int32]*storage{}
 	for _, b := range brokers {
 		stored[b.ID] = &storage{}
 	}
+
 	sideBySide(ctx, brokers, func(ctx context.Context, _ int, b *broker) { stored[b.ID].read(ctx, client, b.ID) })
 	moves, _ := client.Reassignments(ctx) // without a controller the copies are still worth showing
 	dirs, copies := []logDir{}, []copying{}
 	for _, b := range brokers {
 		dirs = append(dirs, stored[b.ID].dirs...)
 	}
+
 	for _, t := range s.topics {
 		for _, p := range t.parts {
 			for _, id := range p.Replicas {
@@ -104,6 +109,7 @@ func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 			}
 		}
 	}
+
 	slices.SortFunc(copies, func(a, b copying) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.To, b.To))
 	})

@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// sample is the cluster at one moment. It does not change once it is published. What a broker fails to tell is taken
-// from the sample before.
+// sample is the state of the cluster at one moment. It does not change once it is published. If a broker fails to
+// respond, its values are taken from the previous sample.
 type sample struct {
 	at     time.Time
 	status status
@@ -28,7 +28,7 @@ type sample struct {
 	topicRows, groupRows func() rows
 }
 
-// status is what every view is told.
+// status is the summary of the cluster that every view receives.
 type status struct {
 	// Problem says why the rest is out of date.
 	Problem         string    `json:"problem,omitempty"`
@@ -157,6 +157,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 	if before == nil {
 		before = newSample()
 	}
+
 	s := newSample()
 	s.settingsChanged = v.settingsChanged.Load()
 	client, err := v.sampler.get(ctx)
@@ -173,6 +174,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 		stale.status.Problem = explain(err)
 		return &stale
 	}
+
 	s.readGroups(ctx, client, v.shares, before) // before the ends, so that no group seems to be ahead of them
 	s.readClocks(ctx, client)
 	s.readEnds(ctx, client)
@@ -190,14 +192,17 @@ func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sa
 	if err != nil {
 		return err
 	}
+
 	infos, err := client.Topics(ctx)
 	if err != nil {
 		return err
 	}
+
 	brokers := map[int32]*broker{}
 	for _, b := range cluster.Brokers {
 		brokers[b.ID] = &broker{ID: b.ID, Address: net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))), Rack: b.Rack}
 	}
+
 	for _, info := range infos {
 		s.topics[info.Name] = newTopic(info, before.topics[info.Name])
 		for _, p := range info.Partitions {
@@ -211,6 +216,7 @@ func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sa
 			}
 		}
 	}
+
 	s.status = status{ID: cluster.ID, Controller: cluster.Controller}
 	for _, id := range slices.Sorted(maps.Keys(brokers)) {
 		s.status.Brokers = append(s.status.Brokers, brokers[id])
@@ -265,11 +271,13 @@ func (s *sample) sum(before *sample) {
 			all.Rate += t.Rate
 		}
 	}
+
 	for _, g := range s.groups {
 		all.Groups++
 		all.Stalled += count(g.Stall != nil)
 		all.Lag = all.Lag.plus(g.Lag)
 	}
+
 	all.Lags = before.status.Lags.with(float64(all.Lag))
 	if !before.at.IsZero() {
 		all.Rates = before.status.Rates.with(math.Round(all.Rate))

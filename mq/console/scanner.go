@@ -16,7 +16,7 @@ import (
 // batchBytesMax bounds a batch after decompression, as brokers do.
 const batchBytesMax = 64 << 20
 
-// What transactions have made of a record, unless every consumer sees it.
+// These are the transaction states of a record that not every consumer sees.
 const (
 	aborted   = "aborted"
 	undecided = "undecided" // at or above the last stable offset
@@ -126,7 +126,8 @@ func unpack(h *batch.Header, b []byte) ([]byte, error) {
 	return codec.Decompress(nil, batch.Section(b), h.Codec(), batchBytesMax)
 }
 
-// outcome says what has become of a batch. A marker takes its transaction off the response's list.
+// outcome returns the transaction state of a batch. For a transaction marker it removes that transaction from the
+// response's list of aborted transactions.
 func outcome(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
 	covers := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return a.ProducerID == h.ProducerID && a.FirstOffset <= h.LastOffset()

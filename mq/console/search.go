@@ -9,7 +9,8 @@ import (
 // searchBytesMax is what one page of a search reads at most.
 const searchBytesMax = 64 << 20
 
-// page is the oldest matches that a search has found. With Cursor it goes on, and neither repeats nor misses a record.
+// page holds the oldest matches of a search. A request with Cursor continues the search, and neither repeats nor misses
+// a record.
 type page struct {
 	Records []*record `json:"records,omitempty"`
 	Scanned int       `json:"scanned"`

@@ -47,6 +47,7 @@ func (v *visit) sessions(ctx context.Context, _ url.Values) (any, error) {
 			}
 		}
 	}
+
 	lists, errs := make([][]session, len(servers)), make([]error, len(servers))
 	sideBySide(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
 	all, problems := []session{}, []string{}
@@ -70,6 +71,7 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 		Session int64       `json:"session_id"`
 		Timeout json.Number `json:"session_timeout"`
 	}
+
 	var told struct {
 		Error   string
 		Plain   []connection       `json:"connections"`
@@ -77,6 +79,7 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 		Watched map[int64][]string `json:"session_id_to_watched_paths"`
 		Owned   map[int64][]string `json:"session_id_to_ephemeral_paths"`
 	}
+
 	for _, command := range []string{"connections", "watches", "dump"} {
 		var answer bodyOnly
 		s.AdminHandler().ServeHTTP(&answer, &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/commands/" + command}})
@@ -87,6 +90,7 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 			return nil, errors.New(told.Error)
 		}
 	}
+
 	for _, c := range slices.Concat(told.Plain, told.Secure) {
 		if c.Session != 0 {
 			all = append(all, session{

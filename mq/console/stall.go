@@ -16,7 +16,8 @@ const (
 	patience = 10 * time.Second
 	// busyPatience is the same for one partition of a member that makes progress in another.
 	busyPatience = time.Minute
-	// markersMax is the largest ownerless lag that is probed for consisting only of transaction markers.
+	// markersMax is the largest lag of an unowned partition for which a probe checks whether only transaction markers
+	// are left.
 	markersMax = 10
 	// probesMax bounds the partitions whose next record one sample fetches.
 	probesMax = 16
@@ -129,6 +130,7 @@ func (s *sample) judge(g, before *group) {
 		r.Lag, r.Stall = r.Lag.plus(p.Lag), cmp.Or(r.Stall, p.Stall)
 		g.Lag, g.Stall = g.Lag.plus(p.Lag), cmp.Or(g.Stall, p.Stall)
 	}
+
 	g.Lags = before.Lags.with(float64(max(g.Lag, 0)))
 	for name, r := range g.byTopic {
 		r.Lags = cmp.Or(before.byTopic[name], r).Lags.with(float64(max(r.Lag, 0)))
@@ -182,6 +184,7 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 	case g.busy[p.Owner]:
 		return stalled("no progress", "Partition %d has been at offset %d for %s or more, while its member commits in others.", p.Partition, p.Offset, rounded(still))
 	}
+
 	why := stalled("no progress", "%s on %s has not committed past offset %d of partition %d for %s or more: its handler is still running, or it does not commit.",
 		cmp.Or(p.Owner.Client, p.Owner.ID), p.Owner.Host, p.Offset, p.Partition, rounded(still))
 	if written := p.next.written; !written.IsZero() && written.Before(s.at) {

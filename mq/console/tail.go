@@ -34,6 +34,7 @@ func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	var (
 		followed tail
 		sent     time.Time
@@ -50,7 +51,8 @@ func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
 		if sent.IsZero() {
 			event.Skipped = 0 // the first event's skipped records are simply older
 		}
-		if len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem || time.Since(sent) >= heartbeat {
+		hasNews := len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem
+		if hasNews || time.Since(sent) >= heartbeat {
 			if r.Context().Err() != nil || !push(w, event) {
 				break
 			}

@@ -37,7 +37,7 @@ type setting struct {
 	Default bool   `json:"default,omitempty"`
 }
 
-// settingsOf puts those first that somebody has set.
+// settingsOf returns the settings that are not sensitive, with overrides before defaults.
 func settingsOf(entries []mq.ConfigEntry) []setting {
 	out := []setting{}
 	for _, e := range entries {

@@ -21,7 +21,8 @@ const (
 	readersMax = 4
 )
 
-// visit is all that the console has while somebody looks: clients, and two feeds that all viewers share.
+// visit holds the resources that exist only while the console has viewers: clients, and two feeds that all viewers
+// share.
 type visit struct {
 	*Handler
 	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes,
@@ -71,6 +72,7 @@ func (h *Handler) beginVisit() *visit {
 		kafka: newOnDemand(h.connectKafka), sampler: newOnDemand(h.connectKafka), shares: newOnDemand(h.connectKafka),
 		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
 	}
+
 	v.idle = time.AfterFunc(linger, v.endIfIdle)
 	h.wg.Go(func() {
 		var feeds sync.WaitGroup

@@ -63,6 +63,7 @@ func (v *visit) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	if !ok {
 		return badRequest("there is no view %q", query.Get("view"))
 	}
+
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(r.Context())
@@ -73,6 +74,7 @@ func (v *visit) serveWatch(w http.ResponseWriter, r *http.Request) error {
 			details.run(ctx, shown.pause, func(ctx context.Context) rows { return v.detailRows(ctx, shown, query) })
 		})
 	}
+
 	v.stream(ctx, w, details, func(s *sample) rows {
 		if shown.pick == nil {
 			return nil
@@ -98,6 +100,7 @@ func (v *visit) stream(ctx context.Context, w http.ResponseWriter, details *feed
 		picked, machines, detail rows
 		at                       time.Time
 	}
+
 	event := rows{"console": encode(map[string]bool{
 		"kafka": v.cfg.hasKafka(), "zookeeper": v.cfg.hasZookeeper(), "writes": v.cfg.AllowWrites, "faults": v.cfg.AllowFaults,
 	})}

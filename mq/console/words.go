@@ -34,6 +34,7 @@ func (h *Handler) say(ctx context.Context, address, word string) (string, error)
 	if network := h.cfg.Zookeeper.Network; network != nil {
 		dial = network.DialContext
 	}
+
 	plain, err := dial(ctx, "tcp", address)
 	if err != nil {
 		return "", err
@@ -47,6 +48,7 @@ func (h *Handler) say(ctx context.Context, address, word string) (string, error)
 		}
 		conn = tls.Client(plain, secure)
 	}
+
 	if _, err := io.WriteString(conn, word); err != nil {
 		return "", cmp.Or(ctx.Err(), err)
 	}

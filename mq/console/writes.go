@@ -17,7 +17,7 @@ const (
 	actionMax = 2 * time.Minute
 )
 
-// beginWrite reads the request of a viewer who wants to write, if viewers may.
+// beginWrite decodes a write request into body, and returns the Kafka client. It fails if the console is read-only.
 func (v *visit) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
 	if !v.cfg.AllowWrites {
 		return nil, refuse(http.StatusForbidden, "this console is read-only")
@@ -42,20 +42,24 @@ func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	index, badIndex := number("partition", in.Partition, -1)
 	key, badKey := in.Key.bytes("key")
 	value, badValue := in.Value.bytes("value")
 	if err := errors.Join(badIndex, badKey, badValue); err != nil {
 		return err
 	}
+
 	t, err := ownTopic(r.Context(), client, in.Topic, index)
 	if err != nil {
 		return err
 	}
+
 	out, cfg := &mq.Record{Topic: t.Name, Key: key, Value: value}, mq.ProducerConfig{DeliveryTimeout: produceMax}
 	for _, h := range in.Headers {
 		out.Headers = append(out.Headers, mq.Header{Key: h[0], Value: []byte(h[1])})
 	}
+
 	if index >= 0 {
 		out.Partition, cfg.Partitioner = int32(index), mq.ManualPartitioner
 	}
@@ -98,6 +102,7 @@ func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	q, err := client.NewQueue(cfg)
 	if err != nil {
 		return err
@@ -117,15 +122,18 @@ func (v *visit) queueConfig(ctx context.Context, client *mq.Client, name string)
 	if err != nil {
 		return none, err
 	}
+
 	g := s.groups[name]
 	if g == nil || !g.shares() || len(g.Topics) == 0 {
 		return none, refuse(http.StatusNotFound, "there is no queue %q", name)
 	}
+
 	for level, topic := range g.Topics {
 		if level >= share.PrioritiesMax || topic != share.LevelTopic(g.Topics[0], level) {
 			return none, refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
 		}
 	}
+
 	entries, err := client.DescribeGroupConfigs(ctx, g.id)
 	if err != nil {
 		return none, err

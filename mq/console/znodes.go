@@ -30,6 +30,7 @@ func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	path := cmp.Or(query.Get("name"), "/")
 	var out znode
 	data, stat, err := client.Get(ctx, path)
@@ -52,6 +53,7 @@ func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	filter := strings.ToLower(query.Get("filter"))
 	out.Children = slices.DeleteFunc(out.Children, func(name string) bool { return !strings.Contains(strings.ToLower(name), filter) })
 	slices.Sort(out.Children)
@@ -60,6 +62,7 @@ func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
 	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
 		return nil, err
 	}
+
 	for _, entry := range acl {
 		out.ACL = append(out.ACL, [3]string{entry.ID.Scheme, publicID(entry.ID), entry.Perms.String()})
 	}
@@ -93,7 +96,8 @@ func isSecret(path string, data []byte) bool {
 	return len(data) > 0 && (secretSigns.MatchString(strings.ToLower(path)) || secretSigns.Match(bytes.ToLower(text)))
 }
 
-// publicID leaves out the hash of a digest, and the id under a scheme that is not known to have only names.
+// publicID returns an ACL's id in a form that is safe to show. It hides the hash of a digest, and the whole id of a
+// scheme that may hold secrets.
 func publicID(id zk.ID) string {
 	switch id.Scheme {
 	case "world", "ip", "sasl", "x509":
@@ -105,7 +109,8 @@ func publicID(id zk.ID) string {
 	return "(hidden)"
 }
 
-// getChildren reads children of one znode. One that has gone has no data, and one that may not be read is an error.
+// getChildren reads children of one znode. A deleted child has no data. A child that the client may not read makes the
+// whole call fail.
 func getChildren(ctx context.Context, client *zk.Client, parent string, children []string) (all []zk.OpResult, _ error) {
 	for some := range slices.Chunk(children, 100) {
 		var reads []zk.Op
