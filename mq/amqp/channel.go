@@ -205,7 +205,7 @@ func (ch *channel) fail(e *exchange.Error, cause frame.ID) {
 	}
 }
 
-// close ends the channel's work, and then sends the last method, which so follows all confirms.
+// close ends the channel's work before it sends the last method, so that the method follows all confirms.
 func (ch *channel) close(last frame.Method) {
 	ch.closing = true
 	ch.takeContent()

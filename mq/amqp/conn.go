@@ -31,8 +31,9 @@ type conn struct {
 	ctx    context.Context // of what the client asks for
 	cancel context.CancelCauseFunc
 
-	// turn is the right to call the model, and guards what follows. The reading goroutine has it except while it waits
-	// for input. That is when others can close a channel or the connection. Unlike a mutex it is fair to them.
+	// turn is the right to call the model, and guards the fields below. The reading goroutine holds it except while it
+	// waits for input, and only then can other goroutines close a channel or the connection. It is a Go channel because
+	// a mutex would not be fair to those goroutines.
 	turn          chan struct{}
 	reader        frame.Reader
 	channels      map[uint16]*channel
@@ -148,7 +149,7 @@ func (c *conn) read() error {
 		}
 		cause, err := c.handle(f)
 		if err == nil {
-			err = c.out.awaitRoom(c.ctx)
+			err = c.out.awaitSpace(c.ctx)
 		}
 		if err != nil {
 			c.refuse(f.Channel, err, cause)
@@ -171,6 +172,7 @@ func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	case f.Type != frame.TypeMethod:
 		return 0, unexpectedFrame("expected method frame, got non method frame instead")
 	}
+
 	m, err := c.reader.Method(f)
 	if e, ok := errors.AsType[*frame.Error](err); ok {
 		return e.Method, e
@@ -237,7 +239,8 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 	return nil
 }
 
-// refuse closes the channel on which an error has happened, or the connection if the error is one of those.
+// refuse closes the channel on which an error has happened. It closes the connection instead if the error is fatal or
+// the channel does not exist.
 func (c *conn) refuse(number uint16, err error, cause frame.ID) {
 	if c.ctx.Err() != nil {
 		err, cause = context.Cause(c.ctx), 0
@@ -260,8 +263,8 @@ func (c *conn) fail(e *exchange.Error, cause frame.ID) {
 	c.close(closing(e, cause))
 }
 
-// close ends the client's work, and then sends the last method, which so follows all confirms. The client has a moment
-// to respond or to hang up. Some would report an error if the gateway hung up first.
+// close ends the client's work before it sends the last method, so that the method follows all confirms. The client
+// then has a moment to respond or to hang up, because some clients report an error if the gateway hangs up first.
 func (c *conn) close(last frame.Method) {
 	c.leave()
 	c.out.reply(0, last)

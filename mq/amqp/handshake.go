@@ -14,6 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
+// The handshake authenticates a client and negotiates limits, before the client may use channels.
+//
+// Invariant: until the handshake ends, frames are bounded by loginFrameMax and the login's deadline applies.
+//  1. greet reads the protocol header, and sends connection.start.
+//  2. credentials reads connection.start-ok, and the brokers check the password.
+//  3. tune exchanges connection.tune and connection.tune-ok.
+//  4. connection.open selects the virtual host.
+
 const (
 	// loginFrameMax bounds the frames of a client that has not opened a virtual host, and frameMax those of any other.
 	loginFrameMax = 8 << 10
@@ -45,7 +53,8 @@ func start() *frame.Start {
 // A peer is what the handshake has found out about a client.
 type peer struct {
 	address, name, user string
-	// It has the capabilities authentication_failure_close, consumer_cancel_notify and connection.blocked.
+	// These flags are the client's capabilities authentication_failure_close, consumer_cancel_notify and
+	// connection.blocked.
 	takesRefusal, takesCancel, takesBlocked bool
 
 	channelsMax, frameMax int
@@ -55,25 +64,25 @@ type peer struct {
 // A handshake leads a connection from its first byte to connection.open-ok.
 type handshake struct {
 	peer
-	g      *Gateway
-	guest  *gateway.Guest
-	reader frame.Reader
-	cause  frame.ID             // the client's latest method
-	model  *exchange.Connection // nil until the login has succeeded
+	g       *Gateway
+	pending *gateway.PendingConn
+	reader  frame.Reader
+	cause   frame.ID             // the client's latest method
+	model   *exchange.Connection // nil until the login has succeeded
 }
 
-// admit makes the handshake with a guest. It returns the function that serves the client, or nil after a refusal.
-func (g *Gateway) admit(guest *gateway.Guest) (run func()) {
-	defer guest.Leave()
-	h := &handshake{g: g, guest: guest, reader: frame.Reader{Source: guest.Socket, SizeMax: loginFrameMax}}
+// admit runs a new connection's handshake. It returns the function that serves the client, or nil after a refusal.
+func (g *Gateway) admit(pending *gateway.PendingConn) (run func()) {
+	defer pending.Leave()
+	h := &handshake{g: g, pending: pending, reader: frame.Reader{Source: pending.Socket, SizeMax: loginFrameMax}}
 	err := h.run()
 	if err != nil {
 		h.refuse(err)
 	}
-	if guest.Finish() && err == nil {
-		return newConn(g, guest.Socket, h).run
+	if pending.Finish() && err == nil {
+		return newConn(g, pending.Socket, h).run
 	}
-	gateway.HangUp(guest.Socket)
+	gateway.HangUp(pending.Socket)
 	if h.model != nil {
 		g.release(h.model)
 	}
@@ -81,7 +90,7 @@ func (g *Gateway) admit(guest *gateway.Guest) (run func()) {
 }
 
 func (h *handshake) run() error {
-	from, err := h.guest.Origin()
+	from, err := h.pending.Origin()
 	if gateway.IsRefusedTLS(err) {
 		h.g.front.Broker.CountRefusal()
 		h.g.front.Log.Warn("the TLS handshake of an AMQP client has failed", "address", from.Address, "err", err)
@@ -89,22 +98,26 @@ func (h *handshake) run() error {
 	if err != nil {
 		return err
 	}
+
 	h.address = from.Address
 	if err := h.greet(); err != nil {
 		return err
 	}
+
 	credentials, err := h.credentials()
 	if err != nil {
 		return err
 	}
-	h.guest.Spoke()
+
+	h.pending.LoginReceived()
 	if !h.g.cfg.endpoint().Admits(from) {
 		h.g.front.Broker.CountRefusal()
 		return exchange.Refuse(exchange.AccessRefused, "a client on another machine needs TLS")
 	}
+
 	credentials.Remote = !from.Local && !h.g.cfg.AllowInsecure
-	deadline, _ := h.guest.Context.Deadline()
-	ctx, cancel := context.WithDeadline(h.guest.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
+	deadline, _ := h.pending.Context.Deadline()
+	ctx, cancel := context.WithDeadline(h.pending.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
 	defer cancel()
 	model, loginErr := h.g.front.Broker.Login(ctx, credentials)
 	if loginErr == nil {
@@ -112,10 +125,12 @@ func (h *handshake) run() error {
 	} else if refusal(loginErr).Code == exchange.AccessRefused {
 		return loginErr
 	}
+
 	// Clients take any failure before connection.tune for a wrong password, and then do not try again.
 	if err := h.tune(); err != nil {
 		return err
 	}
+
 	open, err := expect[*frame.Open](h, "opening")
 	if err != nil {
 		return err
@@ -137,8 +152,8 @@ func (h *handshake) greet() error {
 	}
 	h.g.violations.Add(1)
 	h.g.front.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
-	if _, err := h.guest.Socket.Write([]byte(frame.Protocol)); err == nil {
-		gateway.Linger(h.guest.Socket)
+	if _, err := h.pending.Socket.Write([]byte(frame.Protocol)); err == nil {
+		gateway.Linger(h.pending.Socket)
 	}
 	return errors.ErrUnsupported
 }
@@ -222,7 +237,7 @@ func checkNegotiated(name string, value, least, most uint32) error {
 func (h *handshake) send(m frame.Method) error {
 	var w frame.Writer
 	w.Method(0, m)
-	_, err := h.guest.Socket.Write(w.Swap(nil))
+	_, err := h.pending.Socket.Write(w.Swap(nil))
 	return err
 }
 
@@ -266,11 +281,11 @@ func (h *handshake) refuse(err error) {
 	if e.Code == exchange.AccessRefused && !h.takesRefusal {
 		return // the specification has the server hang up on a failed login
 	}
-	_ = h.guest.Socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
+	_ = h.pending.Socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
 	if h.send(closing(e, h.cause)) != nil {
 		return
 	}
 	if m, _ := h.next(); m != frame.CloseOK {
-		gateway.Linger(h.guest.Socket)
+		gateway.Linger(h.pending.Socket)
 	}
 }

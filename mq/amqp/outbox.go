@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// deliveryBytesMax is how much may wait before the model delivers no more. Reading goes on, since a client may
-	// finish writing before it reads.
+	// deliveryBytesMax is how many bytes of deliveries may wait before the model pauses. Reading goes on, since a
+	// client may finish writing before it reads.
 	deliveryBytesMax = 256 << 10
-	// replyBytesMax is how much of what the client has asked for may wait before reading pauses.
+	// replyBytesMax is how many bytes of replies may wait before reading pauses.
 	replyBytesMax = 4 << 20
 	// itemBytes is what an item counts besides its message.
 	itemBytes = 128
@@ -46,12 +46,12 @@ func (it *item) size() int {
 // outbox is what a connection has yet to send. Adding to it neither blocks nor copies a message, so the model can do
 // that under its mutex. One goroutine encodes all that has gathered, and writes it at once.
 type outbox struct {
-	socket   net.Conn
-	frameMax int
-	account  *gateway.Account // has the items until they are written
-	resume   func()           // lets the model deliver again
-	ready    chan struct{}    // wakes the writer
-	room     chan struct{}    // wakes the reader
+	socket     net.Conn
+	frameMax   int
+	account    *gateway.Account // has the items until they are written
+	resume     func()           // lets the model deliver again
+	ready      chan struct{}    // wakes the writer
+	spaceFreed chan struct{}    // wakes the reader
 
 	replyBytes atomic.Int64 // changes only under the mutex
 	mu         struct {
@@ -64,7 +64,7 @@ type outbox struct {
 }
 
 func newOutbox(socket net.Conn, frameMax int, account *gateway.Account, resume func()) *outbox {
-	return &outbox{socket: socket, frameMax: frameMax, account: account, resume: resume, ready: make(chan struct{}, 1), room: make(chan struct{}, 1)}
+	return &outbox{socket: socket, frameMax: frameMax, account: account, resume: resume, ready: make(chan struct{}, 1), spaceFreed: make(chan struct{}, 1)}
 }
 
 func (o *outbox) reply(channel uint16, m frame.Method) { o.replyWith(channel, m, nil) }
@@ -75,7 +75,8 @@ func (o *outbox) replyWith(channel uint16, m frame.Method, content *exchange.Mes
 	o.addLocked(item{channel, m, exchange.Delivery{Message: content}})
 }
 
-// confirm acknowledges the publications up to number. It extends an acknowledgement that is last in line.
+// confirm acknowledges the publications up to number. If the last queued item is a basic.ack of the same channel,
+// confirm extends that item.
 func (o *outbox) confirm(channel uint16, number uint64, multiple bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -121,11 +122,11 @@ func (o *outbox) addLocked(it item) {
 // overfull reports whether the client leaves too many replies unread.
 func (o *outbox) overfull() bool { return o.exceeds(int(o.replyBytes.Load()), replyBytesMax) }
 
-// awaitRoom waits while the outbox is overfull.
-func (o *outbox) awaitRoom(ctx context.Context) error {
+// awaitSpace waits while the outbox is overfull.
+func (o *outbox) awaitSpace(ctx context.Context) error {
 	for o.overfull() {
 		select {
-		case <-o.room:
+		case <-o.spaceFreed:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -141,7 +142,7 @@ func (o *outbox) end() {
 	wake.Up(o.ready)
 }
 
-// take returns what has gathered, and goes on in the memory of spare.
+// take returns the queued items, and reuses spare as the new queue.
 func (o *outbox) take(spare []item) (items []item, bytes int, ended bool) {
 	o.mu.Lock()
 	items, o.mu.items, ended = o.mu.items, spare[:0], o.mu.ended
@@ -149,7 +150,7 @@ func (o *outbox) take(spare []item) (items []item, bytes int, ended bool) {
 	bytes = o.mu.deliveryBytes + replyBytes
 	o.mu.deliveryBytes, o.mu.paused = 0, false
 	if replyBytes >= exchange.SmallBytes {
-		wake.Up(o.room)
+		wake.Up(o.spaceFreed)
 	}
 	o.mu.Unlock()
 	if paused && !ended {
@@ -167,6 +168,7 @@ func (o *outbox) run(period time.Duration) error {
 		defer ticker.Stop()
 		beats = ticker.C
 	}
+
 	var items []item
 	for ended := false; !ended; {
 		beat := false
@@ -180,7 +182,7 @@ func (o *outbox) run(period time.Duration) error {
 		items, bytes, ended = o.take(items)
 		if err := o.write(items, beat); err != nil {
 			o.end()
-			o.take(nil) // frees a reader that waits for room
+			o.take(nil) // frees a reader that waits for space
 			return err
 		}
 		o.account.Release(bytes)

@@ -102,6 +102,7 @@ func (b *backend) Open() error {
 	if err != nil {
 		return err
 	}
+
 	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
 	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
@@ -110,18 +111,22 @@ func (b *backend) Open() error {
 	if err := b.store.Prepare(ctx, b.kafka, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {
 		return err
 	}
+
 	b.refreshDate(ctx)
 	if err := client.AddWatch(ctx, b.store.Path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
 		return err
 	}
+
 	cluster, err := b.kafka.Cluster(ctx)
 	if err != nil {
 		return err
 	}
+
 	b.clusterID = cluster.ID
 	if err := b.openTopics(); err != nil {
 		return err
 	}
+
 	b.wg.Go(b.watchTopics)
 	b.wg.Go(b.saveSessions)
 	b.wg.Go(b.reclaimMemory)
@@ -202,7 +207,8 @@ func (b *backend) disconnectAll(reason error) {
 	}
 }
 
-// drain is disconnectAll after the exchanges under way have ended, so that the next gateway need not repeat them.
+// drain waits up to drainTimeout for the acknowledgements in flight, so that the next gateway need not repeat their
+// messages. Then it disconnects all clients.
 func (b *backend) drain(reason error) {
 	defer b.disconnectAll(reason)
 	ctx, cancel := context.WithTimeout(b.ctx, drainTimeout)
@@ -215,7 +221,8 @@ func (b *backend) drain(reason error) {
 	}
 }
 
-// drain lets no exchange begin, and stops the connection if none is under way. It reports whether that is stopped.
+// drain lets no new exchange of packets begin, and stops the connection if no exchange is in flight. It reports whether
+// the connection is stopped.
 func (c *conn) drain(reason error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -232,7 +239,7 @@ func (c *conn) drain(reason error) bool {
 
 var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
 
-// fenceChanged stops the connection whose client id another one has asked for, or has taken.
+// fenceChanged stops a connection when another connection asks for its client id or has taken that id.
 func (b *backend) fenceChanged(e zk.Event) {
 	switch e.Type {
 	case zk.EventResync:
@@ -275,7 +282,8 @@ func (b *backend) checkFences() {
 	}
 }
 
-// saveSessions bounds what a crash makes clients receive again, and what their next gateway must read.
+// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
+// records that their next gateway must read.
 func (b *backend) saveSessions() {
 	for retry.Sleep(b.ctx, checkPeriod) == nil {
 		var saving errgroup.Group

@@ -154,6 +154,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
 		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
 	}
+
 	if c.KeepAliveMax != 0 && (c.KeepAliveMax < time.Second || c.KeepAliveMax > math.MaxUint16*time.Second) {
 		errs = append(errs, fmt.Errorf("mqtt: Config.KeepAliveMax is %v, want 1 to 65,535 seconds", c.KeepAliveMax))
 	}

@@ -172,6 +172,7 @@ func (c *conn) handle(p packet.Packet) error {
 	case *packet.Unsubscribe:
 		return c.unsubscribe(p)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch p := p.(type) {
@@ -190,6 +191,7 @@ func (c *conn) handle(p packet.Packet) error {
 	default:
 		return c.violation(packet.ProtocolError, "unexpected "+p.Type().String())
 	}
+
 	c.mu.changed = true
 	c.countLocked()
 	c.wakeSharesLocked()
@@ -242,7 +244,7 @@ func (c *conn) awaitReplies() error {
 	return c.awaitLocked(ctx, func() bool { return c.mu.s.ReplyBytes() < writeBytes })
 }
 
-// stop ends the connection. A client of version 5 is told a reason that is a *packet.Error.
+// stop ends the connection. If reason is a *packet.Error, an MQTT 5 client receives it.
 func (c *conn) stop(reason error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -277,7 +279,7 @@ func appendExplained(p packet.Packet, properties *packet.Properties, text string
 
 func (c *conn) wakeSharesLocked() {
 	for _, s := range c.mu.shares {
-		wake.Up(s.room)
+		wake.Up(s.spaceFreed)
 	}
 }
 
@@ -303,10 +305,12 @@ func (c *conn) leave() {
 	subs, shares := c.mu.s.Subscriptions(), c.mu.shares
 	c.mu.s.ReturnShared()
 	c.mu.Unlock()
+
 	b.feed.leave(c, subs)
 	for _, s := range shares {
 		s.detach(c)
 	}
+
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	state, _ := c.snapshot(false)
@@ -315,6 +319,7 @@ func (c *conn) leave() {
 	if c.lock.stored {
 		err = c.lock.save(b.ctx, state)
 	}
+
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	c.mu.Lock()
@@ -323,6 +328,7 @@ func (c *conn) leave() {
 	if err == nil {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
+
 	c.account.Close()         // first, since the next connection of this client may need the memory
 	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
 	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {

@@ -19,6 +19,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// A client may connect to any gateway, even while its previous connection is still open at another.
+//
+// Invariant: only the holder of a client id's lock changes that client's stored session.
+//  1. login reads the CONNECT, and authenticates the client.
+//  2. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
+//  3. resume finds the unacknowledged messages, and the offsets from which delivery continues.
+//  4. open saves the session if it is to be stored. accept starts the output with the CONNACK, and joins the feed.
+
 const (
 	// connectBytesMax bounds the first packet, which comes from a client that has not logged in.
 	connectBytesMax = 128 << 10
@@ -37,16 +45,17 @@ func (c *Config) limitExpiry(seconds uint32) uint32 {
 
 // connect reads a new connection's CONNECT, and responds to it. It returns the function that serves the client, or nil
 // if it has closed the connection.
-func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
-	socket := guest.Socket
+func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
+	socket := pending.Socket
 	c := &conn{socket: socket, changed: make(chan struct{}, 1)}
 	c.nowait, _ = nowait.New(socket)
 	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
-	p, err := g.login(c, guest)
-	if !guest.Finish() && err == nil {
+	p, err := g.login(c, pending)
+	if !pending.Finish() && err == nil {
 		err = net.ErrClosed
 	}
+
 	ctx, cancel := context.WithTimeout(g.server.Open(), stepTimeout)
 	defer cancel()
 	if err == nil {
@@ -55,15 +64,17 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 		}
 	}
 	if err != nil {
-		defer guest.Leave()
+		defer pending.Leave()
 		g.refuse(c, err)
 		return nil
 	}
-	guest.Leave()
+
+	pending.Leave()
 	c.lock = c.b.store.newLock(sessionadmin.ZnodeName(c.info.ID))
 	if g.cfg.Authenticate != nil {
 		c.lock.owner = sessionadmin.ZnodeName(c.info.User)
 	}
+
 	c.ctx, c.cancel = context.WithCancelCause(c.b.ctx)
 	c.account = g.budget.Account(c.info.User)
 	if err := c.b.add(c); err != nil {
@@ -71,6 +82,7 @@ func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
 		c.cancel(err)
 		return nil
 	}
+
 	if err := c.open(p); err != nil {
 		g.refuse(c, c.failure(err))
 		c.cancel(err)
@@ -90,11 +102,13 @@ func (g *Gateway) refuse(c *conn, err error) {
 		g.log.Debug("an MQTT connection has ended before its login", "address", c.info.Address, "err", err)
 		return
 	}
+
 	g.counts.refusedConnections.Add(1)
 	level := slog.LevelInfo // a limit has its own warning
 	if e.Code == packet.NotAuthorized {
 		level = slog.LevelWarn
 	}
+
 	g.log.Log(g.ctx, level, "the MQTT gateway refuses a client", "client", c.info.ID, "user", fmt.Sprintf("%.256s", c.info.User), "address", c.info.Address, "reason", err)
 	p := &packet.Connack{Code: e.Code}
 	switch e.Code {
@@ -111,8 +125,8 @@ func (g *Gateway) refuse(c *conn, err error) {
 }
 
 // login reads the CONNECT and decides whether the client may connect.
-func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) {
-	from, err := guest.Origin()
+func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect, error) {
+	from, err := pending.Origin()
 	if gateway.IsRefusedTLS(err) {
 		g.log.Warn("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
 		g.counts.refusedConnections.Add(1)
@@ -120,12 +134,14 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}
 	first, err := c.reader.Read()
 	if err != nil {
 		return nil, err
 	}
-	guest.Spoke()
+
+	pending.LoginReceived()
 	c.disconnects = g.disconnects.Load()
 	p := first.(*packet.Connect) // the reader takes no other
 	props := &p.Properties
@@ -133,6 +149,7 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 	if limit := g.cfg.KeepAliveMax.Truncate(time.Second); limit > 0 && p.Version == packet.V5 {
 		c.keepAlive = min(cmp.Or(c.keepAlive, limit), limit)
 	}
+
 	c.limits = session.Limits{
 		Version: p.Version, Window: min(int(cmp.Or(props.ReceiveMaximum, math.MaxUint16)), g.cfg.InFlightMax),
 		PacketBytesMax: int(min(cmp.Or(props.MaximumPacketSize, packet.SizeMax), packet.SizeMax)), AliasesMax: int(props.TopicAliasMaximum),
@@ -145,18 +162,21 @@ func (g *Gateway) login(c *conn, guest *gateway.Guest) (*packet.Connect, error) 
 	case props.AuthMethod != "":
 		return nil, refusal(packet.BadAuthenticationMethod, "the gateway has no enhanced authentication")
 	}
+
 	c.info.ID, c.info.User, c.info.Version = p.ClientID, p.Username.Value, int(p.Version)
 	if p.ClientID == "" {
 		c.info.ID = rand.Text()[:23] // the length that every server must take
 	}
+
 	c.sender, c.bridge = []byte(c.info.ID), p.Bridge
 	if g.cfg.Authenticate != nil {
 		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.TLS, Address: from.Address}
-		if err := g.cfg.Authenticate(guest.Context, &login); err != nil {
+		if err := g.cfg.Authenticate(pending.Context, &login); err != nil {
 			return nil, errors.Join(refusal(packet.NotAuthorized, "the login is refused"), err)
 		}
 		c.info.User = login.User
 	}
+
 	if p.Will != nil && isBridgeState(p.Will.Topic) {
 		p.Will = nil
 	}
@@ -307,7 +327,8 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 	return will, err
 }
 
-// takeSession takes the lock, and returns the session to resume, or a new one. stored says whether the new one will be.
+// takeSession takes the lock, and returns the session to resume, or a new session. stored says that a new session will
+// be stored, and so must fit the limits.
 func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.State, present bool, _ error) {
 	if c.lock.owner != "" { // another user must not hold the lock even briefly, which would keep the owner out
 		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again below
@@ -316,6 +337,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 			}
 		}
 	}
+
 	if err := c.lock.take(ctx, c.info); err != nil {
 		return nil, false, err
 	}
@@ -331,6 +353,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 	if err != nil || present {
 		return state, present, err
 	}
+
 	if stored && !known {
 		count, err := c.b.store.Count(ctx, sessionsDir)
 		if err != nil {

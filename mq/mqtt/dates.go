@@ -26,7 +26,7 @@ type dates struct {
 	told  atomic.Pointer[toldDate]
 
 	mu sync.Mutex
-	// ahead has the sessions, by name, whose clients have left at a date that lay in the future when it was first seen.
+	// ahead has the sessions, by name, whose disconnection time was in the future when this gateway first saw it.
 	ahead map[string]sighting
 }
 
@@ -66,7 +66,8 @@ func (t *toldDate) holds(now clock.Reading) bool {
 	return t == nil || (t.agree && t.at.Level == now.Level)
 }
 
-// refresh learns the date from the mtime of a write, if the local clock has stepped or the last one is old.
+// refresh learns the ensemble's date from the mtime of a write. It does so only if the local clock has stepped, or if
+// the last date is older than dateAgeMax.
 func (d *dates) refresh(ctx context.Context, s *store) error {
 	now, told := d.local.Read(), d.told.Load()
 	if told != nil && told.at.Level == now.Level && now.Steady-told.at.Steady < dateAgeMax {
@@ -89,8 +90,8 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 	})
 }
 
-// nowFor returns the date by which a session's times pass. If its client left at a date that lies ahead, they
-// count from when this gateway saw that. state is nil if the session has gone.
+// nowFor returns the current date for judging a session's deadlines. If the session's disconnection time was in the
+// future, the deadlines count from when this gateway first saw that time. state is nil if the session has gone.
 func (d *dates) nowFor(name string, state *session.State) int64 {
 	now, steady := d.earlier(), d.local.Steady()
 	d.mu.Lock()

@@ -367,7 +367,7 @@ func TestStuckMemberHoldsOnlyWhatItWasSent(t *testing.T) {
 	})
 }
 
-func TestManyStuckSubscribersLeaveRoomForABurst(t *testing.T) {
+func TestManyStuckSubscribersLeaveSpaceForABurst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it needs 280 clients")
 	}

@@ -99,8 +99,8 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 	return f, nil
 }
 
-// checkNewRoute returns an error if stored sessions would get a topic's history, because its ends are not known when
-// they are to become its origin.
+// checkNewRoute is called for a topic whose end offsets are not all known. It returns an error if the route is new and
+// sessions are stored, because those sessions would get the topic's history.
 func (b *backend) checkNewRoute(ctx context.Context, topic string) error {
 	if _, err := b.store.Do(ctx, zk.ExistsOp(b.store.Path(routesDir, topic))); !errors.Is(err, zk.ErrNoNode) {
 		return err
@@ -111,8 +111,8 @@ func (b *backend) checkNewRoute(ctx context.Context, topic string) error {
 	return fmt.Errorf("a partition of topic %s has no leader, and a new route needs its end for the stored sessions", topic)
 }
 
-// agreeOnOrigin stores a topic's ends unless a gateway has done so before, and returns what is stored. That is where
-// subscriptions begin that are older than the topic's route, or were last served by a gateway without it.
+// agreeOnOrigin stores a topic's end offsets unless a gateway has done so before, and returns the stored offsets. A
+// subscription begins there if it is older than the topic's route, or if its last gateway lacked the route.
 func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.Offsets) (origin session.Offsets, _ error) {
 	path := b.store.Path(routesDir, topic)
 	data, _ := json.Marshal(ends) // cannot fail for this type
@@ -230,8 +230,8 @@ func (f *feed) sourceLocked(c *conn, tp mq.TopicPartition) *reader {
 	return &f.mu.tail
 }
 
-// offerLocked notes a record in the index, and offers it to each client of a reader that it matches, once for all its
-// subscriptions.
+// offerLocked notes a record in the index, and offers it to the reader's clients that have a matching subscription. A
+// client gets the record once, however many of its subscriptions match.
 func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 	name, tp := nameOf(r), mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	at := session.Position{Log: log, Partition: r.Partition, Offset: r.Offset}
@@ -278,7 +278,8 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, full bool) bool {
 		f.reportOfferedLocked(c)
 	}
 
-	// Missed messages that the tail reads late follow the retained ones, so they must end on the current state too.
+	// A client skips the messages of QoS 0 from its absence. The exception is a retained publication that is newer than
+	// the retained messages that the client gets, because the client must end up with the current state.
 	missed := d.QoS == 0 && (c.place.absent.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
 	restoresState := afterRetained && m.Retain
 	if missed && !restoresState {
@@ -320,7 +321,8 @@ func (f *feed) moveLocked(c *conn, to *reader) {
 	}
 }
 
-// joinLocked adds a client with its subscriptions. It needs the records from the given offsets on, or else new ones.
+// joinLocked adds a client with its subscriptions. The client gets the records from the given offsets on, or only new
+// records if from is nil.
 func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Offsets) {
 	f.mu.clients++
 	for _, sub := range subs {
@@ -375,9 +377,9 @@ func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 	}
 }
 
-// start returns where a subscription that is made now begins: at the ends of the logs, which the caller has just found
-// and the tail may not have reached. The epochs are nil unless they must stand in for an end that the gateway may never
-// have known. The caller must not change the results.
+// start returns the offsets at which a new subscription begins. found has the logs' current ends, which the tail may
+// not have reached. The epochs are nil unless a partition had no leader at the gateway's start and its end is still
+// unknown. The caller must not change the results.
 func (f *feed) start(found session.Offsets) (session.Offsets, session.Epochs) {
 	for log, partitions := range f.leaderless {
 		for p := range partitions {
@@ -389,7 +391,7 @@ func (f *feed) start(found session.Offsets) (session.Offsets, session.Epochs) {
 	return f.startAt(found), nil
 }
 
-// startAt returns the offsets of start.
+// startAt returns, for each partition, the greater of the found offset and the tail's offset.
 func (f *feed) startAt(found session.Offsets) session.Offsets {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -405,8 +407,9 @@ func (f *feed) startAt(found session.Offsets) session.Offsets {
 	return start
 }
 
-// shed puts a client behind that has taken no message since the last call, and frees its queue. Otherwise a few hundred
-// stuck ones would fill all the queues. The message that it keeps delays the replay until the client goes on.
+// shed frees the queue of a client that has taken no message since the last call, and marks the client as behind.
+// Otherwise a few hundred stuck clients would use all the memory for queues. The client keeps one message, which delays
+// its replay until it reads again.
 func (f *feed) shed(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -425,7 +428,7 @@ func (f *feed) shed(c *conn) {
 	c.countLocked()
 }
 
-// locate returns the offsets from which a stored session goes on in today's logs, whose ends the caller has found.
+// locate returns the offsets from which a stored session continues in the current logs. found has the logs' ends.
 func (f *feed) locate(ctx context.Context, saved, found session.Offsets) session.Offsets {
 	from := saved.Clone()
 	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew

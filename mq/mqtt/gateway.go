@@ -49,10 +49,12 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if err = errors.Join(err, cfg.cluster().Check("mqtt")); err != nil {
 		return nil, err
 	}
+
 	l, err := cfg.endpoint().Listen(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	g := &Gateway{cfg: cfg, topics: cfg.topics()}
 	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
 	g.hooks.log, g.hooks.stopLog = loglimit.Wrap(alerts)

@@ -80,14 +80,14 @@ func TestMemberThatLostItsRightTakesNoSharedMessages(t *testing.T) {
 	})
 }
 
-// The session is what a connection leaves that ends between the save of a ticket and the write of its record.
-func TestTicketGivesNoRightToAnotherTopic(t *testing.T) {
+// The session is what a connection leaves that ends between the save of a sequence id and the write of its record.
+func TestSequenceIDGivesNoRightToAnotherTopic(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{Authorize: func(_ *mqtt.ClientInfo, _ mqtt.Action, topic string) bool { return topic != "private" }})
 		producer, err := s.kafka.NewProducerID(s.ctx)
 		require.NoError(s, err)
 		now := time.Now().UnixMilli()
-		state := session.State{ClientID: "c", Expiry: 3600, Saved: now, Left: now, Received: map[uint16]*session.Ticket{1: {Topic: "mqtt.messages", Producer: producer}}}
+		state := session.State{ClientID: "c", Expiry: 3600, Saved: now, Left: now, Received: map[uint16]*session.SequenceID{1: {Topic: "mqtt.messages", Producer: producer}}}
 		_, err = s.zookeeper().Create(s.ctx, "/mqtt/sessions/c", state.Encode(), zk.Persistent)
 		require.NoError(s, err)
 		c := g.connect(durable("c"))

@@ -31,12 +31,12 @@ func storedWill(payload string) *session.Will {
 
 func (s *stage) values() []string { return mqtest.Values(s.cluster.Records("mqtt.messages")) }
 
-// The topic of a ticket has been deleted, or created anew with fewer partitions.
-func TestTicketOfALostPartitionLocksNobodyOut(t *testing.T) {
+// The topic of a sequence id has been deleted, or created anew with fewer partitions.
+func TestSequenceIDOfALostPartitionLocksNobodyOut(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g, will := s.start(1, mqtt.Config{}), storedWill("will")
-		will.Ticket = &session.Ticket{Topic: "mqtt.messages", Partition: 7, Producer: 1 << 40}
-		s.plant(session.State{ClientID: "c", Expiry: 60, Will: will, Received: map[uint16]*session.Ticket{1: {Topic: "gone", Producer: 1 << 40}}})
+		will.SequenceID = &session.SequenceID{Topic: "mqtt.messages", Partition: 7, Producer: 1 << 40}
+		s.plant(session.State{ClientID: "c", Expiry: 60, Will: will, Received: map[uint16]*session.SequenceID{1: {Topic: "gone", Producer: 1 << 40}}})
 		g.connect(durable("c")).publish("t", "again", 2)
 		require.Equal(s, []string{"will", "again"}, s.values())
 	})
@@ -55,10 +55,10 @@ func TestQoS2OutlastsItsProducerID(t *testing.T) {
 		require.NoError(s, err)
 		ids := []string{"passed", "written", "unwritten"}
 		for i, id := range ids {
-			ticket := &session.Ticket{Topic: "mqtt.messages", Producer: producer, Sequence: int32(i)}
-			s.plant(session.State{ClientID: id, Expiry: 3600, Received: map[uint16]*session.Ticket{1: ticket}})
+			sequenceID := &session.SequenceID{Topic: "mqtt.messages", Producer: producer, Sequence: int32(i)}
+			s.plant(session.State{ClientID: id, Expiry: 3600, Received: map[uint16]*session.SequenceID{1: sequenceID}})
 			if id != "unwritten" {
-				require.NoError(s, s.kafka.SendSequenced(s.ctx, &mq.Record{Topic: ticket.Topic, Value: []byte(id)}, producer, ticket.Sequence))
+				require.NoError(s, s.kafka.SendSequenced(s.ctx, &mq.Record{Topic: sequenceID.Topic, Value: []byte(id)}, producer, sequenceID.Sequence))
 			}
 		}
 		g := s.start(2, mqtt.Config{})
@@ -74,7 +74,7 @@ func TestQoS2OutlastsItsProducerID(t *testing.T) {
 func TestWhatIsDueAtOnceNeedsNoClock(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g, left, begun := s.start(1, mqtt.Config{}), time.Now().Add(time.Hour).UnixMilli(), storedWill("begun")
-		begun.Delay, begun.Ticket = 5, &session.Ticket{Topic: "mqtt.messages", Producer: 1 << 40}
+		begun.Delay, begun.SequenceID = 5, &session.SequenceID{Topic: "mqtt.messages", Producer: 1 << 40}
 		s.plant(session.State{ClientID: "a", Left: left, Will: storedWill("no delay"), Expiry: 60})
 		s.plant(session.State{ClientID: "b", Left: left, Will: begun, Expiry: 60})
 		s.plant(session.State{ClientID: "c", Left: left})

@@ -15,25 +15,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// sequencesMax is how many records with a ticket a gateway writes to one partition at a time.
+// A publication of QoS 2 or a will must be written once, even if its gateway dies or pauses during the write. So the
+// record gets a sequence id: a producer id and a sequence number, by which the broker drops duplicates.
+//
+// Invariant: a record is sent only after its sequence id is stored in the session.
+//  1. writeOnce takes the next sequence id of an idle producer, and saves it in the session.
+//  2. It sends the record. If the gateway fails, the session's next owner sends the record with the same sequence id.
+//  3. Once the record is written, the connection or a sweeper removes the sequence id from the session.
+
+// sequencesMax is how many records with a sequence id a gateway writes to one partition at a time.
 const sequencesMax = 64
 
-// sequences lends out the sequences of idempotent producers, each for one record at a time. A sequence goes on only
-// after its record is written, and is dropped after any failure. So a ticket never stands for two records, and one
-// that its sequence has passed stands for a record that is written.
+// sequences is a pool of idempotent producers, each of which writes one record at a time. A producer's sequence
+// advances only after its record is written, and the producer is dropped after any failure. So two records never share
+// a sequence id, and a sequence that has moved past a sequence id proves that the record is written.
 type sequences struct {
 	mu   sync.Mutex
-	idle map[mq.TopicPartition]chan *session.Ticket // the next ticket of each sequence; nil for one not yet begun
+	idle map[mq.TopicPartition]chan *session.SequenceID // the next sequence id of each sequence; nil for one not yet begun
 }
 
-func (s *sequences) of(tp mq.TopicPartition) chan *session.Ticket {
+func (s *sequences) of(tp mq.TopicPartition) chan *session.SequenceID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.idle == nil {
-		s.idle = map[mq.TopicPartition]chan *session.Ticket{}
+		s.idle = map[mq.TopicPartition]chan *session.SequenceID{}
 	}
 	if s.idle[tp] == nil {
-		s.idle[tp] = make(chan *session.Ticket, sequencesMax)
+		s.idle[tp] = make(chan *session.SequenceID, sequencesMax)
 		for range sequencesMax {
 			s.idle[tp] <- nil
 		}
@@ -41,64 +49,69 @@ func (s *sequences) of(tp mq.TopicPartition) chan *session.Ticket {
 	return s.idle[tp]
 }
 
-// errVoidTicket means that a new ticket was refused since its partition has lost records. It must not be used again.
-var errVoidTicket = errors.New("the partition has lost the records before this one")
+// errVoidSequenceID means that a new sequence id was refused since its partition has lost records. It must not be used
+// again.
+var errVoidSequenceID = errors.New("the partition has lost the records before this one")
 
-// writeOnce writes a record so that no gateway writes it again. save must store the record's ticket where the next
-// owner of the session finds it. That owner passes it as stored, which is otherwise nil.
-func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.Ticket, save func(*session.Ticket) error) error {
+// writeOnce writes a record so that no gateway writes it again. save must store the record's sequence id where the
+// session's next owner finds it. stored is the sequence id that an earlier attempt has saved, or nil.
+func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.SequenceID, save func(*session.SequenceID) error) error {
 	if stored != nil {
 		again := *r
 		again.Topic, again.Partition = stored.Topic, stored.Partition
 		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
-		// A deleted partition has taken the record with it. One that the gateway reads is missing only for the moment.
+		// If the partition was deleted, the record is gone and must be written anew. But a partition that the gateway
+		// still reads is only temporarily unknown.
 		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || ctx.Err() != nil || stored.Partition < b.partitions(stored.Topic) {
 			return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
 		}
 	}
+
 	r.Partition = mq.DefaultPartitioner(r, b.partitions(r.Topic), 0)
 	idle := b.sequences.of(mq.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-	var ticket, next *session.Ticket
+	var sequenceID, next *session.SequenceID
 	select {
-	case ticket = <-idle:
+	case sequenceID = <-idle:
 		defer func() { idle <- next }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if ticket == nil {
+
+	if sequenceID == nil {
 		id, err := b.kafka.NewProducerID(ctx)
 		if err != nil {
 			return err
 		}
-		ticket = &session.Ticket{Topic: r.Topic, Partition: r.Partition, Producer: id}
+		sequenceID = &session.SequenceID{Topic: r.Topic, Partition: r.Partition, Producer: id}
 	}
-	if err := save(ticket); err != nil {
+
+	if err := save(sequenceID); err != nil {
 		return err
 	}
-	err := b.kafka.SendSequenced(ctx, r, ticket.Producer, ticket.Sequence)
+	err := b.kafka.SendSequenced(ctx, r, sequenceID.Producer, sequenceID.Sequence)
 	if errors.Is(err, mq.ErrOutOfOrderSequenceNumber) {
-		return fmt.Errorf("%w: %w", errVoidTicket, err)
+		return fmt.Errorf("%w: %w", errVoidSequenceID, err)
 	}
-	if err == nil && ticket.Sequence < math.MaxInt32 {
-		next = new(*ticket)
+	if err == nil && sequenceID.Sequence < math.MaxInt32 {
+		next = new(*sequenceID)
 		next.Sequence++
 	}
 	return err
 }
 
-// clearTickets removes the tickets of a session's publications that are written, and reports whether it did. The
-// client may stay away for longer than the brokers remember a producer, and they would then append the record again.
-func (b *backend) clearTickets(ctx context.Context, state *session.State) (cleared bool) {
-	for id, ticket := range state.Received {
-		if ticket != nil && b.isWritten(ctx, ticket) {
+// clearSequenceIDs removes the sequence ids of a session's written publications, and reports whether it removed any.
+// The brokers may forget a producer before the client returns, and would then append the record again.
+func (b *backend) clearSequenceIDs(ctx context.Context, state *session.State) (cleared bool) {
+	for id, sequenceID := range state.Received {
+		if sequenceID != nil && b.isWritten(ctx, sequenceID) {
 			state.Received[id], cleared = nil, true
 		}
 	}
 	return cleared
 }
 
-// isWritten reports whether all in-sync replicas say that they have a ticket's record. A failure counts as no.
-func (b *backend) isWritten(ctx context.Context, t *session.Ticket) bool {
+// isWritten reports whether all in-sync replicas say that they have a sequence id's record. A failure counts as no.
+func (b *backend) isWritten(ctx context.Context, t *session.SequenceID) bool {
 	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()
 	info, _ := b.kafka.DescribeTopic(ctx, t.Topic) // after an error it has no partitions

@@ -12,6 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// A client may have many publications in flight, and their writes finish in any order.
+//
+// Invariant: the gateway acknowledges publications in the order of their arrival, each only after it has an outcome.
+//  1. admit applies flow control, and appends a publication of QoS 1 or 2 to the connection's acks.
+//  2. publish checks the rights, and writes the record with send or, for QoS 2 in a stored session, with writeOnce.
+//  3. finish records the outcome, and acknowledges the finished publications at the head of acks.
+
 const (
 	// receiveMax and pendingBytesMax bound a client's publications that are not yet replicated. Beyond them the gateway
 	// stops reading from it.
@@ -49,13 +56,13 @@ func (c *conn) publish(p *packet.Publish) error {
 		return err
 	}
 	pub := &publication{c: c, record: recordOf(c.b.g.route(p.Topic), p, c.sender, &c.b.dates), id: p.ID, qos: p.QoS}
-	ticket, repeated, err := c.admit(pub)
+	sequenceID, repeated, err := c.admit(pub)
 	switch {
 	case err != nil:
 		return gateway.Ignore(err, errDraining)
-	case repeated && ticket == nil, isBridgeState(p.Topic):
+	case repeated && sequenceID == nil, isBridgeState(p.Topic):
 		err = errDiscarded
-	case !c.may(Publish, p.Topic): // also with a ticket, since the packet may differ from the one that got it
+	case !c.may(Publish, p.Topic): // also with a sequence id, since the packet may differ from the one that got it
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case p.Retain && !repeated:
 		err = c.b.retained.checkSpace(&pub.record, c.info.User, true)
@@ -67,7 +74,7 @@ func (c *conn) publish(p *packet.Publish) error {
 		c.staging.Wait() // a refusal may end the connection, and must not take earlier publications with it
 		pub.finish(err)
 	case p.QoS == 2 && (c.durable || repeated):
-		pub.finish(c.writeOnce(pub, ticket))
+		pub.finish(c.writeOnce(pub, sequenceID))
 	default:
 		return c.send(pub)
 	}
@@ -102,13 +109,14 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 	return nil
 }
 
-// aliasBytes returns what the topic of an alias counts in the budget. One of a usual length counts nothing, because the
-// CONNACK has promised the aliases.
+// aliasBytes returns the charge for the topic of an alias. A topic of usual length is free, because the CONNACK has
+// promised the aliases to the client.
 func aliasBytes(topic string) int { return max(len(topic)-256, 0) }
 
-// admit waits until the client may have another publication under way, and gives that its turn to be acknowledged. For
-// QoS 2 it reports whether the packet repeats an earlier one, with the ticket of one that may not be written.
-func (c *conn) admit(pub *publication) (_ *session.Ticket, repeated bool, _ error) {
+// admit waits until the client may have another publication in flight, and queues the publication for its
+// acknowledgement. For QoS 2 it reports whether the packet is a retransmission, and returns the earlier sequence id if
+// that record may not be written yet.
+func (c *conn) admit(pub *publication) (_ *session.SequenceID, repeated bool, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	err := c.awaitLocked(c.ctx, func() bool {
@@ -120,15 +128,17 @@ func (c *conn) admit(pub *publication) (_ *session.Ticket, repeated bool, _ erro
 	if err != nil || pub.qos == 0 {
 		return nil, false, err
 	}
-	var ticket *session.Ticket
+
+	var sequenceID *session.SequenceID
 	if pub.qos == 2 {
-		ticket, repeated = c.mu.s.Received(pub.id)
+		sequenceID, repeated = c.mu.s.Received(pub.id)
 	}
+
 	if !repeated && c.limits.Version == packet.V5 && c.mu.s.ReceivedCount() >= receiveMax {
 		return nil, false, c.violation(packet.ReceiveMaximumExceeded, "too many publications await PUBREL")
 	}
 	c.mu.acks = append(c.mu.acks, pub)
-	return ticket, repeated, nil
+	return sequenceID, repeated, nil
 }
 
 // send begins to write a publication. If the budget has no space for it, send waits for the write, so that the client
@@ -179,23 +189,23 @@ func (c *conn) awaitWritten() error {
 	return c.awaitWrittenLocked(c.ctx)
 }
 
-// writeOnce writes a publication of QoS 2 whose client may send it again to another gateway. ticket is nil unless the
-// client has done so.
-func (c *conn) writeOnce(pub *publication, ticket *session.Ticket) error {
+// writeOnce writes a publication of QoS 2 that the client may retransmit to another gateway. sequenceID is nil unless
+// this packet is such a retransmission.
+func (c *conn) writeOnce(pub *publication, sequenceID *session.SequenceID) error {
 	err := c.awaitWritten() // the producer's records must not be overtaken
 	if err == nil && pub.retain {
 		err = c.retain([]*publication{pub})[0]
 	}
 
-	note := func(ticket *session.Ticket) {
+	note := func(sequenceID *session.SequenceID) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.mu.s.Receive(pub.id, ticket)
-		c.mu.changed = true // a stored ticket should not outlast the brokers' memory of its producer
+		c.mu.s.Receive(pub.id, sequenceID)
+		c.mu.changed = true // a stored sequence id should not outlast the brokers' memory of its producer
 	}
 	if err == nil {
-		err = c.b.writeOnce(c.ctx, &pub.record, ticket, func(ticket *session.Ticket) error {
-			note(ticket)
+		err = c.b.writeOnce(c.ctx, &pub.record, sequenceID, func(sequenceID *session.SequenceID) error {
+			note(sequenceID)
 			return c.save(c.ctx)
 		})
 	}
@@ -205,7 +215,8 @@ func (c *conn) writeOnce(pub *publication, ticket *session.Ticket) error {
 	return err
 }
 
-// refusalOf returns why a publication is refused, or nil if it may have been written, or may be on another attempt.
+// refusalOf returns the reason if err is a final refusal. It returns nil if the record may have been written, or if
+// another attempt may succeed.
 func refusalOf(err error) *packet.Error {
 	e, ok := errors.AsType[*packet.Error](err)
 	switch {
@@ -221,10 +232,12 @@ func refusalOf(err error) *packet.Error {
 	return nil
 }
 
-// finish takes the outcome of a publication, and acknowledges those whose turn has come. It does not block.
+// finish records the outcome of a publication, and sends the acknowledgements that are next in order. It does not
+// block.
 //
-// Version 5 has codes for a refusal. An earlier version's client would take any acknowledgement for success, so it is
-// disconnected instead. So is every client after a failure that may pass, so that it sends the message again.
+// MQTT 5 has reason codes for a refusal. A client of an earlier version would take any acknowledgement for success, so
+// the gateway disconnects it instead. After a temporary failure the gateway disconnects a client of any version, so
+// that the client sends the message again.
 func (pub *publication) finish(err error) {
 	c := pub.c
 	c.account.Release(pub.reserved)
@@ -255,7 +268,7 @@ func (pub *publication) finish(err error) {
 		c.mu.pendingBytes -= pub.size
 	}
 	wake.Up(c.changed)
-	if pub.qos == 2 && (refused != nil || errors.Is(err, errVoidTicket)) {
+	if pub.qos == 2 && (refused != nil || errors.Is(err, errVoidSequenceID)) {
 		c.mu.s.Forget(pub.id)
 	}
 	if failed != nil {
@@ -278,6 +291,7 @@ func (c *conn) acknowledgeLocked() {
 			c.mu.s.Reply(&packet.Pubrec{ID: pub.id, Code: pub.code})
 		}
 	}
+
 	if n == 0 {
 		return
 	}
@@ -287,8 +301,10 @@ func (c *conn) acknowledgeLocked() {
 		clear(c.mu.acks[:n])
 		c.mu.acks = c.mu.acks[n:]
 	}
+
 	// The client probably waits for its last acknowledgement. Writing that costs less than starting a goroutine.
-	if len(c.mu.acks) == 0 && c.nowait != nil && !c.mu.writing && !c.mu.stopped && !c.mu.broken {
+	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
+	if len(c.mu.acks) == 0 && c.nowait != nil && socketIdle {
 		if replies := c.mu.s.FreeReplies(); len(replies) > 0 {
 			written, _ := c.nowait.WriteNow(replies) // the writer meets the error again
 			c.mu.s.DropReplies(written)

@@ -114,8 +114,8 @@ func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p ba
 	return true
 }
 
-// backlogLocked returns the offsets below which a client's messages go before the retained messages that it asks for
-// now. found has the logs' ends, so that they do not wait for a partition without a leader.
+// backlogLocked returns the offsets below which a client's messages must precede the retained messages that it asks for
+// now. The offsets stop at the ends in found, so that the retained messages do not wait for a leaderless partition.
 func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
 	offsets := f.mu.tail.next.Clone()
 	for log, list := range offsets {
@@ -126,7 +126,8 @@ func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
 	return offsets
 }
 
-// reportOfferedLocked tells a session whose retained messages may wait for its backlog how far that has been offered.
+// reportOfferedLocked tells a session how much of its backlog has been offered, because its retained messages may be
+// waiting for that backlog.
 func (f *feed) reportOfferedLocked(c *conn) {
 	if c.place.backlog == nil {
 		return

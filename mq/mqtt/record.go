@@ -61,12 +61,14 @@ func recordOf(topic string, p *packet.Publish, sender []byte, clocks *dates) mq.
 	if r.Value == nil {
 		r.Value = []byte{} // nil would be a tombstone
 	}
+
 	add := func(key string, value []byte) { r.Headers = append(r.Headers, mq.Header{Key: key, Value: value}) }
 	add(headerQoS, digits[p.QoS:p.QoS+1])
 	add(headerClient, sender)
 	if n <= subjectBytesMax {
 		add(headerSubject, appendSubject(texts[n:], p.Topic))
 	}
+
 	if p.Retain {
 		add(headerRetain, digits[1:2])
 	}
@@ -77,18 +79,21 @@ func recordOf(topic string, p *packet.Publish, sender []byte, clocks *dates) mq.
 			add(headerClocks, fmt.Append(nil, now.Local, now.Ensemble))
 		}
 	}
+
 	switch props.PayloadIsUTF8 {
 	case packet.Some(false):
 		add(headerUTF8, digits[0:1])
 	case packet.Some(true):
 		add(headerUTF8, digits[1:2])
 	}
+
 	if props.ContentType.Present {
 		add(headerContentType, []byte(props.ContentType.Value))
 	}
 	if props.ResponseTopic != "" {
 		add(headerResponse, []byte(props.ResponseTopic))
 	}
+
 	if props.CorrelationData != nil {
 		add(headerCorrelation, props.CorrelationData)
 	}
@@ -130,6 +135,7 @@ func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
 		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Epoch: r.LeaderEpoch, Size: messageBytes + len(name) + len(r.Value),
 	}
+
 	for _, h := range r.Headers {
 		switch h.Key {
 		case headerQoS:

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// replaysMax bounds the replays that run at a time, and replayTurn how long one runs while clients wait for one.
+	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
 	replaysMax, replayTurn = 4, time.Second
-	// replaySlack is how many more records than twice its own a client lets a replay read for the sake of others.
+	// Two clients share a replay if the greater lag is at most twice the smaller lag plus replaySlack.
 	replaySlack = 10_000
 	// loadWait is how long after the start replays wait for the stored sessions. Each session that the index got later
 	// would need the log to be read again.
@@ -99,6 +99,7 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 	if len(starts) == 0 {
 		return
 	}
+
 	consumer, err := f.b.consumer(starts)
 	if err != nil {
 		f.b.cancel(err)
@@ -129,8 +130,9 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 	}
 }
 
-// unfinishedLocked reports whether a replay has records to offer that neither the tail nor the index can. Without
-// members it still fills the index: devices leave as soon as they have their messages, and each would need a replay.
+// unfinishedLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
+// without members continues to fill the index. Devices disconnect as soon as they have their messages, so otherwise
+// each device would need its own replay.
 func (f *feed) unfinishedLocked(r *reader) bool {
 	for tp := range r.behind {
 		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
@@ -142,8 +144,8 @@ func (f *feed) unfinishedLocked(r *reader) bool {
 	return false
 }
 
-// advanceLocked notes that a replay has no more to offer below an offset, and reports whether the record at that offset
-// is still its own to offer.
+// advanceLocked moves a replay forward to an offset. It reports whether the replay, and not the tail, must offer the
+// record at that offset.
 func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
 	log := f.logs[tp.Topic]
 	next, end := &r.next[log][tp.Partition], f.mu.tail.next[log][tp.Partition]

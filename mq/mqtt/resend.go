@@ -185,6 +185,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 		i, _ := slices.BinarySearch(offsets, next)
 		offsets = offsets[i:]
 	}
+
 	for len(offsets) > 0 && ctx.Err() == nil {
 		b.readFor(ctx, positionPoll, consumer, func(r *mq.Record) bool {
 			if _, wanted := slices.BinarySearch(offsets, r.Offset); wanted {

@@ -56,11 +56,13 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline t
 	if err != nil {
 		return nil, err
 	}
+
 	tp := mq.TopicPartition{Topic: info.Name}
 	consumer, err := b.consumer(map[mq.TopicPartition]int64{tp: mq.OffsetEarliest})
 	if err != nil {
 		return nil, err
 	}
+
 	b.wg.Go(func() {
 		defer consumer.Close()
 		for wait := positionPoll; b.ctx.Err() == nil; wait = min(2*wait, time.Second) {
@@ -71,6 +73,7 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline t
 			t.mu.Unlock()
 		}
 	})
+
 	if leaderless != nil {
 		b.wg.Go(t.loadLate)
 		return t, nil
@@ -126,6 +129,7 @@ func (t *retained) take(r *mq.Record) bool {
 		t.b.cancel(fmt.Errorf("topic %s has lost records, or was created anew", r.Topic))
 		return false
 	}
+
 	t.advanceLocked(r.Offset + 1)
 	t.endReservationLocked(name)
 	own := t.mu.expiring[name]
@@ -133,10 +137,12 @@ func (t *retained) take(r *mq.Record) bool {
 		delete(t.mu.replaced, key)
 		return true
 	}
+
 	delete(t.mu.expiring, name)
 	if own != "" && own != key {
 		t.mu.replaced[own] = true
 	}
+
 	old, _ := t.mu.names.Get(name)
 	t.mu.bytes -= retainedSize(old)
 	m := messageOf(t.log, name, r, &t.b.dates)
@@ -144,6 +150,7 @@ func (t *retained) take(r *mq.Record) bool {
 	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
 		t.b.log.Warn("the MQTT gateway leaves out a retained message, since it holds twice its RetainedBytesMax", "topic", name)
 	}
+
 	if expires && len(r.Value) > 0 && !full {
 		t.mu.expiring[name] = key
 	}
@@ -253,7 +260,8 @@ func (t *retained) endReservationLocked(name string) {
 	delete(t.mu.reserved, name)
 }
 
-// probe waits until the topic's leader responds, unless that has just done so. It leaves other errors to the write.
+// probe waits until the topic's leader responds, unless the leader has responded within leaseTime. It leaves other
+// errors for the write to report.
 func (t *retained) probe(ctx context.Context) error {
 	if last := t.probed.Load(); last != nil && time.Since(*last) < leaseTime {
 		return nil
@@ -270,7 +278,8 @@ func (t *retained) probe(ctx context.Context) error {
 	}
 }
 
-// records returns those that make a publication its topic's retained message, or delete that if the payload is empty.
+// records returns the records that make a publication its topic's retained message. For an empty payload it returns the
+// tombstone that deletes the retained message.
 func (t *retained) records(publication *mq.Record) []*mq.Record {
 	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
 	if len(publication.Value) == 0 {
@@ -292,17 +301,20 @@ func (t *retained) sweep(ctx context.Context) error {
 	remove := func(key string) {
 		tombstones = append(tombstones, &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: []byte(key)})
 	}
+
 	t.mu.RLock()
 	expiring := len(t.mu.expiring) > 0
 	t.mu.RUnlock()
 	if expiring {
 		t.b.refreshDate(ctx)
 	}
+
 	now := t.b.dates.now()
 	t.mu.RLock()
 	for key := range t.mu.replaced {
 		remove(key)
 	}
+
 	for name, key := range t.mu.expiring {
 		if m, _ := t.mu.names.Get(name); m.Expired(now) {
 			remove(key)

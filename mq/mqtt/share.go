@@ -27,8 +27,8 @@ import (
 const (
 	// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
 	shareCredit = 512
-	// memberCredit is how many of them one member holds, since others could handle them. While the members hold half of
-	// shareCredit it is 1, so that those which are stuck do not take the rest.
+	// memberCredit is how many of those messages one member may hold. Once the members together hold half of
+	// shareCredit, the credit drops to 1, so that stuck members cannot take the rest.
 	memberCredit = 16
 	// When a gateway has waited for its members for sharePatience in all, it gives back the messages that it has
 	// fetched ahead, since another gateway's members may be idle. It does so for shareYield at most.
@@ -44,7 +44,8 @@ func isShared(subscription string) bool {
 // version is 0 until the queues are set to their start.
 type shareData struct {
 	Filter string `json:"filter"`
-	// ID names the queues. A subscription that has ended and is made again has another, so it inherits nothing.
+	// ID is part of the queues' names. A subscription that ends and is made again gets a new ID, so it inherits no
+	// messages.
 	ID    string          `json:"id"`
 	Start session.Offsets `json:"start"`
 }
@@ -62,7 +63,7 @@ func (b *backend) readShare(ctx context.Context, name string) (data shareData, v
 	return data, result.Stat.Version, err
 }
 
-// joinShare stores that a session has a shared subscription, creates that if it is new, and returns its id.
+// joinShare adds a session to a shared subscription, creates the subscription if it is new, and returns its id.
 func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (id string, _ error) {
 	name := sessionadmin.ZnodeName(subscription)
 	for {
@@ -77,10 +78,12 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 			return "", err
 		}
 	}
+
 	data, version, err := b.readShare(ctx, name)
 	if err != nil {
 		return "", err
 	}
+
 	start, changed := session.Offsets{}, false
 	maps.Copy(start, data.Start)
 	for topic, log := range b.feed.logs {
@@ -94,11 +97,12 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 		for p, offset := range start[log] {
 			states[mq.TopicPartition{Topic: topic, Partition: int32(p)}] = mq.ShareState{Start: max(offset, 0)}
 		}
-		// A queue has receivers only after another gateway has done the same.
+		// ErrNonEmptyGroup means that the queue has receivers, so another gateway has already set its start.
 		if _, err := b.kafka.SetShareStates(ctx, b.queueName(data.ID, topic), states); gateway.Ignore(err, mq.ErrNonEmptyGroup) != nil {
 			return "", err
 		}
 	}
+
 	data.Start = start
 	if !changed {
 		return data.ID, nil
@@ -125,7 +129,7 @@ func (b *backend) createShare(ctx context.Context, name, subscription, owner str
 	return gateway.Ignore(err, zk.ErrNodeExists)
 }
 
-// leaveShare stores that a session no longer has a shared subscription, and ends that if no other session has it.
+// leaveShare removes a session from a shared subscription, and deletes the subscription if no session is left.
 func (b *backend) leaveShare(ctx context.Context, l *lock, subscription string) error {
 	path := b.store.Path(sharesDir, sessionadmin.ZnodeName(subscription))
 	if err := l.do(ctx, zk.DeleteOp(path+"/"+l.name, zk.AnyVersion)); gateway.Ignore(err, zk.ErrNoNode) != nil {
@@ -141,6 +145,7 @@ func (b *backend) sweepShares(ctx context.Context) error {
 	if err != nil || dir.Stat.Cversion == 0 { // there has never been one
 		return err
 	}
+
 	groups, err := b.kafka.ListGroups(ctx) // first: a queue is younger than its znode
 	if err != nil {
 		return err
@@ -148,10 +153,12 @@ func (b *backend) sweepShares(ctx context.Context) error {
 	if err := b.store.Client.Sync(ctx, b.store.Root); err != nil {
 		return err
 	}
+
 	names, err := b.store.Children(ctx, sharesDir)
 	if err != nil {
 		return err
 	}
+
 	used := map[string]bool{}
 	for _, name := range names {
 		_, err := b.store.Do(ctx, zk.DeleteOp(b.store.Path(sharesDir, name), zk.AnyVersion))
@@ -164,6 +171,7 @@ func (b *backend) sweepShares(ctx context.Context) error {
 			return err
 		}
 	}
+
 	var errs []error
 	for _, group := range groups {
 		rest, ours := strings.CutPrefix(group.Group, b.queuePrefix())
@@ -203,12 +211,12 @@ type shares struct {
 
 // share receives the messages of a shared subscription, from a queue on each topic, and deals them out.
 type share struct {
-	b      *backend
-	id     string
-	filter string // without the prefix
-	cancel context.CancelFunc
-	room   chan struct{} // capacity 1: a member may want a message
-	held   atomic.Int64  // the messages that members have not settled
+	b          *backend
+	id         string
+	filter     string // without the prefix
+	cancel     context.CancelFunc
+	spaceFreed chan struct{} // capacity 1: a member may want a message
+	held       atomic.Int64  // the messages that members have not settled
 
 	mu struct { // taken before a conn's mutex
 		sync.Mutex
@@ -229,7 +237,7 @@ func (b *backend) attach(id string, c *conn, sub *session.Subscription) *share {
 	s := b.shares.byID[id]
 	if s == nil {
 		ctx, cancel := context.WithCancel(b.ctx)
-		s = &share{b: b, id: id, cancel: cancel, room: make(chan struct{}, 1)}
+		s = &share{b: b, id: id, cancel: cancel, spaceFreed: make(chan struct{}, 1)}
 		_, s.filter = filter.SplitShared(sub.Filter)
 		if b.shares.byID == nil {
 			b.shares.byID = map[string]*share{}
@@ -240,14 +248,15 @@ func (b *backend) attach(id string, c *conn, sub *session.Subscription) *share {
 			b.wg.Go(func() { s.setKeyPattern(ctx, topic) })
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.members = append(slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c }), member{c, sub})
-	wake.Up(s.room)
+	wake.Up(s.spaceFreed)
 	return s
 }
 
-// detach removes a member. The share ends with its last one, and its queues take back what is not acknowledged.
+// detach removes a member. The share ends with its last member, and unacknowledged messages return to the queues.
 func (s *share) detach(c *conn) {
 	s.b.shares.mu.Lock()
 	defer s.b.shares.mu.Unlock()
@@ -345,8 +354,8 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	return nil
 }
 
-// deal gives a message to the next member that wants one. It takes the time that it waits from patience, and returns
-// false when that is used up.
+// deal gives a message to the next member that has credit. It subtracts its waiting time from patience, and returns
+// false when patience is used up.
 func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool), patience *time.Duration) bool {
 	for !s.offer(m, settle) {
 		if *patience <= 0 || ctx.Err() != nil {
@@ -354,7 +363,7 @@ func (s *share) deal(ctx context.Context, m *session.Message, settle func(finish
 		}
 		began := time.Now()
 		select {
-		case <-s.room:
+		case <-s.spaceFreed:
 		case <-time.After(*patience):
 		case <-ctx.Done():
 		}
@@ -370,10 +379,12 @@ func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
 	if s.held.Add(1) > shareCredit/2 {
 		credit = 1
 	}
+
 	release := func(finished bool) {
 		s.held.Add(-1)
 		settle(finished)
 	}
+
 	for range s.mu.members {
 		s.mu.turn = (s.mu.turn + 1) % len(s.mu.members)
 		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: release}

@@ -84,9 +84,9 @@ func (c *conn) retain(batch []*publication) []error {
 	return errs
 }
 
-// checkLease returns an error unless a retained message may be written now. The producer cannot take a record back, and
-// one that arrives after the client has gone on elsewhere would replace a newer one for good. So a gateway that is cut
-// off or was paused must not begin.
+// checkLease returns an error unless a retained message may be written now. The producer cannot take a record back. If
+// the record arrived after the client had moved to another gateway, it would permanently replace a newer message. So a
+// gateway that is cut off or was paused must not begin the write.
 func (c *conn) checkLease() error {
 	if err := c.b.retained.probe(c.ctx); err != nil {
 		return err

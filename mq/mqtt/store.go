@@ -26,7 +26,8 @@ const (
 	routesDir   = "routes"
 )
 
-// handoverWait is how long a connection waits for the one with its client id to save the session and leave.
+// handoverWait is how long a new connection waits for the old connection with the same client id to save the session
+// and leave.
 const handoverWait = time.Second
 
 // leaseTime is how long a gateway relies on a check of a lock or a leader. The rest of handoverWait is for the write.
@@ -150,14 +151,15 @@ func (l *lock) checkOwner(owner string) error {
 	return nil
 }
 
-// dislodge asks the holder to leave, and replaces it if it does not. That is one step, or the sweeper of a gateway that
-// cannot reach the brokers could get in between again and again.
+// dislodge asks the lock's holder to leave, and replaces the holder if it stays. The replacement is atomic. Otherwise
+// the sweeper of a gateway that cannot reach the brokers could take the lock in between, again and again.
 func (l *lock) dislodge(ctx context.Context, info ClientInfo) error {
 	path, gone := l.s.Path(clientsDir, l.name), make(chan struct{}, 1)
 	data, stat, err := l.s.Client.Get(ctx, path, zk.Watch(func(zk.Event) { wake.Up(gone) }))
 	if err != nil {
 		return err
 	}
+
 	var other holder
 	if json.Unmarshal(data, &other) != nil || other.Fence == "" {
 		return fmt.Errorf("znode %s names no fence", path)
@@ -165,6 +167,7 @@ func (l *lock) dislodge(ctx context.Context, info ClientInfo) error {
 	if err := l.checkOwner(other.Owner); err != nil || other.Fence == l.fence { // an earlier attempt has succeeded
 		return err
 	}
+
 	fence := l.s.Path(fencesDir, other.Fence)
 	if _, err := l.s.Client.Set(ctx, fence, nil, zk.AnyVersion); errors.Is(err, zk.ErrNoNode) {
 		if now, err := l.s.Client.Exists(ctx, path); err != nil || now.Czxid != stat.Czxid {
@@ -174,6 +177,7 @@ func (l *lock) dislodge(ctx context.Context, info ClientInfo) error {
 	} else if err != nil {
 		return err
 	}
+
 	timer := time.NewTimer(handoverWait)
 	defer timer.Stop()
 	select {

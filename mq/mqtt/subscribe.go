@@ -227,6 +227,7 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
 			ack.Codes[i] = packet.NoSubscriptionExisted
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.s.ReplySaved(ack)

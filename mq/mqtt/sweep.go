@@ -21,17 +21,17 @@ import (
 )
 
 const (
-	// sweepPause is the least time between two looks at the due times of all sessions, and so how late a will may be.
+	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
 	sweepPause = 100 * time.Millisecond
 	// tidyPeriod is how often a gateway removes what has no use any more.
 	tidyPeriod = 30 * time.Second
-	// ticketWait is how long a client has been away when a sweeper first checks its tickets. Most return before that.
-	// The pauses then double up to ticketWaitMax, since a paused gateway may still write the record.
-	ticketWait, ticketWaitMax = 30 * time.Second, time.Hour
+	// sequenceIDWait is how long a client has been away when a sweeper first checks its sequence ids. Most return
+	// before that. The pauses then double up to sequenceIDWaitMax, since a paused gateway may still write the record.
+	sequenceIDWait, sequenceIDWaitMax = 30 * time.Second, time.Hour
 )
 
-// sweeper sends the wills and ends the sessions of clients that are not connected. Every gateway has one, and the
-// session's lock decides between them. An elected one could be the gateway that cannot reach the brokers.
+// sweeper sends the wills and ends the sessions of disconnected clients. Every gateway has a sweeper, because an
+// elected gateway could be the one that cannot reach the brokers. A session's lock decides which sweeper acts.
 type sweeper struct {
 	b    *backend
 	more chan struct{} // capacity 1: mu has changed
@@ -105,7 +105,7 @@ func (s *sweeper) run() {
 	}
 }
 
-// take returns the sessions to look at, whether to look at all, and how long to wait if there are none.
+// take returns the sessions to visit now, whether a full scan is needed, and how long to wait if there is no work.
 func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,7 +127,7 @@ func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.D
 	return names, scan, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
 }
 
-// schedule has a session looked at after so many milliseconds, or before.
+// schedule plans a visit of a session in at most wait milliseconds.
 func (s *sweeper) schedule(name string, wait int64) {
 	due := s.b.dates.local.Steady() + wait
 	s.mu.Lock()
@@ -141,8 +141,8 @@ func (s *sweeper) schedule(name string, wait int64) {
 	}
 }
 
-// visit settles a session if something is due, and otherwise notes when. It leaves a session that is locked, since the
-// end of that lock brings an event.
+// visit settles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
+// session, because the release of the lock triggers another visit.
 func (s *sweeper) visit(name string) {
 	b := s.b
 	state, err := b.store.session(b.ctx, name)
@@ -167,11 +167,11 @@ func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
 		return false
 	}
 	away := now - state.Left
-	if state.HasTickets() {
-		if away >= ticketWait.Milliseconds() && s.b.clearTickets(s.b.ctx, state) {
+	if state.HasSequenceIDs() {
+		if away >= sequenceIDWait.Milliseconds() && s.b.clearSequenceIDs(s.b.ctx, state) {
 			return false
 		}
-		due = min(due, max(state.Left+ticketWait.Milliseconds(), now+min(away, ticketWaitMax.Milliseconds())))
+		due = min(due, max(state.Left+sequenceIDWait.Milliseconds(), now+min(away, sequenceIDWaitMax.Milliseconds())))
 	}
 	s.schedule(name, due-now)
 	return true
@@ -185,15 +185,18 @@ func (b *backend) settleAbsent(name, clientID string) error {
 	if !taken && err == nil {
 		return nil
 	}
+
 	var state *session.State
 	if err == nil {
 		state, err = l.load(ctx)
 	}
-	if state != nil && state.Due() > b.dates.nowFor(name, state) && b.clearTickets(ctx, state) { // no will waits for this
+
+	if state != nil && state.Due() > b.dates.nowFor(name, state) && b.clearSequenceIDs(ctx, state) { // no will waits for this
 		err = l.save(ctx, state)
 	} else if state != nil {
 		_, err = b.settle(ctx, l, state, false)
 	}
+
 	if err = gateway.Ignore(err, errTakenOver); err != nil {
 		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
 	}
@@ -208,6 +211,7 @@ func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end
 	if changed {
 		state.Orphan(b.dates.later())
 	}
+
 	now := b.dates.nowFor(l.name, state)
 	end = end || now >= state.Ends()
 	if state.Will != nil && (end || now >= state.Due()) {
@@ -216,12 +220,14 @@ func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end
 		}
 		state.Will, changed = nil, true
 	}
+
 	if !end {
 		if changed {
 			return true, l.save(ctx, state)
 		}
 		return true, nil
 	}
+
 	for _, sub := range state.Subscriptions {
 		if isShared(sub.Filter) {
 			if err := b.leaveShare(ctx, l, sub.Filter); err != nil {
@@ -240,9 +246,9 @@ func willOf(w *packet.Will, info ClientInfo) *session.Will {
 	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay, Client: client}
 }
 
-// maySend reports whether today's rules allow a will. One that is partly written was allowed when that began.
+// maySend reports whether the current rules allow a will. A partly written will is always allowed to finish.
 func (b *backend) maySend(will *session.Will, topic string) bool {
-	if will.Ticket != nil || will.Written > 0 {
+	if will.SequenceID != nil || will.Written > 0 {
 		return true
 	}
 	var client ClientInfo
@@ -262,8 +268,8 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID), &b.dates)), p.Retain, nil
 }
 
-// sendWill writes a will once, if it is still allowed. It gives up only one that can never be written, which would lock
-// its client out.
+// sendWill writes a will once, if it is still allowed. It drops a will that can never be written, because that will
+// would otherwise keep its client from connecting.
 func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
 	will := state.Will
 	r, retain, err := b.willRecord(will, state.ClientID)
@@ -273,24 +279,26 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 		b.log.Info("the MQTT gateway drops a will that its client may no longer publish", "client", state.ClientID)
 		return nil
 	}
+
 	records := []*mq.Record{r}
-	if retain { // these need tickets too, or a late one could replace what the client has retained since
+	if retain { // these need sequence ids too, or a late one could replace what the client has retained since
 		records = append(b.retained.records(r), r)
 	}
+
 	for err == nil && will.Written < len(records) {
-		err = b.writeOnce(ctx, records[will.Written], will.Ticket, func(ticket *session.Ticket) error {
-			will.Ticket = ticket
+		err = b.writeOnce(ctx, records[will.Written], will.SequenceID, func(sequenceID *session.SequenceID) error {
+			will.SequenceID = sequenceID
 			return l.save(ctx, state)
 		})
 		if err == nil {
-			will.Written, will.Ticket = will.Written+1, nil
+			will.Written, will.SequenceID = will.Written+1, nil
 		}
 	}
 	switch {
 	case err == nil:
 		b.g.counts.wills.Add(1)
-	case errors.Is(err, errVoidTicket):
-		will.Ticket = nil
+	case errors.Is(err, errVoidSequenceID):
+		will.SequenceID = nil
 		return errors.Join(err, l.save(ctx, state))
 	case hopeless || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
 		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
@@ -299,12 +307,12 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 	return err
 }
 
-// tidy does the chores that no client waits for.
+// tidy runs the periodic maintenance tasks.
 func (b *backend) tidy() {
 	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
-		for _, chore := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
+		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-			if err := chore(ctx); err != nil && b.ctx.Err() == nil {
+			if err := task(ctx); err != nil && b.ctx.Err() == nil {
 				b.log.Warn("the MQTT gateway cannot tidy up, and tries again later", "err", err)
 			}
 			cancel()

@@ -24,13 +24,13 @@ import (
 const (
 	// packetBytesDefault is the default of Config.PacketBytesMax.
 	packetBytesDefault = 1 << 20
-	// recordExtraBytes is the room for what a record has beyond its packet, mostly the client id and the subject.
+	// recordExtraBytes is how much larger a record may be than its packet, mostly for the client id and the subject.
 	recordExtraBytes = 4 << 10
 	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
 	// serve them.
 	outageMax = 30 * time.Second
-	// endsTimeout is how long a subscription waits for a partition without a leader, and endsTimeoutBrief how long
-	// once the gateway has noticed that trouble.
+	// endsTimeout is how long a subscription waits for a partition without a leader. endsTimeoutBrief applies instead
+	// once the gateway has noticed the missing leader.
 	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
 	// leaderWait is how long a starting gateway waits for leaders, as in an election. Then it serves without them.
 	leaderWait = 5 * time.Second
@@ -58,6 +58,7 @@ func (b *backend) openTopics() (err error) {
 		}
 		infos, batchBytesMax = append(infos, info), min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
 	}
+
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
 	// A record that timed out while a later one was written would break the order when its client sends both again.
 	// Devices send single messages. What comes while a request and its acknowledgements are under way forms one batch.
@@ -67,6 +68,7 @@ func (b *backend) openTopics() (err error) {
 	if err != nil {
 		return err
 	}
+
 	deadline := time.Now().Add(leaderWait)
 	if b.feed, err = startFeed(ctx, b, infos[1:], deadline); err != nil {
 		return err
@@ -133,6 +135,7 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 			break
 		}
 	}
+
 	bytesMax = 1_000_000
 	for _, c := range configs {
 		if n, bad := strconv.Atoi(c.Value); c.Name == "max.message.bytes" && bad == nil {
@@ -142,6 +145,7 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 			err = fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\"", topic, c.Value)
 		}
 	}
+
 	if len(info.Partitions) > 1 && topic == b.cfg.retainedTopic() {
 		err = fmt.Errorf("topic %s has %d partitions, want 1", topic, len(info.Partitions))
 	}
@@ -235,8 +239,8 @@ type ends struct {
 	number int64 // of the request that gave latest
 }
 
-// find returns the ends as of the call or later. That of a partition that does not respond in time is missing or -1.
-// The caller must not change them.
+// find returns the logs' ends as of the call or later. If a partition does not respond in time, its end is missing or
+// -1. The caller must not change the result.
 func (e *ends) find() session.Offsets {
 	before := e.begun.Load()
 	e.mu.Lock()
@@ -244,11 +248,13 @@ func (e *ends) find() session.Offsets {
 	if e.number > before {
 		return e.latest
 	}
+
 	e.number, e.latest = e.begun.Add(1), session.Offsets{}
 	timeout := endsTimeout
 	if e.b.health() != nil || e.at == mq.OffsetEarliest {
 		timeout = endsTimeoutBrief
 	}
+
 	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
 	defer cancel()
 	var asking sync.WaitGroup
@@ -276,9 +282,9 @@ func endIn(found session.Offsets, log string, partition int32) int64 {
 	return math.MaxInt64
 }
 
-// hasLost reports whether a partition ends before a record that a session has read, as after an unclean election.
-// One low end does not show that, since it may come from a leader that is cut off and has been replaced. The successor
-// is among that one's in-sync replicas, so hasLost asks them all. A failure counts as no.
+// hasLost reports whether a partition ends before a record that a session has read, as after an unclean election. One
+// low end offset is no proof, since it may come from an isolated leader that has been replaced. The new leader is among
+// the old leader's in-sync replicas, so hasLost asks them all. After a failure it returns false.
 func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) {
 	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()

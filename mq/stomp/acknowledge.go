@@ -39,6 +39,7 @@ func (c *conn) acknowledge(f *frame.Frame) error {
 	if err := readBool(f, "requeue", &a.requeue); err != nil {
 		return err
 	}
+
 	tx, err := c.namedTransaction(f)
 	if err != nil {
 		return err
@@ -56,6 +57,7 @@ func (c *conn) acknowledge(f *frame.Frame) error {
 	if err := c.txMemory.Grant(ackBytes); err != nil {
 		return err
 	}
+
 	tx.acks = append(tx.acks, a)
 	a.subscription.pendingAcks++
 	c.pendingAcks++
@@ -68,16 +70,19 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 	if c.version == frame.V12 {
 		header = "id"
 	}
+
 	id, err := required(f, header, "Missing header")
 	if err != nil {
 		return nil, 0, err
 	}
+
 	// The session is checked, since the tag of an earlier connection would settle another message here.
 	key, number, _ := strings.Cut(id, idSeparator+c.id+idSeparator)
 	tag, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
 		return nil, 0, refusal(invalidHeader, "header %s is %.300q, which names no message of this connection", header, id)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.mu.subscriptions[key]
@@ -90,8 +95,9 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 	return s, tag, nil
 }
 
-// settle settles a delivery, and in the mode "client" those of its subscription before it. The model's own cumulative
-// form would take those of other subscriptions too. A transaction may name what has been settled meanwhile.
+// settle settles a delivery and, in the mode "client", the earlier deliveries of its subscription. It settles them one
+// by one, because the model's cumulative form would include other subscriptions. A transaction may name a delivery that
+// has been settled meanwhile.
 func (c *conn) settle(a acknowledgement) (err error) {
 	s := a.subscription
 	c.mu.Lock()
@@ -100,6 +106,7 @@ func (c *conn) settle(a acknowledgement) (err error) {
 	if found {
 		to++
 	}
+
 	if s.mode == ackCumulative {
 		from = 0
 	}
@@ -107,6 +114,7 @@ func (c *conn) settle(a acknowledgement) (err error) {
 	copy(s.unsettled[to-from:], s.unsettled[:from]) // moves the older ones, of which there are usually few
 	s.unsettled = s.unsettled[to-from:]
 	c.mu.Unlock()
+
 	for _, tag := range tags {
 		if a.nack {
 			err = c.channel.Nack(c.ctx, tag, false, a.requeue)
@@ -128,7 +136,7 @@ func (c *conn) transactionOf(f *frame.Frame) *transaction {
 	return nil
 }
 
-// namedTransaction is transactionOf, and refuses a name that is not open.
+// namedTransaction is like transactionOf, but returns an error if the frame names a transaction that is not open.
 func (c *conn) namedTransaction(f *frame.Frame) (*transaction, error) {
 	tx := c.transactionOf(f)
 	if name, found := f.Get("transaction"); found && tx == nil {
@@ -173,16 +181,19 @@ func (c *conn) end(f *frame.Frame) error {
 	if err != nil {
 		return err
 	}
+
 	tx, err := c.namedTransaction(f)
 	if err != nil {
 		return err
 	}
+
 	delete(c.transactions, name)
 	c.txMemory.Release(exchange.ChannelBytes + len(name) + ackBytes*len(tx.acks))
 	c.pendingAcks -= len(tx.acks)
 	for _, a := range tx.acks {
 		a.subscription.pendingAcks--
 	}
+
 	if tx.channel != nil {
 		defer tx.channel.Close(c.ctx)
 	}

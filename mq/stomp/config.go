@@ -27,8 +27,8 @@ type Config struct {
 	// with SASL. If they have none, any user and password pass. To find that out, the gateway needs DescribeConfigs on
 	// the cluster.
 	Users mq.ClientConfig
-	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout
-	// is how long the exclusive queues of a dead gateway's clients keep their names.
+	// Zookeeper is how the gateway connects to the ensemble. If Servers is empty, it uses the ensemble of Cluster or
+	// Node. The SessionTimeout is how long the exclusive queues of a dead gateway's clients keep their names.
 	Zookeeper zk.ClientConfig
 	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
 	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.

@@ -18,9 +18,11 @@ import (
 const (
 	// stepTimeout bounds a login, and what a connection does at its end.
 	stepTimeout = 10 * time.Second
-	// drainTimeout is how long a shutdown waits for a client's acknowledgements, and a stop for the frame under way.
+	// drainTimeout is how long a shutdown waits for a client's acknowledgements, and how long a stop waits for the
+	// frame that is being handled.
 	drainTimeout = time.Second
-	// outputBytes is how much output may wait before deliveries pause, and how much of replies before reading does.
+	// outputBytes is the amount of waiting output at which deliveries pause. Reading pauses at the same amount of
+	// waiting replies.
 	outputBytes = 64 << 10
 	// writeTimeout is how long a client may take to read outputBytes. The queue of a subscriber that has stopped
 	// reading would stay full, and refuse the messages of all senders.
@@ -170,6 +172,7 @@ func (c *conn) handle(f *frame.Frame) (err error) {
 	default:
 		return refusal("Bad command", "%.32q is not a command of a client", f.Command)
 	}
+
 	if id, found := f.Get("receipt"); found && err == nil {
 		c.deferred = append(c.deferred, id)
 	}
@@ -189,17 +192,20 @@ func (c *conn) refuse(f *frame.Frame, why *failure) error {
 // input is the socket as the reader of frames sees it. Its errors are reasons to end the connection.
 type input struct{ *conn }
 
-// Read first does what was left until no more frames were at hand, so that one wait for the cluster serves them all.
+// Read sends the deferred receipts before it reads the socket. So all the frames that were buffered share one wait for
+// the cluster.
 func (in input) Read(p []byte) (int, error) {
 	c := in.conn
-	if c.session == nil { // the lobby bounds the login
+	if c.session == nil { // the loginLimiter bounds the login
 		return c.socket.Read(p)
 	}
+
 	if len(c.deferred) > 0 {
 		if err := c.sendReceipts(c.ctx); err != nil {
 			return 0, err
 		}
 	}
+
 	if err := c.awaitWritten(); err != nil {
 		return 0, err
 	}
@@ -210,6 +216,7 @@ func (in input) Read(p []byte) (int, error) {
 		_ = c.socket.SetReadDeadline(time.Now().Add(silenceMax)) // if it fails, so does the read
 	}
 	c.mu.Unlock()
+
 	c.intake.BeginRead()
 	n, err := c.socket.Read(p)
 	c.intake.EndRead()
@@ -258,7 +265,8 @@ func (c *conn) sendReceipts(ctx context.Context) error {
 	return nil
 }
 
-// loseLocked stops a connection on which something has failed that a later receipt would vouch for.
+// loseLocked stops a connection after a failure, and notes the loss, because a later receipt would falsely confirm the
+// failed frame.
 func (c *conn) loseLocked(reason error) {
 	c.mu.lost = true
 	c.stopLocked(reason)
@@ -290,7 +298,8 @@ func (c *conn) outputLocked(f *frame.Frame) int {
 	return size
 }
 
-// isBacklog reports whether so much waiting output must pause its source. That takes less while memory is tight.
+// isBacklog reports whether this many bytes of waiting output must pause their source. The limit is lower while memory
+// is tight.
 func (c *conn) isBacklog(bytes int) bool {
 	return bytes >= outputBytes || (bytes >= exchange.SmallBytes && c.outputMemory.Tight())
 }
@@ -303,6 +312,7 @@ func (c *conn) write() {
 		defer ticker.Stop()
 		beats = ticker.C
 	}
+
 	var out []byte
 	for broken, done := false, false; !done; {
 		beat := false
@@ -353,7 +363,8 @@ func (c *conn) writeAll(out []byte) error {
 	return nil
 }
 
-// drain ends the deliveries, and stops the connection when the client has acknowledged those that it has, or soon.
+// drain ends the deliveries. It stops the connection when the client has acknowledged its messages, or after
+// drainTimeout.
 func (c *conn) drain() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -404,11 +415,13 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 		reason = c.mu.reason
 	}
 	c.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(c.g.front.Context, stepTimeout)
 	defer cancel()
 	if err := c.sendReceipts(ctx); err != nil && reason == errDisconnect {
 		reason = err
 	}
+
 	ctx, cancel = context.WithTimeout(c.g.front.Context, stepTimeout)
 	defer cancel()
 	c.session.Close(ctx)
@@ -419,6 +432,7 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 		c.g.front.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
 		farewell = why.frame()
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	id, found := last.Get("receipt")
@@ -427,6 +441,7 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 	} else if found {
 		c.receiptLocked(id)
 	}
+
 	patience := gateway.FarewellTimeout
 	if reason == errDisconnect { // the client may have messages to read before its receipt
 		patience = stepTimeout

@@ -28,21 +28,23 @@ const (
 
 // connect reads a new connection's CONNECT, and responds to it. It returns the function that serves the client, or nil
 // if it has closed the connection.
-func (g *Gateway) connect(guest *gateway.Guest) (run func()) {
-	defer guest.Leave()
-	c := newConn(g, guest.Socket)
+func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
+	defer pending.Leave()
+	c := newConn(g, pending.Socket)
 	var first *frame.Frame
-	from, err := guest.Origin()
+	from, err := pending.Origin()
 	if gateway.IsRefusedTLS(err) {
 		g.front.Log.Warn("the TLS handshake of a STOMP client has failed", "address", from.Address, "err", err)
 		g.front.Broker.CountRefusal()
 	}
+
 	c.address = from.Address
 	if err == nil {
 		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
 		first, err = c.reader.Read()
 	}
-	if _, malformed := errors.AsType[*frame.Error](err); !guest.Finish() || (err != nil && !malformed) {
+
+	if _, malformed := errors.AsType[*frame.Error](err); !pending.Finish() || (err != nil && !malformed) {
 		gateway.HangUp(c.socket)
 		return nil
 	}
@@ -78,6 +80,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if c.version, err = negotiate(f); err != nil {
 		return err
 	}
+
 	header := func(name, fallback string) string {
 		value, found := f.Get(name)
 		if !found {
@@ -90,6 +93,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if c.beatIn, c.beatOut, err = parseHeartbeat(header("heart-beat", "0,0")); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(c.g.front.Server.Open(), stepTimeout)
 	defer cancel()
 	c.session, err = c.g.front.Broker.Login(ctx, exchange.Credentials{
@@ -98,6 +102,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if err != nil {
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
+
 	if err = c.session.Open(ctx, c.virtualHost(header("host", "/")), c.address, header("client-id", "")); err == nil {
 		c.channel = c.session.Channel(c)
 		err = c.channel.SelectConfirms()
@@ -106,6 +111,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		c.session.Close(ctx)
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
+
 	c.outputMemory, c.declaredMemory, c.txMemory = c.session.NewAccount(), c.session.NewHolding(), c.session.NewHolding()
 	c.id = "session-" + rand.Text()
 	c.reader.Version, c.reader.BodyBytesMax = c.version, c.g.cfg.MessageBytesMax

@@ -37,22 +37,26 @@ func parseDestination(text string) (destination, error) {
 	if !strings.HasPrefix(text, "/") {
 		d.kind, rest = kindQueue, strings.ReplaceAll(text, "/", "%2F")
 	}
+
 	for _, k := range kinds {
 		if after, found := strings.CutPrefix(text+"/", string(k)+"/"); found {
 			d.kind, rest = k, strings.TrimSuffix(after, "/")
 		}
 	}
+
 	switch d.kind {
 	case "":
 		return d, refusal("Unknown destination", "destination %.300q begins with none of %s", text, kinds)
 	case kindTopic:
 		d.exchange = topicExchange
 	}
+
 	name, valid := rest, rest != ""
 	if d.kind == kindExchange {
 		name, rest, _ = strings.Cut(rest, "/")
 		d.exchange, valid = unescapeName(name), name != ""
 	}
+
 	d.key = rest
 	if d.kind != kindTemp && d.kind != kindReply {
 		d.key, valid = unescapeName(rest), valid && !strings.Contains(rest, "/")
@@ -95,7 +99,8 @@ func unescapeName(name string) string { return strings.ReplaceAll(name, "%2F", "
 func escapeName(name string) string {
 	escaped := make([]byte, 0, 64)
 	for _, c := range []byte(name) {
-		if c == '/' || c == '%' || c < ' ' || c > 0x7f {
+		unprintable := c < ' ' || c > 0x7f
+		if c == '/' || c == '%' || unprintable {
 			escaped = fmt.Appendf(escaped, "%%%02X", c)
 		} else {
 			escaped = append(escaped, c)

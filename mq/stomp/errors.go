@@ -36,8 +36,8 @@ func fatal(summary, format string, args ...any) error {
 	return &failure{summary: summary, detail: fmt.Sprintf(format, args...), fatal: true}
 }
 
-// failureOf returns what a client is told of an error, in a value that the caller may change. What would close a
-// channel of AMQP ends the connection.
+// failureOf converts an error to the failure that the client receives. The caller may change the result. An error that
+// would close an AMQP channel ends a STOMP connection.
 func failureOf(err error) *failure {
 	if f, ok := errors.AsType[*failure](err); ok {
 		return new(*f)

@@ -53,6 +53,7 @@ func setProperty(p *amqpfield.Properties, h frame.Header) error {
 		}
 		return nil
 	}
+
 	switch h.Name {
 	case "destination":
 	case "message-id":
@@ -86,27 +87,32 @@ func addProperties(f *frame.Frame, p amqpfield.Properties) {
 	if present&amqpfield.HasReplyTo != 0 {
 		p.ReplyTo = formatReplyTo(p.ReplyTo)
 	}
+
 	for _, text := range textProperties(&p) {
 		if present&text.flag != 0 {
 			f.Add(text.header, *text.value)
 		}
 	}
+
 	if p.DeliveryMode == 2 {
 		f.Add("persistent", "true")
 	}
 	if present&amqpfield.HasPriority != 0 {
 		f.Add("priority", strconv.Itoa(int(p.Priority)))
 	}
+
 	if present&amqpfield.HasTimestamp != 0 {
 		f.Add("timestamp", strconv.FormatUint(p.Timestamp, 10))
 	}
 	if len(p.Headers) == 0 {
 		return
 	}
+
 	taken := map[string]bool{"user-id": true} // receivers trust it, because the gateway has checked the property
 	for _, h := range f.Headers {
 		taken[h.Name] = true
 	}
+
 	for _, e := range p.Headers {
 		if !taken[e.Name] { // Frame.Add would take quadratic time, and a table may have thousands of entries
 			taken[e.Name], f.Headers = true, append(f.Headers, frame.Header{Name: e.Name, Value: e.Value.String()})
@@ -196,7 +202,7 @@ func readBool(f *frame.Frame, name string, value *bool) (err error) {
 	return err
 }
 
-// required returns a header without which a frame is refused. summary is that of the refusal.
+// required returns the value of a header. If the header is missing, it returns a refusal with the given summary.
 func required(f *frame.Frame, name, summary string) (string, error) {
 	value, found := f.Get(name)
 	if !found {

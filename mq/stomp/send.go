@@ -25,20 +25,24 @@ func (c *conn) send(f *frame.Frame) error {
 	if err != nil {
 		return err
 	}
+
 	tx, err := c.namedTransaction(f)
 	if err != nil {
 		return err
 	}
+
 	m := &exchange.Message{Exchange: d.exchange, RoutingKey: d.key, Body: f.Body}
 	if m.Properties, err = propertiesOf(f); err != nil {
 		return err
 	}
+
 	mandatory := d.kind == kindQueue // see Return
 	if mandatory {
 		if err := c.declare(f, d.key); err != nil {
 			return err
 		}
 	}
+
 	if m.Properties.ReplyTo, err = c.resolveReplyTo(m.Properties.ReplyTo); err != nil {
 		return err
 	}
@@ -50,11 +54,13 @@ func (c *conn) send(f *frame.Frame) error {
 		}
 		return c.publishIn(tx, m, mandatory)
 	}
+
 	if wantsReceipt && len(c.deferred) > 0 { // receipts keep the order of their frames
 		if err := c.sendReceipts(c.ctx); err != nil {
 			return err
 		}
 	}
+
 	c.published++
 	if wantsReceipt {
 		c.mu.Lock()
@@ -83,8 +89,8 @@ func (c *conn) Confirm(number uint64, _, ok bool) {
 	}
 }
 
-// Return ends a connection whose SEND has missed a queue that the connection had declared. The next one declares it
-// again. RabbitMQ drops the message, and sends a receipt.
+// Return ends a connection whose SEND went to a declared queue that has since been deleted. The client's next
+// connection declares the queue again. RabbitMQ instead drops the message, and sends a receipt.
 func (c *conn) Return(m *exchange.Message) {
 	c.Fail(exchange.Refuse(exchange.NotFound, "queue '%s' has been deleted", m.RoutingKey))
 }
@@ -96,8 +102,8 @@ func (c *conn) Fail(e *exchange.Error) {
 	c.loseLocked(e)
 }
 
-// declare declares the queue of a /queue destination. A frame that says nothing about the queue means it as this
-// connection has declared it before.
+// declare declares the queue of a /queue destination. A frame without headers about the queue reuses this connection's
+// earlier declaration.
 func (c *conn) declare(f *frame.Frame, name string) error {
 	spec, err := queueSpec(f, exchange.QueueSpec{Name: name, Durable: true})
 	if err != nil {
@@ -163,7 +169,8 @@ func queueSpec(f *frame.Frame, spec exchange.QueueSpec) (_ exchange.QueueSpec, e
 	return spec, err
 }
 
-// isDurable reads the header durable, or its old name persistent. In a SEND that is only about the message.
+// isDurable reads the header durable, or its old name persistent. In a SEND, persistent describes only the message and
+// is not read here.
 func isDurable(f *frame.Frame, durable bool) (bool, error) {
 	if f.Command != "SEND" {
 		if err := readBool(f, "persistent", &durable); err != nil {

@@ -17,7 +17,8 @@ const (
 	subscriptionsMax = 2047
 	// idBytesMax bounds the id of a subscription or a transaction.
 	idBytesMax = 1 << 10
-	// The key of a subscription is its id or else its destination, behind one of these. It is its consumer's tag.
+	// A subscription's key is keyOfID and its id or, without an id, keyOfDestination and its destination. The key is
+	// also the consumer's tag.
 	keyOfID, keyOfDestination = "T_", "Q_"
 	// idSeparator parts the key, the session and the delivery tag in a message-id.
 	idSeparator = "@@"
@@ -75,6 +76,7 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 	if err != nil {
 		return err
 	}
+
 	arguments, err := argumentsOf(f, consumerArguments)
 	if err != nil {
 		return err
@@ -85,6 +87,7 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 	if err := c.checkSubscriptions(); err != nil {
 		return err
 	}
+
 	switch s.destination.kind {
 	case kindTopic, kindExchange:
 		s.queue, err = c.bindOwnQueue(f, s.destination)
@@ -98,6 +101,7 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 			err = refusal(invalidHeader, "a subscription to %s declares no queue, so it cannot have headers that describe one", s.destination.kind)
 		}
 	}
+
 	id, wantsReceipt := f.Get("receipt")
 	if err == nil && wantsReceipt {
 		err = c.sendReceipts(c.ctx)
@@ -105,6 +109,7 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 	if err != nil {
 		return err
 	}
+
 	c.channel.Qos(prefetch, false)
 	return c.consume(s, arguments, func() {
 		if wantsReceipt { // before the first MESSAGE
@@ -128,6 +133,7 @@ func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
 	if s.key, err = keyOf(f); err != nil {
 		return nil, 0, err
 	}
+
 	s.queue = s.destination.key
 	for _, h := range f.Headers {
 		switch h.Name {
@@ -233,6 +239,7 @@ func (c *conn) unsubscribe(f *frame.Frame) error {
 	if err != nil {
 		return err
 	}
+
 	s := c.subscription(key)
 	if s == nil {
 		return refusal("No subscription found", "the connection has no subscription %.300q", key[len(keyOfID):])
@@ -240,12 +247,14 @@ func (c *conn) unsubscribe(f *frame.Frame) error {
 	if err := c.channel.Cancel(c.ctx, key); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	c.endLocked(key)
 	c.mu.Unlock()
 	if err := c.requeueEnded(); err != nil {
 		return err
 	}
+
 	if durable, _ := isDurable(f, false); durable && s.destination.kind == kindTopic { // keyOf has checked the header
 		if name, _ := findableQueue(f, s.destination); name == s.queue {
 			_, err = c.channel.DeleteQueue(c.ctx, name, false, false)
@@ -275,8 +284,8 @@ func (c *conn) Cancel(key string) {
 	}
 }
 
-// requeueEnded requeues the messages of ended subscriptions, which no ACK can name any more. One that an open
-// transaction has acknowledgements for waits until that has ended.
+// requeueEnded requeues the messages of ended subscriptions, which no ACK can name any more. It skips a subscription
+// while an open transaction has acknowledgements for it.
 func (c *conn) requeueEnded() error {
 	var tags []uint64
 	c.mu.Lock()
@@ -307,10 +316,12 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 	if c.mu.closing && s.mode != ackAuto { // the end of the connection requeues it
 		return false
 	}
+
 	f := frame.Frame{Command: "MESSAGE", Headers: make([]frame.Header, 0, 8), Body: d.Body}
 	if id, hasID := strings.CutPrefix(s.key, keyOfID); hasID {
 		f.Add("subscription", id)
 	}
+
 	messageID := s.key + idSeparator + c.id + idSeparator + strconv.FormatUint(d.Tag, 10)
 	f.Add("destination", formatDestination(d.Exchange, d.RoutingKey))
 	f.Add("message-id", messageID)
@@ -321,6 +332,7 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 			f.Add("ack", messageID)
 		}
 	}
+
 	addProperties(&f, d.Properties)
 	c.outputLocked(&f)
 	c.mu.paused = c.mu.closing || c.mu.paused || c.isBacklog(len(c.mu.out))

@@ -54,7 +54,7 @@ func OriginOfRequest(r *http.Request) Origin {
 	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS}
 }
 
-// IsRefusedTLS reports whether an error of Guest.Origin is a refusal, and not the end of a probe of the port.
+// IsRefusedTLS reports whether an error of PendingConn.Origin is a refusal, and not the end of a probe of the port.
 func IsRefusedTLS(err error) bool {
 	_, ofNetwork := errors.AsType[net.Error](err)
 	return !ofNetwork && Ignore(err, io.EOF, context.Canceled) != nil

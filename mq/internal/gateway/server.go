@@ -21,22 +21,22 @@ const FarewellTimeout = time.Second
 
 // Server accepts connections, and counts their goroutines. All methods are safe for concurrent use.
 type Server struct {
-	protocol string
-	log      *slog.Logger
-	admit    func(*Guest) (run func())
-	lobby    *lobby
-	open     context.Context
-	stop     context.CancelFunc
-	serving  sync.WaitGroup // listeners and connections
-	mu       sync.Mutex     // orders the stop and additions to serving
+	protocol     string
+	log          *slog.Logger
+	admit        func(*PendingConn) (run func())
+	loginLimiter *loginLimiter
+	open         context.Context
+	stop         context.CancelFunc
+	serving      sync.WaitGroup // listeners and connections
+	mu           sync.Mutex     // orders the stop and additions to serving
 }
 
 // NewServer returns a server that stops when ctx ends. protocol is a name such as "MQTT", for the log.
 //
-// admit gets each new connection on a goroutine of its own, and must call the guest's Finish and Leave. It returns the
-// function that serves the client and closes the connection, or nil if it has closed the connection itself.
-func NewServer(ctx context.Context, protocol string, log *slog.Logger, admit func(*Guest) (run func())) *Server {
-	s := &Server{protocol: protocol, log: log, admit: admit, lobby: newLobby()}
+// admit gets each new connection on a goroutine of its own, and must call the connection's Finish and Leave. It returns
+// the function that serves the client and closes the connection, or nil if it has closed the connection itself.
+func NewServer(ctx context.Context, protocol string, log *slog.Logger, admit func(*PendingConn) (run func())) *Server {
+	s := &Server{protocol: protocol, log: log, admit: admit, loginLimiter: newLoginLimiter()}
 	s.open, s.stop = context.WithCancel(ctx)
 	return s
 }
@@ -66,9 +66,9 @@ func (s *Server) serve(l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(s.open, func() { _ = l.Close() })()
 	err := accept(s.open, l, func(socket net.Conn) {
-		if guest := s.lobby.enter(s.open, socket); guest != nil {
+		if pending := s.loginLimiter.enter(s.open, socket); pending != nil {
 			s.serving.Go(func() {
-				if run := s.admit(guest); run != nil {
+				if run := s.admit(pending); run != nil {
 					s.serving.Go(run) // a new goroutine has not grown its stack, which an idle client would keep
 				}
 			})
@@ -87,9 +87,9 @@ func (s *Server) ServeConn(socket net.Conn, from *Origin) {
 		return
 	}
 	defer s.serving.Done()
-	if guest := s.lobby.enter(s.open, socket); guest != nil {
-		guest.from = from
-		if run := s.admit(guest); run != nil {
+	if pending := s.loginLimiter.enter(s.open, socket); pending != nil {
+		pending.from = from
+		if run := s.admit(pending); run != nil {
 			run()
 		}
 	}

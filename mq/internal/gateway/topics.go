@@ -40,18 +40,22 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 	if err != nil || len(topics) == 0 {
 		return err
 	}
+
 	cluster, err := kafka.Cluster(ctx)
 	if err != nil || len(cluster.Brokers) < 2 {
 		return err
 	}
+
 	configs, err := kafka.DescribeBrokerConfigs(ctx, cluster.Brokers[0].ID)
 	if err != nil {
 		return err
 	}
+
 	chosen := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool { return c.Name == "default.replication.factor" && !c.Default })
 	if moving, err := kafka.Reassignments(ctx); err != nil || len(moving) > 0 {
 		return err
 	}
+
 	for _, topic := range topics {
 		info, err := kafka.DescribeTopic(ctx, topic)
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {

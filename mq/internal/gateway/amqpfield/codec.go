@@ -75,6 +75,7 @@ func DecodeTable(b []byte) (t Table, rest []byte, err error) {
 	if size > SizeMax {
 		return nil, nil, fmt.Errorf("a table has %d bytes, more than %d", size, SizeMax)
 	}
+
 	end := 4 + int(size)
 	if end > len(b) {
 		return nil, nil, errTruncated
@@ -82,6 +83,7 @@ func DecodeTable(b []byte) (t Table, rest []byte, err error) {
 	if size == 0 {
 		return nil, b[end:], nil
 	}
+
 	d := decoder{rest: string(b[:end])}
 	t = d.table()
 	if d.err != nil {

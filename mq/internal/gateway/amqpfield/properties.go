@@ -100,17 +100,20 @@ func (p *Properties) Append(b []byte) []byte {
 			b = AppendShort(b, s)
 		}
 	}
+
 	short(HasContentType, p.ContentType)
 	short(HasContentEncoding, p.ContentEncoding)
 	if flags&HasHeaders != 0 {
 		b = p.Headers.Append(b)
 	}
+
 	if flags&HasDeliveryMode != 0 {
 		b = append(b, p.DeliveryMode)
 	}
 	if flags&HasPriority != 0 {
 		b = append(b, p.Priority)
 	}
+
 	short(HasCorrelationID, p.CorrelationID)
 	short(HasReplyTo, p.ReplyTo)
 	short(HasExpiration, p.Expiration)
@@ -118,6 +121,7 @@ func (p *Properties) Append(b []byte) []byte {
 	if flags&HasTimestamp != 0 {
 		b = binary.BigEndian.AppendUint64(b, p.Timestamp)
 	}
+
 	short(HasType, p.Type)
 	short(HasUserID, p.UserID)
 	short(HasAppID, p.AppID)
@@ -135,18 +139,21 @@ func DecodeProperties(b []byte) (Properties, error) {
 	if flags%HasClusterID != 0 {
 		return Properties{}, errors.New("the flags name a property that class basic does not have")
 	}
+
 	number := func(f Flags, width int) uint64 {
 		if flags&f == 0 {
 			return 0
 		}
 		return d.uint(width)
 	}
+
 	short := func(f Flags) string { return d.take(number(f, 1)) }
 	var p Properties
 	p.ContentType, p.ContentEncoding = short(HasContentType), short(HasContentEncoding)
 	if flags&HasHeaders != 0 {
 		p.Headers = d.table()
 	}
+
 	p.DeliveryMode, p.Priority = uint8(number(HasDeliveryMode, 1)), uint8(number(HasPriority, 1))
 	p.CorrelationID, p.ReplyTo = short(HasCorrelationID), short(HasReplyTo)
 	p.Expiration, p.MessageID = short(HasExpiration), short(HasMessageID)
@@ -156,6 +163,7 @@ func DecodeProperties(b []byte) (Properties, error) {
 	if d.more() {
 		d.fail(errors.New("bytes follow the last property"))
 	}
+
 	if d.err != nil {
 		return Properties{}, d.err
 	}

@@ -169,6 +169,7 @@ func (v Value) canonical() Value {
 	if f, ok := v.Float(); ok {
 		return Value{kind: KindFloat64, bits: math.Float64bits(f)}
 	}
+
 	switch v.kind {
 	case KindBool:
 		return Bool(v.bits != 0)
@@ -208,6 +209,7 @@ func (v Value) appendText(b []byte, nested bool) []byte {
 		}
 		return append(b, text...)
 	}
+
 	switch v.kind {
 	case KindBool:
 		return strconv.AppendBool(b, v.bits != 0)

@@ -17,7 +17,7 @@ import (
 type Config struct {
 	// Protocol is "AMQP" or "STOMP". Errors begin with it in lower case.
 	Protocol string
-	// Gateway is what the znodes of connections call this gateway.
+	// Gateway is this gateway's name in the znodes of its connections.
 	Gateway string
 	Cluster gateway.Cluster
 	// Users is how clients reach a listener of the brokers that takes passwords; User and Password of its SASL come
@@ -111,7 +111,7 @@ func noMemory(reason string) *Error {
 	return e
 }
 
-// AsError returns what a client is told of an error that is not nil.
+// AsError converts a non-nil error to the Error that the client receives.
 func AsError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
@@ -132,7 +132,7 @@ func AsError(err error) *Error {
 // Credentials are what a client logs in with.
 type Credentials struct {
 	User, Password string
-	// Remote refuses the client if the brokers have no logins. It is for one from another machine.
+	// Remote is set for a client on another machine. Such a client is refused if the brokers have no logins.
 	Remote bool
 }
 
@@ -168,12 +168,13 @@ type Handler interface {
 	Deliver(Delivery) (more bool)
 	// Return takes a mandatory message that reached no queue, before its confirm. The reply code is NoRoute.
 	Return(*Message)
-	// Confirm tells the outcome of all publications up to number that have none yet. It needs SelectConfirms, from
-	// which on they are numbered from 1. multiple says that it is more than one.
+	// Confirm reports the outcome of all unconfirmed publications up to number. It is called only after SelectConfirms,
+	// which starts the numbering at 1. multiple is set if the call covers several publications.
 	Confirm(number uint64, multiple, ok bool)
 	// Cancel tells that a consumer has ended, because its queue was deleted.
 	Cancel(consumer string)
-	// Fail tells that the channel cannot go on. The handler has it closed, or its connection if the error is Fatal.
+	// Fail reports that the channel cannot go on. The handler must arrange to close the channel, or the whole
+	// connection if the error is Fatal.
 	Fail(*Error)
 }
 

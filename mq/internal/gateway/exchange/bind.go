@@ -17,6 +17,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
 		Key: spec.Key, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
 	}
+
 	if !spec.ToExchange {
 		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
 			return nil, nil, 0, err
@@ -24,6 +25,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 			binding.Key = binding.Destination
 		}
 	}
+
 	if binding.Source == "" || binding.Destination == "" {
 		return nil, nil, 0, errDefaultExchange
 	}
@@ -33,6 +35,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if source = c.b.exchange(vhost, binding.Source); source == nil {
 		return nil, nil, 0, missing("exchange", binding.Source, vhost)
 	}
+
 	binding.SourceID = source.ID
 	if spec.ToExchange {
 		x := c.b.exchange(vhost, binding.Destination)
@@ -42,10 +45,12 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 		binding.DestinationID = x.ID
 		return binding, source, zk.Persistent, nil
 	}
+
 	q, err := ch.use(ctx, binding.Destination, mq.ACLWrite)
 	if err != nil {
 		return nil, nil, 0, err
 	}
+
 	binding.DestinationID, mode = q.def.ID, zk.Persistent
 	if q.exclusive() {
 		mode = zk.Ephemeral
@@ -53,7 +58,8 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	return binding, source, mode, nil
 }
 
-// Bind adds a binding, or makes one that exists the user's. When it returns, every gateway routes by it.
+// Bind adds a binding. If the binding exists, the user becomes its owner. When Bind returns, every gateway routes by
+// the binding.
 func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 	b := ch.c.b
 	return ch.c.do(ctx, func(ctx context.Context) error {

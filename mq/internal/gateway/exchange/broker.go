@@ -26,9 +26,9 @@ import (
 const (
 	// stepTimeout bounds an attempt of the background work.
 	stepTimeout = 10 * time.Second
-	// requestTimeout bounds what a client waits for. It outlasts the session of a dead gateway that holds a lock.
+	// requestTimeout bounds a client's request. It outlasts the session of a dead gateway that holds a lock.
 	requestTimeout = time.Minute
-	// checkPeriod is how often a gateway looks at the brokers, and how long it trusts what they have said of rights.
+	// checkPeriod is how often a gateway checks the brokers, and how long it caches their authorization results.
 	checkPeriod = 5 * time.Second
 	// outageMax is how long a gateway keeps its clients while no broker responds. Another gateway may serve them.
 	outageMax = 30 * time.Second
@@ -49,11 +49,13 @@ func (cfg *Config) Check() error {
 		share := gateway.Limit{Name: "UserMemoryBytesMax", Value: &cfg.UserMemoryBytesMax, Least: 1 << 20, Most: cfg.MemoryBytesMax}
 		errs = append(errs, gateway.FillLimits(pkg, []gateway.Limit{share}))
 	}
+
 	for _, vhost := range cfg.VirtualHosts {
 		if vhost == "" || topology.CheckName(vhost) != nil {
 			errs = append(errs, fmt.Errorf("%s: Config.VirtualHosts has %.60q, want 1 to %d bytes of UTF-8", pkg, vhost, amqpfield.ShortMax))
 		}
 	}
+
 	if err := cfg.parseDefinitions(); err != nil {
 		errs = append(errs, fmt.Errorf("%s: Config.Definitions: %w", pkg, err))
 	}
@@ -160,6 +162,7 @@ func (br *Broker) Metrics() []gateway.Metric {
 	if br.Health() == nil {
 		up = 1
 	}
+
 	if b, _ := br.backends.Current(); b != nil {
 		b.mu.Lock()
 		clients, budget, queues = len(b.mu.conns), b.budget, len(b.mu.table.Queues)
@@ -233,7 +236,8 @@ type backend struct {
 		letters []*letter
 		// letterBytes has the size of the outlets' batches under way, by virtual host.
 		letterBytes map[string]int
-		// routing says that routeLetters runs. The other two say that the gateway reads those topics of its own.
+		// routing is set while routeLetters runs. readsLetters and readsDelayed are set once the gateway reads
+		// lettersTopic and delayedTopic.
 		routing, readsLetters, readsDelayed bool
 		countsSlowly                        bool // see noteSlowCount
 	}
@@ -267,6 +271,7 @@ func (b *backend) Open() error {
 	if err != nil {
 		return err
 	}
+
 	b.znodes.Client, b.znodes.Root, b.znodes.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
 	if b.own, err = b.connect(ctx, b.cfg.Cluster.Kafka); err != nil {
@@ -287,6 +292,7 @@ func (b *backend) Open() error {
 	if err := b.openCatalog(ctx); err != nil {
 		return err
 	}
+
 	b.tendDelayedTopic(ctx)
 	b.wg.Go(b.sweep)
 	b.wg.Go(b.watchPasswords)
@@ -314,11 +320,13 @@ func (b *backend) Close() {
 			ch.stopLocked() // so that the deliveries count
 		}
 	}
+
 	for _, q := range b.mu.queues {
 		q.endLocked()
 	}
 	users := slices.Collect(maps.Values(b.mu.users))
 	b.mu.Unlock()
+
 	var closing sync.WaitGroup
 	for _, u := range append(users, b.own) {
 		if u != nil {

@@ -17,12 +17,20 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Exchanges, queues and bindings are znodes, but routing a message must not cost a request to ZooKeeper. So each
+// gateway routes by a copy, the catalog.
+//
+// Invariant: once a declaration is confirmed to a client, no gateway routes without it.
+//  1. The declaring gateway writes the znode.
+//  2. It asks every other gateway to sync, and waits for the responses or for one lease (announce).
+//  3. Before a gateway routes, it syncs if its own lease has expired (fresh).
+
 // lease is how long after the start of a sync a gateway may route by its catalog. So a change has reached every
 // gateway that long after it was made, even one that does not respond.
 const lease = time.Second
 
-// catalogDirs are the directories that the catalog follows. A znode refers only to those of later directories, so a
-// listing in this order has all that a listed znode refers to.
+// catalogDirs are the directories that the catalog follows. A znode refers only to znodes in later directories, so a
+// listing in this order includes every znode that a listed znode refers to.
 var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology.QueuesDir, topology.ExchangesDir, topology.HostsDir, topology.GatewaysDir}
 
 // entry is a znode of the catalog. It is empty if this release cannot read the znode.
@@ -33,11 +41,16 @@ type entry struct {
 	charged int       // see catalogMemory
 }
 
-// trustedAfter is how long clients have to come back before the time in a znode counts against it.
+// isQueue reports whether e is the znode of the queue with an id. e may be nil.
+func (e *entry) isQueue(id string) bool { return e != nil && e.Queue != nil && e.Queue.ID == id }
+
+// trustedAfter is how long a gateway watches a znode before it trusts the znode's modification time. The wait lets
+// clients reconnect after an outage.
 const trustedAfter = 10 * time.Minute
 
-// olderThan reports whether the znode has not changed for d. An outage does not count, nor a clock that is off, and yet
-// gateways that restart daily let days pass.
+// olderThan reports whether the znode has not changed for d. At first it counts only the time since this gateway read
+// the znode, so that an outage or a wrong clock expires nothing at once. After trustedAfter it also uses the
+// modification time, because otherwise a gateway that restarts daily would never see an age of several days.
 func (e *entry) olderThan(d time.Duration) bool {
 	age := time.Since(e.seen)
 	return age > d || (age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d)
@@ -50,17 +63,18 @@ type catalog struct {
 	queues    map[string]*queue                        // by id: those that are Ready, and this gateway's direct replies
 	byTopic   map[string]*topology.Queue               // in any state
 	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
-	// watched has the znodes of the queues for which something may become due.
+	// watched has the znodes of the queues that the sweeper must check.
 	watched map[string]struct{}
-	// doubted has the znodes of the bindings that may have lost an end, and of the exchanges that may have lost all.
-	doubted map[znodeName]struct{}
+	// maybeDangling has the bindings that may have lost their source or destination, and the exchanges that may have
+	// lost their last binding.
+	maybeDangling map[znodeName]struct{}
 }
 
 func newCatalog(vhosts []string) catalog {
 	c := catalog{
 		znodes: map[string]map[string]*entry{}, table: topology.NewTable(vhosts), queues: map[string]*queue{},
 		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{},
-		watched: map[string]struct{}{}, doubted: map[znodeName]struct{}{},
+		watched: map[string]struct{}{}, maybeDangling: map[znodeName]struct{}{},
 	}
 	for _, dir := range catalogDirs {
 		c.znodes[dir] = map[string]*entry{}
@@ -146,7 +160,8 @@ func (b *backend) sync(ctx context.Context) error {
 	})
 }
 
-// fresh returns when the catalog has every change of which a client may know.
+// fresh returns when the catalog has every change that was confirmed to a client. It syncs only if the lease has
+// expired.
 func (b *backend) fresh(ctx context.Context) error {
 	if until := b.events.freshUntil.Load(); until != nil && time.Until(*until) > 0 {
 		return nil
@@ -210,6 +225,7 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 	for n := range changed {
 		names, ops = append(names, n), append(ops, zk.GetOp(b.znodes.Path(n.dir, n.name)))
 	}
+
 	var entries []*entry
 	for chunk := range slices.Chunk(ops, readsAtOnce) {
 		var results []zk.OpResult
@@ -232,6 +248,7 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 			entries = append(entries, &entry{Znode: z, stat: r.Stat, seen: time.Now()})
 		}
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i, n := range names {
@@ -255,8 +272,9 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	default:
 		b.mu.znodes[n.dir][n.name], after = e, e.Znode
 	}
+
 	b.mu.catalogMemory.replace(old, e)
-	b.doubtLocked(n, before)
+	b.markMaybeDanglingLocked(n, before)
 	table := b.mu.table
 	switch n.dir {
 	case topology.HostsDir:
@@ -293,10 +311,12 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 	if before != nil {
 		delete(b.mu.table.Queues, topology.Name{VirtualHost: before.VirtualHost, Name: before.Name})
 		delete(b.mu.byTopic, before.Topic)
-		if q := b.mu.queues[before.ID]; q != nil && (after == nil || after.ID != before.ID || after.State != topology.Ready) {
+		queueEnded := after == nil || after.ID != before.ID || after.State != topology.Ready
+		if q := b.mu.queues[before.ID]; q != nil && queueEnded {
 			q.endLocked()
 		}
 	}
+
 	if after == nil {
 		return
 	}
@@ -304,6 +324,7 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 		b.mu.byTopic[after.Topic] = after
 		b.mu.table.AddVirtualHost(after.VirtualHost) // this gateway routes dead letters even if it does not serve it
 	}
+
 	q := b.mu.queues[after.ID]
 	if q == nil {
 		q = b.newQueue(after, b.mu.table.Hosts[after.VirtualHost])
@@ -311,6 +332,7 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 			b.noteTwinLocked(after)
 		}
 	}
+
 	if after.State == topology.Ready {
 		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}], b.mu.queues[after.ID] = after, q
 		q.closing = after.Closing
@@ -385,7 +407,7 @@ func (c *Connection) checkSpace(dir string, z topology.Znode) error {
 	return b.mu.catalogMemory.admit(z)
 }
 
-// Writes last until they have an outcome or the session ends, whatever becomes of the client that asked for them.
+// The following writes continue until they have an outcome or the session ends, even if their client disconnects.
 
 // create creates a znode unless it exists.
 func (b *backend) create(dir, name string, z topology.Znode, mode zk.CreateMode) error {
@@ -415,6 +437,7 @@ func (b *backend) locked(ctx context.Context, name string, fn func() error) erro
 		r, err := b.znodes.Do(b.ctx, zk.GetOp(path))
 		return string(r.Data) == token, gateway.Ignore(err, zk.ErrNoNode)
 	}
+
 	for attempts, held := 1, false; !held; attempts++ {
 		_, err := b.znodes.Do(b.ctx, zk.CreateOp(path, []byte(token), zk.Ephemeral, b.znodes.ACL()...))
 		held = err == nil
@@ -449,7 +472,7 @@ func (b *backend) locked(ctx context.Context, name string, fn func() error) erro
 	return fn()
 }
 
-// change calls fn with a znode as it is, or nil, and keeps all gateways from changing or deleting it meanwhile.
+// change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
 func (b *backend) change(ctx context.Context, dir, name string, fn func(*entry) error) error {
 	return b.locked(ctx, dir+":"+name, func() error {
 		if err := b.sync(ctx); err != nil {

@@ -21,7 +21,7 @@ type Channel struct {
 	prefetch      int
 	transactional bool
 
-	// stopped says that the channel has no consumers and deliveries any more, and closed that h is not to be called.
+	// stopped is set once the channel has no more consumers or deliveries. closed is set once h must not be called.
 	stopped, closed, failed bool
 	consumers               map[string]*consumer
 	replies                 *queue // of the consumer of direct replies
@@ -29,8 +29,8 @@ type Channel struct {
 	unacked                 []*delivery // by tag
 	// globalPrefetch bounds consumed, which counts the unacknowledged deliveries to consumers.
 	globalPrefetch, consumed int
-	// favoured has lost a message for want of global credit. One place is kept for it until favourEnds, which is zero
-	// until there is a place.
+	// favoured is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
+	// credit for that consumer until favourEnds. favourEnds is zero until a credit is free.
 	favoured   *consumer
 	favourEnds time.Time
 
@@ -49,7 +49,7 @@ type delivery struct {
 	timeout *time.Timer // of x-consumer-timeout
 }
 
-// verdict is what a client says of deliveries.
+// verdict is how a client settles deliveries.
 type verdict uint8
 
 const (
@@ -87,8 +87,8 @@ func (ch *Channel) failLocked(err error) {
 	}
 }
 
-// Close cancels the consumers, requeues what is not acknowledged, and waits for that and for the outcomes of the
-// publications. If ctx ends first, that goes on in the background. It is idempotent.
+// Close cancels the consumers and requeues the unacknowledged deliveries. It waits for the requeueing and for the
+// outcomes of the publications. If ctx ends first, the work continues in the background. Close is idempotent.
 func (ch *Channel) Close(ctx context.Context) { ch.c.closeChannels(ctx, []*Channel{ch}) }
 
 func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
@@ -101,10 +101,12 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 			k.endLocked()
 		}
 	}
+
 	for _, ch := range channels {
 		ch.stopLocked()
 	}
 	b.mu.Unlock()
+
 	c.finish(ctx, func(ctx context.Context) error {
 		errs := []error{c.await(ctx, func() bool {
 			return c.settling == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
@@ -114,6 +116,7 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 		}
 		return errors.Join(errs...)
 	})
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, ch := range channels {
@@ -149,7 +152,7 @@ func (ch *Channel) dispatchLocked() {
 	}
 }
 
-// headStart is how long a channel keeps a place for its favoured consumer, whose queue may be empty by then.
+// headStart is how long a channel reserves a credit for its favoured consumer, whose queue may have become empty.
 const headStart = 100 * time.Millisecond
 
 // globalCreditLocked returns what a consumer may use of the channel's prefetch count.
@@ -169,10 +172,12 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 	return free - 1
 }
 
-// favourLocked notes that a message for a consumer goes back to the brokers. All queues of a channel are asked when it
-// has a free place, so without a favour the one on the nearest broker would always win.
+// favourLocked notes that a consumer's message goes back to the brokers, and may reserve the next credit for that
+// consumer. A channel with free credit fetches from all its queues, so otherwise the queue on the nearest broker would
+// always win.
 func (ch *Channel) favourLocked(k *consumer) {
-	if ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && (ch.favoured == nil || k.lastTag < ch.favoured.lastTag) {
+	outOfCredit := ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch
+	if outOfCredit && (ch.favoured == nil || k.lastTag < ch.favoured.lastTag) {
 		ch.favoured, ch.favourEnds = k, time.Time{}
 	}
 }
@@ -198,6 +203,7 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 	if it.stored == nil {
 		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-it.overhead())
 	}
+
 	if noAck {
 		waits := c
 		if k != nil { // a consumer's stream of them must not hold up the connection's requests
@@ -206,10 +212,12 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 		it.s.acceptLocked([]*item{it}, waits)
 		return d
 	}
+
 	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options().ConsumerTimeoutMillis
 	if k != nil {
 		timeout = k.timeoutMillis
 	}
+
 	if timeout != topology.None {
 		held.timeout = time.AfterFunc(max(millis(timeout), time.Second), func() {
 			c.b.mu.Lock()
@@ -219,6 +227,7 @@ func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
 			}
 		})
 	}
+
 	ch.unacked = append(ch.unacked, held)
 	ch.countLocked(held, 1)
 	if it.stored != nil && c.fullLocked() {
@@ -236,7 +245,8 @@ func (ch *Channel) countLocked(d *delivery, n int) {
 	}
 }
 
-// Ack finishes a delivery, or with multiple all up to it; 0 then stands for the last. It does not wait for the brokers.
+// Ack acknowledges a delivery. With multiple it acknowledges all deliveries up to tag, and tag 0 means all. It does not
+// wait for the brokers.
 func (ch *Channel) Ack(_ context.Context, tag uint64, multiple bool) error {
 	return ch.judge(tag, multiple, accept)
 }
@@ -262,6 +272,7 @@ func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
 	case multiple:
 		from = 0
 	}
+
 	j := judgement{slices.Clone(ch.unacked[from:to]), v}
 	if from == 0 {
 		clear(ch.unacked[:to])
@@ -269,6 +280,7 @@ func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
 	} else {
 		ch.unacked = slices.Delete(ch.unacked, from, to)
 	}
+
 	if !ch.transactional {
 		ch.judgeLocked(j)
 	} else if len(j.deliveries) > 0 {
@@ -289,10 +301,12 @@ func (ch *Channel) judgeLocked(j judgement) {
 		}
 		bySource[d.s] = append(bySource[d.s], d.item)
 	}
+
 	takesTurns := ch.globalPrefetch > 0 && j.verdict != requeue // a requeued message comes before newer ones
 	if takesTurns {
 		ch.dispatchLocked()
 	}
+
 	for s, all := range bySource {
 		switch j.verdict {
 		case accept:
@@ -302,11 +316,12 @@ func (ch *Channel) judgeLocked(j judgement) {
 			s.requeueLocked(all, c)
 		case reject:
 			for _, it := range all {
-				s.buryLocked(it, topology.Rejected, c)
+				s.deadLetterItemLocked(it, topology.Rejected, c)
 			}
 		}
 		s.dispatchLocked()
 	}
+
 	if full {
 		c.dispatchLocked()
 	} else if ch.globalPrefetch > 0 && !takesTurns {
@@ -314,7 +329,7 @@ func (ch *Channel) judgeLocked(j judgement) {
 	}
 }
 
-// Settle waits until the brokers have saved the connection's verdicts, or have lost the locks that those concern.
+// Settle waits until the brokers have saved the connection's verdicts, or until the messages' locks are lost.
 func (ch *Channel) Settle(ctx context.Context) error {
 	return ch.c.reply(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }))
 }
@@ -363,11 +378,13 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	publications := ch.tx.publications
 	ch.tx.publications = nil
 	b.mu.Unlock()
+
 	for _, p := range publications {
 		if err := ch.send(ctx, p); err != nil {
 			return c.reply(err)
 		}
 	}
+
 	if err := ch.Flush(ctx); err != nil {
 		return err
 	}
@@ -381,6 +398,7 @@ func (ch *Channel) Commit(ctx context.Context) error {
 		}
 	}
 	b.mu.Unlock()
+
 	if tx.failed {
 		return c.reply(Refuse(PreconditionFailed, "partial tx completion"))
 	}

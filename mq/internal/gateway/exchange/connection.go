@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// A connection's next publication waits while so many, or so many bytes, have no outcome.
+	// A connection's next publication waits while this many publications, or bytes, have no outcome.
 	pendingMax, pendingBytesMax = 8192, 8 << 20
 )
 
@@ -39,7 +39,8 @@ type Connection struct {
 
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
-	// paused is set by the handler, throttled by a quota, by fullLocked or for a favoured consumer.
+	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, by
+	// fullLocked or for a favoured consumer, and the sweeper clears it.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved
@@ -56,14 +57,17 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 			err = AsError(err)
 		}
 	}()
+
 	b, err := br.backends.Await(ctx)
 	if err != nil {
 		return nil, Refuse(ConnectionForced, "the gateway cannot reach its cluster: %v", err)
 	}
+
 	u, principal, err := b.login(ctx, who)
 	if err != nil {
 		return nil, err
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.mu.closed {
@@ -73,6 +77,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 		br.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, who.User)
 		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
 	}
+
 	c := b.newConnection(u, principal, who.User)
 	if err := c.account.Grant(connectionBytes); err != nil {
 		c.cancel(nil)
@@ -96,7 +101,7 @@ func (b *backend) newConnection(u *user, principal, name string) *Connection {
 
 var errLeft = Refuse(ConnectionForced, "the gateway has left its cluster")
 
-// reply turns the result of an operation into that of an exported method.
+// reply converts an internal error to the error that an exported method returns.
 func (c *Connection) reply(err error) error {
 	switch {
 	case err == nil:
@@ -149,7 +154,8 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 // the password is withdrawn.
 func (c *Connection) Context() context.Context { return c.ctx }
 
-// Cause returns what a client is told when the Context has ended. That is lost unless the model has a reason.
+// Cause returns the error to send to the client after the Context has ended. If the model has recorded no reason, Cause
+// returns the argument.
 func (c *Connection) Cause(lost *Error) *Error {
 	reason, _ := errors.AsType[*Error](context.Cause(c.ctx))
 	return cmp.Or(reason, lost)

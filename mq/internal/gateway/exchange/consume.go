@@ -54,10 +54,12 @@ func (k *consumer) creditLocked() int {
 		c.throttled = true
 		return 0
 	}
+
 	credit := window
 	if k.prefetch > 0 {
 		credit = min(credit, k.prefetch-k.unacked)
 	}
+
 	if ch.globalPrefetch > 0 {
 		credit = min(credit, ch.globalCreditLocked(k))
 	}
@@ -87,7 +89,7 @@ func (k *consumer) deliverLocked(it *item) {
 	if !k.ch.h.Deliver(d) {
 		k.ch.c.paused = true
 	}
-	if it.stored == nil || k.ch.c.borrowsLogin() {
+	if it.stored == nil || k.ch.c.usesGatewayLogin() {
 		k.recheckLocked()
 	}
 }
@@ -214,7 +216,7 @@ func (q *queue) hasExclusiveConsumer() bool {
 // changeQueue is backend.change for a shared queue that must be Ready.
 func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*entry) error) error {
 	return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
-		if e == nil || e.Queue == nil || e.Queue.ID != q.def.ID || e.Queue.State != topology.Ready {
+		if !e.isQueue(q.def.ID) || e.Queue.State != topology.Ready {
 			return q.missing()
 		}
 		return fn(e)
@@ -258,7 +260,8 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 	})
 }
 
-// unregister follows the end of a consumer. It deletes an auto-delete queue that has no other.
+// unregister removes the znode of a consumer that has ended. It deletes an auto-delete queue that has no other
+// consumer.
 func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	q := k.q
 	if q.exclusive() {
@@ -344,6 +347,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	b.mu.Lock()
 	full, debt := c.fullLocked(), time.Until(c.user.consumedUntil)
 	b.mu.Unlock()
+
 	if full && !noAck && !q.exclusive() {
 		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
 	}
@@ -356,10 +360,12 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	if err != nil {
 		return nil, err
 	}
+
 	taken, err := q.take(ctx, c.user, 1)
 	if len(taken) > 0 || err != nil || q.exclusive() {
 		return taken, err
 	}
+
 	// A receiver of this gateway may be about to give messages back.
 	if !b.countsSlowly() {
 		if n, err := q.count(ctx, true); n == 0 {

@@ -86,6 +86,7 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 	if invalid := x.Check(); invalid != nil {
 		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
 	}
+
 	err := cmp.Or(checkPrefix("exchange", x.Name), checkStorable(x.Name, x.Arguments.Table),
 		c.needExchange(ctx, mq.ACLCreate, x.Name), c.checkSpace(topology.ExchangesDir, topology.Znode{Exchange: x}))
 	if alternate, ok := x.Alternate(); ok && err == nil {
@@ -190,13 +191,15 @@ func lockedByOwner(q *queue) error {
 		"connection or the exclusive property value does not match that of the original declaration.", q)
 }
 
-// use returns a queue on which the connection may do something. The owner of an exclusive queue may always delete it.
+// use returns the named queue if the connection may perform op on it. The owner of an exclusive queue may always delete
+// it.
 func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*queue, error) {
 	c := ch.c
 	name, err := ch.queueName(name)
 	if err != nil {
 		return nil, err
 	}
+
 	q := c.b.queue(c.info.VirtualHost, name)
 	switch {
 	case q == nil:
@@ -223,10 +226,12 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 		VirtualHost: c.info.VirtualHost, Name: oneLine(spec.Name), Durable: spec.Durable, AutoDelete: spec.AutoDelete,
 		Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
 	}
+
 	generated := def.Name == "" && !spec.Passive
 	if generated {
 		def.Name = "amq.gen-" + rand.Text()
 	}
+
 	if spec.Exclusive {
 		def.Gateway, def.Connection = b.id, c.info.ID
 	}
@@ -277,6 +282,7 @@ func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive b
 	if err := b.sync(ctx); err != nil { // for the number of consumers
 		return QueueStatus{}, err
 	}
+
 	q, err := ch.use(ctx, def.Name, mq.ACLDescribe)
 	switch {
 	case err != nil || passive:
@@ -325,10 +331,12 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	if err := c.checkQueue(ctx, &def, generated); err != nil {
 		return false, err
 	}
+
 	def.ID = rand.Text()
 	if def.Connection != "" && b.entry(topology.QueuesDir, key) == nil {
 		return c.createExclusive(def)
 	}
+
 	err := b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
 		switch {
 		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):

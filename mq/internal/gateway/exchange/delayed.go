@@ -26,7 +26,7 @@ const (
 // headerEnvelope has the envelope of a record in the delayedTopic.
 const headerEnvelope = headerPrefix + "envelope"
 
-// delayWriter has a producer of its own, whose buffer no stalled queue can fill.
+// delayWriter writes delayed messages. It has its own producer, so that a stalled queue cannot fill its buffer.
 type delayWriter struct {
 	producer *mq.Producer
 	creating wake.Mutex

@@ -32,12 +32,14 @@ type Front struct {
 }
 
 // Start listens and connects, and returns when the cluster serves or after 3 s. cfg and the endpoint must have passed
-// their checks. The endpoint has HasLogins set, which only the brokers can deny. admit is as for gateway.NewServer.
-func (f *Front) Start(ctx context.Context, cfg Config, endpoint gateway.Endpoint, admit func(*gateway.Guest) (run func())) error {
+// their checks. The caller sets endpoint.HasLogins, and Start checks the endpoint again if the brokers turn out to have
+// no logins. admit is as for gateway.NewServer.
+func (f *Front) Start(ctx context.Context, cfg Config, endpoint gateway.Endpoint, admit func(*gateway.PendingConn) (run func())) error {
 	l, err := endpoint.Listen(ctx)
 	if err != nil {
 		return err
 	}
+
 	f.pkg = endpoint.Package
 	f.Log, f.stopLog = loglimit.Wrap(cfg.Logger)
 	f.Context, f.cancel = context.WithCancel(context.Background())
@@ -49,6 +51,7 @@ func (f *Front) Start(ctx context.Context, cfg Config, endpoint gateway.Endpoint
 	if err := f.Broker.AwaitStart(ctx); err != nil {
 		return errors.Join(fmt.Errorf("%s: %w", f.pkg, err), ctx.Err(), f.Close())
 	}
+
 	if has, known := f.Broker.HasLogins(); known && !has {
 		endpoint.HasLogins = false
 		if err := endpoint.Check(); err != nil {

@@ -95,8 +95,8 @@ func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 	})
 }
 
-// prepareForPolicies does for a host's shared queues what must precede new policies. It skips those whose ids are in
-// prepared, and adds the others.
+// prepareForPolicies calls prepareForOptions for each shared queue of a virtual host. It skips the queues whose ids are
+// in prepared, and adds the other ids to prepared.
 func (b *backend) prepareForPolicies(ctx context.Context, before, after *topology.Host, prepared map[string]bool) error {
 	b.mu.Lock()
 	shared := slices.Collect(maps.Values(b.mu.byTopic))
@@ -118,8 +118,8 @@ func (b *backend) prepareForPolicies(ctx context.Context, before, after *topolog
 	return nil
 }
 
-// prepareForOptions has the brokers keep a queue's dead letters and date its records, and restarts the count of its
-// x-expires, as far as its former options had no need of that.
+// prepareForOptions prepares a queue that gains a dead-letter exchange or a time to live, or whose x-expires changes.
+// It restarts the x-expires period, and configures the brokers to keep dead letters and to timestamp records as needed.
 func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options) error {
 	gainsLetters := former.DeadLetterExchange == nil && q.options().DeadLetterExchange != nil
 	gainsTTL := former.TTLMillis == topology.None && q.options().TTLMillis != topology.None

@@ -30,7 +30,7 @@ func (cfg *Config) parseDefinitions() (err error) {
 	return cfg.checkCounts(cfg.defined, func(string) int { return 0 })
 }
 
-// checkCounts returns an error if the objects of a file do not fit beside those that each directory has.
+// checkCounts returns an error if a file's objects, added to the existing objects, would exceed a limit.
 func (cfg *Config) checkCounts(file *definitions.File, existing func(dir string) int) error {
 	check := func(dir string, added int, limit string, most int) error {
 		if total := existing(dir) + added; added > 0 && total > most {
@@ -99,7 +99,7 @@ func (b *backend) checkImport(file *definitions.File) error {
 	return nil
 }
 
-// checkQueuesForACLs returns an error for a queue of a file that would lead around ACLs.
+// checkQueuesForACLs returns an error if a queue in the file would let clients bypass ACLs.
 func (b *backend) checkQueuesForACLs(file *definitions.File) error {
 	names := map[string]string{} // by topic, with dots for underscores
 	for _, e := range file.Queues {
@@ -219,8 +219,8 @@ func (b *backend) declareAll(file *definitions.File) error {
 	return nil
 }
 
-// judgeDeclaration returns what the result of a declaration means for the import. A refusal that clients may have
-// caused is only logged: without a gateway nobody could remove its cause.
+// judgeDeclaration decides whether a declaration's error fails the import. A refusal that clients may have caused is
+// only logged, because removing its cause needs a running gateway.
 func (b *backend) judgeDeclaration(place string, err error) error {
 	switch {
 	case err == nil:

@@ -14,6 +14,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// Dead letters and delayed messages have no publisher that could retry them, and one failing destination must not hold
+// up the others.
+//
+// Invariant: a letter's origin keeps the letter until it is routed, deliberately dropped, or stored for another
+// attempt.
+//  1. routeLetter offers the letter to each destination that is not served yet.
+//  2. noteOutcomeLocked records the served destinations in the envelope.
+//  3. If a destination has failed, postpone stores the letter and its envelope as a delayed message.
+
 // letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
 type letter struct {
 	envelope
@@ -21,12 +30,12 @@ type letter struct {
 	message *Message
 }
 
-// origin is what keeps a letter until it is routed or postponed. Its functions are called under the mutex.
+// origin is the holder of a letter until the letter is routed or postponed. Its functions are called under the mutex.
 type origin struct {
 	// transient says that the message was only in memory. It does not wait for space in an exclusive queue.
 	transient bool
 	done      func()
-	// putBack, unless it is nil, has the letter come again later, with the given destinations as served.
+	// putBack makes the origin deliver the letter again later, and remembers the served destinations. It may be nil.
 	putBack func(served []destination)
 	served  []destination
 }
@@ -35,12 +44,13 @@ type origin struct {
 type envelope struct {
 	VirtualHost string `json:"vhost"`
 	Exchange    string `json:"exchange"` // where routing begins
-	// ExchangeID is that of the exchange that has delayed the message, and whose deletion ends it.
+	// ExchangeID identifies the exchange that has delayed the message. If that exchange is deleted, the message is
+	// dropped.
 	ExchangeID string `json:"exchangeId,omitempty"`
-	// Principal is whose rights apply. Admitted says that it needs none to Exchange.
+	// Principal is the user whose rights apply. If Admitted is set, the user needs no right to write Exchange.
 	Principal string `json:"principal,omitempty"`
 	Admitted  bool   `json:"admitted,omitempty"`
-	// Origin is the name of a dead letter's queue. KeptFor is its id, if it has Options.KeepsLetters.
+	// Origin is the name of a dead letter's queue. KeptFor is that queue's id, if the queue has Options.KeepsLetters.
 	Origin  string `json:"origin,omitempty"`
 	KeptFor string `json:"keptFor,omitempty"`
 	// Failures counts the earlier attempts. Served has the destinations that they have dealt with.
@@ -67,7 +77,7 @@ const unstoredPause = 5 * time.Second
 
 var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
 
-// postLocked has a letter routed. Letters keep their order, unless one fails.
+// postLocked queues a letter for routing. Letters keep their order, unless one fails.
 func (b *backend) postLocked(l *letter) {
 	b.mu.letters = append(b.mu.letters, l)
 	if !b.mu.routing {
@@ -200,7 +210,8 @@ func (b *backend) postpone(l *letter) {
 }
 
 // destinations returns the queues and the delaying exchanges that are to get a letter. It marks the queues of a cycle
-// as served, and leaves out what the letter's principal may neither write nor reach through the bindings of others.
+// as served. It omits a destination unless the letter's principal may write it, or reaches it through another user's
+// binding.
 func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
 	if err := b.fresh(ctx); err != nil {
 		return nil, nil, err
@@ -210,11 +221,11 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 	if !l.Admitted {
 		entered = append(entered, l.Exchange)
 	}
-	lent := map[string]bool{} // the ids of the queues that others have bound
+	delegated := map[string]bool{} // the ids of the queues that others have bound
 	x, routed, reachedDelays := b.route(l.VirtualHost, l.Exchange, l.message, func(h topology.Hop) bool {
-		byOthers := h.Lent && h.Principal != l.Principal
+		byOthers := h.Delegated && h.Principal != l.Principal
 		if h.Queue != nil {
-			lent[h.Queue.ID] = lent[h.Queue.ID] || byOthers
+			delegated[h.Queue.ID] = delegated[h.Queue.ID] || byOthers
 		} else if !byOthers {
 			entered = append(entered, h.Exchange.Name)
 		}
@@ -245,7 +256,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 			l.Served = append(l.Served, to)
 			continue
 		}
-		if ok, err := permitted(q.resource, lent[q.def.ID]); err != nil {
+		if ok, err := permitted(q.resource, delegated[q.def.ID]); err != nil {
 			return nil, nil, err
 		} else if ok {
 			queues = append(queues, q)
@@ -264,7 +275,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 // mayWriteExchanges reports whether a letter's principal may write all of some exchanges.
 func (b *backend) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
 	for _, name := range names {
-		if name == "" { // the default exchange needs no right, and lends none
+		if name == "" { // the default exchange needs no right, and delegates none
 			continue
 		}
 		ok, err := b.permits(ctx, b.own, env.Principal, mq.ACLWrite, topology.ExchangeTopic(b.cfg.Name, env.VirtualHost, name))

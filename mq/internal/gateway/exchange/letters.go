@@ -12,8 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// buryLocked gives a message up. c is as for acceptLocked, and does not wait for a dead letter.
-func (s *source) buryLocked(it *item, reason string, c *Connection) {
+// deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. c is as for
+// acceptLocked, but does not wait until a dead letter is routed.
+func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
 	if s.q.options().DeadLetterExchange == nil || (s.q.gone && !s.q.b.mu.closed) {
 		s.q.b.br.dropped.Add(1)
 		s.acceptLocked([]*item{it}, c)
@@ -166,7 +167,7 @@ func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 	q.deadLetterLocked(messageOf(def.Name, stored.Headers, stored.Value), reason, from)
 }
 
-// awaitLetters waits until the dead letters that a queue has so far are routed, for which its znode is needed.
+// awaitLetters waits until a queue's existing dead letters are routed. Routing them needs the queue's znode.
 func (b *backend) awaitLetters(ctx context.Context, group string) error {
 	err := awaitInfo(ctx, func() (mq.QueueInfo, error) {
 		infos, err := b.own.kafka.Queues(ctx, group)

@@ -11,14 +11,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// limiter applies x-max-length and x-max-length-bytes to a shared queue. Gateways take turns under a lock, each with
-// the messages that have come meanwhile: two that dropped the same excess would lose confirmed messages.
+// limiter applies x-max-length and x-max-length-bytes to a shared queue, one batch of messages at a time. Gateways take
+// turns under a lock, because two gateways that each dropped the same excess would lose confirmed messages.
 type limiter struct {
 	waiting []put
 	check   bool // messages were requeued
 	running bool
 
-	// These belong to the running goroutine. sizes are those of the bodies of the last records before next.
+	// These fields belong to the running goroutine. sizes has the body sizes of the last records before offset next.
 	sizes []int32
 	next  int64
 }
@@ -43,7 +43,7 @@ func (q *queue) requeuedLocked() {
 	}
 }
 
-// refusedLocked follows the refusal of a message under x-overflow.
+// refusedLocked dead-letters a message that a full queue has refused, if x-overflow asks for that and memory allows.
 func (q *queue) refusedLocked(m *sealed) {
 	if q.options().Overflow != topology.RejectPublishDLX {
 		return
@@ -93,11 +93,13 @@ func (q *queue) limit(batch []put) {
 			err = b.locked(ctx, name, func() error { return q.dropHead(ctx) })
 		}
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if q.gone && !b.mu.closed {
 		err = nil
 	}
+
 	b.warn("cannot apply the limit of a queue", err, "queue", q.def.Name)
 	for i, p := range batch {
 		if i >= len(outcomes) {
@@ -154,7 +156,8 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 	return outcomes, nil
 }
 
-// drains reports whether a consumer may be about to take a message: one here has credit, or another gateway has one.
+// drains reports whether a consumer may be about to take a message: a local consumer has credit, or another gateway has
+// a consumer.
 func (q *queue) drains() bool {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
@@ -191,8 +194,8 @@ func (q *queue) dropHead(ctx context.Context) error {
 	}
 }
 
-// dropExcess gives up messages that were taken from the head, and gives back those that fit after all: until a fetch
-// passes over expired messages, they count as ready.
+// dropExcess drops the messages that were taken from the head, but gives back those that fit after all. The excess can
+// be overestimated, because expired messages count as ready until a fetch skips them.
 func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	n := len(taken)
 	messages, bytes, err := q.behind(ctx, taken[n-1].stored)
@@ -205,14 +208,14 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	defer q.b.mu.Unlock()
 	s := taken[0].s
 	for _, it := range taken[:n] {
-		s.buryLocked(it, topology.MaxLength, nil)
+		s.deadLetterItemLocked(it, topology.MaxLength, nil)
 	}
 	s.giveBackLocked(taken[n:], nil)
 	return err
 }
 
-// behind is measure for the messages that are newer than one from the head. It counts by offsets where it can, so that
-// a consumer who takes one of them meanwhile does not make the head fit, and get it out of order.
+// behind returns the number and the bytes of the messages that are newer than head. It counts by offsets where it can.
+// Otherwise a consumer that takes a newer message meanwhile would make head fit, and then get head out of order.
 func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
 	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	if err != nil || len(ends) > 1 || q.options().Levels() > 1 {
@@ -240,8 +243,8 @@ func (q *queue) excess(ctx context.Context) (n int, _ error) {
 	return n, err
 }
 
-// measure returns the number of ready messages and, if those are limited, their bytes. Brokers do not count bytes, so
-// it takes the ready messages for the last ones in the topic, which they are unless some were requeued.
+// measure returns the number of ready messages and, if the queue has a byte limit, their size. Brokers do not count
+// bytes, so measure assumes that the ready messages are the topic's last records. That holds unless some were requeued.
 func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err error) {
 	l := &q.limiter
 	if messages, err = q.count(ctx, true); err != nil || q.options().BytesMax == topology.None {
@@ -256,17 +259,19 @@ func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err err
 	return messages, bytes, nil
 }
 
-// readSizes makes limiter.sizes those of the topic's last n records.
+// readSizes fills limiter.sizes with the body sizes of the topic's last n records.
 func (q *queue) readSizes(ctx context.Context, n int) error {
 	l, kafka, partition := &q.limiter, q.b.own.kafka, mq.TopicPartition{Topic: q.def.Topic}
 	ends, err := kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	if err != nil {
 		return err
 	}
+
 	end, n := ends[0].Offset, min(n, sizesMax)
 	if fresh := end - l.next; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
 		l.sizes, l.next = nil, max(end-int64(n), 0)
 	}
+
 	if l.next < end {
 		consumer, err := kafka.NewConsumer(mq.ConsumerConfig{
 			Partitions: map[mq.TopicPartition]int64{partition: l.next}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
@@ -307,7 +312,7 @@ func (q *queue) expiredLocked(stored *mq.Message) bool {
 	}
 	if !q.metPlainRecord { // an earlier release may have created the topic, which then has the senders' timestamps
 		q.metPlainRecord = true
-		q.breakLocked()
+		q.markBrokenLocked()
 	}
 	return stored.Age() > max(millis(ttl), transitTime)
 }
@@ -327,19 +332,23 @@ func (q *queue) noteExpiryLocked(ttl time.Duration) {
 	if len(q.expiries) > 0 { // rounding the time itself would put it on the wall clock
 		at = q.expiries[0].Add(at.Sub(q.expiries[0]).Round(expiryStep))
 	}
+
 	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
 	if found || q.gone || i >= expiriesMax {
 		return
 	}
+
 	q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at)
 	if i > 0 {
 		return
 	}
+
 	wait := max(time.Until(at), time.Millisecond)
 	if q.expiry != nil {
 		q.expiry.Reset(wait)
 		return
 	}
+
 	q.expiry = time.AfterFunc(wait, func() {
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()

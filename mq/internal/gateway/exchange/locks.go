@@ -48,8 +48,8 @@ func (b *backend) describeLockLimit(ctx context.Context, group string) (lockLimi
 	return lockLimit{value: cmp.Or(wideValue, narrowValue), isDefault: narrow.Default && wideValue == 0, brokersUpgraded: wide.Name != ""}, err
 }
 
-// checkLocks counts the queue's messages, and raises its limit if that is near. If the limit is reached and cannot be
-// raised, checkLocks reports that, and returns what Get tells a client.
+// checkLocks counts the queue's messages, and raises the lock limit once half of it is used. If the limit is reached
+// and cannot be raised, checkLocks warns the operator and returns the error that Get sends to the client.
 func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, error) {
 	b := q.b
 	info, err := q.info(ctx)

@@ -25,7 +25,7 @@ const (
 const (
 	// SmallBytes is how much of each kind of memory a connection may have even if the budget is exhausted.
 	SmallBytes = 8 << 10
-	// largeBytes is the size from which a message that passes leaves a part of the budget to smaller ones.
+	// largeBytes is the size above which a message in transit must leave a part of the budget to smaller messages.
 	largeBytes = 320 << 10
 )
 
@@ -54,10 +54,10 @@ func (c *Connection) Reached(limit string, value int) {
 // Bytes returns what the holding counts.
 func (h *Holding) Bytes() int { return h.bytes }
 
-// Grant counts something that stays, or returns the budget's error.
+// Grant counts long-lived memory, or returns the budget's error.
 func (h *Holding) Grant(bytes int) error { return h.add(bytes, h.account.Grant) }
 
-// reserve counts something that passes, or returns the budget's error.
+// reserve counts short-lived memory, or returns the budget's error.
 func (h *Holding) reserve(bytes int) error {
 	if h.bytes+bytes > largeBytes {
 		return h.add(bytes, h.account.ReserveLarge)
@@ -104,7 +104,7 @@ func (c *Connection) fullLocked() bool {
 	return c.unackedBytes >= max(fairPart, SmallBytes) && c.account.Tight()
 }
 
-// accountOf returns an account in the share of a user, or in nobody's for the gateway's own login.
+// accountOf returns an account in a user's share. The gateway's own login, whose name is empty, has no share.
 func accountOf(budget *gateway.Budget, user string) *gateway.Account {
 	if user == "" {
 		return budget.CommonAccount()
@@ -162,8 +162,8 @@ func (m *catalogMemory) admit(z topology.Znode) error {
 	return trial.Grant(bytes)
 }
 
-// replace counts an entry in place of another. Either may be nil. What a gateway with a higher limit has admitted
-// counts only up to this one's.
+// replace releases the memory of before, and charges for after. Either may be nil. The charge stops at this gateway's
+// limit, because a gateway with a higher limit may have admitted the znode.
 func (m *catalogMemory) replace(before, after *entry) {
 	if before != nil {
 		user, _ := costOf(before.Znode, 0)

@@ -28,7 +28,7 @@ const (
 
 var errStalled = errors.New("the queue does not respond")
 
-// offerLocked is put for a letter. It does not block, and fails if the queue takes nothing for stallTime.
+// offerLocked queues a letter in the outlet without blocking. The put fails if the queue takes nothing for stallTime.
 func (q *queue) offerLocked(p put) {
 	o := &q.outlet
 	if o.stalled {

@@ -79,8 +79,9 @@ func (b *backend) checkPassword(ctx context.Context, l *logins, who Credentials)
 	return u, err
 }
 
-// mechanismsOf returns those of the enabled mechanisms by which a user may have a password, the likeliest first. With
-// oneSCRAM the cluster keeps none for the user: one in the brokers' configuration fits both kinds of SCRAM, or neither.
+// mechanismsOf returns the enabled mechanisms for which a user may have a password, the likeliest first. oneSCRAM is
+// set if the cluster stores no credentials for the user. One SCRAM attempt is then enough, because a password in the
+// brokers' configuration works with both kinds of SCRAM or with neither.
 func (b *backend) mechanismsOf(ctx context.Context, name string, enabled []string) (mechanisms []string, oneSCRAM bool) {
 	if len(enabled) == 1 || len(name) > amqpfield.ShortMax { // a broker closes the connection for a huge name
 		return enabled, false

@@ -26,7 +26,7 @@ type peers struct {
 	suspects map[string]bool   // those for which suspect runs
 }
 
-// request is what a gateway asks of another, as JSON. One without fields asks it to sync its catalog.
+// request is a message from one gateway to another, as JSON. An empty request asks the receiver to sync its catalog.
 type request struct {
 	// Probe asks whether there is a queue with this id.
 	Probe string `json:"probe,omitempty"`
@@ -93,13 +93,17 @@ func (b *backend) peerChangedLocked(id string, e *entry) {
 	}
 }
 
-// A gateway that does not respond holds up confirms and declarations, and its session may last for long. So another
-// deletes its znode. A gateway without its znode closes its connections, so its exclusive queues need no more messages.
+// An unresponsive gateway holds up confirms and declarations, and its session may last long. So a peer evicts it by
+// deleting its znode. An evicted gateway closes its connections, so its exclusive queues need no more messages.
+//  1. The peer writes the suspect's znode, which makes the version odd.
+//  2. A live suspect writes the znode again, which makes the version even.
+//  3. The peer deletes the znode if the version stays odd for suspectTime, or if the suspect is silent on a working
+//     relay for silenceMax.
 
 const (
 	// suspectTime is how long a gateway has to make the version of its znode even again, after another has made it odd.
 	suspectTime = 2500 * time.Millisecond
-	// silenceMax is how long a gateway that does so may stay silent, while the relay works for the other.
+	// silenceMax is how long a suspect that still writes its znode may stay silent on a working relay.
 	silenceMax = 8 * time.Second
 )
 
@@ -145,7 +149,7 @@ func (b *backend) evict(id string) bool {
 	connected, asked, relayed := client.WhileConnected(), time.Now(), time.Now()
 	for {
 		e := b.entry(topology.GatewaysDir, id)
-		// What this gateway cannot reach, the other may be unable to reach as well.
+		// While this gateway cannot reach ZooKeeper, the suspect may be unable to as well. So the wait starts again.
 		if connected.Err() != nil {
 			connected, asked = client.WhileConnected(), time.Now()
 		}
@@ -168,7 +172,8 @@ func (b *backend) evict(id string) bool {
 	}
 }
 
-// joinRelay opens the relay at the start, if there are other gateways. One that cannot must not become known to them.
+// joinRelay opens the relay at the start, if there are other gateways. A gateway that cannot open the relay must not
+// register, because the others could not reach it.
 func (b *backend) joinRelay(ctx context.Context) error {
 	if n, err := b.znodes.Count(ctx, topology.GatewaysDir); n == 0 || err != nil {
 		return err
@@ -209,10 +214,12 @@ func (b *backend) subscribe() error {
 	if err != nil {
 		return err
 	}
+
 	relay, err := b.own.kafka.OpenRelay(ctx, topic)
 	if err != nil {
 		return err
 	}
+
 	_, err = relay.Subscribe(ctx, mq.SubscriptionConfig{Filter: mq.Filter{Subjects: []string{b.id}}, OnError: func(err error) {
 		if !errors.Is(err, mq.ErrMessagesLost) { // the senders repeat those
 			b.cancel(err)
@@ -230,6 +237,7 @@ func (b *backend) serve(ctx context.Context, m *mq.Message) error {
 	if err := json.Unmarshal(m.Value, &req); err != nil {
 		return err
 	}
+
 	resp := &response{}
 	switch {
 	case req.Probe != "":
@@ -260,17 +268,20 @@ func (b *backend) receivePart(req *request) *response {
 		b.peers.inboxes[req.From] = in
 	}
 	b.mu.Unlock()
+
 	if in == nil || req.Batch < in.batch {
 		return nil
 	} else if req.Batch > in.batch {
 		*in = inbox{batch: req.Batch}
 	}
+
 	if in.response != nil {
 		return in.response
 	}
 	if req.Offset == len(in.data) {
 		in.data = append(in.data, req.Part...)
 	}
+
 	if !req.Last {
 		return &response{}
 	}
@@ -278,6 +289,7 @@ func (b *backend) receivePart(req *request) *response {
 	if json.Unmarshal(in.data, &copies) != nil {
 		return nil
 	}
+
 	in.data, in.response = nil, &response{Refusals: make([]string, len(copies))}
 	for i, f := range copies {
 		m := seal(messageOf("", f.Headers, f.Body))
@@ -325,7 +337,7 @@ func (b *backend) call(ctx context.Context, id string, req *request) (resp respo
 	return resp, errPeerGone
 }
 
-// announce returns when no gateway routes without the changes that were made before the call.
+// announce returns when every gateway's routing includes the changes that were made before the call.
 func (b *backend) announce(ctx context.Context) error {
 	waiting, cancel := context.WithTimeout(ctx, lease)
 	defer cancel()
@@ -385,10 +397,12 @@ func (b *backend) forward(id string, l *link) bool {
 		p := l.puts[len(copies)]
 		copies, size = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body}), size+p.size
 	}
+
 	if l.running = len(copies) > 0; !l.running {
 		l.queues, l.puts = nil, nil
 	}
 	b.mu.Unlock()
+
 	if len(copies) == 0 {
 		return false
 	}
@@ -403,6 +417,7 @@ func (b *backend) forward(id string, l *link) bool {
 		req.Last = rest.Len() == 0
 		resp, err = b.call(ctx, id, req)
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i, p := range l.puts[:len(copies)] {

@@ -38,7 +38,7 @@ func (b *backend) protectTopics() error {
 	}
 	if err != nil || private.HasAuthorizer() {
 		for _, topic := range []string{b.lettersTopic(), b.delayedTopic()} {
-			b.warn("cannot discard the records from before its first start", b.discardPlanted(topic), "topic", topic)
+			b.warn("cannot discard the records from before its first start", b.discardForeignRecords(topic), "topic", topic)
 		}
 	}
 	b.wg.Go(func() {
@@ -49,9 +49,9 @@ func (b *backend) protectTopics() error {
 	return nil
 }
 
-// discardPlanted empties a private topic if no queue has ever been declared. Its records are then those of a client
-// that has created the topic before the first gateway could close it.
-func (b *backend) discardPlanted(topic string) error {
+// discardForeignRecords empties a private topic if no queue has ever been declared. Any records then come from a client
+// that created the topic before the first gateway could close it.
+func (b *backend) discardForeignRecords(topic string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	if used, err := b.wasUsed(ctx); used || err != nil {

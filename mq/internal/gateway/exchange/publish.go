@@ -12,6 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A publication may go to several queues, which store their copies independently and at different speeds.
+//
+// Invariant: a channel confirms publications in order, and only after every copy has an outcome.
+//  1. prepare validates the message, and route finds and authorizes its destinations.
+//  2. send waits for flow control, and appends the publication to Channel.pending.
+//  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway.
+//  4. confirmLocked confirms the finished publications at the head of Channel.pending.
+
 var (
 	// errOverflow is a queue's refusal under x-overflow.
 	errOverflow = errors.New("the queue has reached its limit of length")
@@ -22,11 +30,11 @@ var (
 	errDeleted = errors.New("the queue was deleted as empty")
 )
 
-// transitTime is the least time to live in a queue with consumers, which may take that long to get a message that no
-// other is ahead of.
+// transitTime is the least time to live in a queue with consumers. Even the first message in the queue may need that
+// long to reach a consumer.
 const transitTime = 200 * time.Millisecond
 
-// sealed is a message with what its queues need of it.
+// sealed is a message with its record headers, size and expiration, which are computed once for all its queues.
 type sealed struct {
 	*Message
 	headers    []mq.Header
@@ -61,27 +69,31 @@ type publication struct {
 	err    error
 }
 
-// target is a queue of a publication. lent says that the publisher may not write it, so the gateway does, with a right
-// that a binding lends.
+// target is a queue that gets a publication. delegated is set if the publisher may not write the queue. The gateway
+// then writes the message, with the right that the binding's creator has delegated.
 type target struct {
-	q    *queue
-	lent bool
+	q         *queue
+	delegated bool
 }
 
-// Publish routes a message, which it keeps. It waits only while too much is under way, or the user is over a quota.
+// Publish routes a message, and takes ownership of it. It blocks only while too many publications are in flight, or
+// while the user is over a quota.
 func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) error {
 	c := ch.c
 	if err := ch.prepare(m); err != nil {
 		return err
 	}
+
 	p, err := c.route(ctx, m)
 	if err != nil {
 		return c.reply(err)
 	}
+
 	p.mandatory = mandatory
 	if !ch.transactional {
 		return c.reply(ch.send(ctx, p))
 	}
+
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	size := p.size + 16*(len(p.targets)+len(p.delaying))
@@ -110,10 +122,12 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	if m.bcc, err = copyKeys(p.Headers, "BCC"); err != nil {
 		return err
 	}
+
 	m.setHeaders(p.Headers.Without("BCC"))
 	if p.ReplyTo != replyTo {
 		return nil
 	}
+
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	if ch.replies == nil {
@@ -123,7 +137,7 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	return nil
 }
 
-// route makes a publication of a client's message. It routes again without the hops that it finds closed to the user.
+// route finds the destinations of a client's message. If the user may not take some hops, it routes again without them.
 func (c *Connection) route(ctx context.Context, m *Message) (*publication, error) {
 	if err := c.b.fresh(ctx); err != nil {
 		return nil, err
@@ -131,7 +145,8 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 	if err := c.needExchange(ctx, mq.ACLWrite, m.Exchange); err != nil {
 		return nil, err
 	}
-	for w := (way{c: c, m: m}); ; {
+
+	for w := (hopAuthorizer{c: c, m: m}); ; {
 		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, w.openLocked)
 		if x == nil {
 			return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
@@ -147,8 +162,8 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 	}
 }
 
-// route returns the exchange with a name, which may be nil, and where a message gets from there: to queues, and to
-// exchanges that delay it. It calls open under the mutex.
+// route returns the named exchange, or nil, and the queues and delaying exchanges that a message reaches from there. It
+// calls open under the mutex.
 func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue, delaying []*topology.Exchange) {
 	keys := append(m.visibleKeys(), m.bcc...)
 	b.mu.Lock()
@@ -156,12 +171,14 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]; x == nil {
 		return nil, nil, nil
 	}
+
 	defs, delaying := b.mu.table.Route(x, keys, m.Properties.Headers, open)
 	for _, def := range defs {
 		if q := b.mu.queues[def.ID]; q != nil {
 			targets = append(targets, q)
 		}
 	}
+
 	for _, key := range keys {
 		q := b.replyQueue(vhost, key)
 		if q != nil && q.def.Gateway == b.id {
@@ -181,7 +198,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	var debt time.Duration
 	err := c.await(ctx, func() bool {
 		debt = time.Until(c.user.producedUntil)
-		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.lent}] > 0 }) {
+		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.delegated}] > 0 }) {
 			return false // the user's right has changed, and two producers keep no order
 		}
 		withinLimits := c.pending < pendingMax && c.pendingBytes < pendingBytesMax
@@ -194,6 +211,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		c.account.Release(p.size)
 		return err
 	}
+
 	done := func(err error) {
 		p.left--
 		if err != nil {
@@ -201,11 +219,13 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		}
 		ch.confirmLocked()
 	}
+
 	b.mu.Lock()
 	if ch.confirms {
 		ch.published++
 		p.number = ch.published
 	}
+
 	p.left, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
 	c.pending, c.pendingBytes = c.pending+1, c.pendingBytes+p.size
 	if len(targets)+len(p.delaying) == 0 {
@@ -214,21 +234,24 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 			ch.h.Return(p.Message)
 		}
 	}
+
 	for _, t := range targets {
 		ch.copies[t]++
-		if t.q.exclusive() || (t.lent && c.user != b.own) {
+		if t.q.exclusive() || (t.delegated && c.user != b.own) {
 			b.chargeProducedLocked(c.user, p.size-p.overhead())
 		}
 	}
 	done(nil)
 	b.mu.Unlock()
+
 	for _, t := range targets {
 		writer := c.user
-		if t.lent {
+		if t.delegated {
 			writer = b.own
 		}
 		t.q.put(ctx, put{writer, p.sealed, done})
 	}
+
 	for _, x := range p.delaying {
 		b.delay(ctx, x, c.principal, p.Message, done)
 	}
@@ -260,14 +283,17 @@ func (ch *Channel) confirmLocked() {
 			}
 		}
 		ch.tx.failed = ch.tx.failed || p.err != nil
+
+		unexpected := p.err != nil && !declined && !errors.Is(p.err, errMemory)
+		nextSucceeded := len(ch.pending) > 0 && ch.pending[0].left == 0 && ch.pending[0].err == nil
 		switch {
 		case ch.closed:
 		case p.err != nil && AsError(p.err).Code == AccessRefused:
 			ch.failLocked(p.err)
-		case p.number == 0 && p.err != nil && !declined && !errors.Is(p.err, errMemory):
+		case p.number == 0 && unexpected:
 			ch.failLocked(p.err) // there is no other way to tell the client
 		case p.number == 0 || ch.failed:
-		case len(ch.pending) > 0 && ch.pending[0].left == 0 && ch.pending[0].err == nil && p.err == nil:
+		case nextSucceeded && p.err == nil:
 			run++
 		default:
 			ch.h.Confirm(p.number, run > 0, p.err == nil)
@@ -327,7 +353,7 @@ func (q *queue) reportLocked(done func(error), err error) {
 	}
 }
 
-// reportWithheldLocked follows a change of closing or gone.
+// reportWithheldLocked tries again to report the withheld outcomes. It is called after q.closing or q.gone has changed.
 func (q *queue) reportWithheldLocked() {
 	withheld := q.withheld
 	q.withheld = nil
@@ -342,21 +368,25 @@ func (q *queue) keepLocked(m *sealed) error {
 	if s == nil {
 		return nil
 	}
+
 	s.expireLocked()
 	if o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body))) &&
 		(len(s.ready) > 0 || !s.wantedLocked()) {
 		q.refusedLocked(m)
 		return errOverflow
 	}
+
 	passes := len(s.ready) == 0 && s.wantedLocked()
 	if q.owner.holdLocked(m.size, passes) != nil {
 		return errMemory
 	}
+
 	s.received++
 	it := &item{Message: m.Message, s: s, size: m.size, priority: o.Priority(m.Properties.Priority), number: s.received}
 	if ttl := m.ttlIn(q); ttl != topology.None {
 		it.expires = time.Now().Add(millis(ttl))
 	}
+
 	if passes { // even if its time to live is 0
 		s.nextLocked().deliverLocked(it)
 		return nil
@@ -373,6 +403,7 @@ func (q *queue) store(ctx context.Context, p put) {
 	if r.Value == nil {
 		r.Value = []byte{}
 	}
+
 	ttl := p.ttlIn(q)
 	if ttl != topology.None {
 		if q.consumers() > 0 {
@@ -380,6 +411,7 @@ func (q *queue) store(ctx context.Context, p put) {
 		}
 		r.Headers = withTTL(r.Headers, max(ttl, 1))
 	}
+
 	done := func(_ *mq.Record, err error) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -387,7 +419,7 @@ func (q *queue) store(ctx context.Context, p put) {
 			err = nil
 		}
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
-			q.breakLocked()
+			q.markBrokenLocked()
 		} else if err == nil && ttl != topology.None {
 			q.noteExpiryLocked(millis(ttl))
 		}
@@ -396,6 +428,7 @@ func (q *queue) store(ctx context.Context, p put) {
 		}
 		p.done(err)
 	}
+
 	if err := p.user.producer.Send(ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
 		done(r, errOversized)
 	} else if err != nil {

@@ -16,8 +16,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// queue is what a gateway has of a queue. The messages of a shared one are in its topics, and those of an exclusive
-// one in the only source that it has, in its owner's gateway.
+// A shared queue consists of a znode, topics and a share group, which cannot be created or deleted atomically. So the
+// znode records a state, from which any gateway's sweeper can finish the work.
+//
+// Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
+//  1. Creating: createShared has written the znode, and provision creates the topics and the group.
+//  2. Ready: clients use the queue.
+//  3. Deleting: retire removes the bindings, and destroy deletes the topics, the group and the znode.
+//  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
+
+// queue is a gateway's state for one queue. A shared queue keeps its messages in topics. An exclusive queue keeps them
+// in a single source, in the memory of its owner's gateway.
 type queue struct {
 	b *backend
 	// def is the queue as the gateway first saw it, so its State, Consumed and Closing mean nothing.
@@ -32,7 +41,7 @@ type queue struct {
 	// closing follows the znode until the queue is gone. withheld has the outcomes that wait: see reportLocked.
 	closing  bool
 	withheld []func(error)
-	// counted is what Get has left, as of countedAt. It is 0 or less if that is unknown.
+	// counted caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is unknown.
 	counted   int
 	countedAt time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
@@ -155,7 +164,8 @@ func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
 	return err
 }
 
-// count returns the number of ready messages. With exact it waits for those that this gateway's receivers give back.
+// count returns the number of ready messages. With exact, it first waits until this gateway's receivers have given back
+// their surplus messages.
 func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	b := q.b
 	b.mu.Lock()
@@ -169,6 +179,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		return len(s.ready), nil
 	}
 	b.mu.Unlock()
+
 	for {
 		info, err := q.info(ctx)
 		b.mu.Lock()
@@ -209,7 +220,7 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 		return info, err
 	}
 	b.mu.Lock()
-	q.breakLocked()
+	q.markBrokenLocked()
 	b.mu.Unlock()
 	err = with(b.own, q.config(), func(stored *mq.Queue) (err error) {
 		info, err = stored.Info(ctx)
@@ -218,10 +229,10 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 	return info, err
 }
 
-// slowCount is a little less than a count waits for a broker that does not respond. It asks all of them.
+// slowCount is a little less than the time that a count waits for an unresponsive broker. A count asks every broker.
 const slowCount = 400 * time.Millisecond
 
-// noteSlowCount makes Get do without counts, until one in the background is fast again.
+// noteSlowCount makes Get stop counting messages, until a count in the background is fast again.
 func (b *backend) noteSlowCount(group string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -247,7 +258,8 @@ func (b *backend) countsSlowly() bool {
 	return b.mu.countsSlowly
 }
 
-// A run of gets counts a long queue only once in a while, unless this gateway changes it otherwise.
+// Get reuses a count of at least longQueue messages for countLasts, unless this gateway changes the queue in another
+// way.
 const longQueue, countLasts = 100, 100 * time.Millisecond
 
 // left returns the number of ready messages after Get has taken one.
@@ -273,8 +285,8 @@ func (q *queue) left(ctx context.Context, taken *item) (n int, err error) {
 	return n, err
 }
 
-// estimate asks only the queue's leaders, for the records behind a message and on the lower levels. Some of those may
-// not be ready.
+// estimate approximates the number of ready messages, and asks only the queue's leaders. It counts the records after
+// taken and the records of lower priority levels, although some may not be ready.
 func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 	for level := range q.options().Levels() {
 		kafka, topic := q.b.own.kafka, topology.LevelTopic(q.def.Topic, level)
@@ -294,14 +306,14 @@ func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 	return n, nil
 }
 
-// breakLocked has the sweeper provision a shared queue again.
-func (q *queue) breakLocked() { q.broken, q.b.mu.watched[q.znode()] = true, struct{}{} }
+// markBrokenLocked marks a shared queue as broken, so that the sweeper provisions it again.
+func (q *queue) markBrokenLocked() { q.broken, q.b.mu.watched[q.znode()] = true, struct{}{} }
 
 // deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
 const deleteFinished = "queue.delete.finished"
 
-// checkTopic follows a topic's first record. If somebody has deleted the topic, a receiver may have created it again
-// with the brokers' retention.
+// checkTopic checks a topic's settings after a record was written at offset 0. If the topic was deleted, a receiver may
+// have created it again with the brokers' default retention.
 func (q *queue) checkTopic(topic string) {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
@@ -309,7 +321,7 @@ func (q *queue) checkTopic(topic string) {
 	if on, err := b.settingIsOn(ctx, topic, deleteFinished); !on && err == nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		q.breakLocked()
+		q.markBrokenLocked()
 	}
 }
 
@@ -384,6 +396,7 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	if err == nil {
 		err = b.sync(ctx)
 	}
+
 	if e := b.entry(topology.QueuesDir, q.znode()); err == nil && e != nil && e.Queue != nil && e.Queue.State == topology.Deleted {
 		err = b.setState(def, topology.Creating)
 	} else if err == nil {
@@ -392,7 +405,8 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	if err == nil {
 		err = b.sync(ctx)
 	}
-	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || e == nil || e.Queue == nil || e.Queue.ID != def.ID {
+
+	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
 		return err // an exclusive queue has come first
 	}
 	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
@@ -407,8 +421,9 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	return errors.Join(err, b.setState(def, topology.Deleting), b.destroy(ctx, &def))
 }
 
-// adopts reports whether a topic of a new queue exists already. It will lose what is acknowledged, and end with the
-// queue, so the user must have the rights for that. The others are checked here because a sweeper may create them.
+// adopts reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged records and be
+// deleted with the queue, so the user needs the rights to read and delete it. The right to create each topic is checked
+// here too, because a sweeper may finish the creation with the gateway's login.
 func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
 	for level := range q.options().Levels() {
 		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
@@ -448,8 +463,8 @@ func (b *backend) retireEmpty(ctx context.Context, q *queue, def topology.Queue)
 
 func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
 
-// retire deletes a queue. The caller holds the lock of a shared one's znode. What the brokers cannot do now is left to
-// a sweeper.
+// retire deletes a queue. For a shared queue the caller holds the znode's lock. If the brokers cannot delete the topics
+// now, a sweeper deletes them later.
 func (b *backend) retire(ctx context.Context, q *queue) error {
 	var err error
 	if q.exclusive() {
@@ -485,7 +500,7 @@ func (b *backend) removeExclusive(q *queue) error {
 			if err := b.sync(b.ctx); err != nil {
 				return err
 			}
-			if e := b.entry(topology.QueuesDir, q.znode()); e == nil || e.Queue == nil || e.Queue.ID != q.def.ID {
+			if e := b.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
 				return nil
 			}
 		}
@@ -518,6 +533,7 @@ func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
 			}
 		}
 	}
+
 	err := with(b.own, cfg, func(stored *mq.Queue) error {
 		for began, attempts := time.Now(), 1; ; attempts++ {
 			_, err := stored.Delete(ctx)

@@ -33,14 +33,13 @@ func (b *backend) gatewayRuns(ctx context.Context, session int64) bool {
 
 // reclaimQueue deletes another connection's exclusive queue if its gateway is dead. Otherwise it returns the refusal.
 func (b *backend) reclaimQueue(ctx context.Context, q *queue) error {
-	isQueue := func(e *entry) bool { return e != nil && e.Queue != nil && e.Queue.ID == q.def.ID }
-	if e := b.entry(topology.QueuesDir, q.znode()); isQueue(e) && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
+	if e := b.entry(topology.QueuesDir, q.znode()); e.isQueue(q.def.ID) && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
 		return lockedByOwner(q)
 	}
 
 	return gateway.Again(ctx, func() error {
 		return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
-			if !isQueue(e) {
+			if !e.isQueue(q.def.ID) {
 				return nil
 			}
 			// If the session expires right now, a new queue may take the name. The owner's znode is then gone too.

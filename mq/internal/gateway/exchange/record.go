@@ -69,16 +69,19 @@ func (m *Message) recordHeaders() []mq.Header {
 			add(e.Name, text)
 		}
 	}
+
 	for _, p := range textProperties(&m.Properties) {
 		if *p.value != "" {
 			add(p.header, *p.value)
 		}
 	}
+
 	add(headerExchange, m.Exchange)
 	add(headerRoutingKey, m.RoutingKey)
 	for _, key := range m.bcc {
 		add(headerBCC, key)
 	}
+
 	if m.dead {
 		add(headerDead, "true")
 	}
@@ -144,6 +147,7 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 			}
 		}
 	}
+
 	if decoded {
 		return m
 	}

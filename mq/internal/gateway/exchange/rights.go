@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// rightsKey has who has asked, so that a login whose password is gone cannot live on what a later one has learned.
+// rightsKey identifies cached rights. It includes the login that asked, so that a login whose password was withdrawn
+// cannot use the results of a later login.
 type rightsKey struct {
 	asker            userKey
 	principal, topic string
@@ -34,7 +35,7 @@ func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.
 	return b.decide(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
 }
 
-// decide is permits for any key. With refusalLasts it trusts a refusal for as long as a permission.
+// decide is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
 func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
 	b.mu.Lock()
 	known, found := b.mu.rights[key]
@@ -47,12 +48,14 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 			return permitted, nil
 		}
 	}
+
 	principal, ask := key.principal, u.kafka.AuthorizedOperations
 	if key.group {
 		ask = b.groupOperations
 	} else if u != b.own {
 		principal = ""
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	allowed, err := ask(ctx, principal, key.topic)
@@ -61,6 +64,7 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 	} else if err != nil {
 		return false, err
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.mu.rights) >= rightsMax {
@@ -70,7 +74,8 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 	return slices.Contains(allowed, op), nil
 }
 
-// forgetLocked drops the rights that are too old to bridge an outage, and the usage of users who have left and paid.
+// forgetLocked drops the cached rights that are older than outageMax, and the quota usage of the users who have
+// disconnected and whose quota has recovered.
 func (b *backend) forgetLocked() {
 	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
 	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
@@ -95,7 +100,7 @@ func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, t
 		access, describe(kind, name, c.info.VirtualHost), c.info.User, op, topic)
 }
 
-// needExchange is need for an exchange. The default exchange needs no right: that to the queue decides.
+// needExchange calls need for an exchange. The default exchange needs no right, because the right to the queue decides.
 func (c *Connection) needExchange(ctx context.Context, op mq.ACLOperation, name string) error {
 	if name == "" {
 		return nil
@@ -112,15 +117,16 @@ func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue
 	return c.need(ctx, op, "queue", q.def.Name, q.resource)
 }
 
-// borrowsLogin reports whether the brokers see the gateway's login in place of the connection's principal.
-func (c *Connection) borrowsLogin() bool { return c.user == c.b.own && c.principal != "" }
+// usesGatewayLogin reports whether the brokers see the gateway's login in place of the connection's principal.
+func (c *Connection) usesGatewayLogin() bool { return c.user == c.b.own && c.principal != "" }
 
 // groupNeeds is what a receiver needs on its share group.
 var groupNeeds = []mq.ACLOperation{mq.ACLRead, mq.ACLDescribeConfigs}
 
-// needToTake checks all that taking messages from a queue needs, as far as the brokers do not.
+// needToTake checks the right to read a queue. If the connection uses the gateway's login, needToTake also checks the
+// priority topics and the share group, because the brokers do not see the user.
 func (c *Connection) needToTake(ctx context.Context, q *queue) error {
-	if err := c.needQueue(ctx, mq.ACLRead, q); err != nil || q.exclusive() || !c.borrowsLogin() {
+	if err := c.needQueue(ctx, mq.ACLRead, q); err != nil || q.exclusive() || !c.usesGatewayLogin() {
 		return err
 	}
 	for level := 1; level < q.options().Levels(); level++ {
@@ -138,18 +144,20 @@ func (c *Connection) needToTake(ctx context.Context, q *queue) error {
 	return nil
 }
 
-// groupOperations returns which of groupNeeds a principal may do to the share group of a topic's name. Brokers tell
-// another principal's rights only for topics, so it goes by the ACLs. It does not know which host the brokers see: an
-// ACL for one host can only deny.
+// groupOperations returns the operations in groupNeeds that a principal may perform on a share group. Brokers report
+// another principal's rights only for topics, so the gateway evaluates the ACLs itself. The gateway does not know which
+// host the brokers see, so an ACL for one host can only deny.
 func (b *backend) groupOperations(ctx context.Context, principal, name string) (allowed []mq.ACLOperation, _ error) {
 	acls, err := b.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: name, Pattern: mq.ACLMatch})
 	if err != nil {
 		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled)
 	}
+
 	onTopic, err := b.own.kafka.AuthorizedOperations(ctx, principal, name)
 	if err != nil {
 		return nil, err
 	}
+
 	exists := func(resource mq.ACLResource) bool {
 		return slices.ContainsFunc(acls, func(a mq.ACL) bool { return a.Resource == resource })
 	}
@@ -157,11 +165,16 @@ func (b *backend) groupOperations(ctx context.Context, principal, name string) (
 		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
 			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
 			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
-			return a.Resource == resource && a.Permission == permission && (a.Principal == principal || a.Principal == "User:*") &&
-				(a.Operation == op || a.Operation == mq.ACLAll || implied) && (a.Host == "*" || !grants)
+			matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
+			matchesOperation := a.Operation == op || a.Operation == mq.ACLAll || implied
+			matchesHost := a.Host == "*" || !grants
+			matches := matchesPrincipal && matchesOperation && matchesHost
+			return a.Resource == resource && a.Permission == permission && matches
 		})
 	}
-	// Who may read the topic although no ACL says so is a super user, or the brokers open whatever has no ACLs.
+
+	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
+	// brokers allow access to resources without ACLs.
 	needsNone := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
 	for _, op := range groupNeeds {
 		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNone || says(mq.ACLGroup, mq.ACLAllow, op)) {
@@ -171,8 +184,8 @@ func (b *backend) groupOperations(ctx context.Context, principal, name string) (
 	return allowed, nil
 }
 
-// recheckLocked follows a delivery for which no broker has checked the user's rights. Once in a checkPeriod it asks
-// whether the user may still read the queue, and otherwise fails the channel.
+// recheckLocked is called after a delivery for which no broker has checked the user's rights. Once in a checkPeriod it
+// asks whether the user may still read the queue, and fails the channel if not.
 func (k *consumer) recheckLocked() {
 	c, b := k.ch.c, k.q.b
 	if c.principal == "" || time.Since(k.checked) < checkPeriod {
@@ -188,25 +201,28 @@ func (k *consumer) recheckLocked() {
 	})
 }
 
-// way checks the hops of a client's message. A publisher who may not write a hop's destination borrows the right that
-// its maker had then, and is refused if it is that maker. A hop that nobody has made is closed to such a publisher.
-type way struct {
+// hopAuthorizer authorizes the hops of a client's message. If the publisher may not write a hop's destination, there
+// are three cases:
+//  1. Another user has created the hop. The message passes, with the right that the creator had at that time.
+//  2. The publisher has created the hop. The message is refused.
+//  3. No user has created the hop. Routing skips the hop.
+type hopAuthorizer struct {
 	c         *Connection
 	m         *Message
 	unchecked []claim
 	closed    map[claim]bool
-	lent      map[string]bool // the topics that the publisher may not write
+	delegated map[string]bool // the topics that the publisher may not write
 }
 
 // claim is a hop, with the topic by which ACLs name its destination.
 type claim struct {
 	topic, principal string
-	lent             bool
+	delegated        bool
 }
 
-// openLocked takes a hop for open until check has found it closed.
-func (w *way) openLocked(h topology.Hop) bool {
-	b, k := w.c.b, claim{principal: h.Principal, lent: h.Lent}
+// openLocked reports whether routing may take a hop. A hop counts as open until check has found it closed.
+func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
+	b, k := w.c.b, claim{principal: h.Principal, delegated: h.Delegated}
 	switch {
 	case w.m.Exchange == "" || (h.Exchange != nil && h.Exchange.Name == ""):
 		return true // the right to the queue decides
@@ -224,23 +240,23 @@ func (w *way) openLocked(h topology.Hop) bool {
 }
 
 // check reports whether all hops that were taken since its last call are open.
-func (w *way) check(ctx context.Context) (open bool, _ error) {
+func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 	c, b, closed := w.c, w.c.b, len(w.closed)
 	for _, k := range w.unchecked {
 		ok, err := b.decide(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
 		if err != nil {
 			return false, err
-		} else if !ok && w.lent == nil {
-			w.lent, w.closed = map[string]bool{}, map[claim]bool{}
+		} else if !ok && w.delegated == nil {
+			w.delegated, w.closed = map[string]bool{}, map[claim]bool{}
 		}
 		switch {
 		case ok:
-		case !k.lent:
+		case !k.delegated:
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
 				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal)
 		case k.principal != c.principal:
-			w.lent[k.topic] = true
+			w.delegated[k.topic] = true
 		default:
 			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {
 				return false, err
@@ -251,13 +267,13 @@ func (w *way) check(ctx context.Context) (open bool, _ error) {
 	return len(w.closed) == closed, nil
 }
 
-// targets says who writes each of the message's queues. It refuses a message that names a queue, which its user may not
-// write.
-func (w *way) targets(ctx context.Context, queues []*queue) ([]target, error) {
+// targets decides whether the user or the gateway writes to each queue. It refuses a message to the default exchange if
+// the user may not write the queue.
+func (w *hopAuthorizer) targets(ctx context.Context, queues []*queue) ([]target, error) {
 	targets := make([]target, len(queues))
 	for i, q := range queues {
 		topic := q.resourceFor(w.m)
-		targets[i] = (target{q, w.lent[topic]})
+		targets[i] = (target{q, w.delegated[topic]})
 		if w.m.Exchange == "" {
 			if err := w.c.need(ctx, mq.ACLWrite, "queue", q.def.Name, topic); err != nil {
 				return nil, err

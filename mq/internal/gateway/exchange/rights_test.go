@@ -120,7 +120,7 @@ func TestBindingLendsTheRightToWrite(t *testing.T) {
 		require.Equal(s, []string{"a", "b"}, root.drain("secret"))
 		require.Equal(s, []string{"a", "b"}, root.drain(private))
 
-		// Nothing is lent by the default exchange, and nobody borrows a lost right from their own binding.
+		// Nothing is delegated by the default exchange, and nobody borrows a lost right from their own binding.
 		ann.exchange("ann.default", "direct", "alternate-exchange", "")
 		ann.exchange("ann.alternate", "direct", "alternate-exchange", "ann.x")
 		ann.exchange("ann.bound", "fanout")
@@ -306,8 +306,8 @@ func withPasswordsOnOneBroker(t *testing.T, fn func(s *stage)) {
 	}}, fn)
 }
 
-// tryGuest logs in with a password that no broker knows.
-func (g *gateway) tryGuest() error {
+// tryUnknownUser logs in with a password that no broker knows.
+func (g *gateway) tryUnknownUser() error {
 	ctx, cancel := context.WithTimeout(g.s.ctx, time.Second)
 	defer cancel()
 	_, err := g.Login(ctx, exchange.Credentials{User: "guest", Password: "guest"})
@@ -318,7 +318,7 @@ func TestMissingBrokerWithPasswordsLetsNobodyIn(t *testing.T) {
 	withPasswordsOnOneBroker(t, func(s *stage) {
 		s.cluster.Network.Isolate("gw-1", "mq-2")
 		g := s.start()
-		require.Error(s, g.tryGuest())
+		require.Error(s, g.tryUnknownUser())
 		s.eventually("the gateway says why", func() bool { return strings.Contains(fmt.Sprint(g.Health()), "broker 2") })
 		s.cluster.Heal()
 		g.connectAs("ann", "/")
@@ -327,10 +327,10 @@ func TestMissingBrokerWithPasswordsLetsNobodyIn(t *testing.T) {
 		s.cluster.Stop(2)
 		s.pass(time.Second)
 		g = s.start()
-		s.refused(exchange.ConnectionForced, "/amqp/passwords/2", g.tryGuest())
+		s.refused(exchange.ConnectionForced, "/amqp/passwords/2", g.tryUnknownUser())
 		s.cluster.Restart(2)
 		g.connectAs("ann", "/")
-		s.refused(exchange.AccessRefused, "Login was refused", g.tryGuest())
+		s.refused(exchange.AccessRefused, "Login was refused", g.tryUnknownUser())
 	})
 }
 
@@ -343,7 +343,7 @@ func TestFirstPasswordsEndTheConnectionsWithout(t *testing.T) {
 		s.cluster.Restart(2)
 		s.eventually("the connection ends", func() bool { return guest.conn.Context().Err() != nil })
 		s.eventually("the gateway serves again", func() bool { return g.Health() == nil })
-		s.refused(exchange.AccessRefused, "Login was refused", g.tryGuest())
+		s.refused(exchange.AccessRefused, "Login was refused", g.tryUnknownUser())
 	})
 }
 

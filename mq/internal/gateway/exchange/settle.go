@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// The following methods settle items of the source. c, unless it is nil, can wait until the brokers have saved that.
+// The following methods settle items of the source. If c is not nil, c.settling counts the verdict until the brokers
+// have saved it.
 
 // acceptLocked finishes messages.
 func (s *source) acceptLocked(all []*item, c *Connection) {
@@ -31,7 +32,7 @@ func (s *source) requeueLocked(all []*item, c *Connection) {
 	all = slices.DeleteFunc(all, func(it *item) bool {
 		over := limit != topology.None && int64(it.deliveries) > limit
 		if over {
-			s.buryLocked(it, topology.DeliveryLimit, c)
+			s.deadLetterItemLocked(it, topology.DeliveryLimit, c)
 		}
 		return over
 	})
@@ -53,7 +54,7 @@ func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
 	s.dispatchLocked()
 }
 
-// cancelled makes Settle send its verdict and return.
+// cancelled is a context that has ended. With it, Settle sends its verdict and does not wait for the response.
 var cancelled = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -85,7 +86,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 	}
 }
 
-// settle sends the verdicts that have gathered, and waits until they are saved, for as long as there are any.
+// settle sends the queued verdicts in batches, and waits until each batch is saved. It returns when none are left.
 func (s *source) settle() {
 	b := s.q.b
 	for {
@@ -116,7 +117,8 @@ func (s *source) settle() {
 	}
 }
 
-// sendVerdicts waits within ctx for the last verdict on each partition, since those on one are saved in order.
+// sendVerdicts sends a batch of verdicts. A partition saves verdicts in order, so sendVerdicts waits, within ctx, only
+// for the last verdict of each partition.
 func sendVerdicts(ctx context.Context, batch []settlement) {
 	var last []settlement
 	for _, v := range batch {

@@ -23,7 +23,7 @@ type item struct {
 	// priority and number give the item its place among the ready ones.
 	priority int
 	number   int64
-	// deliveries counts those that were made, without one that is about to be.
+	// deliveries counts the earlier deliveries of the message.
 	deliveries int
 	expires    time.Time // zero: never
 }
@@ -53,9 +53,9 @@ func (h *items) Pop() any {
 	return it
 }
 
-// source deals messages out to consumers. That of an exclusive queue has all its messages. A shared queue has a source
-// for each user who consumes it in this gateway, and one for each who polls it. Such a source has a receiver, which it
-// grants as many messages as its consumers take now.
+// source distributes a queue's messages to consumers. An exclusive queue has one source, which holds all its messages.
+// In each gateway, a shared queue has one source for each consuming user and one for each polling user. Such a source
+// fetches through a receiver, and grants the receiver as much credit as the consumers have.
 type source struct {
 	q *queue
 	sourceKey
@@ -72,8 +72,8 @@ type source struct {
 	granted         int64
 	held            int   // locks
 	receivedAtCheck int64 // see watchLocksLocked
-	// account has the receiver, and the messages until their verdicts. After it has refused one, the source takes none
-	// before pausedUntil.
+	// account counts the memory of the receiver and of the unsettled messages. After the account has refused a message,
+	// the source fetches nothing before pausedUntil.
 	account     *gateway.Account
 	pausedUntil time.Time
 	// rejected has the messages that a client has got, while their dead letters are routed.
@@ -91,7 +91,7 @@ type source struct {
 	poll    *poll
 }
 
-// poll asks for up to so many messages that are ready now.
+// poll is a request for up to want messages that are ready now.
 type poll struct {
 	want  int
 	taken []*item
@@ -177,6 +177,7 @@ func (s *source) receive(ctx context.Context) {
 		s.dispatchLocked()
 		b.mu.Unlock()
 	}
+
 	_ = s.receiver.Close() // it has no error
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -200,9 +201,9 @@ func (s *source) receivedLocked(it *item) {
 	case !s.admitLocked(it):
 		s.giveBackLocked([]*item{it}, nil)
 	case s.q.expiredLocked(stored):
-		s.buryLocked(it, topology.Expired, nil)
+		s.deadLetterItemLocked(it, topology.Expired, nil)
 	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
-		s.buryLocked(it, topology.DeliveryLimit, nil)
+		s.deadLetterItemLocked(it, topology.DeliveryLimit, nil)
 	case len(s.consumers) == 0 && s.poll == nil:
 		s.giveBackLocked([]*item{it}, nil)
 	default:
@@ -210,8 +211,8 @@ func (s *source) receivedLocked(it *item) {
 	}
 }
 
-// admitLocked counts the memory of a fetched message, and reports whether it fits. Those behind one that does not are
-// refused too, which keeps their order.
+// admitLocked counts the memory of a fetched message, and reports whether it fits. After one refusal the following
+// messages are refused too, which keeps them in order.
 func (s *source) admitLocked(it *item) bool {
 	if s.pausedUntil.IsZero() && !s.account.Tight() { // even a message that is larger than the whole share
 		s.account.Charge(it.size)
@@ -247,7 +248,7 @@ func (s *source) popLocked() *item {
 	return it
 }
 
-// dispatchLocked hands out what is ready, and asks for what the consumers take besides.
+// dispatchLocked delivers the ready messages, and then grants the consumers' remaining credit to the receiver.
 func (s *source) dispatchLocked() {
 	if s.ended {
 		return
@@ -268,20 +269,24 @@ func (s *source) dispatchLocked() {
 		}
 		k.deliverLocked(s.popLocked())
 	}
+
 	if s.receiver == nil {
 		s.trimLocked()
 		return
 	}
+
 	demand := 0
 	for _, k := range s.consumers {
 		demand += k.creditLocked()
 	}
+
 	if demand > 1 && s.account.Tight() {
 		demand = 1
 	}
 	if s.poll != nil {
 		demand = s.poll.want - len(s.poll.taken)
 	}
+
 	if s.releasing > 0 || !s.pausedUntil.IsZero() {
 		demand = 0
 	}
@@ -320,7 +325,7 @@ func (s *source) nextLocked() *consumer {
 // expireLocked gives up the expired messages at the head of an exclusive queue, and reports whether there were any.
 func (s *source) expireLocked() (some bool) {
 	for len(s.ready) > 0 && !s.ready[0].expires.IsZero() && time.Until(s.ready[0].expires) <= 0 {
-		s.buryLocked(s.popLocked(), topology.Expired, nil)
+		s.deadLetterItemLocked(s.popLocked(), topology.Expired, nil)
 		some = true
 	}
 	return some
@@ -330,7 +335,7 @@ func (s *source) expireLocked() (some bool) {
 func (s *source) trimLocked() {
 	o := s.q.options()
 	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.bytes); s.expireLocked() {
-		s.buryLocked(s.popLocked(), topology.MaxLength, nil)
+		s.deadLetterItemLocked(s.popLocked(), topology.MaxLength, nil)
 	}
 	if len(s.ready) == 0 || s.ready[0].expires.IsZero() {
 		return
@@ -363,6 +368,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.polling.Lock()
 	defer s.polling.Unlock()
 	p := &poll{want: n, done: make(chan error, 1)}
@@ -376,6 +382,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 		s.endPollLocked(nil)
 	}
 	b.mu.Unlock()
+
 	select {
 	case err = <-p.done:
 	case <-ctx.Done():
@@ -384,6 +391,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	if err == nil {
 		return p.taken, nil
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s.endPollLocked(nil)
@@ -409,6 +417,7 @@ func (s *source) endLocked(err error) {
 	if err == nil {
 		err = s.q.missing()
 	}
+
 	s.endPollLocked(err)
 	if s.receiver == nil {
 		s.purgeLocked()
@@ -420,6 +429,7 @@ func (s *source) endLocked(err error) {
 		s.cancel()
 		s.account.Release(s.q.receiverBytes() + bytesOf(s.drainLocked()))
 	}
+
 	if s.expiry != nil {
 		s.expiry.Stop()
 	}

@@ -10,20 +10,20 @@ import (
 
 const (
 	sweepPeriod = 100 * time.Millisecond
-	// choresMax is how many chores a sweeper does at a time.
-	choresMax = 16
+	// tasksMax is how many tasks a sweeper does at a time.
+	tasksMax = 16
 	// graceTime is how long a sweeper leaves a creation or a deletion to the gateway that has begun it.
 	graceTime = 2 * time.Second
 	// expiryLag is how long the brokers may take to make a dead letter of an expired message.
 	expiryLag = 3 * time.Second
 )
 
-// sweeper does what time, or the end of a gateway, has left to do. Every gateway has one: an elected one could be the
-// gateway that cannot reach the brokers. Its fields are guarded by the backend's mutex.
+// sweeper does the periodic cleanup, and finishes the work of gateways that have ended. Every gateway has a sweeper,
+// because an elected gateway could be the one that cannot reach the brokers. The backend's mutex guards the fields.
 type sweeper struct {
 	b       *backend
 	running int
-	resting map[znodeName]time.Time // until when a znode's chore is not begun again; zero while it runs
+	resting map[znodeName]time.Time // until when a znode's task is not begun again; zero while it runs
 }
 
 func (b *backend) sweep() {
@@ -56,22 +56,25 @@ func (b *backend) sweep() {
 	}
 }
 
-// beginLocked starts the chore for a znode, unless that has just run or too many do.
-func (w *sweeper) beginLocked(n znodeName, chore func(context.Context) error) {
+// beginLocked starts the task for a znode, unless that task runs or has just run, or tasksMax tasks are running.
+func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 	b := w.b
-	if _, rests := w.resting[n]; rests || w.running >= choresMax {
+	if _, rests := w.resting[n]; rests || w.running >= tasksMax {
 		return
 	}
+
 	w.running, w.resting[n] = w.running+1, time.Time{}
 	b.goLocked(func() {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		defer cancel()
-		err := chore(ctx)
+		err := task(ctx)
 		b.warn("cannot clean up a znode, and keeps trying", err, "path", b.znodes.Path(n.dir, n.name))
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		rest := sweepPeriod
-		if e := b.mu.znodes[n.dir][n.name]; err != nil || (e != nil && e.Queue != nil && e.Queue.State != topology.Ready) {
+		e := b.mu.znodes[n.dir][n.name]
+		unfinished := e != nil && e.Queue != nil && e.Queue.State != topology.Ready
+		if err != nil || unfinished {
 			rest = checkPeriod
 		}
 		w.running, w.resting[n] = w.running-1, time.Now().Add(rest)
@@ -104,7 +107,7 @@ func (w *sweeper) sweepQueuesLocked() {
 	}
 }
 
-// dueLocked reports whether a shared queue has just lost its last consumer or has expired, as far as that matters.
+// dueLocked reports whether a shared queue with auto-delete or x-expires has lost its last consumer or has expired.
 func (q *queue) dueLocked(e *entry) bool {
 	if (!e.Queue.Consumed && q.options().ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
 		return false
@@ -167,41 +170,43 @@ func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
 	return b.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
 }
 
-// doubtLocked notes for sweepBindingsLocked what the change of a znode may concern.
-func (b *backend) doubtLocked(n znodeName, before topology.Znode) {
+// markMaybeDanglingLocked marks the bindings and exchanges that sweepBindingsLocked must check after a znode has
+// changed.
+func (b *backend) markMaybeDanglingLocked(n znodeName, before topology.Znode) {
 	if n.dir == topology.BindingsDir || n.dir == topology.ExchangesDir {
-		b.mu.doubted[n] = struct{}{}
+		b.mu.maybeDangling[n] = struct{}{}
 	}
 	var id string
 	switch {
 	case before.Binding != nil:
-		b.mu.doubted[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}
+		b.mu.maybeDangling[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}
 	case before.Exchange != nil:
 		id = before.Exchange.ID
 	case before.Queue != nil:
 		id = before.Queue.ID
 	}
 	for _, binding := range b.mu.table.Bindings(id) {
-		b.mu.doubted[znodeName{topology.BindingsDir, binding.Znode()}] = struct{}{}
+		b.mu.maybeDangling[znodeName{topology.BindingsDir, binding.Znode()}] = struct{}{}
 	}
 }
 
-// sweepBindingsLocked removes the bindings that have lost an end, and the auto-delete exchanges that have lost all.
+// sweepBindingsLocked removes the bindings whose source or destination is gone, and the auto-delete exchanges that have
+// lost their last binding.
 func (w *sweeper) sweepBindingsLocked() {
 	b := w.b
-	for n := range b.mu.doubted {
+	for n := range b.mu.maybeDangling {
 		switch e := b.mu.znodes[n.dir][n.name]; {
 		case e != nil && e.Binding != nil && b.lostEndLocked(e.Binding) != "":
 			w.beginLocked(n, func(ctx context.Context) error { return b.removeDangling(ctx, e.Binding) })
 		case e != nil && e.Exchange != nil && e.Exchange.Bound && !b.mu.table.IsSource(e.Exchange):
 			w.beginLocked(n, func(ctx context.Context) error { return b.autoDelete(ctx, e.Exchange.VirtualHost, e.Exchange.Name) })
 		default:
-			delete(b.mu.doubted, n)
+			delete(b.mu.maybeDangling, n)
 		}
 	}
 }
 
-// removeDangling removes a binding, and all others of the end that it has lost.
+// removeDangling removes all bindings of the deleted queue or exchange that a binding refers to.
 func (b *backend) removeDangling(ctx context.Context, binding *topology.Binding) error {
 	if err := b.sync(ctx); err != nil {
 		return err
@@ -227,10 +232,12 @@ func (b *backend) lostEndLocked(binding *topology.Binding) string {
 		}
 		return false
 	}
+
 	dir := topology.QueuesDir
 	if binding.ToExchange {
 		dir = topology.ExchangesDir
 	}
+
 	if lost(topology.ExchangesDir, binding.Source, binding.SourceID) {
 		return binding.SourceID
 	} else if lost(dir, binding.Destination, binding.DestinationID) {

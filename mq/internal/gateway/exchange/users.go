@@ -31,7 +31,8 @@ type user struct {
 	*usage
 }
 
-// usage says when a user has paid for what went through the gateway's memory. It outlasts the user's connections.
+// usage has the times until which a user is throttled for the traffic that the gateway counts against quotas. It
+// outlasts the user's connections.
 type usage struct{ producedUntil, consumedUntil time.Time }
 
 type userKey struct {
@@ -60,7 +61,8 @@ func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, erro
 	return &user{kafka: kafka, producer: producer, usage: &usage{}}, nil
 }
 
-// newProducer returns a producer for partition 0, which keeps the order in a topic that somebody has given more.
+// newProducer returns a producer that writes only partition 0. So a queue keeps its order if its topic gains
+// partitions.
 func newProducer(kafka *mq.Client) (*mq.Producer, error) {
 	return kafka.NewProducer(mq.ProducerConfig{BatchBytesMax: recordBytesMax, Partitioner: mq.ManualPartitioner, DisableHooks: true})
 }
@@ -71,13 +73,14 @@ type logins struct {
 	mechanisms []string
 }
 
-// findLogins asks the brokers whether and where they take passwords. When they begin to, it ends the backend, whose
-// connections have shown none.
+// findLogins asks the brokers whether and where they take passwords. When the brokers begin to take passwords,
+// findLogins ends the backend, because its connections were never authenticated.
 func (b *backend) findLogins(ctx context.Context) error {
 	cluster, err := b.own.kafka.Cluster(ctx)
 	if err != nil {
 		return err
 	}
+
 	own, l := b.own.kafka.Config(), logins{cfg: b.cfg.Users}
 	l.cfg.Logger = cmp.Or(l.cfg.Logger, own.Logger)
 	if l.cfg.Network == nil {
@@ -92,15 +95,18 @@ func (b *backend) findLogins(ctx context.Context) error {
 			return err
 		}
 	}
+
 	former := b.logins.Load()
 	if former != nil && len(l.cfg.Seeds) == 0 {
 		return nil // the brokers that take passwords may be down, which must not let everybody in
 	}
+
 	if l.cfg.SASL != nil && l.cfg.SASL.Mechanism != "" {
 		l.mechanisms = []string{l.cfg.SASL.Mechanism}
 	} else if len(l.cfg.Seeds) > 0 {
 		l.mechanisms = b.enabledMechanisms(ctx, cluster.Brokers)
 	}
+
 	b.logins.Store(&l)
 	if former != nil && len(former.mechanisms) == 0 {
 		b.cancel(errors.New("the brokers take passwords now"))
@@ -108,8 +114,8 @@ func (b *backend) findLogins(ctx context.Context) error {
 	return nil
 }
 
-// findListeners adds each broker's first listener with SASL to cfg. It fails if no broker tells whether it has one.
-// At the backend's start it also fails if it finds none, but a broker that has not told may have one.
+// findListeners adds each broker's first SASL listener to cfg. It fails if no broker describes its listeners. At the
+// backend's start it also fails if it finds no SASL listener while an unresponsive broker may have one.
 func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
 	failure := errors.New("the cluster has no brokers")
 	takes := map[string]bool{} // by the ids of the brokers that have told
@@ -142,6 +148,7 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 			cfg.TLS = cmp.Or(cfg.TLS, b.own.kafka.Config().TLS, &tls.Config{})
 		}
 	}
+
 	if failure != nil {
 		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
 	}
@@ -153,6 +160,7 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 		return fmt.Errorf("broker %s takes passwords, and does not respond; if it is gone for good, delete the znode %s",
 			noted[0], b.znodes.Path(topology.PasswordsDir, noted[0]))
 	}
+
 	for _, broker := range silent {
 		if !b.registeredWithoutSASL(ctx, broker) {
 			return fmt.Errorf("broker %d may take passwords, and does not respond", broker.ID)
@@ -206,6 +214,7 @@ func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error
 	for _, e := range entries {
 		configs[e.Name] = strings.ReplaceAll(e.Value, " ", "")
 	}
+
 	for listener := range strings.SplitSeq(cmp.Or(configs["advertised.listeners"], configs["listeners"]), ",") {
 		name, address, _ := strings.Cut(listener, "://")
 		protocol := strings.ToUpper(name)
@@ -238,12 +247,14 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	default:
 		return b.own, "", nil
 	}
+
 	u, err = b.checkPassword(ctx, l, who)
 	if isRefusedLogin(err) {
 		return nil, "", Refuse(AccessRefused, "Login was refused for user '%s'", who.User)
 	} else if err != nil {
 		return nil, "", err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	b.loadQuotas(ctx)
@@ -260,6 +271,7 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 		b.mu.usages[who.User] = u.usage
 	}
 	b.mu.Unlock()
+
 	if shared != u || closed {
 		_ = u.kafka.Close() // it has sent nothing
 	}
@@ -302,7 +314,8 @@ func (b *backend) chargeLocked(u *user, until *time.Time, key string, bytes int)
 	rate, best := 0.0, len(users)*len(clients)
 	for _, q := range b.mu.quotas {
 		i, j := slices.Index(users, q.Entity.User), slices.Index(clients, q.Entity.ClientID)
-		if rank := i*len(clients) + j; i >= 0 && j >= 0 && rank < best && q.Limits[key] > 0 {
+		applies := i >= 0 && j >= 0
+		if rank := i*len(clients) + j; applies && rank < best && q.Limits[key] > 0 {
 			rate, best = q.Limits[key], rank
 		}
 	}

@@ -173,7 +173,7 @@ func (x *Index) Note(at session.Position, topic string, decode func() *session.M
 	x.evict()
 }
 
-// Scanned says that Note has got all records from one offset to before another, with no call of Hold since the first.
+// Scanned records that Note has seen all records in [from, to). Hold must not have been called during that scan.
 func (x *Index) Scanned(name Partition, from, to int64) {
 	if from < to && !x.Empty() {
 		x.partition(name).scans.add(scan{from, to, x.generation})

@@ -9,15 +9,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// Since returns the lowest offset from which the index has every match of the subscriptions before the offset end,
-// which no scan exceeds. It returns the highest offset if the index lacks one of their filters.
+// Since returns the lowest offset n for which the index has every match of the subscriptions in [n, end). No scan may
+// reach beyond end. Since returns math.MaxInt64 if the index lacks one of the filters.
 func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
 	p := x.partition(name)
 	generation, floor := x.needs(subs, p)
 	return max(floor, p.scans.since(generation, end))
 }
 
-// Until returns the highest offset before which the index has every match of the subscriptions from the offset from on.
+// Until returns the highest offset n for which the index has every match of the subscriptions in [from, n).
 func (x *Index) Until(subs []*session.Subscription, name Partition, from int64) int64 {
 	if len(subs) == 0 {
 		return math.MaxInt64
@@ -31,7 +31,8 @@ func (x *Index) Until(subs []*session.Subscription, name Partition, from int64) 
 	return p.scans.until(generation, from)
 }
 
-// needs returns the generation that a scan must have to serve the subscriptions, and the offset below which none does.
+// needs returns the least generation of a scan that serves the subscriptions, and the offset below which no scan serves
+// them.
 func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, floor int64) {
 	for _, sub := range subs {
 		e, known := x.filters.Get(sub.Filter)
@@ -46,7 +47,7 @@ func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, f
 	return generation, floor
 }
 
-// Lacks reports whether the index has filters, and has matched none with the record at an offset.
+// Lacks reports whether the index has filters, but has not scanned the record at an offset.
 func (x *Index) Lacks(name Partition, offset int64) bool {
 	return !x.Empty() && x.partition(name).scans.until(0, offset) == offset
 }

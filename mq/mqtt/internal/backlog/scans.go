@@ -8,7 +8,7 @@ import (
 // scansMax bounds the scans that a partition remembers. Each new filter begins one.
 const scansMax = 256
 
-// scan says that the records from one offset to before another were matched with all filters up to a generation.
+// scan says that the records in [from, to) were checked against all filters up to a generation.
 type scan struct{ from, to, generation int64 }
 
 // scans are sorted, and do not overlap.
@@ -40,7 +40,8 @@ func (all *scans) add(s scan) {
 	}
 }
 
-// mergeShortest makes one scan of the two neighbours that span the fewest offsets. It claims only what both did.
+// mergeShortest merges the two neighbouring scans that span the fewest offsets. The result claims no more than the two
+// scans did.
 func (all *scans) mergeShortest() {
 	list, best := *all, 0
 	for i := range len(list) - 1 {

@@ -103,15 +103,15 @@ type Session struct {
 	staleBytes  int // of the messages that must be repeated
 	sentBytes   int
 	lastID      uint16
-	received    map[uint16]*Ticket
+	received    map[uint16]*SequenceID
 	aliases     map[string]uint16
 	replies     []byte
 	unsaved     bool
 	next        Delivery // what Next returned, unless that is in the queue
 }
 
-// Resume returns the session with a stored state, which is empty for a new one. messages holds those of state.Sent that
-// their logs still have.
+// Resume builds a session from a stored state, which is empty for a new session. messages has the messages of
+// state.Sent that are still in their logs.
 func Resume(state *State, messages map[Position]*Message, limits Limits) *Session {
 	s := &Session{limits: limits, lastID: state.LastID, received: maps.Clone(state.Received)}
 	for _, sub := range state.Subscriptions {
@@ -165,7 +165,8 @@ func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 	}
 }
 
-// Offer queues a delivery. It returns false instead if others wait, and all together would exceed bytesMax.
+// Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
+// bytesMax.
 func (s *Session) Offer(d Delivery, bytesMax int) bool {
 	if s.queuedBytes > 0 && s.queuedBytes+d.Message.Size > bytesMax {
 		return false
@@ -252,6 +253,7 @@ func (s *Session) Next() *Delivery {
 		s.next = Delivery{Message: f.again, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
 		return &s.next
 	}
+
 	d := &s.next
 	switch {
 	case s.Held || s.Owed() != nil:
@@ -322,18 +324,22 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 	if m.Properties != nil {
 		p.Properties = *m.Properties
 	}
+
 	p.Properties.SubscriptionIDs = d.SubscriptionIDs
 	if m.Expiry != nil {
 		p.Properties.MessageExpiry = packet.Some(uint32((m.Expiry.Left(now) + 999) / 1000))
 	}
+
 	spare := s.limits.PacketBytesMax - m.Size - 5*len(d.SubscriptionIDs) // Size exceeds that of any encoding
 	if spare < 0 {
 		spare = s.limits.PacketBytesMax - packet.Size(s.limits.Version, &p)
 	}
+
 	if spare < 0 || (again == nil && m.Expired(now)) {
 		s.Skip()
 		return dst, false
 	}
+
 	if spare >= 8 { // for the property, and for lengths that it makes longer
 		s.alias(&p)
 	}
@@ -343,6 +349,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 	} else {
 		p.ID = s.launch(s.pop())
 	}
+
 	if m.Large() {
 		return packet.AppendHead(dst, s.limits.Version, &p), true
 	}
@@ -370,6 +377,7 @@ func (s *Session) launch(d Delivery) uint16 {
 		}
 		return 0
 	}
+
 	for s.lastID++; s.lastID == 0 || s.find(s.lastID) >= 0; {
 		s.lastID++
 	}
@@ -377,10 +385,12 @@ func (s *Session) launch(d Delivery) uint16 {
 		Sent: Sent{Position: d.Message.Position, ID: s.lastID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs},
 		size: d.Message.Size, settle: d.Settle,
 	})
+
 	s.sentBytes += d.Message.Size
 	if d.Settle != nil {
 		s.sharedBytes += d.Message.Size
 	}
+
 	if d.QoS == 2 {
 		s.unsaved, s.usedQoS2 = true, true
 	}
@@ -451,27 +461,27 @@ func (s *Session) Pubcomp(id uint16) {
 	}
 }
 
-// Received reports whether a publication of QoS 2 with this id awaits PUBREL, and returns its ticket if it may not be
-// in its log.
-func (s *Session) Received(id uint16) (_ *Ticket, open bool) {
-	ticket, open := s.received[id]
-	return ticket, open
+// Received reports whether a publication of QoS 2 with this id awaits PUBREL. If the record may not be written yet,
+// Received also returns its sequence id.
+func (s *Session) Received(id uint16) (_ *SequenceID, open bool) {
+	sequenceID, open := s.received[id]
+	return sequenceID, open
 }
 
 // ReceivedCount returns how many publications await PUBREL.
 func (s *Session) ReceivedCount() int { return len(s.received) }
 
-// Receive notes a publication of QoS 2. The ticket is nil once the record is in its log.
-func (s *Session) Receive(id uint16, ticket *Ticket) {
+// Receive notes a publication of QoS 2. The sequence id is nil once the record is in its log.
+func (s *Session) Receive(id uint16, sequenceID *SequenceID) {
 	if s.received == nil {
-		s.received = map[uint16]*Ticket{}
+		s.received = map[uint16]*SequenceID{}
 	}
-	s.received[id] = ticket
+	s.received[id] = sequenceID
 	s.usedQoS2 = true
 }
 
-// Forget frees the id of a publication of QoS 2. The client may use the id again after the next reply, so that waits
-// for a save.
+// Forget frees the id of a publication of QoS 2. The client may reuse the id after the next reply, so that reply must
+// wait until the session is saved.
 func (s *Session) Forget(id uint16) {
 	delete(s.received, id)
 	s.unsaved = true

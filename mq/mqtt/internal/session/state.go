@@ -77,8 +77,9 @@ func (e Epochs) Covers(p Position, epoch int32) bool {
 	return found && epoch < least
 }
 
-// Ticket is a record's place in the sequence of an idempotent producer. Brokers append it once, whoever sends it.
-type Ticket struct {
+// SequenceID is a record's place in the sequence of an idempotent producer. Brokers append the record only once,
+// whichever gateway sends it.
+type SequenceID struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Producer  int64  `json:"producer"`
@@ -91,9 +92,10 @@ type Will struct {
 	Delay  uint32 `json:"delay,omitempty"` // seconds
 	// Client is the ClientInfo of its connection, for the hook that authorizes it. Earlier releases stored none.
 	Client json.RawMessage `json:"client,omitempty"`
-	// A retained will is several records. Written counts those that are in their logs, and Ticket is that of the next.
-	Written int     `json:"written,omitempty"`
-	Ticket  *Ticket `json:"ticket,omitempty"` // set before the first attempt to write it
+	// A retained will consists of several records. Written counts the written records, and SequenceID belongs to the
+	// next.
+	Written    int         `json:"written,omitempty"`
+	SequenceID *SequenceID `json:"ticket,omitempty"` // set before the first attempt to write it
 }
 
 // Size estimates the memory for a will, which may be nil.
@@ -113,7 +115,7 @@ type Subscription struct {
 	RetainAsPublished bool   `json:"retainAsPublished,omitempty"`
 	// From is where the subscription begins. Earlier records do not match.
 	From Offsets `json:"from,omitempty"`
-	// Epochs is where it begins in the partitions whose end was not known, since they had no leader.
+	// Epochs is where the subscription begins in the partitions that had no leader, and whose ends were thus unknown.
 	Epochs Epochs `json:"epochs,omitempty"`
 	// Owed holds the offsets in the log of retained messages whose matches are still to be sent.
 	Owed Span `json:"owed,omitzero"`
@@ -152,8 +154,8 @@ type State struct {
 	Next   Offsets `json:"next,omitempty"`
 	Sent   []Sent  `json:"sent,omitempty"`
 	LastID uint16  `json:"lastID,omitempty"`
-	// Received holds the publications of QoS 2 that await PUBREL. One with a ticket may not be in its log yet.
-	Received map[uint16]*Ticket `json:"received,omitempty"`
+	// Received holds the publications of QoS 2 that await PUBREL. One with a sequence id may not be in its log yet.
+	Received map[uint16]*SequenceID `json:"received,omitempty"`
 	// Cluster is the id of the cluster that took those publications. A restore from a backup makes another cluster.
 	Cluster string `json:"cluster,omitempty"`
 
@@ -219,7 +221,8 @@ func (s *State) Orphan(now int64) {
 // Ends returns when the session of a client that has left expires.
 func (s *State) Ends() int64 { return s.after(s.Expiry) }
 
-// after returns the time some seconds after the client has left. What is due at once is due by every gateway's clock.
+// after returns the time some seconds after the client has left. For no delay it returns 0, which is in the past by
+// every gateway's clock.
 func (s *State) after(seconds uint32) int64 {
 	if seconds == 0 {
 		return 0
@@ -230,7 +233,7 @@ func (s *State) after(seconds uint32) int64 {
 // Due returns when the will of a client that has left is to be sent or, without a will, when its session expires.
 func (s *State) Due() int64 {
 	switch {
-	case s.Left == 0, s.Will != nil && (s.Will.Ticket != nil || s.Will.Written > 0):
+	case s.Left == 0, s.Will != nil && (s.Will.SequenceID != nil || s.Will.Written > 0):
 		return 0
 	case s.Will != nil:
 		return min(s.after(s.Will.Delay), s.Ends())
@@ -238,17 +241,18 @@ func (s *State) Due() int64 {
 	return s.Ends()
 }
 
-// HasTickets reports whether a publication of QoS 2 may not be in its log.
-func (s *State) HasTickets() bool {
-	for _, ticket := range s.Received {
-		if ticket != nil {
+// HasSequenceIDs reports whether a publication of QoS 2 may not be in its log.
+func (s *State) HasSequenceIDs() bool {
+	for _, sequenceID := range s.Received {
+		if sequenceID != nil {
 			return true
 		}
 	}
 	return false
 }
 
-// Forget drops all that only a resumption needs, except the subscriptions whose filter keep selects.
+// Forget drops the state that is needed only to resume the session. It keeps the subscriptions for which keep returns
+// true.
 func (s *State) Forget(keep func(filter string) bool) {
 	s.Subscriptions = slices.DeleteFunc(s.Subscriptions, func(sub Subscription) bool { return !keep(sub.Filter) })
 	s.Next, s.Sent, s.Received = nil, nil, nil

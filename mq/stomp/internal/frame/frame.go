@@ -66,6 +66,7 @@ func (f *Frame) Append(b []byte, v Version) []byte {
 	case V12:
 		inName, inValue = "\n:\\\r", "\n:\\\r"
 	}
+
 	b = append(append(b, f.Command...), '\n')
 	for _, h := range f.Headers {
 		if h.Name != contentLength && !strings.Contains(h.Name, "\x00") && !strings.Contains(h.Value, "\x00") {
@@ -73,6 +74,7 @@ func (f *Frame) Append(b []byte, v Version) []byte {
 			b = append(appendEscaped(b, h.Value, inValue), '\n')
 		}
 	}
+
 	if len(f.Body) > 0 {
 		b = append(strconv.AppendInt(append(b, contentLength+":"...), int64(len(f.Body)), 10), '\n')
 	}

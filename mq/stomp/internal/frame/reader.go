@@ -51,10 +51,12 @@ func (r *Reader) Read() (*Frame, error) {
 		}
 		_, _ = r.Source.Discard(1) // it is buffered
 	}
+
 	f, err := r.readHead()
 	if err == nil {
 		err = r.readBody(f)
 	}
+
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
@@ -134,6 +136,7 @@ func (r *Reader) readBody(f *Frame) error {
 	if !sized {
 		return r.readToNUL(f)
 	}
+
 	f.Headers = slices.DeleteFunc(f.Headers, func(h Header) bool { return h.Name == contentLength })
 	size, err := strconv.ParseUint(strings.TrimSpace(text), 10, 63)
 	if err != nil {
@@ -142,6 +145,7 @@ func (r *Reader) readBody(f *Frame) error {
 	if size > uint64(r.BodyBytesMax) {
 		return r.tooLarge()
 	}
+
 	for len(f.Body) < int(size) { // memory follows the bytes that have come, not the announcement
 		from := len(f.Body)
 		more := min(int(size)-from, max(from, 64<<10))
@@ -153,6 +157,7 @@ func (r *Reader) readBody(f *Frame) error {
 			return err
 		}
 	}
+
 	end, err := r.Source.ReadByte()
 	if err == nil && end != 0 {
 		return errorf("no NUL follows the %d bytes that content-length announces", size)

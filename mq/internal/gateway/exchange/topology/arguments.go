@@ -55,9 +55,11 @@ type Options struct {
 // Limited reports whether the queue has a limit of length.
 func (o *Options) Limited() bool { return o.LengthMax != None || o.BytesMax != None }
 
-// Exceeded reports whether so many messages with so many bytes are too many.
+// Exceeded reports whether the number of messages or their bytes are over the queue's limits.
 func (o *Options) Exceeded(messages, bytes int64) bool {
-	return (o.LengthMax != None && messages > o.LengthMax) || (o.BytesMax != None && bytes > o.BytesMax)
+	tooMany := o.LengthMax != None && messages > o.LengthMax
+	tooLarge := o.BytesMax != None && bytes > o.BytesMax
+	return tooMany || tooLarge
 }
 
 // An ArgumentError is an argument that a declaration cannot have.

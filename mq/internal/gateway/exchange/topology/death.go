@@ -38,9 +38,9 @@ func queueAndReason(death amqpfield.Value) (queue, reason string) {
 	return q.String(), r.String()
 }
 
-// Record returns a message's headers with the death first in x-death. An earlier one with the same queue and reason is
-// counted up instead. Unless again says that the message is a dead letter already, its history is a client's, and is
-// replaced.
+// Record returns a message's headers with the death first in x-death. If an earlier entry has the same queue and
+// reason, its count is raised instead. again says that the message is a dead letter already. Otherwise any x-death
+// header comes from a client, and is replaced.
 func (d Death) Record(headers amqpfield.Table, again bool) amqpfield.Table {
 	note := func(prefix string) {
 		headers = headers.With(prefix+"exchange", amqpfield.String(d.Exchange)).With(prefix+"queue", amqpfield.String(d.Queue)).With(prefix+"reason", amqpfield.String(d.Reason))
@@ -51,6 +51,7 @@ func (d Death) Record(headers amqpfield.Table, again bool) amqpfield.Table {
 	} else {
 		note("x-first-death-")
 	}
+
 	note("x-last-death-")
 	entry := d.entry()
 	if i := slices.IndexFunc(deaths, func(v amqpfield.Value) bool {

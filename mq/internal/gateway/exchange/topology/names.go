@@ -105,11 +105,12 @@ func topicIn(prefix, vhost, escaped string) string {
 	return topic
 }
 
-// escape writes each byte that a topic cannot have as two hyphens and two hexadecimal digits, and so each hyphen that
-// could be taken for the start of that.
+// escape writes each byte that a topic name cannot have as two hyphens and two hexadecimal digits. It also escapes each
+// hyphen that could be mistaken for the start of an escape.
 func escape(name string, strict bool) string {
 	plain := func(c byte) bool {
-		return ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || (!strict && (c == '.' || c == '_'))
+		alphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
+		return alphanumeric || (!strict && (c == '.' || c == '_'))
 	}
 	var out []byte
 	for i := range len(name) {

@@ -13,7 +13,7 @@ import (
 // Host is a virtual host that all gateways serve. Its methods accept nil, which is a host without settings.
 type Host struct {
 	Name string `json:"name"`
-	// QueueType is that of the durable, shared queues whose declarations name none. Empty: Classic.
+	// QueueType is the type of a durable, shared queue whose declaration names no type. Empty means Classic.
 	QueueType string   `json:"queueType,omitempty"`
 	Policies  []Policy `json:"policies,omitempty"`
 }

@@ -30,7 +30,7 @@ func (x index[K]) set(key K, b *Binding, present bool) {
 
 type sourceKey struct{ sourceID, key string }
 
-// Table routes messages. Its owner keeps Hosts, Exchanges and Queues up to date, the last with those that are Ready.
+// Table routes messages. Its owner keeps Hosts, Exchanges and Queues up to date. Queues has only Ready queues.
 type Table struct {
 	Hosts     map[string]*Host
 	Exchanges map[Name]*Exchange
@@ -122,15 +122,15 @@ func (t *Table) IsSource(x *Exchange) bool {
 type Hop struct {
 	Exchange *Exchange
 	Queue    *Queue
-	// Lent says that Principal has made the way, by a binding or an alternate exchange. Nobody has made those of the
-	// default exchange.
-	Lent      bool
+	// Delegated says that Principal has created the hop, by a binding or an alternate exchange, and so delegates its
+	// right to write the destination. The hops of the default exchange have no creator.
+	Delegated bool
 	Principal string
 }
 
 // hop returns where a binding leads, which may be nowhere.
 func (t *Table) hop(b *Binding) Hop {
-	h, name := Hop{Lent: true, Principal: b.Principal}, Name{b.VirtualHost, b.Destination}
+	h, name := Hop{Delegated: true, Principal: b.Principal}, Name{b.VirtualHost, b.Destination}
 	if x := t.Exchanges[name]; b.ToExchange && x != nil && x.ID == b.DestinationID {
 		h.Exchange = x
 	} else if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
@@ -175,10 +175,10 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 // alternate returns the hop to an exchange's alternate exchange, which may lead nowhere.
 func (t *Table) alternate(x *Exchange) Hop {
 	if name, ok := x.Alternate(); ok {
-		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true, Principal: x.Principal}
+		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Delegated: true, Principal: x.Principal}
 	}
 	if name, ok := t.Hosts[x.VirtualHost].alternate(x.Name); ok {
-		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Lent: true}
+		return Hop{Exchange: t.Exchanges[Name{x.VirtualHost, name}], Delegated: true}
 	}
 	return Hop{}
 }
@@ -220,6 +220,7 @@ func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follo
 		}
 		return
 	}
+
 	for _, key := range keys {
 		if x.Name == "" {
 			follow(Hop{Queue: t.Queues[Name{x.VirtualHost, key}]})

@@ -125,7 +125,8 @@ type Exchange struct {
 	Arguments   Arguments `json:"arguments,omitzero"`
 	// Bound says that an auto-delete exchange has been the source of a binding.
 	Bound bool `json:"bound,omitempty"`
-	// Principal has declared the exchange, and lends its right to write the alternate one. Empty: the gateways' own.
+	// Principal has declared the exchange, and delegates its right to write the alternate exchange. It is empty for the
+	// gateways' own login.
 	Principal string `json:"principal,omitempty"`
 }
 
@@ -162,7 +163,8 @@ type Queue struct {
 	Principal string `json:"principal,omitempty"`
 	// Consumed says that the queue has had a consumer since its x-expires last began to count.
 	Consumed bool `json:"consumed,omitempty"`
-	// Closing says that a deletion with if-empty counts the messages. Meanwhile gateways confirm none.
+	// Closing is set while a deletion with if-empty counts the messages. Meanwhile gateways confirm no message to the
+	// queue.
 	Closing bool `json:"closing,omitempty"`
 }
 
@@ -176,7 +178,8 @@ type Binding struct {
 	ToExchange    bool      `json:"toExchange,omitempty"`
 	Key           string    `json:"key"`
 	Arguments     Arguments `json:"arguments,omitzero"`
-	// Principal has last made the binding, and lends its right to write the destination. Empty: the gateways' own.
+	// Principal is the last user who has made the binding, and delegates its right to write the destination. It is
+	// empty for the gateways' own login.
 	Principal string `json:"principal,omitempty"`
 }
 
