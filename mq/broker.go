@@ -117,7 +117,9 @@ type DataDirRepair struct {
 // RepairDataDir lists the damage in the DataDir of a stopped cluster, node or broker on the operating system's disk,
 // ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every whole record at its offset,
 // and gives up the others; the next start succeeds if Left is empty. It fails if the directory is in use. If it is
-// interrupted, a second call finishes the repair. See docs/damage.md.
+// interrupted, a second call finishes the repair. See [the page on repairs].
+//
+// [the page on repairs]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/repair.md
 func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {
 	mode := dircheck.Plan
 	if apply {
@@ -149,9 +151,13 @@ var ErrNotServing = broker.ErrNotServing
 func (b *Broker) Health() error { return b.broker.Health() }
 
 // HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its
-// znodes are open to other clients of the ensemble (docs/security.md); the clock of its machine differs from most
-// brokers' (docs/faults.md); ZooKeeper has forgotten topics whose records are on the disk (docs/damage.md). It does not
-// block.
+// znodes are open to other clients of the ensemble ([the page on security]); the clock of its machine differs from most
+// brokers' ([the page on faults]); ZooKeeper has forgotten topics whose records are on the disk
+// ([the page on repairs]). It does not block.
+//
+// [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md
+// [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
+// [the page on repairs]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/repair.md
 func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 
 // Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its
@@ -200,9 +206,11 @@ func (c *Cluster) Ready(ctx context.Context) error {
 
 // MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to
 // Kafka's. The controller adds cluster-wide metrics, such as the lag of groups, under the names of kafka_exporter. The
-// query scope=broker or scope=cluster selects one of the two sets on any broker. docs/monitoring.md lists them.
+// query scope=broker or scope=cluster selects one of the two sets on any broker. [The page on metrics] lists them.
 //
 // The handler has no authentication, and reveals the names of all topics and groups.
+//
+// [The page on metrics]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/metrics.md
 func (b *Broker) MetricsHandler() http.Handler {
 	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.broker} }, false)
 }

@@ -63,7 +63,7 @@ type ClientConfig struct {
 
 	// OnSend is called for each record or message that the program sends, on the sender's goroutine and with its
 	// context. It may add headers. done, which may be nil, is called once with the outcome, and must not block. See
-	// docs/bus.md. Nil: no hook, and no cost.
+	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/tracing.md. Nil: no hook, and no cost.
 	OnSend func(ctx context.Context, op *Operation) (done func(error))
 	// OnHandle is called before each handler or loop body that gets a record or message. It returns the handler's
 	// context, which it derives from ctx. done, which may be nil, is called once with the handler's result. Both hooks

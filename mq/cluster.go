@@ -209,8 +209,10 @@ func (c *Cluster) InSync(topic string, partition int32) []int32 {
 func (c *Cluster) Controller() int32 { return c.cluster.Controller() }
 
 // Kill stops a broker without warning: connections break and its session is left to expire. On disk that is like kill
-// -9, in memory like a power failure. Other in-sync replicas take over at once (docs/failover.md). Killing a broker
+// -9, in memory like a power failure. Other in-sync replicas take over at once ([the page on faults]). Killing a broker
 // that does not run does nothing.
+//
+// [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
 func (c *Cluster) Kill(id int32) error { return c.cluster.Kill(id) }
 
 // Stop ends a broker gracefully.

@@ -60,8 +60,9 @@ type Config struct {
 	DataDir string
 	// ExtraDataDirs (log.dirs, from the second on) are further directories like DataDir, usually one for each disk.
 	// Their order does not matter. A new replica goes to the directory with the fewest replicas, and a failed directory
-	// takes only its own replicas offline: see docs/disks.md. In a Cluster, each of them holds a subdirectory mq-ID for
-	// each broker, in memory if the cluster is in memory.
+	// takes only its own replicas offline: see
+	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/disks.md. In a Cluster, each of them holds a
+	// subdirectory mq-ID for each broker, in memory if the cluster is in memory.
 	ExtraDataDirs []string
 	// FS is the file system of the data directories. Nil: the operating system's if DataDir is set, else memory.
 	FS vfs.FS
@@ -71,13 +72,14 @@ type Config struct {
 	Zookeeper zk.ClientConfig
 	// ZookeeperSessionTimeout (zookeeper.session.timeout.ms) is how long the broker may be silent before the cluster
 	// considers it dead. 0: 1 s, which suits a single process; across machines 6-18 s is usual. A broker whose port
-	// refuses connections is replaced sooner (docs/failover.md).
+	// refuses connections is replaced sooner
+	// (https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md).
 	ZookeeperSessionTimeout time.Duration
 	// ZookeeperSetACL (zookeeper.set.acl) lets only clients with this broker's login to the ensemble (SASL, Auth or TLS
 	// of Zookeeper) change the brokers' znodes. Others may read them, except for the configurations of brokers and
 	// users; on a node they may not. All brokers need the same login. In a running cluster it can be set one broker at
 	// a time: when every broker that runs or holds a replica has it, the znodes that exist are closed. See
-	// docs/security.md.
+	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md.
 	ZookeeperSetACL bool
 
 	// NumPartitions (num.partitions) of topics created without a number of their own. 0: 1.
@@ -135,7 +137,8 @@ type Config struct {
 	// FetchBytesMax (fetch.max.bytes) bounds a fetch response whatever the client asks for. 0: 55 MiB.
 	FetchBytesMax int32
 	// MaxConnections (max.connections) bounds open connections; other brokers are admitted beyond it. The process's
-	// limit of descriptors may allow fewer, see docs/limits.md. 0: 10,000.
+	// limit of descriptors may allow fewer, see
+	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/limits.md. 0: 10,000.
 	MaxConnections int
 	// ConnectionsIdleMax (connections.max.idle.ms) is how long a connection may be idle before the broker closes it. 0:
 	// 10 minutes.
@@ -195,8 +198,8 @@ type Config struct {
 	TxnIDExpiration time.Duration
 
 	// Properties are keys of server.properties that have no field, for example "log.cleanup.policy" or
-	// "delete.topic.enable"; docs/deploy.md lists those that have an effect. A key that is not known, or has a field,
-	// is an error. Nil: Kafka's defaults.
+	// "delete.topic.enable"; https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/settings.md lists
+	// those that have an effect. A key that is not known, or has a field, is an error. Nil: Kafka's defaults.
 	Properties map[string]string
 
 	// Seed seeds the broker's random choices (backoff, member ids). 0: a random seed.

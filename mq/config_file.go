@@ -19,7 +19,10 @@ import (
 )
 
 // FileConfig holds the contents of a server.properties. LoadConfig and ParseConfig create it; BrokerConfig turns it
-// into the Config of one broker. The zero value is an empty file. docs/deploy.md describes the effect of each key.
+// into the Config of one broker. The zero value is an empty file. [The page on settings] describes the effect of each
+// key.
+//
+// [The page on settings]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/settings.md
 type FileConfig struct {
 	// JAASFile is the path of a JAAS file with the sections KafkaServer and Client. Set it before calling BrokerConfig.
 	// Empty: the file that the key java.security.auth.login.config names, if any.
@@ -58,7 +61,8 @@ type ConfigSources struct {
 	// File is the path of a server.properties. Empty: none.
 	File string
 	// Environ has NAME=VALUE entries, as from os.Environ. Those that begin with KAFKA_ are read as the Docker image
-	// apache/kafka reads them: KAFKA_NUM_PARTITIONS is num.partitions. docs/deploy.md has the rules. Nil: none.
+	// apache/kafka reads them: KAFKA_NUM_PARTITIONS is num.partitions.
+	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/settings.md has the rules. Nil: none.
 	Environ []string
 	// Overrides are KEY=VALUE, as after --override of kafka-server-start.sh. The last one of a key counts.
 	Overrides []string
@@ -145,7 +149,9 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 // A KRaft file with process.roles=broker,controller describes the whole node, and the caller adds only TLS or
 // AllowInsecure where other machines reach it. ID, Voters, the directories and all addresses are then the file's, and
 // the defaults are those of BrokerConfig. The error names what cannot be translated, and a directory with Apache
-// Kafka's data. docs/node.md has the rules.
+// Kafka's data. [The page on Kafka's files] has the rules.
+//
+// [The page on Kafka's files]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/brokers.md
 func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	if f.KRaft() {
 		return f.kraftNode()

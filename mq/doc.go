@@ -39,12 +39,12 @@
 // # Running brokers
 //
 // Topics are kept in partitions, each on one or more brokers. The brokers speak the protocol of Apache Kafka, so its
-// clients work on them, also with TLS, SASL, ACLs and quotas (docs/security.md). They keep their metadata in a
+// clients work on them, also with TLS, SASL, ACLs and quotas ([the page on security]). They keep their metadata in a
 // ZooKeeper ensemble: package zk's, or any other from 3.6 on.
 //
 //   - [Open] starts one broker, which [Client.Embedded] reaches for health, metrics, the console and gateways.
 //   - [StartCluster] starts any number in this process, with every setting.
-//   - [StartNode] starts this machine's broker and ZooKeeper server in a cluster of several (docs/node.md).
+//   - [StartNode] starts this machine's broker and ZooKeeper server in a cluster of several ([the page on nodes]).
 //   - [StartBroker] starts one broker on an existing ensemble. [LoadConfig] reads its server.properties.
 //
 // # Calls that only tools need
@@ -76,7 +76,7 @@
 // comes again when a member dies.
 //
 // Groups use the classic protocol or that of KIP-848, in which only the partitions
-// that move are stopped: see [GroupProtocol] and docs/groups.md.
+// that move are stopped: see [GroupProtocol] and [the page on events].
 //
 // A group without a committed offset starts where AutoOffsetReset says. The
 // consumer commits that position as soon as it knows it, also for callers that
@@ -110,17 +110,17 @@
 // and what fails comes again later and in the end goes to the dead letters. [Message] has delays, priorities and a time
 // to live, [QueueConfig] filters, order by key and a window for duplicates. [Client.Request] asks a queue's receivers,
 // and [Consumer.Handle] has retries and dead letters for streams. See
-// docs/queues.md and docs/receivers.md. [Queue.SendIn] sends in a transaction, and package periodic by a schedule.
-// [Client.Queues] counts messages; for that, [Queue.Purge] and [Queue.Delete] see docs/managing-queues.md.
+// [the page on queues] and [their rules]. [Queue.SendIn] sends in a transaction, and package periodic by a schedule.
+// [Client.Queues] counts messages; for that, [Queue.Purge] and [Queue.Delete] see [the page on managing queues].
 //
 // A [Relay] stores nothing: it publishes to the subscribers that are connected, and sends them requests, at most once.
-// See docs/relay.md.
+// See [the page on relays].
 //
 // # A bus inside a service
 //
 // ClientConfig.OnSend and OnHandle are hooks around all sending and handling, for traces and metrics; see [Operation].
-// Package typed sends and handles Go values, and package table keeps a compacted topic as a map. See docs/bus.md, and
-// docs/embedded.md for a process that runs its own broker.
+// Package typed sends and handles Go values, and package table keeps a compacted topic as a map. See
+// [the page on tracing], and [the page on embedding] for a process that runs its own broker.
 //
 // # What is promised
 //
@@ -135,7 +135,7 @@
 //     what it has.
 //   - A record that only its leader has acknowledged is lost if another replica
 //     takes over before it has copied it, as it does within milliseconds of a kill
-//     (docs/failover.md).
+//     ([the page on faults]).
 //   - Offsets are given once and rise; an idempotent producer's records are in the
 //     log once, and in the order of Send.
 //   - A consumer sees only what every in-sync replica has, and under
@@ -166,5 +166,17 @@
 // errors.Is; most calls wrap them in an [*OpError] that names what was done to
 // what. After Close every call returns [ErrClosed].
 //
-// DESIGN.md in this directory is for those who change this package.
+// [The design] is for those who change this package.
+//
+// [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/security.md
+// [the page on nodes]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/nodes.md
+// [the page on events]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/events.md
+// [the page on queues]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/queues.md
+// [their rules]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/queues.md
+// [the page on managing queues]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/managing-queues.md
+// [the page on relays]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/relay.md
+// [the page on tracing]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/tracing.md
+// [the page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/embedded.md
+// [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
+// [The design]: https://github.com/vivarium-go/vivarium/blob/main/mq/DESIGN.md
 package mq

@@ -10,7 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// One process with its broker, as in docs/embedded.md: a message outlasts a deploy.
+// One process with its broker, as in [the page on embedding]: a message outlasts a deploy.
+//
+// [the page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/embedded.md
 func ExampleCluster_Shutdown() {
 	dir, err := os.MkdirTemp("", "embedded")
 	check(err)

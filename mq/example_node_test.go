@@ -40,8 +40,10 @@ func ExampleStartNode() {
 	// Output: [orders]
 }
 
-// A closed node, as in docs/security.md: an application has a Kafka password and its own znodes, and nothing of the
-// brokers'.
+// A closed node, as in [the page on security]: an application has a Kafka password and its own znodes, and nothing of
+// the brokers'.
+//
+// [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md
 func ExampleStartNode_closed() {
 	ctx, network := context.Background(), zk.NewMemoryNetwork()
 	dir, err := os.MkdirTemp("", "certificates")

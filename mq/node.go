@@ -54,9 +54,11 @@ type NodeConfig struct {
 	// further listener whose Address is only a port, such as ":9094", is at the node's host; it does not inherit the
 	// node's TLS.
 	//
-	// ZookeeperSetACL closes the ensemble (docs/security.md). It needs a login in Zookeeper.SASL or Zookeeper.Auth, the
-	// same on all nodes, which the node's server learns by itself. Other clients can then neither read nor change the
-	// brokers' znodes, and a server that is not a member must prove the login to join.
+	// ZookeeperSetACL closes the ensemble
+	// (https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md). It needs a login in
+	// Zookeeper.SASL or Zookeeper.Auth, the same on all nodes, which the node's server learns by itself. Other clients
+	// can then neither read nor change the brokers' znodes, and a server that is not a member must prove the login to
+	// join.
 	Broker Config
 	// Server has the ZooKeeper server's other settings. The node sets its id, members, directory, network and logger;
 	// Clients are further addresses. TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300.
@@ -102,7 +104,9 @@ type Node struct {
 //   - A node that was removed fails with ErrNodeRemoved, unless its directory is empty.
 //
 // ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
-// running. docs/node.md has more.
+// running. [The page on nodes] has more.
+//
+// [The page on nodes]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/nodes.md
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	n, err := broker.StartNode(ctx, cfg.internal())
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// An open cluster is secured one broker at a time, by the steps of docs/security.md, and replicates to all three after
-// each restart.
+// An open cluster is secured one broker at a time, by the steps of mq/docs/operations/security.md, and replicates to
+// all three after each restart.
 func TestSecuringARunningCluster(t *testing.T) {
 	ca := testcert.New(t.TempDir())
 	secure := loaded(t, TLSStores{KeyStore: ca.Issue("broker", securedHosts...), TrustStore: ca.File, ClientAuth: tls.RequireAndVerifyClientCert})

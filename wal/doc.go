@@ -98,5 +98,7 @@
 // Thousands of logs can share one [Flusher], which syncs for all of them with bounded parallelism and bounds their open
 // files. A search after Open reads little, however long a segment is.
 //
-// DESIGN.md has the format, the failure table and the reasons.
+// [The design] has the format, the failure table and the reasons.
+//
+// [The design]: https://github.com/vivarium-go/vivarium/blob/main/wal/DESIGN.md
 package wal

@@ -139,5 +139,8 @@
 // [Ensemble.ClientConfig], and WithHostProvider, with a provider that returns that config's Servers unchanged, because
 // the default one resolves names in DNS. A tested Example is in internal/interop/zkclients: Example_goZookeeper.
 //
-// The manual is in the folder docs. DESIGN.md is for maintainers.
+// The manual is at https://github.com/vivarium-go/vivarium/blob/main/zk/docs/README.md. [The design] is for
+// maintainers.
+//
+// [The design]: https://github.com/vivarium-go/vivarium/blob/main/zk/DESIGN.md
 package zk

@@ -22,7 +22,9 @@ import (
 // is a Network as it is; NewMemoryNetwork returns one that lives in this
 // process. Implementations are safe for concurrent use, honour ctx while they
 // connect, and fail as package net does: net.ErrClosed, os.ErrDeadlineExceeded,
-// io.EOF. Package networktest checks one, and docs/transports.md has an example.
+// io.EOF. Package networktest checks one, and [the page on transports] has an example.
+//
+// [the page on transports]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/transports.md
 type Network interface {
 	// Listen announces address on network ("tcp"); port 0 picks a free one.
 	Listen(ctx context.Context, network, address string) (net.Listener, error)

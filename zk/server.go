@@ -103,9 +103,11 @@ func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, er
 	return s.server.WriteSnapshot(ctx, w)
 }
 
-// WriteBackup is WriteSnapshot in the format of backups (mq/docs/backup.md), which leaves out sessions and ephemerals.
-// Restore and EnsembleConfig.Backup take it. A follower may lag: to include all acknowledged writes, call Client.Sync
-// on a client of this server first.
+// WriteBackup is WriteSnapshot in the format of backups ([the page on backups]), which leaves out sessions and
+// ephemerals. Restore and EnsembleConfig.Backup take it. A follower may lag: to include all acknowledged writes, call
+// Client.Sync on a client of this server first.
+//
+// [the page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup.md
 func (s *Server) WriteBackup(ctx context.Context, w io.Writer) error {
 	return s.server.WriteBackup(ctx, w)
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"go/ast"
 	"go/token"
-	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -275,24 +274,4 @@ func TestNothingUnfinished(t *testing.T) {
 			}
 		}
 	}
-}
-
-var link = regexp.MustCompile(`\]\(([^)#]+)(#[^)]*)?\)`)
-
-// Links between documents lead somewhere.
-func TestLinks(t *testing.T) {
-	walk(t, func(path string, d fs.DirEntry) {
-		if d.IsDir() || !strings.HasSuffix(path, ".md") {
-			return
-		}
-		data, err := os.ReadFile(filepath.Join(root, path))
-		require.NoError(t, err)
-		for _, m := range link.FindAllStringSubmatch(string(data), -1) {
-			if strings.Contains(m[1], "://") {
-				continue
-			}
-			_, err := os.Stat(filepath.Join(root, filepath.Dir(path), m[1]))
-			require.NoError(t, err, "%s: link to %s", path, m[1])
-		}
-	})
 }

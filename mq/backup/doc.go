@@ -14,5 +14,7 @@
 // in the backup. [mq.ClusterConfig].Backup starts such a cluster in this process.
 //
 // A backup holds all payloads and the hashes of passwords, without encryption. Later releases restore the backups of
-// this one. mq/docs/backup.md has the commands, the limits and the format.
+// this one. [The page on backups] has the commands and the limits.
+//
+// [The page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup.md
 package backup

@@ -6,5 +6,7 @@
 // nothing, unless its [Config] says otherwise. It has no login: every viewer sees what the console's own clients may
 // see. While nobody looks it has no connection and no goroutine.
 //
-// The manual is mq/docs/console.md. The routes below api/ belong to the page, and change with it.
+// See [the page on the console]. The routes below api/ belong to the page, and change with it.
+//
+// [the page on the console]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/console.md
 package console

@@ -17,5 +17,7 @@
 // database in the test's memory. Make such a fake refuse the write unless [Process.Alive] is true.
 //
 // The service may use package mq, kafka-go, or franz-go with go test -tags synctests. sarama, librdkafka and real
-// databases do not work in virtual time. The manual is mq/docs/crash-tests.md.
+// databases do not work in virtual time. See [the page on crash tests].
+//
+// [the page on crash tests]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/crash-tests.md
 package crashtest

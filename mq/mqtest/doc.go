@@ -8,7 +8,7 @@
 //	invoices := c.WaitRecords("invoices", 2)
 //
 // Brokers and their ensemble are in this process and in memory, and end with the test. A method that fails ends the
-// test, and says what it found instead. The manual is mq/docs/testing.md.
+// test, and says what it found instead. See [the page on testing].
 //
 // # Faults
 //
@@ -35,4 +35,6 @@
 //
 // A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
 // about 10 s of real time, and after 45 s more the test binary ends, once no other test runs.
+//
+// [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/testing.md
 package mqtest

@@ -6,5 +6,7 @@
 // then reads that topic. The process that started or sent last sends on time. The others look one to two seconds
 // later, and take its place if the tick is missing.
 //
-// The package uses only the exported API of package mq, and works on Apache Kafka too. See ../docs/periodic.md.
+// The package uses only the exported API of package mq, and works on Apache Kafka too. See [the page on schedules].
+//
+// [the page on schedules]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/periodic.md
 package periodic

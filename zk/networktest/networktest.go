@@ -1,5 +1,7 @@
 // Package networktest is the conformance suite of a Network: what servers, brokers and clients of zk and mq rely on.
-// Each rule says why it is there. The manual is zk/docs/transports.md.
+// Each rule says why it is there. See [the page on transports].
+//
+// [the page on transports]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/transports.md
 package networktest
 
 import (

@@ -63,5 +63,7 @@
 // Methods that wait must not be called from a callback of the client (a watch,
 // OnState, Go): the event that they wait for would come on the same goroutine.
 //
-// DESIGN.md in this directory is for those who change this package.
+// [The design] is for those who change this package.
+//
+// [The design]: https://github.com/vivarium-go/vivarium/blob/main/zk/recipes/DESIGN.md
 package recipes

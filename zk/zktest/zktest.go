@@ -22,7 +22,10 @@
 // # Fixtures and checks
 //
 // [Ensemble.Put] writes a znode. [Ensemble.WaitData], [Ensemble.WaitChildren] and [Ensemble.WaitGone] wait for one, and
-// show what was there instead. [RealPorts] serves clients that take only addresses. The manual is zk/docs/testing.md.
+// show what was there instead. [RealPorts] serves clients that take only addresses. The manual is
+// [the page on testing].
+//
+// [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/testing.md
 package zktest
 
 import (

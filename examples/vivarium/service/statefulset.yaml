@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run this file: see mq/docs/containers.md.
+# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run this file: see mq/docs/operations/containers.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -28,8 +28,11 @@ var (
 // The shell blocks of a page run as one script, on free ports, and print the lines of its text blocks in their order.
 func TestManualRuns(t *testing.T) {
 	for page, tools := range map[string][]string{
-		"mq/docs/first-steps.md": {"bash"}, "zk/docs/first-steps.md": {"bash"}, "zk/docs/security.md": {"bash", "openssl"},
-		"mq/docs/mqtt.md": {"bash", "mosquitto_pub", "mosquitto_sub"}, "mq/docs/amqp.md": {"bash", "amqp-publish"},
+		"mq/docs/start/command-line.md":  {"bash"},
+		"zk/docs/start/first-steps.md":   {"bash"},
+		"zk/docs/operations/security.md": {"bash", "openssl"},
+		"mq/docs/guides/mqtt.md":         {"bash", "mosquitto_pub", "mosquitto_sub"},
+		"mq/docs/guides/amqp.md":         {"bash", "amqp-publish"},
 	} {
 		t.Run(page, func(t *testing.T) {
 			for _, tool := range tools {

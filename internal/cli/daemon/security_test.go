@@ -46,7 +46,7 @@ const kafkaPorts, zookeeperPorts, quorumPorts, applicationPorts = 0, 3, 6, 9
 func (m *manual) at(port int) string { return fmt.Sprint("127.0.0.1:", m.ports[port]) }
 
 func openManual(ctx context.Context, t *testing.T) *manual {
-	page, err := os.ReadFile("../../../mq/docs/security.md")
+	page, err := os.ReadFile("../../../mq/docs/operations/security.md")
 	require.NoError(t, err)
 	exe, err := os.Executable()
 	require.NoError(t, err)

@@ -1,5 +1,5 @@
 // Package kafkacli has the subcommands of vivarium that are clients of Kafka. Most replace one of Apache Kafka's
-// scripts, with the same flags, output and exit codes; mq/docs/commands.md is their manual.
+// scripts, with the same flags, output and exit codes; mq/docs/reference/commands.md is their manual.
 //
 // Such a command is a tool: a table of flags (flags.go) and a function of a call (tool.go). A call owns the clients of
 // one run and closes them at its end. It reaches the brokers through client.go and request.go, ZooKeeper through

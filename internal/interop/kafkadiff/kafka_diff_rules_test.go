@@ -17,7 +17,7 @@ import (
 
 // kafkaDiffRule allows a difference between the responses to the requests that it names.
 type kafkaDiffRule struct {
-	reason string // as mq/docs/differences.md names it
+	reason string // as internal/interop/README.md names it
 	part   string // tells the rules of one reason apart
 
 	// The requests.
@@ -230,10 +230,10 @@ func (r *kafkaDiffRule) String() string {
 
 // TestKafkaDiffRules looks whether what is allowed has its reason in the document, and whether what is left to other tests has them.
 func TestKafkaDiffRules(t *testing.T) {
-	text, err := os.ReadFile(harness.Root + "/mq/docs/differences.md")
+	text, err := os.ReadFile(harness.Root + "/internal/interop/README.md")
 	require.NoError(t, err)
 	for _, r := range kafkaDiffRules {
-		require.True(t, strings.Contains(string(text), "\n| "+r.reason+" |"), "no row %q in mq/docs/differences.md", r.reason)
+		require.True(t, strings.Contains(string(text), "\n| "+r.reason+" |"), "no row %q in internal/interop/README.md", r.reason)
 	}
 	files, err := filepath.Glob("../*/*_test.go")
 	require.NoError(t, err)

@@ -49,7 +49,7 @@ func TestREADME(t *testing.T) {
 		if testing.Short() {
 			t.Skip("compiles the module anew")
 		}
-		require.Equal(t, "ann ordered one tea", sh(t, "go run ."))
+		require.Equal(t, "order 0: one tea", sh(t, "go run ."))
 		sh(t, commands[0])
 		line, _, _ := strings.Cut(commands[1], "#")
 		words := append(strings.Fields(line), "-zk-port", "0", "-kafka-port", "0")

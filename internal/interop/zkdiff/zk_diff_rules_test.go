@@ -2,7 +2,7 @@ package zkdiff
 
 import "strings"
 
-// A diffRule is a difference that is meant; zk/docs/differences.md has the reasons.
+// A diffRule is a difference that is meant; internal/interop/README.md has the reasons.
 type diffRule struct {
 	name  string
 	allow func(st *diffStep, ours, theirs string) bool

@@ -1,5 +1,5 @@
-// Package backupfile reads and writes the stream of a backup. mq/docs/backup.md defines the format, which later
-// releases must keep reading. The package knows the frames, their order and the znodes in them, which is all that
+// Package backupfile reads and writes the stream of a backup. mq/internal/backup/DESIGN.md defines the format, which
+// later releases must keep reading. The package knows the frames, their order and the znodes in them, which is all that
 // package zk needs. Package mq/internal/backup/restore gives a meaning to partitions and batches.
 //
 //	stream   "vivback" | version u8 = 1 | frames

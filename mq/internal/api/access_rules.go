@@ -7,7 +7,7 @@ import (
 )
 
 // rules has a rule for every API except ApiVersions and SASL's, which come before there is a principal. The rules check
-// what Apache Kafka checks; mq/docs/security.md has the table.
+// what Apache Kafka checks; mq/docs/reference/rights.md has the table.
 var rules = lazy.Value[map[kmsg.Key]rule]{New: func() map[kmsg.Key]rule {
 	return map[kmsg.Key]rule{
 		kmsg.Produce:                 newRule(13, (*access).produce),

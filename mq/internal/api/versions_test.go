@@ -43,13 +43,13 @@ func TestVersionsAreDocumented(t *testing.T) {
 		}
 		want = append(want, fmt.Sprintf("| %d | %s | %s |", key, apacheName(key), versions))
 	}
-	rows := regexp.MustCompile(`(?m)^\| \d+ \|[^|]*\|[^|]*\|`).FindAllString(section(t, "../../docs/versions.md", "Requests that are served"), -1)
+	rows := regexp.MustCompile(`(?m)^\| \d+ \|[^|]*\|[^|]*\|`).FindAllString(section(t, "../../docs/reference/protocol.md", "Requests that are served"), -1)
 	require.Equal(t, strings.Join(want, "\n"), strings.Join(rows, "\n"))
 }
 
 // The manual names exactly the requests that are not advertised.
 func TestMissingRequestsAreDocumented(t *testing.T) {
-	missing := section(t, "../../docs/versions.md", "Requests that are not served")
+	missing := section(t, "../../docs/reference/protocol.md", "Requests that are not served")
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		if kmsg.RequestForKey(key.Int16()) != nil {
 			a := apis.Get()[key]

@@ -145,7 +145,7 @@ func TestSecurityIsDescribed(t *testing.T) {
 
 // The manual lists exactly the topic configs that have no effect.
 func TestStoredTopicConfigsAreListed(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/deploy.md")
+	page, err := os.ReadFile("../../../docs/reference/settings.md")
 	require.NoError(t, err)
 	_, list, _ := strings.Cut(string(page), "## Settings of topics")
 	list, _, _ = strings.Cut(list, "## ")

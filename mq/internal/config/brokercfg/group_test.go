@@ -78,7 +78,7 @@ func TestConsumerBoundsHoldForTheBroker(t *testing.T) {
 
 // The manual lists exactly the group configs that have no effect.
 func TestStoredGroupConfigsAreListed(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/deploy.md")
+	page, err := os.ReadFile("../../../docs/reference/settings.md")
 	require.NoError(t, err)
 	_, list, _ := strings.Cut(string(page), "## Settings of groups")
 	list, _, _ = strings.Cut(list, "## ")

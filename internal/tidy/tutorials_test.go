@@ -1,0 +1,79 @@
+//go:build unix
+
+package tidy_test
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A tutorial's program prints the lines of its text block in their order, and ends without an error.
+func TestTutorialsRun(t *testing.T) {
+	for _, tutorial := range []struct {
+		page, file, build string
+		serves            bool // it runs until it is interrupted
+	}{
+		{page: "mq/docs/start/job-queue.md", file: "main.go", build: "build", serves: true},
+		{page: "mq/docs/start/first-test.md", file: "billing_test.go", build: "test -c -vet=off"},
+		{page: "zk/docs/start/leader-election.md", file: "main.go", build: "build"},
+	} {
+		t.Run(tutorial.page, func(t *testing.T) {
+			blocks := map[string]string{}
+			for _, m := range codeBlock.FindAllStringSubmatch(readPage(t, tutorial.page), -1) {
+				blocks[m[1]] += m[2]
+			}
+			require.NotEmpty(t, blocks["text"])
+			program := compile(t, tutorial.build, tutorial.file, blocks["go"])
+
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+			defer cancel()
+			cmd := exec.CommandContext(ctx, program)
+			cmd.Dir = t.TempDir()
+			cmd.Stderr = os.Stderr
+			output, err := cmd.StdoutPipe()
+			require.NoError(t, err)
+			require.NoError(t, cmd.Start())
+
+			awaitLines(t, output, blocks["text"])
+			if tutorial.serves {
+				require.NoError(t, cmd.Process.Signal(os.Interrupt))
+			}
+			require.NoError(t, cmd.Wait())
+		})
+	}
+}
+
+// compile saves code as a file, builds it with a subcommand of go, and returns the program's path.
+func compile(t *testing.T, subcommand, file, code string) string {
+	dir := t.TempDir()
+	source, program := filepath.Join(dir, file), filepath.Join(dir, "program")
+	require.NoError(t, os.WriteFile(source, []byte(code), 0o600))
+
+	cmd := exec.CommandContext(t.Context(), "go", append(strings.Fields(subcommand), "-o", program, source)...)
+	cmd.Dir = root
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return program
+}
+
+// awaitLines reads output until each wanted line has been the end of one of its lines.
+func awaitLines(t *testing.T, output io.Reader, want string) {
+	missing := strings.Split(strings.TrimSpace(want), "\n")
+	lines := bufio.NewScanner(output)
+	for len(missing) > 0 && lines.Scan() {
+		t.Log(lines.Text())
+		if strings.HasSuffix(lines.Text(), missing[0]) {
+			missing = missing[1:]
+		}
+	}
+	require.Empty(t, missing)
+}
