@@ -28,11 +28,11 @@ func TestTimersFireTogether(t *testing.T) {
 
 func TestWithin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		require.Equal(t, Rest+1, Within(Rest+1), "too short to give up a beat")
-		for d := 2 * Rest; d < 5*Rest; d += 17 * time.Millisecond {
+		require.Equal(t, IdlePeriod+1, Within(IdlePeriod+1), "too short to give up a beat")
+		for d := 2 * IdlePeriod; d < 5*IdlePeriod; d += 17 * time.Millisecond {
 			got := Within(d)
-			require.True(t, d-Rest < got && got <= d, "%v for %v", got, d)
-			require.Zero(t, time.Now().Add(got).UnixNano()%int64(Rest))
+			require.True(t, d-IdlePeriod < got && got <= d, "%v for %v", got, d)
+			require.Zero(t, time.Now().Add(got).UnixNano()%int64(IdlePeriod))
 			testwait.Sleep(d)
 		}
 	})

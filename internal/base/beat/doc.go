@@ -4,8 +4,9 @@ package beat
 
 import "time"
 
-// Rest is the timer period of an idle process. Periods that divide it, or are multiples of it, share its instants.
-const Rest = 100 * time.Millisecond
+// IdlePeriod is the timer period of an idle process. Periods that divide it, or are multiples of it, share its
+// instants.
+const IdlePeriod = 100 * time.Millisecond
 
 // Timer fires at the next multiple of its period on the wall clock.
 type Timer struct {
@@ -31,11 +32,11 @@ func Next(least, period time.Duration) time.Duration {
 	return least + period - time.Duration(uint64(time.Now().Add(least).UnixNano())%uint64(period))
 }
 
-// Within shortens a wait that may end early, so that it ends on a multiple of Rest. It takes off less than Rest, and
-// less than half.
+// Within shortens a wait that may end early, so that it ends on a multiple of IdlePeriod. It takes off less than
+// IdlePeriod, and less than half.
 func Within(d time.Duration) time.Duration {
-	if d < 2*Rest {
+	if d < 2*IdlePeriod {
 		return d
 	}
-	return Next(d-Rest, Rest)
+	return Next(d-IdlePeriod, IdlePeriod)
 }

@@ -142,8 +142,9 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 	return long > d
 }
 
-// Rest waits until the round ends, the cluster wakes or ctx ends. If the cluster is awake it returns false at once.
-func (p *Pace) Rest(ctx context.Context) bool {
+// WaitWhileIdle waits until the round ends, the cluster wakes or ctx ends. If the cluster is awake it returns false at
+// once.
+func (p *Pace) WaitWhileIdle(ctx context.Context) bool {
 	if p == nil {
 		return false
 	}

@@ -11,7 +11,7 @@ import (
 func TestPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, began := NewPace(), time.Now()
-		tick := p.New(Rest)
+		tick := p.New(IdlePeriod)
 		ticks := func(d time.Duration) (n int) {
 			for end := time.After(d - time.Millisecond); ; n++ {
 				select {
@@ -23,23 +23,23 @@ func TestPace(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(t, int(AwakeFor/Rest)-1, ticks(AwakeFor))
+		require.Equal(t, int(AwakeFor/IdlePeriod)-1, ticks(AwakeFor))
 		require.InDelta(t, 500, ticks(24*time.Hour-time.Since(began)), 50)
 		ticks(time.Second)
 		p.Wake()
 		require.InDelta(t, 10, ticks(time.Second), 1)
 		p.Hold(true)
 		require.InDelta(t, 6000, ticks(10*time.Minute), 1)
-		require.False(t, p.Rest(t.Context()))
+		require.False(t, p.WaitWhileIdle(t.Context()))
 
 		p.Hold(false)
 		time.Sleep(24 * time.Hour)
 		began = time.Now()
 		bounded := time.NewTimer(time.Hour)
-		require.True(t, p.ResetWithin(bounded, Rest, time.Minute))
+		require.True(t, p.ResetWithin(bounded, IdlePeriod, time.Minute))
 		require.Equal(t, time.Minute, (<-bounded.C).Sub(began))
 		time.AfterFunc(time.Second, p.Wake)
-		require.True(t, p.Rest(t.Context()))
+		require.True(t, p.WaitWhileIdle(t.Context()))
 		require.Equal(t, time.Minute+time.Second, time.Since(began))
 	})
 }

@@ -7,23 +7,24 @@ import (
 	"sync/atomic"
 )
 
-// The accepted connections of the process: those of clients, those that have passed a trial, and those on trial.
-var clients, passed, onTrial atomic.Int64
+// The accepted connections of the process: those of clients, those that have been admitted by Pass, and the provisional
+// ones.
+var clients, passed, provisional atomic.Int64
 
 // clientsMax returns how many connections of clients all listeners together may hold.
 func clientsMax(limit int) int64 { return int64(max(limit/2-16, limit/4)) }
 
-// passedMax returns how many connections beyond clientsMax may have passed a trial.
+// passedMax returns how many connections beyond clientsMax may have been admitted by Pass.
 func passedMax(limit int) int64 { return int64(min(max(limit/16, 32), 1024)) }
 
-// trialsMax returns how many connections of one listener may be on trial.
-func trialsMax(limit int) int { return min(max(limit/64, 4), 64) }
+// provisionalMax returns how many connections of one listener may be provisional.
+func provisionalMax(limit int) int { return min(max(limit/64, 4), 64) }
 
 // FilesMax returns how many files the logs of this process may keep open: half of the limit, or less while connections
 // need more than a quarter.
 func FilesMax() int {
 	limit := Limit()
-	return max(min(limit/2, limit/4*3-int(clients.Load()+passed.Load()+onTrial.Load())), limit/8)
+	return max(min(limit/2, limit/4*3-int(clients.Load()+passed.Load()+provisional.Load())), limit/8)
 }
 
 // Counts reports whether a connection takes a descriptor, which one in memory does not.
@@ -48,11 +49,11 @@ func take(n *atomic.Int64, most int64) bool {
 // and those of its slots are safe for concurrent use.
 //
 // Peers of the cluster may use the same port as clients, and only their first request tells them apart. So a connection
-// beyond the budget is put on trial: the server may read from it, and then lets it Pass or closes it. A new trial ends
-// the listener's oldest if there are too many, so idle connections cannot keep a peer out.
+// beyond the budget is provisional: the server may read from it, and then lets it Pass or closes it. A new provisional
+// connection ends the listener's oldest if there are too many, so idle connections cannot keep a peer out.
 type Gate struct {
-	mu     sync.Mutex
-	trials list.List // of *Slot, oldest first
+	mu          sync.Mutex
+	provisional list.List // of *Slot, oldest first
 }
 
 // Slot is a connection's place in the budget. The server releases it when it has closed the connection.
@@ -61,12 +62,12 @@ type Slot struct {
 	conn net.Conn
 	// The gate's mutex guards the rest.
 	counter *atomic.Int64 // that counts the connection; nil: none
-	trial   *list.Element
+	element *list.Element
 	evicted bool
 }
 
-// Enter gives a new connection a client's slot, or else puts it on trial. It also does that if the process as a whole
-// has used seven eighths of its descriptors.
+// Enter gives a new connection a client's slot, or else accepts it provisionally. It also does that if the process as a
+// whole has used seven eighths of its descriptors.
 func (g *Gate) Enter(c net.Conn) *Slot {
 	if !Counts(c) {
 		return &Slot{gate: g, conn: c}
@@ -77,20 +78,20 @@ func (g *Gate) Enter(c net.Conn) *Slot {
 	return g.Try(c)
 }
 
-// Try puts a new connection on trial.
+// Try accepts a new connection provisionally.
 func (g *Gate) Try(c net.Conn) *Slot {
 	s := &Slot{gate: g, conn: c}
 	var oldest *Slot
 	g.mu.Lock()
-	if g.trials.Len() >= trialsMax(Limit()) {
-		oldest = g.trials.Front().Value.(*Slot)
+	if g.provisional.Len() >= provisionalMax(Limit()) {
+		oldest = g.provisional.Front().Value.(*Slot)
 		oldest.leaveLocked()
 		oldest.evicted = true
 	}
-	s.trial = g.trials.PushBack(s)
+	s.element = g.provisional.PushBack(s)
 	if Counts(c) {
-		s.counter = &onTrial
-		onTrial.Add(1)
+		s.counter = &provisional
+		provisional.Add(1)
 	}
 	g.mu.Unlock()
 	if oldest != nil {
@@ -99,11 +100,11 @@ func (g *Gate) Try(c net.Conn) *Slot {
 	return s
 }
 
-// Close closes the connections that are on trial.
+// Close closes the connections that are provisional.
 func (g *Gate) Close() {
 	var conns []net.Conn
 	g.mu.Lock()
-	for e := g.trials.Front(); e != nil; e = e.Next() {
+	for e := g.provisional.Front(); e != nil; e = e.Next() {
 		conns = append(conns, e.Value.(*Slot).conn)
 	}
 	g.mu.Unlock()
@@ -112,14 +113,14 @@ func (g *Gate) Close() {
 	}
 }
 
-// OnTrial reports whether the connection is beyond the budget, and has not passed.
-func (s *Slot) OnTrial() bool {
+// Provisional reports whether the connection is beyond the budget, and has not passed.
+func (s *Slot) Provisional() bool {
 	s.gate.mu.Lock()
 	defer s.gate.mu.Unlock()
-	return s.trial != nil || s.evicted
+	return s.element != nil || s.evicted
 }
 
-// Rank determines the share of the reserved descriptors that a connection on trial may claim.
+// Rank determines the share of the reserved descriptors that a provisional connection may claim.
 type Rank int
 
 // The ranks.
@@ -130,12 +131,12 @@ const (
 	Server                   // another server of the ensemble, which has one connection at most: always admitted
 )
 
-// Pass ends the trial of a connection in its favor, if there is room for its rank. It returns true if the connection
-// may stay, as one that was never on trial may.
+// Pass admits a provisional connection, if its rank has a free descriptor. It returns true if the connection
+// may stay, as one that was never provisional may.
 func (s *Slot) Pass(rank Rank) bool {
 	s.gate.mu.Lock()
 	defer s.gate.mu.Unlock()
-	if s.trial == nil {
+	if s.element == nil {
 		return !s.evicted
 	}
 	counts := s.counter != nil
@@ -159,17 +160,17 @@ func (s *Slot) Release() {
 }
 
 func (s *Slot) leaveLocked() {
-	if s.trial != nil {
-		s.gate.trials.Remove(s.trial)
+	if s.element != nil {
+		s.gate.provisional.Remove(s.element)
 	}
 	if s.counter != nil {
 		s.counter.Add(-1)
 	}
-	s.trial, s.counter = nil, nil
+	s.element, s.counter = nil, nil
 }
 
 // Listener returns l within the budget, for a server of short requests such as probes of health. It serves connections
-// on trial too, so it responds while clients hold all their slots.
+// provisional too, so it responds while clients hold all their slots.
 func Listener(l net.Listener) net.Listener { return &listener{Listener: l} }
 
 type listener struct {

@@ -22,14 +22,14 @@ func (s *socket) Close() error {
 
 func TestSharesLeaveAQuarterFromALimitOf512(t *testing.T) {
 	for limit := 512; limit <= 1<<20; limit *= 2 {
-		require.LessOrEqual(t, clientsMax(limit)+passedMax(limit)+int64(4*trialsMax(limit)+limit/8), int64(limit/4*3), limit)
+		require.LessOrEqual(t, clientsMax(limit)+passedMax(limit)+int64(4*provisionalMax(limit)+limit/8), int64(limit/4*3), limit)
 	}
 }
 
 func TestGateBeyondTheBudget(t *testing.T) {
 	var g Gate
 	within := g.Enter(&socket{})
-	require.False(t, within.OnTrial())
+	require.False(t, within.Provisional())
 	require.True(t, within.Pass(NewSession))
 	within.Release()
 
@@ -37,7 +37,7 @@ func TestGateBeyondTheBudget(t *testing.T) {
 	defer clients.Add(-clientsMax(Limit()))
 	oldest := &socket{}
 	slots := []*Slot{g.Enter(oldest)}
-	for range trialsMax(Limit()) {
+	for range provisionalMax(Limit()) {
 		require.False(t, oldest.closed)
 		slots = append(slots, g.Enter(&socket{}))
 	}
@@ -57,12 +57,12 @@ func TestGateBeyondTheBudget(t *testing.T) {
 		s.Release()
 		s.Release()
 	}
-	require.Equal(t, []int64{clientsMax(Limit()), 0, 0}, []int64{clients.Load(), passed.Load(), onTrial.Load()})
+	require.Equal(t, []int64{clientsMax(Limit()), 0, 0}, []int64{clients.Load(), passed.Load(), provisional.Load()})
 }
 
 func TestConnectionsInMemoryAreFree(t *testing.T) {
 	clients.Add(clientsMax(Limit()))
 	defer clients.Add(-clientsMax(Limit()))
 	near, _ := net.Pipe()
-	require.False(t, new(Gate).Enter(near).OnTrial())
+	require.False(t, new(Gate).Enter(near).Provisional())
 }

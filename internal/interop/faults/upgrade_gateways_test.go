@@ -20,7 +20,7 @@ func upgradeGateways(t *testing.T, old, now build) {
 	data, restored, file := filepath.Join(dir, "data"), filepath.Join(dir, "restored"), filepath.Join(dir, "backup")
 
 	up := startWithGateways(t, old, data)
-	up.Plant(t)
+	up.Populate(t)
 	runCommand(t, old, "backup", "--bootstrap-server", up.kafka, "--file", file)
 	up.Stop(t)
 

@@ -20,9 +20,9 @@ type Gateways struct {
 	Dial       func(network, address string) (net.Conn, error)
 }
 
-// Plant stores an MQTT session with an unread message, a retained message, and an AMQP exchange with a bound queue that
-// holds two messages. The session lasts an hour.
-func (g Gateways) Plant(t testing.TB) {
+// Populate stores an MQTT session with an unread message, a retained message, and an AMQP exchange with a bound queue
+// that holds two messages. The session lasts an hour.
+func (g Gateways) Populate(t testing.TB) {
 	t.Helper()
 	display := g.connectMQTT(t, "display")
 	require.EqualValues(t, 1, display.Subscribe("rooms/#"))
@@ -42,7 +42,7 @@ func (g Gateways) Plant(t testing.TB) {
 	shop.Close()
 }
 
-// Check fails the test unless all that Plant has stored is there and works. It consumes the messages.
+// Check fails the test unless all that Populate has stored is there and works. It consumes the messages.
 func (g Gateways) Check(t testing.TB) {
 	t.Helper()
 	display := g.connectMQTT(t, "display")

@@ -28,7 +28,8 @@ const (
 type Rule[R fmt.Stringer, E any] struct {
 	Name  string
 	Match func(R) bool // is called for one request at a time
-	// Skip matching requests pass, and the next Times are hit. 0: one, or all if the rule Observes; negative: all.
+	// The first Skip matching requests pass, and the next Times requests are hit. A Times of 0 means one request, or
+	// all requests if the rule Observes. A negative Times means all requests.
 	Skip, Times int
 	// Observes says that the rule has no effect. It leaves a request to later rules too, and need not be hit.
 	Observes bool
@@ -71,7 +72,8 @@ func (s *Set[R, E]) Add(t testing.TB, rule Rule[R, E]) *Fault[R, E] {
 	t.Cleanup(func() {
 		t.Helper()
 		f.Remove()
-		if f.Hits() == 0 && !f.Observes && !f.Optional && !t.Skipped() {
+		mustBeHit := !f.Observes && !f.Optional
+		if f.Hits() == 0 && mustBeHit && !t.Skipped() {
 			t.Errorf("%s was never hit; %s", f.Name, f.instead())
 		}
 	})
@@ -96,7 +98,8 @@ func (s *Set[R, E]) Hit(r R) (hit *Fault[R, E]) {
 	s.matching.Lock()
 	defer s.matching.Unlock()
 	for _, f := range s.all() {
-		if (hit == nil || f.Observes) && f.armed() && f.count(r, f.Match(r)) && !f.Observes {
+		eligible := (hit == nil || f.Observes) && f.armed()
+		if eligible && f.count(r, f.Match(r)) && !f.Observes {
 			hit = f
 		}
 	}
@@ -197,7 +200,7 @@ func (f *Fault[R, E]) Hits() int {
 	return f.hits
 }
 
-// Requests returns the first RequestsMax of them.
+// Requests returns the first RequestsMax requests that have hit the fault.
 func (f *Fault[R, E]) Requests() []R {
 	f.set.mu.Lock()
 	defer f.set.mu.Unlock()

@@ -81,7 +81,7 @@ func (w *watchdog) adopt() bool {
 	return len(added) > 0
 }
 
-// look reports the bubbles that stand still, each once. It returns the name of a test that is beyond hope, or "". It
+// look reports each stuck bubble once. It returns the name of a test whose hang must end the test binary, or "". It
 // does not stop the world while tests keep starting.
 func (w *watchdog) look(out io.Writer) (hopeless string) {
 	if w.adopt() || len(w.watched) == 0 {

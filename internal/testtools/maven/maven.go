@@ -35,7 +35,7 @@ func Cached(name string) (string, bool) {
 	return filepath.Join(dir, "jars"), err == nil
 }
 
-// cacheDir returns the place of name in the cache. Jars are of no use without Java, so that is an error.
+// cacheDir returns the directory for name in the cache. It fails if Java is missing, since the jars need Java.
 func cacheDir(name string) (string, error) {
 	if _, err := exec.LookPath("java"); err != nil {
 		return "", fmt.Errorf("%s is %w: %w", name, ErrUnavailable, err)

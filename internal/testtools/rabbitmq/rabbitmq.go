@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// release is the reference. Distributions have older ones, which behave differently.
+// release is the RabbitMQ version to compare with. Distributions have older versions, which behave differently.
 const release = "4.2.5"
 
 // installTimeout bounds one run of micromamba.

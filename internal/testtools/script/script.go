@@ -214,7 +214,8 @@ func (p *parser) expected() string {
 		if !framed && p.lines[p.at] == "" {
 			break
 		}
-		if framed && p.lines[p.at] == separator && p.at+1 < len(p.lines) && p.lines[p.at+1] == separator {
+		separatorFollows := p.at+1 < len(p.lines) && p.lines[p.at+1] == separator
+		if framed && p.lines[p.at] == separator && separatorFollows {
 			want := strings.Join(p.lines[start:p.at], "\n")
 			p.at += 2
 			return want

@@ -3,7 +3,7 @@
 //
 // An Engine is a heap of events. A Net carries messages between numbered nodes
 // and loses, delays, duplicates and cuts them; a Nemesis draws, for each seed,
-// which faults exist at all and how often each strikes (swarm testing). What
+// which faults exist at all and how often each occurs (swarm testing). What
 // seldom happens is counted by Engine.Mark. A Batch runs a range of seeds,
 // prints what was counted, and fails if a mark that it requires was never
 // reached, or if a seed fails, with the command that replays that seed alone.

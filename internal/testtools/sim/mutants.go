@@ -16,8 +16,8 @@ import (
 
 var mutantsFlag = flag.String("mutants", "", "mutants to build and test: all, or names separated by commas")
 
-// Mutants plants known bugs and demands that the package's tests find them. Without the flag -mutants it only checks
-// that every mutant still applies.
+// Mutants introduces known bugs and demands that the package's tests find them. Without the flag -mutants it only
+// checks that every mutant still applies.
 //
 // The first line of a file testdata/mutants/NAME.mutant describes the bug. Any number of patches follow: a line
 // "--- file", the lines to replace, a line "+++", and their replacement. The lines must occur exactly once in the file.

@@ -8,10 +8,10 @@ import (
 // Fault is something that a Nemesis does now and then.
 type Fault struct {
 	Name string
-	// Mean is the mean time between two strikes while the fault is on; each seed
+	// Mean is the mean time between two injections while the fault is on; each seed
 	// draws its own within a factor of three.
 	Mean time.Duration
-	// Do strikes, and reports whether it had an effect.
+	// Do injects the fault, and reports whether it had an effect.
 	Do func(r *rand.Rand) bool
 	// Always enables the fault in every seed and period, regardless of the limit. It is for actions that end other
 	// faults.
@@ -32,7 +32,7 @@ type Nemesis struct {
 }
 
 // NewNemesis draws a set of faults and lets them happen from now to virtual time
-// until, at most limit strikes with an effect (0: no limit).
+// until. It stops after limit injections that had an effect (0: no limit).
 func NewNemesis(e *Engine, until time.Duration, limit int, faults []Fault) *Nemesis {
 	n := &Nemesis{e: e, r: e.Rand("nemesis"), stop: until, limit: limit}
 	n.draw(faults)
@@ -68,7 +68,7 @@ func (n *Nemesis) draw(faults []Fault) {
 // Stop ends the faults now.
 func (n *Nemesis) Stop() { n.stop = n.e.now }
 
-// Effects returns the number of strikes that had an effect.
+// Effects returns the number of injections that had an effect.
 func (n *Nemesis) Effects() int { return n.effects }
 
 func (n *Nemesis) rotate(period time.Duration) {
@@ -86,7 +86,8 @@ func (n *Nemesis) rotate(period time.Duration) {
 func (n *Nemesis) schedule(i int) {
 	f := &n.faults[i]
 	n.e.After(Exp(n.r, f.Mean), func() {
-		if n.e.now >= n.stop || (!f.Always && n.limit > 0 && n.effects >= n.limit) {
+		limitReached := !f.Always && n.limit > 0 && n.effects >= n.limit
+		if n.e.now >= n.stop || limitReached {
 			return
 		}
 		if (n.on[i] || f.Always) && f.Do(n.r) {

@@ -96,7 +96,7 @@ func NewNet[M any](e *Engine, n int, f NetFaults, to Receiver[M]) *Net[M] {
 	}
 }
 
-// Faults returns the faults in force, to be changed.
+// Faults returns the faults in force. The caller may change them.
 func (n *Net[M]) Faults() *NetFaults { return &n.f }
 
 // calmStallMax is the longest that a slow message may still hold up its connection after Calm.

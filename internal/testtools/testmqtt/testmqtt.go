@@ -110,7 +110,7 @@ func (c *Client) write(p packet.Packet) {
 	}
 }
 
-// read returns the next packet. It keeps and acknowledges a message, and returns nil for that.
+// read returns the next packet. If the packet is a message, read stores and acknowledges it, and returns nil.
 func (c *Client) read() packet.Packet {
 	c.t.Helper()
 	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
