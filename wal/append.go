@@ -133,10 +133,10 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 
 	err = l.write(w, recs, prealloc)
 	if w.f != nil {
-		w.seg.file.rest()
+		w.seg.file.endUse()
 	}
 	if w.noSpace != nil {
-		l.warnOnce("wal: no room for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noSpace)
+		l.warnOnce("wal: no space for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noSpace)
 	}
 	again := false
 	if err != nil {
@@ -413,7 +413,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 	}
 	if w.f != nil {
 		// Release the old file first: opening the new one may have to wait for some file to be closed.
-		w.seg.file.rest()
+		w.seg.file.endUse()
 		w.f = nil
 	}
 	l.mu.Lock()

@@ -356,7 +356,7 @@ func (k *segmentCheck) records() error {
 // record verifies the record at off. reason describes any damage.
 func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error) {
 	if off+recHeaderBytes > k.w.end {
-		return h, "no room for a record before the end", nil
+		return h, "no space for a record before the end", nil
 	}
 	b, err := k.w.at(off, recHeaderBytes)
 	if err != nil {

@@ -155,7 +155,7 @@ var errInjected = errors.New("injected")
 // checks P3: from a failed write or sync on the log refuses everything and
 // writes nothing, and reopening (by a process that follows, or after a crash)
 // finds what P1 promises. K15. "no space": the disk is full from then on; an append
-// that finds no room for its records is refused, and poisons nothing.
+// that finds no space for its records is refused, and poisons nothing.
 func TestErrorWalk(t *testing.T) { eachNameSync(t, errorWalks) }
 
 func errorWalks(t *testing.T, names vfs.NameSync) {

@@ -95,11 +95,11 @@ func comesBack(t *testing.T, takes func(vfs.Op) bool, times int, fail func(vfs.O
 // until space is freed, and the log continues.
 func TestFullDisk(t *testing.T) {
 	var said bytes.Buffer
-	room := int64(200_000)
+	freeBytes := int64(200_000)
 	mem := vfs.NewMem()
 	l := openT(t, vfs.Inject(mem, func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, segSuffix) && op.Off+int64(op.Len) > room {
-			return &vfs.ShortWriteError{N: int(max(0, room-op.Off)), Err: syscall.ENOSPC}
+		if op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, segSuffix) && op.Off+int64(op.Len) > freeBytes {
+			return &vfs.ShortWriteError{N: int(max(0, freeBytes-op.Off)), Err: syscall.ENOSPC}
 		}
 		return nil
 	}), Config{PreallocateBytes: preallocDefault, Logger: slog.New(slog.NewTextHandler(&said, nil))})
@@ -110,7 +110,7 @@ func TestFullDisk(t *testing.T) {
 			if err != nil {
 				require.NotErrorIs(t, err, ErrPoisoned)
 				require.ErrorIs(t, err, syscall.ENOSPC)
-				require.Greater(t, before+recordBytes(1000), room, "there was room")
+				require.Greater(t, before+recordBytes(1000), freeBytes, "there was space")
 				require.Equal(t, err, l.Append(Record{Key: l.Next() + 1}), "it would leave a gap")
 				require.Equal(t, before, l.Size())
 				return
@@ -120,12 +120,12 @@ func TestFullDisk(t *testing.T) {
 	}
 	fill()
 	fill()
-	room *= 2
+	freeBytes *= 2
 	fill()
 	require.NoError(t, l.Close(), "what was appended is synced")
-	require.Equal(t, 1, strings.Count(said.String(), "no room for zeros"), said.String())
+	require.Equal(t, 1, strings.Count(said.String(), "no space for zeros"), said.String())
 	l = openT(t, mem, Config{})
-	require.Greater(t, int64(len(contents(t, l))), room/recordBytes(1000))
+	require.Greater(t, int64(len(contents(t, l))), freeBytes/recordBytes(1000))
 	require.NoError(t, l.Close())
 }
 

@@ -24,9 +24,9 @@ const (
 // A log holds the file that it appends to for as long as the file has unsynced bytes, because the kernel may report a
 // failed write-back only to descriptors that were open at the time. A held file is synced before it is closed.
 const (
-	holdNone    = iota
-	holdResting // the cache may sync and close the file, which ends the hold
-	holdInUse   // an append is writing to it
+	holdNone  = iota
+	holdIdle  // the cache may sync and close the file, which ends the hold
+	holdInUse // an append is writing to it
 )
 
 // segFile is a segment's file, open or not. An open file is in its cache's held ring if the log holds it, else in the
@@ -233,7 +233,7 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 		return true
 	}
 	for h := c.held.prev; h != &c.held; h = h.prev {
-		if h.pins == 1 && h.hold.CompareAndSwap(holdResting, holdNone) {
+		if h.pins == 1 && h.hold.CompareAndSwap(holdIdle, holdNone) {
 			h.unlink()
 			h.pins = 0
 			c.closeLocked(h, true)
@@ -301,10 +301,10 @@ func (c *fileCache) trim() {
 	c.trimLocked()
 }
 
-// use returns the file for appending and makes the log hold it. The file stays open until rest. use takes no lock if
+// use returns the file for appending and makes the log hold it. The file stays open until endUse. use takes no lock if
 // the log already holds the file.
 func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
-	if h.hold.CompareAndSwap(holdResting, holdInUse) {
+	if h.hold.CompareAndSwap(holdIdle, holdInUse) {
 		return h.f, nil
 	}
 	process.Lock()
@@ -322,15 +322,15 @@ func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
 	return f, nil
 }
 
-// rest ends a use. The log still holds the file.
-func (h *segFile) rest() { h.hold.Store(holdResting) }
+// endUse ends a use. The log still holds the file.
+func (h *segFile) endUse() { h.hold.Store(holdIdle) }
 
 // settle ends the log's hold on a fully synced file, unless an append is using it. It closes nothing, so it may be
 // called under Log.mu. It reports whether the caller should call trim.
 func (c *fileCache) settle(h *segFile) bool {
 	process.Lock()
 	defer process.Unlock()
-	if h.hold.CompareAndSwap(holdResting, holdNone) {
+	if h.hold.CompareAndSwap(holdIdle, holdNone) {
 		h.unlink()
 		h.pins--
 		if h.pins == 0 {

@@ -53,8 +53,10 @@ func longPath(name string) (*uint16, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch share, ok := strings.CutPrefix(abs, `\\`); {
-	case len(abs) < 248 || (ok && (share[0] == '?' || share[0] == '.')):
+	share, ok := strings.CutPrefix(abs, `\\`)
+	isDevicePath := func() bool { return ok && (share[0] == '?' || share[0] == '.') }
+	switch {
+	case len(abs) < 248 || isDevicePath():
 	case ok:
 		abs = `\\?\UNC\` + share
 	default:
