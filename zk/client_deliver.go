@@ -75,11 +75,12 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 	d.mu.Lock()
 	n := 0
 	for i := range items {
+		skipsQueue := d.mu.slow || d.mu.closed
 		switch it := &items[i]; {
 		case it.isEvent():
 			d.mu.events++
 		case it.r.done != nil:
-		case d.mu.events == 0 || it.r.inCallback || d.mu.slow || d.mu.closed:
+		case d.mu.events == 0 || it.r.inCallback || skipsQueue:
 			it.r.ready <- struct{}{}
 			continue
 		}

@@ -193,10 +193,12 @@ func (c *Client) checkPath(name, path string) error {
 
 // checkOp validates what the server would refuse less clearly.
 func (c *Client) checkOp(o Op, name string) error {
+	unknownMode := o.mode < 0 || o.mode.flags() > flagTTLSequential
+	strayTTL := o.mode.ttl() != 0 && !o.mode.hasTTL()
 	switch {
 	case o.kind == opInvalid:
 		return badOp(name, o.path, "an Op that no function made")
-	case o.kind == opCreate && (o.mode < 0 || o.mode.flags() > flagTTLSequential || (o.mode.ttl() != 0 && !o.mode.hasTTL())):
+	case o.kind == opCreate && (unknownMode || strayTTL):
 		return badOp(name, o.path, fmt.Sprintf("create mode %d", int64(o.mode)))
 	case o.kind == opCreate && o.mode.Sequential():
 		return c.checkPath(name, o.path+"1") // the name may be all digits

@@ -23,6 +23,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// A session outlives its connections. When a connection breaks, the client cannot know which outstanding writes were
+// executed, so it must not repeat them.
+//
+// The session goroutine (run) dials a server and creates or resumes the session (connect). It installs the connection
+// (adopt), and uses it until it breaks (serve). It then fails the outstanding writes, queues the outstanding reads
+// again (dismiss), and dials again. When the session is over, it fails all waiting requests (end).
+
 const (
 	passwordBytes = 16
 

@@ -191,7 +191,8 @@ func (k *Cache) hides(path string, err error) bool {
 		delete(k.hidden, path)
 		k.inbox.add("", true) // events below it were passed over
 	}
-	for len(k.hidden) > 0 && !k.hidden[path] && path != k.path && path != "/" {
+	belowRoot := func() bool { return path != k.path && path != "/" }
+	for len(k.hidden) > 0 && !k.hidden[path] && belowRoot() {
 		path = zk.ParentPath(path)
 	}
 	return k.hidden[path]

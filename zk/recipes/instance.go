@@ -125,8 +125,9 @@ func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool
 		var text string
 		isText := json.Unmarshal(value, &text) == nil && value[0] == '"'
 		whole = whole && isText && name != "@class"
+		notScalar := func() bool { return value[0] == '{' || value[0] == '[' || string(value) == "null" }
 		switch {
-		case name == "@class" || value[0] == '{' || value[0] == '[' || string(value) == "null":
+		case name == "@class" || notScalar():
 		case isText:
 			metadata[name] = text
 		default:

@@ -15,11 +15,12 @@ type named struct {
 	gone watches
 
 	mu    sync.Mutex
-	paths map[string]*trials
+	paths map[string]*createAttempts
 }
 
-// trials is the state of the attempts to create one path. The goroutine that has set busy owns the other fields.
-type trials struct {
+// createAttempts is the state of the attempts to create one path. The goroutine that has set busy owns the other
+// fields.
+type createAttempts struct {
 	busy    bool            // an attempt is in progress; named.mu guards it
 	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
 	grant   *Grant          // of the last that succeeded
@@ -63,7 +64,7 @@ func (n *named) create(ctx context.Context, path string, data []byte, acl []zk.A
 }
 
 // begin starts an attempt at path. It returns nil if another attempt is in progress, or the path is held.
-func (n *named) begin(path string) *trials {
+func (n *named) begin(path string) *createAttempts {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	t := n.paths[path]
@@ -71,9 +72,9 @@ func (n *named) begin(path string) *trials {
 	case t == nil:
 		cleaned := make(chan struct{})
 		close(cleaned)
-		t = &trials{cleaned: cleaned}
+		t = &createAttempts{cleaned: cleaned}
 		if n.paths == nil {
-			n.paths = make(map[string]*trials)
+			n.paths = make(map[string]*createAttempts)
 		}
 		n.paths[path] = t
 	case t.busy || (t.grant != nil && t.grant.Err() == nil):
@@ -83,7 +84,7 @@ func (n *named) begin(path string) *trials {
 	return t
 }
 
-func (n *named) end(t *trials) {
+func (n *named) end(t *createAttempts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	t.busy = false

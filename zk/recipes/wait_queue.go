@@ -237,7 +237,8 @@ func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error
 			return nil, errGone
 		}
 		blocker := own - 1
-		for blocker >= 0 && ((q.blocks != nil && !q.blocks(es[blocker])) || slices.Contains(passed, es[blocker].name)) {
+		skips := func(i int) bool { return (q.blocks != nil && !q.blocks(es[i])) || slices.Contains(passed, es[i].name) }
+		for blocker >= 0 && skips(blocker) {
 			blocker--
 		}
 		if blocker < 0 {

@@ -39,7 +39,7 @@ const (
 // Always, as Fault.Times, keeps a fault until it is removed.
 const Always = -1
 
-// variants maps the codes that are another form of an operation to it.
+// variants maps the opcode of a variant, such as create2, to its basic operation.
 var variants = map[jute.OpCode]Op{
 	jute.OpCreate2: Create, jute.OpCreateContainer: Create, jute.OpCreateTTL: Create, jute.OpGetChildren2: Children,
 	jute.OpMultiRead: Multi, jute.OpSetWatches2: "setWatches",
@@ -69,7 +69,7 @@ type Fault struct {
 
 	// Skip is how many matching requests pass before the first is hit.
 	Skip int
-	// Times is how many are hit, or Always. 0: one; without an effect, all.
+	// Times is the number of requests to hit, or Always. 0 means one request, or all if the fault has no effect.
 	Times int
 	// Optional lets the test pass although the fault was never hit.
 	Optional bool
@@ -125,7 +125,7 @@ type Injected struct {
 //
 //	e.Inject(zktest.Create, zktest.Fault{Path: "/locks", LoseResponse: true})
 //
-// It spares the Ensemble's own fixtures and checks. If several faults with an effect match, the oldest applies. The
+// It skips the Ensemble's own fixtures and checks. If several faults with an effect match, the oldest applies. The
 // test fails if such a fault was never hit, and shows the requests that came instead.
 func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 	e.t.Helper()
@@ -160,7 +160,7 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 // Hits returns how many requests the fault has hit, including those that it still holds.
 func (i *Injected) Hits() int { return i.fault.Hits() }
 
-// Requests returns those requests, up to the first 10,000.
+// Requests returns the requests that the fault has hit, up to the first 10,000.
 func (i *Injected) Requests() []*Request { return i.fault.Requests() }
 
 // Wait waits until the fault has hit n requests.

@@ -16,7 +16,7 @@ import (
 // ownHost is the host of the fixtures and checks.
 const ownHost = "zktest"
 
-// await repeats a check until it returns nil. Its error says what is there instead.
+// await repeats a check until the check returns nil. The check's error describes the state that it found.
 func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
 	e.t.Helper()
 	ctx, cancel := e.context()

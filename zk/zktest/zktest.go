@@ -51,8 +51,8 @@ import (
 // Ensemble is a test's ensemble. Only the test's goroutine may call its methods; those of Memory are safe anywhere.
 type Ensemble struct {
 	*zk.Ensemble
-	// Memory is the network that it is on; server N is the host zk-N, and the
-	// clients made by Connect are hosts of their own, see ClientHost.
+	// Memory is the ensemble's network. Server N is the host zk-N, and each client made by Connect is a separate host;
+	// see ClientHost.
 	Memory *zk.MemoryNetwork
 	// Patience is how long each method may take or wait; inside a synctest bubble it is virtual time. 0: 30 s.
 	Patience time.Duration
@@ -77,7 +77,7 @@ type realPorts struct{ zk.Network }
 // cannot be used inside a synctest bubble.
 func RealPorts() zk.EnsembleConfig { return zk.EnsembleConfig{Network: realPorts{}} }
 
-// configOf returns the first configuration that says more than RealPorts, and whether any says that.
+// configOf returns the first configuration other than a plain RealPorts, and whether any asks for real ports.
 func configOf(all []zk.EnsembleConfig) (cfg zk.EnsembleConfig, exposed bool) {
 	for _, c := range slices.Backward(all) {
 		if _, marked := c.Network.(realPorts); marked {
@@ -156,7 +156,7 @@ func (e *Ensemble) Connect() *zk.Client {
 	return e.ConnectConfig(zk.ClientConfig{})
 }
 
-// mustKnow ends the test if a server is none of the ensemble's.
+// mustKnow ends the test if a server does not belong to the ensemble.
 func (e *Ensemble) mustKnow(ids ...int64) {
 	e.t.Helper()
 	for _, id := range ids {
@@ -182,8 +182,8 @@ func (e *Ensemble) ConnectTo(ids ...int64) *zk.Client {
 	return e.ConnectConfig(cfg)
 }
 
-// ConnectConfig opens a client with settings of the test's own. Without Servers
-// it knows all; without a Network it is a host of its own.
+// ConnectConfig opens a client with the given settings. Without Servers the client knows all servers. Without a Network
+// the client is a separate host on Memory.
 func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 	e.t.Helper()
 	ctx, cancel := e.context()
@@ -262,7 +262,7 @@ func (e *Ensemble) CutOff(c *zk.Client) {
 	}
 }
 
-// Reset breaks a client's connection; it finds another.
+// Reset breaks a client's connection. The client then reconnects.
 func (e *Ensemble) Reset(c *zk.Client) {
 	e.t.Helper()
 	for _, id := range e.IDs() {

@@ -95,13 +95,13 @@ func TestDigest(t *testing.T) {
 }
 
 // fullDisk accepts a limited number of bytes.
-type fullDisk struct{ room int }
+type fullDisk struct{ freeBytes int }
 
-var errFull = errors.New("no room")
+var errFull = errors.New("no space")
 
 func (d *fullDisk) Write(p []byte) (int, error) {
-	n := min(len(p), d.room)
-	d.room -= n
+	n := min(len(p), d.freeBytes)
+	d.freeBytes -= n
 	if n < len(p) {
 		return n, errFull
 	}
@@ -114,8 +114,8 @@ func TestWriteFails(t *testing.T) {
 	im.Nodes["/"].Data = make([]byte, 600<<10)
 	var whole bytes.Buffer
 	require.NoError(t, WriteSnapshot(&whole, 1, im.Sessions, im.nodes()))
-	for _, room := range []int{0, 300 << 10, 600 << 10, whole.Len() - 60, whole.Len() - 40, whole.Len() - 20, whole.Len() - 1} {
-		require.ErrorIs(t, WriteSnapshot(&fullDisk{room}, 1, im.Sessions, im.nodes()), errFull, "%d of %d bytes", room, whole.Len())
+	for _, freeBytes := range []int{0, 300 << 10, 600 << 10, whole.Len() - 60, whole.Len() - 40, whole.Len() - 20, whole.Len() - 1} {
+		require.ErrorIs(t, WriteSnapshot(&fullDisk{freeBytes}, 1, im.Sessions, im.nodes()), errFull, "%d of %d bytes", freeBytes, whole.Len())
 	}
 	require.NoError(t, WriteSnapshot(&fullDisk{whole.Len()}, 1, im.Sessions, im.nodes()))
 }

@@ -116,7 +116,7 @@ func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 		case err == nil:
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return err
-		case ctx.Err() == nil && w.Pace.Rest(ctx):
+		case ctx.Err() == nil && w.Pace.WaitWhileIdle(ctx):
 			missed = 0
 		case sends:
 			missed += step

@@ -88,7 +88,7 @@ func (r *Reader) Fail(reason string) {
 	}
 }
 
-func (r *Reader) short(what string) { r.Fail("no room for " + what) }
+func (r *Reader) short(what string) { r.Fail("too few bytes for " + what) }
 
 // Int32 takes an int32.
 func (r *Reader) Int32() int32 {

@@ -68,8 +68,8 @@ func isDir(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-// Plant builds a tree from an image.
-func Plant(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
+// BuildTree builds a tree from an image.
+func BuildTree(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
 	b := tree.NewBuilder(cfg, im.Zxid)
 	for id, timeout := range im.Sessions {
 		if err := b.Session(id, timeout); err != nil {

@@ -97,10 +97,11 @@ func (s *Server) AdminHandler() http.Handler {
 			return
 		}
 		c, known := byName[strings.ToLower(name)]
+		allowedPost := func() bool { return c.post && r.Method == http.MethodPost }
 		switch {
 		case !known:
 			writeAdmin(w, http.StatusOK, name, "Unknown command: "+name, nil)
-		case r.Method != http.MethodGet && r.Method != http.MethodHead && !(c.post && r.Method == http.MethodPost):
+		case r.Method != http.MethodGet && r.Method != http.MethodHead && !allowedPost():
 			w.Header().Set("Allow", "GET")
 			writeAdmin(w, http.StatusMethodNotAllowed, c.names[0], "Method not allowed", nil)
 		case s.Err() != nil, !c.idle && !s.Status().Serving:

@@ -9,6 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// Connections read the tree while the loop changes it. A client must receive a watch event before any reply that shows
+// the change.
+//
+// The loop therefore applies committed entries in batches that readers do not see yet (apply). It makes a batch visible
+// and queues the batch's events while it excludes readers, and then queues the replies to writers (publish). Last, it
+// sends the output (flush).
+
 // batch is what has been applied and not yet published.
 type batch struct {
 	events []tree.Event

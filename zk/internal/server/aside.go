@@ -147,9 +147,9 @@ func (s *loop) noteGap() {
 
 // pruneAsideIfDue enforces the age limit, first right after the start.
 func (s *loop) pruneAsideIfDue(now time.Duration) {
-	if now >= s.pruneAt && !s.chore {
+	if now >= s.pruneAt && !s.taskRunning {
 		s.pruneAt = now + asidePruneInterval
-		s.startChore(s.pruneAside, func(*loop) {})
+		s.startDiskTask(s.pruneAside, func(*loop) {})
 	}
 }
 
@@ -177,8 +177,8 @@ func (s *loop) mayStartOver(err error) bool {
 	return true
 }
 
-// storeInUse reports whether a write, a snapshot or a chore is in progress.
-func (s *loop) storeInUse() bool { return s.writing != nil || s.snapshotting || s.chore }
+// storeInUse reports whether a write, a snapshot or a task is in progress.
+func (s *loop) storeInUse() bool { return s.writing != nil || s.snapshotting || s.taskRunning }
 
 // startOver sets aside the entries that the leader lacks, empties the data directory and the tree, and rejoins the
 // ensemble empty. It does nothing while a write or a snapshot is in progress.
@@ -367,17 +367,19 @@ type mend struct {
 	err    error
 }
 
-// mendIfDue begins a mend, and ends it, each at a moment when memory holds exactly what is durable. The server keeps
-// its vote, since it has forgotten nothing. After a failure the next scrub finds the damage again.
+// mendIfDue begins or ends a mend. It does either only while memory holds exactly what is durable. The server keeps its
+// vote, since it has forgotten nothing. After a failure the next scrub finds the damage again.
 func (s *loop) mendIfDue() {
 	m := s.mend
 	untrusted := s.poll.disputed || s.role.State == zab.Failed
+	cannotBegin := len(s.damage) == 0 || s.snapshotting || untrusted
+	mustAbandon := func() bool { return m.err != nil || m.tree != s.tree.Load() || untrusted }
 	switch {
-	case m == nil && (len(s.damage) == 0 || s.snapshotting || untrusted):
+	case m == nil && cannotBegin:
 		return
-	case m != nil && !m.saved, s.chore:
+	case m != nil && !m.saved, s.taskRunning:
 		return
-	case m != nil && (m.err != nil || m.tree != s.tree.Load() || untrusted):
+	case m != nil && mustAbandon():
 		s.mend, s.snapshotting = nil, false
 		if m.err != nil {
 			s.log.Error(mendFailed, "damage", m.damage(), "err", m.err)
@@ -423,7 +425,7 @@ func (s *loop) beginMend() {
 func (s *loop) endMend(m *mend) {
 	s.mend = nil
 	damage := m.damage()
-	s.startChore(func() { m.err = s.store.Load().Mend(m.found, m.memory, time.Now()) }, func(s *loop) {
+	s.startDiskTask(func() { m.err = s.store.Load().Mend(m.found, m.memory, time.Now()) }, func(s *loop) {
 		s.snapshotting = false
 		if m.err != nil {
 			s.log.Error(mendFailed, "damage", damage, "err", m.err)
@@ -455,7 +457,7 @@ func (s *Server) scrub() {
 	owed := 0
 	pace := func(bytes int) error {
 		owed += bytes
-		if takes(owed) < beat.Rest {
+		if takes(owed) < beat.IdlePeriod {
 			return s.ctx.Err()
 		}
 		defer func() { owed = 0 }()
@@ -463,7 +465,7 @@ func (s *Server) scrub() {
 	}
 	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
 	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
-		s.pace.Rest(s.ctx)
+		s.pace.WaitWhileIdle(s.ctx)
 		store, repairs := s.store.Load(), s.stats.repairs.Load()
 		if found := store.Scrub(pace); len(found) > 0 {
 			s.inbox.push(event{kind: eventCall, call: func(s *loop) {

@@ -272,7 +272,7 @@ func TestImportedQuotaCounts(t *testing.T) {
 	create("/zookeeper/quota/q/zookeeper_stats", "count=0,bytes=0")
 	create("/q/1", "xx")
 	create("/q/2", "xx")
-	tr, err := migrate.Plant(im, tree.Config{})
+	tr, err := migrate.BuildTree(im, tree.Config{})
 	require.NoError(t, err)
 	n, _ := tr.Lookup("/zookeeper/quota/q/zookeeper_stats")
 	require.Equal(t, "count=3,bytes=6", string(n.Data()))

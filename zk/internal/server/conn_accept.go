@@ -42,9 +42,9 @@ func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 	}
 }
 
-// passTrial decides about a connection that may be beyond the budget of descriptors, or beyond the limit that over
-// names. hello is nil if the client has sent none.
-func (s *Server) passTrial(nc net.Conn, slot *descriptors.Slot, over error, hello *jute.ConnectRequest) error {
+// admitProvisional decides whether to keep a connection that may exceed the budget of descriptors, or the limit that
+// over describes. hello is nil if the client has sent no connect request.
+func (s *Server) admitProvisional(nc net.Conn, slot *descriptors.Slot, over error, hello *jute.ConnectRequest) error {
 	if over != nil && hello != nil && hello.Reserved {
 		over = s.connections.enter(nc, true)
 	}
@@ -120,7 +120,7 @@ func (s *Server) anonymousLevel(l slog.Level) slog.Level {
 
 func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot, over error) error {
 	wait := helloTimeout
-	if slot.OnTrial() {
+	if slot.Provisional() {
 		wait = trialTimeout
 	}
 	if err := c.net.SetReadDeadline(time.Now().Add(wait)); err != nil {
@@ -136,7 +136,7 @@ func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot, over er
 	if err != nil {
 		hello = nil
 	}
-	if err = cmp.Or(s.passTrial(nc, slot, over, hello), err); err != nil || hello == nil {
+	if err = cmp.Or(s.admitProvisional(nc, slot, over, hello), err); err != nil || hello == nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, s.clampTimeout(hello.Timeout)/3)

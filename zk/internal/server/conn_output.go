@@ -178,7 +178,8 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
-	for !o.closed && (o.writing || (len(o.buf) == 0 && !o.finish)) {
+	mustWait := func() bool { return o.writing || (len(o.buf) == 0 && !o.finish) }
+	for !o.closed && mustWait() {
 		o.cond.Wait()
 		o.Unlock()
 		nowait.Gather()

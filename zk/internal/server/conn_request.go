@@ -143,7 +143,7 @@ func (q *requestReader) fill() error {
 	return err
 }
 
-// shrunk returns the slot that the buffer has needed to grow.
+// shrunk releases the slot that the reader acquired to grow its buffer.
 func (q *requestReader) shrunk() {
 	if q.grown {
 		q.grown = false

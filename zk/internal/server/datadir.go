@@ -31,7 +31,7 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 	if err != nil {
 		return Imported{}, fmt.Errorf("zk: import: %w", err)
 	}
-	t, err := migrate.Plant(image, tree.Config{Schemes: cfg.schemes()})
+	t, err := migrate.BuildTree(image, tree.Config{Schemes: cfg.schemes()})
 	if err != nil {
 		return Imported{}, fmt.Errorf("zk: import: %s: %w", dataDir, err)
 	}

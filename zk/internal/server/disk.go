@@ -18,33 +18,40 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A disk can stall, fail or fill up. The server must acknowledge nothing that is not durable, and must not hold up an
+// ensemble that can continue without it.
+//
+// One goroutine performs the protocol's writes in order (writeDisk), and repeats a write that has failed
+// (untilWritten). Messages that depend on a write are sent only after it (written). If the disk stalls while the other
+// servers continue, the server disconnects its clients until the disk works again (checkDisk).
+
 var errKilled = errors.New("zk: the server was killed")
 
 // stallLimit is how long a write may take before the disk counts as stalled. The sessions of a server that steps aside
 // expire one timeout later, which with a node's 6 s leaves its clients within 10 s.
 const stallLimit = 2 * time.Second
 
-// stallSaidEvery limits the lines about a stalled disk whose server keeps its role.
+// stallSaidEvery is the least time between two log lines about a stalled disk whose server keeps its role.
 const stallSaidEvery = time.Minute
 
 // writeBackoff is the pause before a failed write is repeated.
 var writeBackoff = retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
 
-// diskWrite is a durable write, and the messages to send once it is durable. Or it is a chore, which needs the store to
+// diskWrite is a durable write, and the messages to send once it is durable. Or it is a task, which needs the store to
 // itself.
 type diskWrite struct {
 	write     *zab.Write
 	afterSync []zab.Message
 	keptAside bool // an earlier attempt has set aside what the write removes
-	chore     func()
+	task      func()
 }
 
 // writeDisk is the goroutine that makes writes durable, one at a time, in the order in which the protocol wants them.
 // It ends when its channel is closed.
 func (s *Server) writeDisk() {
 	for w := range s.disk {
-		if w.chore != nil {
-			w.chore()
+		if w.task != nil {
+			w.task()
 			continue
 		}
 		began := time.Now()
@@ -90,8 +97,8 @@ func (s *Server) noteWrite(err error) {
 	}
 }
 
-// await performs one of the rare writes that the loop has to wait for. If that takes long, the watchdog steps aside for
-// the loop.
+// await performs one of the rare writes that the loop has to wait for. If the write takes long, the watchdog
+// disconnects clients and peers on the loop's behalf.
 func (s *loop) await(write func() error) error {
 	s.watchdog.Enter()
 	defer s.watchdog.Leave()
@@ -188,20 +195,21 @@ func (s *Server) persist(d *diskWrite) error {
 	return store.InstallSnapshot(w.Truncate, snap.Zxid(), snap.writeTo)
 }
 
-// startChore has the disk goroutine run chore between two writes, and then the loop run done. There is one chore at a
+// startDiskTask has the disk goroutine run task between two writes, and then the loop run done. There is one task at a
 // time.
-func (s *loop) startChore(chore func(), done func(*loop)) {
-	s.chore = true
-	s.disk <- diskWrite{chore: func() {
-		chore()
-		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.chore = false; done(s) }})
+func (s *loop) startDiskTask(task func(), done func(*loop)) {
+	s.taskRunning = true
+	s.disk <- diskWrite{task: func() {
+		task()
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.taskRunning = false; done(s) }})
 	}}
 }
 
 // snapshotIfDue starts a snapshot when enough has been applied since the last one. It does not while the tree's digest
 // is disputed, because a snapshot would make a wrong tree permanent.
 func (s *loop) snapshotIfDue() {
-	if s.snapshotting || s.poll.disputed || (s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.snapBytes()) {
+	tooEarly := func() bool { return s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.snapBytes() }
+	if s.snapshotting || s.poll.disputed || tooEarly() {
 		return
 	}
 	s.snapshotting, s.appliedSince, s.appliedBytes = true, 0, 0
@@ -304,7 +312,7 @@ func (s *Server) snapshotBytes() int64 {
 	return st.DataBytes + perZnode*st.Znodes + perSession*st.Sessions
 }
 
-// needOf says how badly the ensemble needs a transaction.
+// needOf returns a transaction's priority for disk space.
 func (s *loop) needOf(txn *tree.Txn) space.Need {
 	return space.NeedOf(txn, func(path string) bool {
 		node, _ := s.tree.Load().Lookup(path)
@@ -391,7 +399,9 @@ func (s *loop) keepSpace(housekeeping bool) {
 
 	step, spent, bytes := s.keeper.Base()/8, s.ledger.Spent(), s.snapshotBytes()
 	shrunk := housekeeping && s.compactedBytes-bytes >= step
-	if s.refilling || (spent-s.refilledAt < step && !shrunk && !(housekeeping && s.keeper.Short())) {
+	littleChanged := spent-s.refilledAt < step && !shrunk
+	reserveShort := func() bool { return housekeeping && s.keeper.Short() }
+	if s.refilling || (littleChanged && !reserveShort()) {
 		return
 	}
 

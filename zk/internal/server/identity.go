@@ -112,7 +112,7 @@ func (i *identity) takeMoves(value []byte) {
 	}
 }
 
-// findMoves looks for moves in entries of the log. One counts when a later entry proves that it was applied.
+// findMoves looks for moves in log entries. A move counts once a later entry proves that the move was applied.
 func (i *identity) findMoves(entries []zab.Entry) {
 	for k := range entries {
 		env, body, err := cutEnvelope(entries[k].Data)

@@ -25,7 +25,7 @@ func importedLong(t *testing.T, id int64) (*vfs.Mem, *tree.Tree) {
 	require.NoError(t, err)
 	image, err := apache.Load(dir, dir)
 	require.NoError(t, err)
-	state, err := migrate.Plant(image, tree.Config{})
+	state, err := migrate.BuildTree(image, tree.Config{})
 	require.NoError(t, err)
 	disk := vfs.NewMem()
 	require.NoError(t, txnlog.Seed(importedStore(disk, id), zab.Zxid(state.Applied()), server.SnapshotOf(state)))

@@ -32,7 +32,7 @@ type identityState struct {
 	toldNew   bool                       // the server votes only because of Config.Bootstrap; see revokeBootstrap
 }
 
-// recoverIdentity finds out which ensemble the history is of.
+// recoverIdentity determines which ensemble the stored history belongs to.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.peerInfos = make(map[zab.ServerID]*peerInfo)
 	s.toldNew = rec.Bootstrap && !rec.HasEpochs && !rec.Repairing
@@ -237,7 +237,7 @@ func (s *loop) settleIn() {
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	yieldMustWait := s.yielding && (s.chore || s.mend != nil)
+	yieldMustWait := s.yielding && (s.taskRunning || s.mend != nil)
 	awaitsRepair := st.State == zab.Failed && s.broken != nil
 	if !idle || yieldMustWait || awaitsRepair {
 		return
@@ -359,13 +359,14 @@ func (s *loop) voteExemption() (why voteExemption, least zab.Vote) {
 			return notExempt, least
 		}
 		begun = begun || !c.has(infoEmpty)
+		notSoleVoter := c.has(infoConfigured) || !c.has(infoVoters) || len(c.voters) > 1
 		switch {
 		case c.has(infoEmpty):
 			accepted = max(accepted, c.accepted)
 			continue
 		case c.has(infoPart):
 			continue
-		case c.has(infoConfigured) || !c.has(infoVoters) || len(c.voters) > 1, holder != nil && holder.ensemble != c.ensemble:
+		case notSoleVoter, holder != nil && holder.ensemble != c.ensemble:
 			return notExempt, least
 		case c.holdsAll(spec.ID) && (holder == nil || least.Compare(c.vote()) > 0):
 			holder, least = c, c.vote()
@@ -420,13 +421,13 @@ func (s *loop) recoverPlace() {
 	s.notePlaces()
 }
 
-// reviewPlace compares the configuration in force with the book, and reports whether that has changed s.placing. The
-// book is Config.Servers until the server has settled, and then follows the history.
+// reviewPlace compares the configuration in force with s.addressBook, and reports whether s.placing has changed. The
+// address book is Config.Servers until the server has settled, and then follows the history.
 func (s *loop) reviewPlace() bool {
 	if !s.cfg.Relocate {
 		return false
 	}
-	active, book := s.active.Load(), s.book.Load()
+	active, book := s.active.Load(), s.addressBook.Load()
 	_, member := active.member(s.cfg.ID)
 	own, majority := active.movedIn(book, s.cfg.ID)
 	followsMajority := s.invited || ((s.blank || !member) && !s.reached)
@@ -439,11 +440,13 @@ func (s *loop) reviewPlace() bool {
 	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
 	applied := int64(s.applied) >= active.Version
 	confined = confined || (s.placing.Load() == placeConfined && !s.reached && !applied)
-	s.settled = s.settled || (s.role.Established && applied && !own && !confined && s.pending == nil)
+	inPlace := !own && !confined && s.pending == nil
+	caughtUp := s.role.Established && applied
+	s.settled = s.settled || (caughtUp && inPlace)
 	placing := placeKnown
 	switch {
 	case s.settled:
-		s.book.Store(book.overlaid(active))
+		s.addressBook.Store(book.overlaid(active))
 	case confined:
 		placing = placeConfined
 	case own || majority || s.blank:
@@ -499,7 +502,7 @@ func (s *loop) relocate() {
 	m := Membership{Servers: slices.Clone(s.active.Load().Servers)}
 	for i := range m.Servers {
 		spec := &m.Servers[i]
-		if given, ok := s.book.Load().member(spec.ID); ok {
+		if given, ok := s.addressBook.Load().member(spec.ID); ok {
 			spec.Peer, spec.Election, spec.More, spec.Client = given.Peer, given.Election, given.More, given.Client
 		}
 	}

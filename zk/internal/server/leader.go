@@ -11,6 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// The leader turns the requests of all servers into one history. An entry must have the same effect on every server,
+// and a session's writes must keep their order when its client moves to another server.
+//
+// The leader accepts each server's work in sequence (onWork), and checks that this server may write for the session
+// (admitSession). It adds what could differ between servers, such as the time and the feature flags, and proposes the
+// entry (admitWrite). Work that cannot be proposed yet waits in order of arrival (retryBacklog).
+
 // entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
 

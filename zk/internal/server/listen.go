@@ -63,7 +63,7 @@ func (s *Server) addresses() addresses {
 		active = own
 	}
 	if s.placing.Load() != placeKnown {
-		active, _ = s.book.Load().member(s.cfg.ID)
+		active, _ = s.addressBook.Load().member(s.cfg.ID)
 		at.peers = s.cfg.peerListens(active)
 	}
 	if len(at.peers) == 0 { // it is no member, and may become one again

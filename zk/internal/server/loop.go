@@ -162,7 +162,7 @@ func (s *loop) drain() {
 
 // writesOnLoop reports whether the next write takes no time to speak of, so that no goroutine is woken for it.
 func (s *loop) writesOnLoop() bool {
-	return s.cfg.memory != nil && !s.chore && !s.cfg.memory.Hung()
+	return s.cfg.memory != nil && !s.taskRunning && !s.cfg.memory.Hung()
 }
 
 // writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
@@ -271,28 +271,28 @@ func (s *loop) onTick() {
 	s.pruneAsideIfDue(now)
 }
 
-// restsInSyncLimit is the least number of rests that fit into SyncLimit. A resting leader pings once per rest.
-const restsInSyncLimit = 5
+// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
+const sleepsInSyncLimit = 5
 
-// restTicks returns the length of a rest. If it is below 2, the server never rests.
-func (s *Server) restTicks() int {
+// sleepTicks returns the length of a sleep. If it is below 2, the server never sleeps.
+func (s *Server) sleepTicks() int {
 	if s.cfg.LocalSessions { // connections read the session clock themselves
 		return 0
 	}
-	return int(min(beat.Rest, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/restsInSyncLimit) / s.tick)
+	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
 }
 
 // sleep sets the timer after a tick.
 func (s *loop) sleep() {
-	busy, n := s.busy, s.restTicks()
-	s.busy, s.rest = false, rest{}
+	busy, n := s.busy, s.sleepTicks()
+	s.busy, s.idleSleep = false, idleSleep{}
 	if !s.role.Established || s.writing != nil || s.aside.isOpen() {
 		s.pace.Wake()
 	}
 	if !busy && n > 1 && !s.pace.Idle() { // in idle mode, all servers count one tick a round
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
-		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
-			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
+		if s.idleUntil(now, now+d) && s.peer.MaySkipTicks(n) {
+			s.idleSleep = idleSleep{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
 			s.ticker.Reset(d)
 			return
 		}
@@ -317,24 +317,24 @@ func (s *loop) idleUntil(now, end time.Duration) bool {
 	return !ok || deadline > s.now()+(end-now+s.cfg.TickTime).Milliseconds()
 }
 
-// catchUp advances the clocks by the part of a rest that has passed.
+// catchUp advances the clocks by the part of a sleep that has passed.
 func (s *loop) catchUp() {
-	if s.rest.until == 0 {
+	if s.idleSleep.until == 0 {
 		return
 	}
-	now := min(time.Since(s.started), s.rest.until)
-	left := min(int((s.rest.until-now-1)/s.tick), s.rest.ticks)
-	s.peer.Rested(s.rest.ticks - left)
-	s.rest.ticks = left
+	now := min(time.Since(s.started), s.idleSleep.until)
+	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticks)
+	s.peer.SkippedTicks(s.idleSleep.ticks - left)
+	s.idleSleep.ticks = left
 	s.sessionClock.Add(int64(now - s.tickedAt))
 	s.tickedAt = now
 }
 
-// wakeIfBusy ends a rest if events have arrived. The next tick comes when it would have without the rest.
+// wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
 func (s *loop) wakeIfBusy() {
-	if s.rest.until != 0 && (s.busy || !s.peer.MayRest(s.restTicks())) {
-		s.ticker.Reset(s.rest.until - time.Duration(s.rest.ticks)*s.tick - time.Since(s.started))
-		s.rest = rest{}
+	if s.idleSleep.until != 0 && (s.busy || !s.peer.MaySkipTicks(s.sleepTicks())) {
+		s.ticker.Reset(s.idleSleep.until - time.Duration(s.idleSleep.ticks)*s.tick - time.Since(s.started))
+		s.idleSleep = idleSleep{}
 	}
 }
 
@@ -352,10 +352,10 @@ func (e *event) signOfLife() bool {
 // onClientHeard touches sessions at the leader at once if the next tick is far away, but no more often than ticks
 // would.
 func (s *loop) onClientHeard() {
-	if s.rest.touches == 0 {
+	if s.idleSleep.touches == 0 {
 		s.busy = true
 		return
 	}
-	s.rest.touches--
+	s.idleSleep.touches--
 	s.touchSessions()
 }

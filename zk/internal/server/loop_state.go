@@ -40,13 +40,13 @@ type loop struct {
 	spaceState
 	renewalState
 
-	clock   stepClock
-	gathers int // rounds that will still begin by yielding; see gather
-	ticker  beat.Timer
-	ticks   int // those for which the loop woke up
-	rest    rest
-	busy    bool // an event other than a sign of life came since the last tick
-	unswept bool // the tree has more old versions to free
+	clock     stepClock
+	gathers   int // rounds that will still begin by yielding; see gather
+	ticker    beat.Timer
+	ticks     int // those for which the loop woke up
+	idleSleep idleSleep
+	busy      bool // an event other than a sign of life came since the last tick
+	unswept   bool // the tree has more old versions to free
 
 	reaper       reaper
 	quotaWarned  time.Duration // since started
@@ -60,7 +60,7 @@ type loop struct {
 	purgeAt      time.Duration // since started
 	snapshotting bool
 	mend         *mend         // whose snapshot is being saved, or has been; nil: none
-	chore        bool          // the disk goroutine has one, see startChore
+	taskRunning  bool          // the disk goroutine has a task, see startDiskTask
 	stallSayAt   time.Duration // since started
 
 	// scratch
@@ -98,10 +98,10 @@ func (c *stepClock) readDate(dates *clock.Clock) int64 {
 // step ends a step.
 func (c *stepClock) step() { *c = stepClock{} }
 
-// rest is a run of ticks that an idle loop sleeps through. The clocks still count them, and a rest begins only if no
-// timeout can expire during it. Any event other than a sign of life ends it.
-type rest struct {
-	until   time.Duration // the tick that ends it, since started; 0: not resting
+// idleSleep is a run of ticks that an idle loop sleeps through. The clocks still count them, and a sleep begins only if
+// no timeout can expire during it. Any event other than a sign of life ends it.
+type idleSleep struct {
+	until   time.Duration // the tick that ends it, since started; 0: not sleeping
 	ticks   int           // earlier ticks that the protocol has not been told of
 	touches int           // session touches that may still be sent during it
 }

@@ -100,7 +100,7 @@ func (r *outputBudget) force(c *conn, n int64) bool {
 	return ok
 }
 
-// give returns n of c's bytes: their output is sent, or lost.
+// give releases n bytes of c's budget after their output has been sent or lost.
 func (r *outputBudget) give(c *conn, n int64) {
 	if n == 0 {
 		return
@@ -121,7 +121,7 @@ func (r *outputBudget) give(c *conn, n int64) {
 	r.grantLocked()
 }
 
-// progress notes that a client takes what it is sent.
+// progress records that a client is reading its output.
 func (r *outputBudget) progress(c *conn, whole bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -284,19 +284,21 @@ func (s *Server) acceptInfo(conn net.Conn, h *peerHello, peer zab.ServerID, thei
 	return s.checkInfo(peer, theirs)
 }
 
-// meet tells the loop what an authenticated dialer shows about this server's place, and refuses one that a confined
-// server must not hear.
+// meet tells the loop if an authenticated dialer invites this server to a move, or has reached this server at its new
+// address. It refuses a dialer that a confined server must not talk to.
 func (s *Server) meet(h *peerHello, theirs *peerInfo) error {
 	mine, placing := s.info.Load(), s.placing.Load()
 	same, later := theirs.has(infoSure) && theirs.ensemble == mine.ensemble, theirs.movedFrom(mine.ensemble) != 0
-	moved := s.book.Load().has(int64(h.from), h.address) && !s.isAt(h.from, h.address)
+	moved := s.addressBook.Load().has(int64(h.from), h.address) && !s.isAt(h.from, h.address)
+	invites := moved && (same || later)
+	peerInPlace := func() bool { return theirs.has(infoConfigured) && !theirs.has(infoMoving) }
 	switch {
-	case placing == placeOpen && moved && (same || later):
+	case placing == placeOpen && invites:
 		s.inbox.push(event{kind: eventInvited})
 		if h.flags&helloConfined != 0 {
 			return errPeerAgain
 		}
-	case placing == placeConfined && same && theirs.has(infoConfigured) && !theirs.has(infoMoving):
+	case placing == placeConfined && same && peerInPlace():
 		s.inbox.push(event{kind: eventReached})
 	case placing != placeConfined && moved && h.flags&helloConfined != 0:
 		return errPeerAgain // mayJoin took it for an invitation
@@ -312,7 +314,7 @@ func (s *Server) isAt(id zab.ServerID, address string) bool {
 
 // checkAddress refuses a peer at an address that a confined server was not given.
 func (s *Server) checkAddress(id zab.ServerID, address string) error {
-	if s.placing.Load() == placeConfined && !s.book.Load().has(int64(id), address) {
+	if s.placing.Load() == placeConfined && !s.addressBook.Load().has(int64(id), address) {
 		return fmt.Errorf("%w: server %d is at %s, and this server was started with another address for it", errPeerRefused, id, address)
 	}
 	return nil
@@ -328,7 +330,8 @@ func (s *Server) checkHolder(h *peerHello, theirs *peerInfo) error {
 		return nil
 	}
 	refusal := fmt.Errorf("%w: a second server %d, with its data in %s: that id is held at %s", errPeerRefused, h.from, theirs.directory, spec.Peer)
-	if s.cfg.Relocate && s.placing.Load() == placeKnown && s.serving.isOpen() && !s.isAt(h.from, h.address) {
+	servesInPlace := func() bool { return s.placing.Load() == placeKnown && s.serving.isOpen() }
+	if s.cfg.Relocate && servesInPlace() && !s.isAt(h.from, h.address) {
 		return refusal
 	}
 	signs := l.signs.Load()
@@ -375,7 +378,7 @@ func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
 	if h.version == peerVersionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
 		return ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
 	}
-	placing, book := s.placing.Load(), s.book.Load()
+	placing, book := s.placing.Load(), s.addressBook.Load()
 	spec, member := s.member(int64(h.from))
 	switch confined := h.flags&helloConfined != 0; {
 	case placing != placeKnown && book.has(int64(h.from), h.address):
@@ -445,7 +448,7 @@ func (s *Server) demandSecret(conn net.Conn, h *peerHello) error {
 }
 
 func (s *Server) ownPeerAddress() string {
-	if spec, ok := s.book.Load().member(s.cfg.ID); ok && s.placing.Load() != placeKnown {
+	if spec, ok := s.addressBook.Load().member(s.cfg.ID); ok && s.placing.Load() != placeKnown {
 		return spec.Peer
 	}
 	for _, m := range []*Membership{s.active.Load(), s.initial.Load()} {
@@ -488,7 +491,7 @@ func (s *Server) connect(spec ServerSpec, member bool) {
 	s.goroutines.Go(func() { defer stop(); l.run(ctx) })
 }
 
-// disconnectBut ends the links that lead anywhere but to the addresses in m.
+// disconnectBut closes the links to addresses that m does not list.
 func (s *Server) disconnectBut(m *Membership) {
 	s.linksMu.Lock()
 	defer s.linksMu.Unlock()

@@ -154,7 +154,7 @@ func (c *peerInfo) movedFrom(id ensembleID) zab.Zxid {
 	return 0
 }
 
-// vote is what the server votes for itself with, whatever its id.
+// vote returns the vote that the server casts for itself, without its id.
 func (c *peerInfo) vote() zab.Vote { return zab.Vote{Epoch: c.current, Zxid: c.last} }
 
 // holdsAll reports whether the sender, whose id is given, holds every acknowledged write. That is certain only if it
@@ -164,7 +164,7 @@ func (c *peerInfo) holdsAll(id int64) bool {
 	return c.has(infoVoters) && (len(c.voters) == 0 || (len(c.voters) == 1 && c.voters[0] == zab.ServerID(id)))
 }
 
-// electorateHash is equal where configurations have the same servers vote.
+// electorateHash returns a hash that is equal for configurations with the same voters.
 func electorateHash(m *Membership) uint64 {
 	servers := slices.Clone(m.Servers)
 	slices.SortFunc(servers, func(a, b ServerSpec) int { return int(a.ID - b.ID) })
@@ -175,8 +175,8 @@ func electorateHash(m *Membership) uint64 {
 	return h.Sum64()
 }
 
-// checkInfo refuses a peer whose history is another ensemble's. Both sides say so. Where one side has moved on from the
-// other's identity, the side that is behind decides whether it follows.
+// checkInfo refuses a peer whose history belongs to another ensemble. Both sides report the refusal. If a move has
+// replaced the identity of one side, the side with the former identity decides whether to follow.
 func (s *Server) checkInfo(from zab.ServerID, theirs *peerInfo) error {
 	mine := s.info.Load()
 	left, consent := theirs.movedFrom(mine.ensemble), s.consent.Load()

@@ -464,7 +464,8 @@ func (l *link) drain(conn net.Conn) error {
 func (l *link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for !l.mu.broken && !l.mu.ended && !l.mu.closed && (l.mu.writing || len(l.mu.queue) == 0) {
+	usable := func() bool { return !l.mu.broken && !l.mu.ended && !l.mu.closed }
+	for usable() && (l.mu.writing || len(l.mu.queue) == 0) {
 		l.mu.cond.Wait()
 		l.mu.Unlock()
 		nowait.Gather()

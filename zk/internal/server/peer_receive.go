@@ -139,10 +139,12 @@ func (s *Server) receive(conn net.Conn, slot *descriptors.Slot) {
 	var from zab.ServerID
 	err := s.receiveFrom(conn, slot, &from)
 	_ = conn.Close()
+
+	refused := func() bool { return from == 0 && s.ctx.Err() == nil && !errors.Is(err, errPeerAgain) }
 	if s.receivers.remove(from, conn) {
 		s.log.Debug("connection from peer ended", "peer", from, "err", err)
 		s.peerDown(from)
-	} else if from == 0 && s.ctx.Err() == nil && !errors.Is(err, errPeerAgain) && s.refusals.tell(conn.RemoteAddr(), err) {
+	} else if refused() && s.refusals.tell(conn.RemoteAddr(), err) {
 		s.log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
 	}
 }

@@ -17,7 +17,7 @@ type reaper struct {
 	scanAt time.Duration // since started
 	due    []string      // found by the last scan, and not proposed yet
 	// overdue is like due, see findOverdue. seen says since when the scans have found each mzxid.
-	overdue []tree.Mortal
+	overdue []tree.ExpiringNode
 	seen    map[int64]time.Duration
 	share   float64 // how many may be proposed now
 }
@@ -39,7 +39,7 @@ func (s *loop) reap(now time.Duration) {
 		r.scanAt = now + min(s.cfg.ContainerCheckInterval, math.MaxInt64-now)
 		date := min(s.leaderTime(), s.dates.Earliest())
 		r.due = s.tree.Load().Reapable(nil, date, neverUsed)
-		r.findOverdue(s.tree.Load().Mortals(date, neverUsed), now)
+		r.findOverdue(s.tree.Load().ExpiringNodes(date, neverUsed), now)
 	}
 	r.share = min(r.share, 1) + float64(s.cfg.ContainersPerMinute)*float64(s.tick)/float64(time.Minute)
 	for ; r.share >= 1 && len(r.due) > 0; r.share-- {
@@ -57,11 +57,11 @@ func (s *loop) reap(now time.Duration) {
 // busy reports whether the last scan has left something to propose.
 func (r *reaper) busy() bool { return len(r.due)+len(r.overdue) > 0 }
 
-// findOverdue lists the znodes that this leader has seen unchanged for their whole span, although their mtime says
-// otherwise: the clock was set back after it.
-func (r *reaper) findOverdue(mortals []tree.Mortal, now time.Duration) {
-	seen := make(map[int64]time.Duration, len(mortals))
-	for _, m := range mortals {
+// findOverdue lists the znodes that this leader has seen unchanged for their whole span, although their mtime looks
+// recent. That happens if the clock was set back after their last change.
+func (r *reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
+	seen := make(map[int64]time.Duration, len(expiring))
+	for _, m := range expiring {
 		since, ok := r.seen[m.Mzxid]
 		if !ok {
 			since = now
@@ -76,7 +76,7 @@ func (r *reaper) findOverdue(mortals []tree.Mortal, now time.Duration) {
 
 // reapOverdue proposes to delete an overdue znode. A deleteContainer would go by the mtime, so this is a plain delete,
 // of the version that was seen.
-func (s *loop) reapOverdue(m tree.Mortal) {
+func (s *loop) reapOverdue(m tree.ExpiringNode) {
 	if n, _ := s.tree.Load().Lookup(m.Path); n.Exists() && n.Mzxid() == m.Mzxid {
 		op := jute.Op{Type: jute.OpDelete, Path: m.Path, Version: m.Version}
 		s.proposeInternal(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})

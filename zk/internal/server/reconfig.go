@@ -84,7 +84,8 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 	if errors.Is(err, errServerID) && !permitted { // Apache ZooKeeper accepts such an id
 		return nil, jute.CodeNoAuth
 	}
-	if err == nil && (m.Participants() < 1 || (s.cfg.Standalone && m.Participants() < 2)) {
+	tooFew := func() bool { return m.Participants() < 1 || (s.cfg.Standalone && m.Participants() < 2) }
+	if err == nil && tooFew() {
 		err = fmt.Errorf("zk: a configuration with %d participants", m.Participants())
 	}
 	if err == nil {
@@ -231,7 +232,8 @@ func hasWildcardClient(s ServerSpec) bool {
 // that leads nowhere. The next tick tries again if another reconfiguration is under way.
 func (s *loop) mendMembership() {
 	m := *s.active.Load()
-	if s.lead == nil || m.Version == 0 || !s.misleads || int64(s.peer.Memberships().Active.Version) != m.Version {
+	nothingToMend := s.lead == nil || m.Version == 0 || !s.misleads
+	if nothingToMend || int64(s.peer.Memberships().Active.Version) != m.Version {
 		return
 	}
 	m.nameElectionPorts()
@@ -325,7 +327,7 @@ func (s *loop) notePlaces() []*Membership {
 		}
 	}
 	if s.placing.Load() == placeConfined {
-		places = []*Membership{s.book.Load()}
+		places = []*Membership{s.addressBook.Load()}
 	}
 	s.places.Store(&places)
 	return places

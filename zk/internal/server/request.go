@@ -10,6 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A client's write can be in flight when the leader changes or the link to the leader breaks. The server must then
+// neither execute the write twice nor let later writes overtake it.
+//
+// The loop numbers each request and keeps it until its outcome is known (onRequest). After joining a leader, the loop
+// opens a fence (openFence), and waits until it has applied the fence's zxid (passFence). A write that is still without
+// an outcome was never proposed, so the loop sends those writes again, in order (resubmit).
+
 // fence is the exchange that a server completes with its leader before it submits anything.
 //
 // Requests sent to an earlier leader, or on an earlier connection, may still be in flight. The server sends a new
@@ -50,7 +57,7 @@ func (s *loop) submit(r *submission) {
 	s.sendToLeader(&w)
 }
 
-// resubmit sends every request whose outcome is unknown, in their order, but for those whose client is gone.
+// resubmit sends every request whose outcome is unknown again, in order. It skips those whose client is gone.
 func (s *loop) resubmit() {
 	s.forgetClosed()
 	s.refused = nil // the leader decides anew
@@ -65,7 +72,7 @@ func (s *loop) forgetClosed() {
 	maps.DeleteFunc(s.requests, func(_ uint64, r *submission) bool { return r.conn != nil && r.conn.ended() })
 }
 
-// openFence asks the leader just joined to forget this server's past.
+// openFence asks the leader that this server has just joined to drop the server's earlier requests.
 func (s *loop) openFence() {
 	s.fence = fence{nonce: s.rand.Uint64() | 1}
 	s.sendToLeader(&peerWork{Kind: workFence})

@@ -20,14 +20,14 @@ const tick = server.EnsembleTickTime / 5
 
 // resting runs a test on three idle servers, beginning at several points of a rest.
 func resting(t *testing.T, test func(*testing.T, *flock)) {
-	for into := time.Millisecond; into < beat.Rest; into += 32 * time.Millisecond {
+	for into := time.Millisecond; into < beat.IdlePeriod; into += 32 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFlock(t, nil)
 			for id := int64(1); id <= 3; id++ {
 				f.start(id, true, specs(1, 2, 3)...)
 			}
 			f.ready(1, 2, 3)
-			time.Sleep(beat.Next(time.Second, beat.Rest) + into)
+			time.Sleep(beat.Next(time.Second, beat.IdlePeriod) + into)
 			test(t, f)
 		})
 	}
@@ -51,7 +51,7 @@ func TestIdleServersRest(t *testing.T) {
 			defer f.connectFor(id, time.Second).Close()
 		}
 		before := ticks()
-		time.Sleep(100 * beat.Rest)
+		time.Sleep(100 * beat.IdlePeriod)
 		require.InDelta(t, 100, ticks()-before, 20)
 	})
 }
@@ -96,7 +96,7 @@ func TestSilenceIsNoticedOnTimeAtRest(t *testing.T) {
 			return n
 		}
 		f.memory.Isolate(fmt.Sprintf("zk-%d", old), "zk-1", "zk-2", "zk-3")
-		time.Sleep(beat.Next(0, beat.Rest) - beat.Rest + limit - tick) // from the last ping
+		time.Sleep(beat.Next(0, beat.IdlePeriod) - beat.IdlePeriod + limit - tick) // from the last ping
 		require.Equal(t, 3, loyal())
 		time.Sleep(2 * tick)
 		synctest.Wait()
@@ -111,7 +111,7 @@ func TestLoopYieldsOnlyAfterBatches(t *testing.T) {
 			f.start(id, true, specs(1, 2, 3)...)
 		}
 		f.ready(1, 2, 3)
-		time.Sleep(beat.Next(time.Second, beat.Rest) + time.Millisecond) // between two ticks
+		time.Sleep(beat.Next(time.Second, beat.IdlePeriod) + time.Millisecond) // between two ticks
 		leader := f.servers[f.leader()]
 		yielding := func() (n int) {
 			synctest.Wait()

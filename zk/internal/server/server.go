@@ -72,7 +72,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s.Server, nil
 }
 
-// mayPass reports whether the error of a start is that of a full or failing disk, and not of the configuration.
+// mayPass reports whether a start failed because of a full or failing disk, and so may succeed later.
 func mayPass(err error) bool {
 	failed, _ := errors.AsType[*fs.PathError](err)
 	ofWrite := failed != nil && slices.Contains([]string{"write", "sync", "syncdir"}, failed.Op)
@@ -100,7 +100,7 @@ func newServer(cfg Config) *loop {
 	s := &loop{Server: &Server{
 		cfg: cfg, files: cfg.FS, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
 		tick:           cfg.timerTick(),
-		disk:           make(chan diskWrite, 2), // a write and a chore
+		disk:           make(chan diskWrite, 2), // a write and a task
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
 		refusals:       refusals{told: make(map[string]time.Time)},
 		fourLetterWord: (*requestReader).serveFourLetters,
@@ -129,7 +129,7 @@ func newServer(cfg Config) *loop {
 	s.watchdog = diskhealth.NewWatchdog(stallLimit, s.onLoopStuck)
 	s.tree.Store(tree.New(s.treeConfig()))
 	s.locals = newLocals(&s.cfg)
-	s.book.Store(&Membership{Servers: cfg.Servers})
+	s.addressBook.Store(&Membership{Servers: cfg.Servers})
 	s.consent.Store(-1)
 	s.links.Store(&map[zab.ServerID]*link{})
 	s.status.Store(&ServerStatus{ID: cfg.ID, State: "looking"})
@@ -170,9 +170,12 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 	if err := s.checkRecovered(store, &rec); err != nil {
 		return err
 	}
-	if nothing := !rec.HasEpochs && !rec.Bootstrap && !rec.Repairing && rec.Snapshot == 0 && len(rec.Entries) == 0; nothing && s.cfg.Bootstrap {
+	unmarked := !rec.HasEpochs && !rec.Bootstrap && !rec.Repairing
+	noHistory := rec.Snapshot == 0 && len(rec.Entries) == 0
+	empty := unmarked && noHistory
+	if empty && s.cfg.Bootstrap {
 		rec.Bootstrap = true // it was started without the mark before, and waited
-	} else if nothing && !s.cfg.othersVote() {
+	} else if empty && !s.cfg.othersVote() {
 		return fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir)
 	}
 

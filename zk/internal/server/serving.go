@@ -90,7 +90,9 @@ func (s *loop) explainWaiting(now time.Duration) {
 		return
 	}
 	why := s.whyNoLeader()
-	if old := s.waiting.Load(); old == nil || now-s.waitingSaid > waitingAgain || (*old != why && now-s.waitingSaid > waitingTicks*s.cfg.TickTime) {
+	old := s.waiting.Load()
+	newReason := func() bool { return *old != why && now-s.waitingSaid > waitingTicks*s.cfg.TickTime }
+	if old == nil || now-s.waitingSaid > waitingAgain || newReason() {
 		s.log.Warn("no leader yet: "+why, "directory", s.directory())
 		s.waitingSaid = now
 	}
@@ -176,7 +178,8 @@ func (s *loop) expected() []ServerSpec {
 // underRepair lists the servers that are known to be under repair.
 func (s *loop) underRepair() (ids []string) {
 	for _, spec := range s.cfg.Servers {
-		if info := s.peerInfos[zab.ServerID(spec.ID)]; (info != nil && info.has(infoRepairing)) || (spec.ID == s.cfg.ID && s.repairing.Load()) {
+		selfRepairing := func() bool { return spec.ID == s.cfg.ID && s.repairing.Load() }
+		if info := s.peerInfos[zab.ServerID(spec.ID)]; (info != nil && info.has(infoRepairing)) || selfRepairing() {
 			ids = append(ids, fmt.Sprint(spec.ID))
 		}
 	}

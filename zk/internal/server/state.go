@@ -72,25 +72,25 @@ type Server struct {
 	keeper *space.Keeper
 	ledger space.Ledger
 
-	store     atomic.Pointer[txnlog.Store] // nil until the directory could be opened; a repair replaces it
-	disk      chan diskWrite
-	links     atomic.Pointer[map[zab.ServerID]*link] // replaced under linksMu, never changed
-	linksMu   sync.Mutex
-	said      sync.Map // by zab.ServerID: the address in its last hello
-	foreign   sync.Map // by zab.ServerID: why a peer of another ensemble is refused
-	info      atomic.Pointer[peerInfo]
-	waiting   atomic.Pointer[string]     // why there is no leader; nil unless one has long been missing
-	initial   atomic.Pointer[Membership] // what the history begins with
-	active    atomic.Pointer[Membership]
-	places    atomic.Pointer[[]*Membership] // configurations that give server addresses, newest first
-	book      atomic.Pointer[Membership]    // the addresses that hold whatever the history says, see reviewPlace
-	placing   atomic.Int32                  // placeKnown, placeOpen or placeConfined
-	consent   atomic.Int64                  // it joins a move of its ensemble made in this epoch or later; -1: none
-	receivers receivers
-	admission *admission.Gate // nil without Config.PeerJoinSecret
-	refusals  refusals
-	listeners listeners
-	inbox     mailbox
+	store       atomic.Pointer[txnlog.Store] // nil until the directory could be opened; a repair replaces it
+	disk        chan diskWrite
+	links       atomic.Pointer[map[zab.ServerID]*link] // replaced under linksMu, never changed
+	linksMu     sync.Mutex
+	said        sync.Map // by zab.ServerID: the address in its last hello
+	foreign     sync.Map // by zab.ServerID: why a peer of another ensemble is refused
+	info        atomic.Pointer[peerInfo]
+	waiting     atomic.Pointer[string]     // why there is no leader; nil unless one has long been missing
+	initial     atomic.Pointer[Membership] // what the history begins with
+	active      atomic.Pointer[Membership]
+	places      atomic.Pointer[[]*Membership] // configurations that give server addresses, newest first
+	addressBook atomic.Pointer[Membership]    // the addresses that hold whatever the history says, see reviewPlace
+	placing     atomic.Int32                  // placeKnown, placeOpen or placeConfined
+	consent     atomic.Int64                  // it joins a move of its ensemble made in this epoch or later; -1: none
+	receivers   receivers
+	admission   *admission.Gate // nil without Config.PeerJoinSecret
+	refusals    refusals
+	listeners   listeners
+	inbox       mailbox
 
 	connections         *connectionLimits
 	outstanding         *limiter
@@ -143,7 +143,7 @@ type ServerStatus struct {
 const (
 	placeKnown    int32 = iota // the history says where the servers are
 	placeOpen                  // likewise, but Servers disagrees or there is no history: it may yet join a move
-	placeConfined              // it speaks only with servers at the addresses of Server.book, and serves no client
+	placeConfined              // it speaks only with servers at the addresses of Server.addressBook, and serves no client
 )
 
 // readOnlyState is the state of a server that serves reads without a quorum.

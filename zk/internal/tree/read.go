@@ -236,22 +236,22 @@ func (t *Tree) Property(name string) []byte {
 	return nil
 }
 
-// Mortal is a znode without children that is deleted once it has been unchanged for longer than Span, in ms.
-type Mortal struct {
+// ExpiringNode is a znode without children that is deleted once it has been unchanged for longer than Span, in ms.
+type ExpiringNode struct {
 	Path        string
 	Mzxid, Span int64
 	Version     int32
 }
 
-// Mortals returns the znodes that Reapable will name at a later time than now, if nothing changes.
-func (t *Tree) Mortals(now, neverUsed int64) (all []Mortal) {
+// ExpiringNodes returns the znodes that Reapable will name at a later time than now, if nothing changes.
+func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
 	t.eachOf(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
 		span := neverUsed
 		if v.kind == kindTTL {
 			span = v.owner
 		}
 		if span > 0 && v.kids.len() == 0 && !reapable(v, now, neverUsed) {
-			all = append(all, Mortal{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version})
+			all = append(all, ExpiringNode{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version})
 		}
 	})
 	return all

@@ -20,7 +20,7 @@ import (
 // Salvage is the last resort, for a damaged history of which no server has an intact copy. It deletes nothing:
 //  1. Salvage restores the newest intact snapshot, and replays the readable entries after it, reporting each gap.
 //  2. The caller builds a tree from them, and decides whether to accept the loss.
-//  3. Remains.Keep moves the old files aside, and stores that tree as the only snapshot.
+//  3. Salvaged.Keep moves the old files aside, and stores that tree as the only snapshot.
 
 // Replay receives, in order, the surviving entries after the snapshot that was passed to Config.Restore.
 type Replay interface {
@@ -31,8 +31,8 @@ type Replay interface {
 	Gap(after, before zab.Zxid)
 }
 
-// Remains is a stopped server's directory as far as it can be read. It holds the directory's lock until Close.
-type Remains struct {
+// Salvaged is a stopped server's directory as far as it can be read. It holds the directory's lock until Close.
+type Salvaged struct {
 	Damage   []error        // empty if the directory is whole
 	Voters   []zab.ServerID // nil if unknown
 	Starts   bool           // Open succeeds in spite of the damage
@@ -46,8 +46,8 @@ type Remains struct {
 
 // Salvage reads a directory however damaged it is, and changes nothing. For a server under repair it reads the files
 // that were set aside. It ignores cfg.ID. The caller must set exclusive if it will call Keep.
-func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
-	r := &Remains{s: &Store{cfg: cfg}}
+func Salvage(cfg Config, exclusive bool, to Replay) (_ *Salvaged, err error) {
+	r := &Salvaged{s: &Store{cfg: cfg}}
 	s := r.s
 	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
 		return nil, err
@@ -68,9 +68,9 @@ func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
 }
 
 // Close releases the directory.
-func (r *Remains) Close() error { return r.s.Close() }
+func (r *Salvaged) Close() error { return r.s.Close() }
 
-func (r *Remains) starts() bool {
+func (r *Salvaged) starts() bool {
 	cfg := r.s.cfg
 	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
 	cfg.ID, cfg.Restore = zab.ServerID(id), cfg.Check
@@ -79,7 +79,7 @@ func (r *Remains) starts() bool {
 }
 
 // note records damage, and returns other errors.
-func (r *Remains) note(err error) error {
+func (r *Salvaged) note(err error) error {
 	if IsDamage(err) {
 		r.Damage = append(r.Damage, err)
 		return nil
@@ -88,7 +88,7 @@ func (r *Remains) note(err error) error {
 }
 
 // findSet decides which set of files to read: the one with which a repair began, if there is a repair.
-func (r *Remains) findSet() error {
+func (r *Salvaged) findSet() error {
 	markers, err := r.s.stamps(damagedPrefix, repairingPrefix)
 	if err != nil || len(markers) == 0 {
 		return err
@@ -102,7 +102,7 @@ func (r *Remains) findSet() error {
 }
 
 // at returns the current location of the file that normally lives at path.
-func (r *Remains) at(path string) string {
+func (r *Salvaged) at(path string) string {
 	if r.stamp == "" {
 		return path
 	}
@@ -114,7 +114,7 @@ func (r *Remains) at(path string) string {
 }
 
 // named is Store.named for the set that is read.
-func (r *Remains) named(prefix string) (zs []zab.Zxid, err error) {
+func (r *Salvaged) named(prefix string) (zs []zab.Zxid, err error) {
 	names, err := r.s.cfg.FS.ReadDir(r.s.cfg.Dir)
 	for _, name := range names {
 		_, digits, ok := strings.Cut(name, prefix)
@@ -127,7 +127,7 @@ func (r *Remains) named(prefix string) (zs []zab.Zxid, err error) {
 	return zs, err
 }
 
-func (r *Remains) read(to Replay) error {
+func (r *Salvaged) read(to Replay) error {
 	s := r.s
 	if err := r.findSet(); err != nil {
 		return err
@@ -164,7 +164,7 @@ func (r *Remains) read(to Replay) error {
 }
 
 // identify determines which server owns the directory. If no file tells, the id stays 0 and the next start writes myid.
-func (r *Remains) identify(epochsOwner zab.ServerID, signed bool) error {
+func (r *Salvaged) identify(epochsOwner zab.ServerID, signed bool) error {
 	s := r.s
 	path := s.path(myidFile)
 	id, ok, err := s.readNumber(path)
@@ -187,7 +187,7 @@ func (r *Remains) identify(epochsOwner zab.ServerID, signed bool) error {
 
 // readHistory restores the newest whole snapshot, replays the log above it, and returns the last zxid that is left. The
 // history was durable up to durable, at least.
-func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
+func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	s, w := r.s, logWalk{to: to}
 	snapshots, err := r.named(snapshotPrefix)
 	bases, berr := r.named(basePrefix)
@@ -286,7 +286,7 @@ func (w *logWalk) gap(before zab.Zxid) {
 
 // Keep moves all files aside, and replaces them with the snapshot at z that write produces. The server stays under
 // repair, and decides at its next start whether it may vote. After a crash the caller begins again with Salvage.
-func (r *Remains) Keep(z zab.Zxid, write func(io.Writer) error, now time.Time) error {
+func (r *Salvaged) Keep(z zab.Zxid, write func(io.Writer) error, now time.Time) error {
 	s := r.s
 	if err := s.abandon(now); err != nil {
 		return err

@@ -28,7 +28,7 @@
 //     and the voter mark live in one file, replaced atomically.
 //   - A peer's process that starts again gets a fresh Rand.
 //   - While Unproven reports true, propose something.
-//   - While MayRest reports true the shell may sleep through ticks, and report them with Rested.
+//   - While MaySkipTicks reports true the shell may sleep through ticks, and report them with SkippedTicks.
 //
 // # States
 //

@@ -343,8 +343,10 @@ func (p *Peer) leadingHears(i int, m Message) {
 		return
 	}
 	p.ld.learners[i].phase = learnerGone
+
+	voteCounts := p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.counts(i)
 	switch {
-	case p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.counts(i) && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch,
+	case voteCounts && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch,
 		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch && !p.outvoted(&m):
 		p.look()
 	default:

@@ -342,10 +342,10 @@ func (p *Peer) check() {
 	}
 }
 
-// MayRest reports whether the next n ticks would bring nothing but pings: the peer is established, has no work under
-// way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one ping. No
-// limit runs out in those ticks. The result holds until the peer's next event.
-func (p *Peer) MayRest(n int) bool {
+// MaySkipTicks reports whether the next n ticks would bring nothing but pings: the peer is established, has no work
+// under way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one
+// ping. No limit runs out in those ticks. The result holds until the peer's next event.
+func (p *Peer) MaySkipTicks(n int) bool {
 	silence := uint64(n + p.cfg.PingTicks)
 	hasWork := p.busy || p.pending != 0 || p.delivered != p.win.end()
 	if !p.established || hasWork || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {
@@ -365,9 +365,9 @@ func (p *Peer) MayRest(n int) bool {
 	})
 }
 
-// Rested tells the peer of n ticks that the shell has slept through, as MayRest allowed. They count towards every
-// limit. Call it before the event that ends the sleep. A ping that became due leaves with the next Tick.
-func (p *Peer) Rested(n int) {
+// SkippedTicks tells the peer of n ticks that the shell has slept through, as MaySkipTicks allowed. They count towards
+// every limit. Call it before the event that ends the sleep. A ping that became due leaves with the next Tick.
+func (p *Peer) SkippedTicks(n int) {
 	if n > 0 {
 		p.now += uint64(n)
 		p.restedTo = p.now

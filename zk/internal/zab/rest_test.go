@@ -10,13 +10,13 @@ import (
 func TestDisconnectedAtRest(t *testing.T) {
 	l := newTrio(t, 3, nil).leader()
 	l.cfg.PingTicks, l.cfg.SyncLimitTicks = 2, 50
-	require.False(t, l.MayRest(25), "a limit could run out")
-	require.True(t, l.MayRest(10))
-	l.Rested(9)
+	require.False(t, l.MaySkipTicks(25), "a limit could run out")
+	require.True(t, l.MaySkipTicks(10))
+	l.SkippedTicks(9)
 	l.Unreachable(l.others[0].id)
-	require.True(t, l.MayRest(10), "a quorum is left")
+	require.True(t, l.MaySkipTicks(10), "a quorum is left")
 	l.Unreachable(l.others[1].id)
-	require.False(t, l.MayRest(10))
+	require.False(t, l.MaySkipTicks(10))
 	for range l.cfg.PingTicks + 1 {
 		require.Equal(t, Leading, l.state)
 		l.Tick()

@@ -197,8 +197,8 @@ func (c *simCluster) tick(nd *simNode, incarnation int) {
 			return
 		}
 		if c.net.Paused(int(nd.id)-1) <= c.e.Now() {
-			if p := nd.peer; incarnation%2 == 0 && p.now%2 == 0 && p.MayRest(2) { // beside servers that never rest
-				p.Rested(1)
+			if p := nd.peer; incarnation%2 == 0 && p.now%2 == 0 && p.MaySkipTicks(2) { // beside servers that never rest
+				p.SkippedTicks(1)
 				c.e.Count("rests", 1)
 			} else {
 				p.Tick()

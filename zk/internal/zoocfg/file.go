@@ -300,7 +300,8 @@ func (f *FileConfig) applyGroups() {
 	for _, key := range keys {
 		kind, number, _ := strings.Cut(key, ".")
 		n, err := strconv.ParseInt(number, 10, 32)
-		if err != nil || n < 0 || (n == 0 && kind == "group") {
+		groupZero := n == 0 && kind == "group"
+		if err != nil || n < 0 || groupZero {
 			f.fail(key, "%q is not a number from 1", number)
 			continue
 		}

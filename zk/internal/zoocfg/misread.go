@@ -78,7 +78,7 @@ func isConfigKey(key string) bool {
 	if tls, ok := strings.CutPrefix(name, "ssl."); ok {
 		return slices.Contains(tlsNames, strings.TrimPrefix(tls, "quorum."))
 	}
-	if kind, number, dotted := strings.Cut(key, "."); dotted && (kind == "server" || kind == "group" || kind == "weight") {
+	if kind, number, dotted := strings.Cut(key, "."); dotted && slices.Contains([]string{"server", "group", "weight"}, kind) {
 		_, err := strconv.Atoi(number)
 		return err == nil
 	}

@@ -197,8 +197,9 @@ func (f *FileConfig) clients(c *server.Config) error {
 		host, port, err := net.SplitHostPort(m.Client)
 		errs = append(errs, err)
 		static, staticPort, _ := net.SplitHostPort(plain)
+		isSecurePort := f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort)
 		switch {
-		case plain == "" && f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort) && f.isSecureHost(host):
+		case plain == "" && isSecurePort && f.isSecureHost(host):
 			continue // the line names the secure port
 		case plain != "" && f.DynamicConfigFile != "": // a reconfiguration replaces that file, and not this one
 			if staticPort != port {
