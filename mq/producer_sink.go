@@ -274,7 +274,7 @@ func (p *Producer) expire() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.mu.sinks {
-		s.rest()
+		s.stopIfIdle()
 	}
 }
 
@@ -368,8 +368,8 @@ func (s *producerSink) close() {
 	s.endGoroutineLocked()
 }
 
-// rest ends the goroutine, unless it has work.
-func (s *producerSink) rest() {
+// stopIfIdle ends the goroutine, unless it has work.
+func (s *producerSink) stopIfIdle() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.mu.draining {

@@ -63,7 +63,7 @@ func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op
 
 // RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still
 // waiting. The delivery counts like any other. After a failure of a broker the number may be inexact. With
-// DurableLocks it spares a message that an earlier leader may have locked.
+// DurableLocks it exempts a message that an earlier leader may have locked.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {

@@ -226,7 +226,7 @@ func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue
 }
 
 // Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
-// blocked by their key or delayed. It spares locked messages and dead letters, and works while receivers run. Messages
+// blocked by their key or delayed. It skips locked messages and dead letters, and works while receivers run. Messages
 // that are sent during the call, or wait for a transaction, may be purged or not. A queue that is not set up yet is
 // declared first.
 //

@@ -379,7 +379,7 @@ const messageBytes = 320
 
 var (
 	errHandlerBehind = fmt.Errorf("%w: more than SubscriptionConfig.PendingBytesMax waited for the handler", ErrMessagesLost)
-	errBrokerDropped = fmt.Errorf("%w: the broker had no room for what waited for this client", ErrMessagesLost)
+	errBrokerDropped = fmt.Errorf("%w: the broker had no space for this client's pending messages", ErrMessagesLost)
 	errReconnected   = fmt.Errorf("%w: the relay has connected again", ErrMessagesLost)
 	// errDrained follows a subscription's last message, and is not reported.
 	errDrained = errors.New("mq: the client shuts down")

@@ -56,7 +56,7 @@ func startGateways(c *mqtest.Cluster) gatewaystate.Gateways {
 func archiveGateways(t *testing.T, archive string) {
 	dir := t.TempDir()
 	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data")})
-	startGateways(c).Plant(t)
+	startGateways(c).Populate(t)
 	var stream bytes.Buffer
 	must(backup.Write(t.Context(), c.Connect(), &stream, backup.Config{}))(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "backup"), stream.Bytes(), 0o600))

@@ -18,10 +18,11 @@ import (
 
 // canTopic is can for a topic.
 func (a *access) canTopic(op acl.Operation, name string) bool {
+	holdsOtherTopics := name == delay.Topic || name == backend.ShareTopic
 	switch {
 	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
 		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
-	case (name == delay.Topic || name == backend.ShareTopic) && op != acl.Describe && op != acl.DescribeConfigs:
+	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
 		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
 	case op == acl.Read:
 		return a.readsOwn(name) && a.readsLetterSources(name)
@@ -128,7 +129,8 @@ func affectedLetterTopics(config map[string]string, changes map[string]*string) 
 	_, relisted := changes[share.KeyLettersFrom]
 	copies := strings.EqualFold(strings.TrimSpace(text(changes[share.KeyLetterCopy])), "true")
 	return share.LetterTopics(func(key string) string {
-		if v, named := changes[key]; named || (!relisted && !(copies && key == share.KeyLetterTopic)) {
+		copyTarget := copies && key == share.KeyLetterTopic
+		if v, named := changes[key]; named || (!relisted && !copyTarget) {
 			return text(v)
 		}
 		return config[key]

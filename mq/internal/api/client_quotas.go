@@ -82,7 +82,9 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 	for _, c := range req.Components {
 		part := e.Part(c.EntityType)
-		if !part.Given || (c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default) || (c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match)) {
+		notDefault := func() bool { return c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default }
+		otherName := func() bool { return c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match) }
+		if !part.Given || notDefault() || otherName() {
 			return false
 		}
 		*part = quota.Part{}

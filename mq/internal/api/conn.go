@@ -216,7 +216,8 @@ func (c *conn) finish(cl *call, inline bool) {
 	}
 	if !inline {
 		onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
-		if cl.prompt && c.now != nil && onlyCall && len(*cl.buf) <= coalesceBytes {
+		mayWriteNow := cl.prompt && c.now != nil && onlyCall
+		if mayWriteNow && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
 		more := (len(c.mu.queue) > 0 && c.mu.queue[0].done) || c.mu.draining
@@ -253,7 +254,8 @@ func (c *conn) write() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
-		for !c.mu.closed && (c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done) {
+		mustWait := func() bool { return c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done }
+		for !c.mu.closed && mustWait() {
 			if c.mu.draining && len(c.mu.queue)+c.mu.sessionCalls == 0 && !c.mu.writing {
 				c.mu.closed = true
 				_ = c.nc.Close()

@@ -176,6 +176,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 
 	// At most one of Kafka's tags: its number, its size, then the structure with no tags of its own.
 	tagsAt := len(w.b)
+	leaderMoved := res.Code == kerr.NotLeaderOrFollower || res.Code == kerr.FencedLeaderEpoch
 	switch {
 	case res.DivergingEpoch >= 0:
 		w.b = append(w.b, 1, 0, 4+8+1)
@@ -188,7 +189,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
 		w.b = binary.BigEndian.AppendUint32(w.b, 0)
 		w.b = append(w.b, 0)
-	case w.version >= fetchHintsVersion && w.hints.c != nil && (res.Code == kerr.NotLeaderOrFollower || res.Code == kerr.FencedLeaderEpoch):
+	case w.version >= fetchHintsVersion && w.hints.c != nil && leaderMoved:
 		leader, epoch := w.hints.leader(part.topicRef, part.index, res.Code)
 		w.b = append(w.b, 1, 1, 4+4+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(leader))

@@ -38,7 +38,8 @@ func routine(req kmsg.Request) bool {
 // startHooked is start for a server with a test's hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
 	r.noteFetch(nil, nil)
-	if cl.key == keyBackup || !cl.api.serves(cl.version) || (r.host != "localhost" && isBrokerID(cl.clientID)) {
+	fromBroker := func() bool { return r.host != "localhost" && isBrokerID(cl.clientID) }
+	if cl.key == keyBackup || !cl.api.serves(cl.version) || fromBroker() {
 		return r.start(cl, body)
 	}
 	fetches := cl.key == kmsg.Fetch || cl.key == kmsg.ShareFetch

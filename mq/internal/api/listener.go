@@ -57,7 +57,8 @@ func (s *Server) unlistUnauthenticatedLocked(c *conn) {
 	}
 }
 
-// brokerLoginTicks is how long a broker that has passed a trial may take to authenticate before it can be evicted.
+// brokerLoginTicks is how long a broker that was admitted beyond the limits may take to authenticate before it can be
+// evicted.
 const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 
 // evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
@@ -126,7 +127,7 @@ func (s *Server) gateLocked(l *Listener) *descriptors.Gate {
 }
 
 // admit starts serving a connection. If too many are open, it first evicts an unauthenticated one, so that those cannot
-// keep clients out. Failing that, or beyond the process's budget of descriptors, the connection goes on trial.
+// keep clients out. Failing that, or beyond the process's budget of descriptors, the connection is provisional.
 func (s *Server) admit(nc net.Conn, l *Listener) {
 	const evicted = "too many are open, and this one has not authenticated"
 	c := newConn(s, nc, l)
@@ -147,7 +148,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		return
 	}
 	slot := gate.Enter(nc)
-	if slot.OnTrial() {
+	if slot.Provisional() {
 		s.evictLocked(math.MaxInt64, evicted) // the client finds a free slot when it tries again
 		s.wg.Go(func() { s.try(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit()) })
 		return
@@ -182,7 +183,7 @@ func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) 
 	})
 }
 
-// A connection on trial has helloWait to begin its first request, of which the server reads helloBytesMax.
+// A provisional connection has helloWait to begin its first request, of which the server reads helloBytesMax.
 const (
 	helloWait     = 750 * time.Millisecond
 	helloBytesMax = 1 << 10
@@ -193,7 +194,8 @@ const (
 func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
 	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
 	br := bufio.NewReaderSize(c.nc, readBufferBytes)
-	if brokers && s.fromBroker(br) && slot.Pass(descriptors.Broker) && c.nc.SetDeadline(time.Time{}) == nil {
+	admitted := brokers && s.fromBroker(br) && slot.Pass(descriptors.Broker)
+	if admitted && c.nc.SetDeadline(time.Time{}) == nil {
 		s.mu.Lock()
 		open := !s.mu.closed && !s.mu.draining
 		if open {
@@ -250,7 +252,8 @@ func refuse(r io.Reader, w io.Writer) {
 	}
 	cl := call{api: apis.Get()[kmsg.ApiVersions]}
 	body, err := cl.parseHeader(frame, new(wire.Steady))
-	if err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
+	unreadable := err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil
+	if unreadable || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
 		return
 	}
 	resp := kmsg.NewApiVersionsResponse()

@@ -309,7 +309,8 @@ func severalProducers(req *kmsg.ProduceRequest) bool {
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {
 			h, ok := txnOf(req.Topics[i].Partitions[j].Records)
-			if ok && one != nil && (one.ProducerID != h.ProducerID || one.ProducerEpoch != h.ProducerEpoch) {
+			otherProducer := one != nil && (one.ProducerID != h.ProducerID || one.ProducerEpoch != h.ProducerEpoch)
+			if ok && otherProducer {
 				return true
 			}
 			if ok {

@@ -209,7 +209,8 @@ func (r *reader) awaitCapacity(key kmsg.Key) error {
 		limit = 1
 	}
 	r.last = key
-	r.working = r.working || key == kmsg.Produce || key == kmsg.Fetch || key == kmsg.ShareFetch
+	movesRecords := key == kmsg.Produce || key == kmsg.Fetch || key == kmsg.ShareFetch
+	r.working = r.working || movesRecords
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) >= limit || r.mu.unsent > unsentBytesMax) {

@@ -113,7 +113,8 @@ func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		a := apis.Get()[key]
-		if a == nil || a.hidden || (a.needs != nil && !a.needs(img)) {
+		unlisted := a == nil || a.hidden
+		if unlisted || (a.needs != nil && !a.needs(img)) {
 			continue
 		}
 		keys = append(keys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: a.min, MaxVersion: a.max})

@@ -312,7 +312,8 @@ func (b *Broker) linger(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
-	for ctx.Err() == nil && b.ctx.Err() == nil && len(b.view.Image().Brokers) > 1 && b.server.HasWriters() {
+	writersCanMove := func() bool { return len(b.view.Image().Brokers) > 1 && b.server.HasWriters() }
+	for ctx.Err() == nil && b.ctx.Err() == nil && writersCanMove() {
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
 }

@@ -37,7 +37,8 @@ func dataRoots(disk vfs.FS, dir string) (servers, brokers string) {
 		_, err := cmp.Or(disk, vfs.OS).ReadDir(filepath.Join(dir, filepath.Join(names...)))
 		return err == nil // the start reports a directory that cannot be read
 	}
-	if dir != "" && has("zk") && has("mq", hostName(1)) && !has(hostName(1)) {
+	hasSplitLayout := dir != "" && has("zk") && has("mq", hostName(1))
+	if hasSplitLayout && !has(hostName(1)) {
 		return filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
 	}
 	return dir, dir
@@ -78,10 +79,11 @@ func (c *NodeConfig) fresh() (bool, error) {
 			return false, err
 		}
 		for _, name := range names {
+			unitesServers := c.ID == 1 && used && dir == servers
 			switch path := filepath.Join(dir, name); {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
-			case c.ID == 1 && used && dir == servers && strings.HasPrefix(name, "zk-"): // see uniteServers
+			case unitesServers && strings.HasPrefix(name, "zk-"): // see uniteServers
 			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
 				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
 			}

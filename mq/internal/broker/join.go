@@ -17,6 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A broker's registration ends with its ZooKeeper session, so the broker must register in every session before it
+// starts that session's work.
+//
+// firstSession begins a session, starts serving and registers (join). keepAlive then waits for the session's end, and
+// begins and registers in a new session (rejoin), until the broker stops.
+
 // firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
 // on a machine that is busy starting, it tries again until ctx ends. zookeeper.connection.timeout.ms ends the start
 // only if the ensemble has never responded, which a node's has.

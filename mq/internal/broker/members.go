@@ -57,7 +57,8 @@ func (n *Node) startServer(ctx context.Context, fresh bool) (err error) {
 		}
 	}
 
-	c.Server.Bootstrap = renewed || (fresh && (alone || c.Server.Bootstrap))
+	mayBootstrap := alone || c.Server.Bootstrap
+	c.Server.Bootstrap = renewed || (fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)
 	if errors.Is(err, zk.ErrNoState) && len(logdir.Members(c.FS, c.DataDir)) > 0 {
 		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
@@ -87,6 +88,7 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 	names := append(clusterdir.Names(dir), members...)
 	size := clusterdir.SizeOf(names)
 	hasFirst := slices.Contains(names, hostName(1)) || slices.Contains(names, serverName(1))
+	looksAlone := size.Servers == 1 && len(members) == 0
 	switch {
 	case slices.ContainsFunc(names, configkeys.IsApacheData):
 		return size, fmt.Errorf("%s is the data of an Apache Kafka: name an empty directory, and move the topics with vivarium copy", dir)
@@ -94,7 +96,7 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 		return size, fmt.Errorf("%s is the directory of one broker: name the directory that holds mq-1 and zk-1", dir)
 	case size.Brokers > 0 && size.Servers == 0:
 		return size, fmt.Errorf("%s has brokers but no directory zk-1: restore that, or give StartCluster the brokers' ensemble", dir)
-	case size.Servers > 0 && !hasFirst, size.Servers == 1 && len(members) == 0 && hasOtherVoters(dir):
+	case size.Servers > 0 && !hasFirst, looksAlone && hasOtherVoters(dir):
 		return size, fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
 	}
 	return clusterdir.Size{Brokers: max(size.Brokers, 1), Servers: max(size.Servers, 1)}, nil

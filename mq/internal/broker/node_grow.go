@@ -24,6 +24,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A new node joins as an observer without replicas, so it adds no fault tolerance yet. The controller's node changes
+// that in steps, and may die after any of them. The cluster counts as grown only when all steps are done.
+//
+// Each call of grow takes the first step that is missing. It makes live observers voters, once that gives at least
+// votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath.
+
 const (
 	// keepPeriod is how often a node checks a cluster that is not growing.
 	keepPeriod = time.Second
@@ -58,7 +64,8 @@ func (n *Node) keep() {
 			}
 			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.shrink(ctx, members, st.Version))
 		})
-		if err != nil && n.ctx.Err() == nil && err.Error() != told && (!passing(err) || errors.Is(err, errNotWidened)) {
+		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != told
+		if newFailure && (!passing(err) || errors.Is(err, errNotWidened)) {
 			told = err.Error()
 			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
 		}
@@ -132,7 +139,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if lacking > 0 || grown >= len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
-	if grown == 1 && time.Since(n.joined) < 2*wire.LookoutMillis*time.Millisecond {
+	if grown == 1 && time.Since(n.joined) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
 

@@ -18,6 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A starting node may be new, may have lost its disk, or may have a new address. It must neither begin a second cluster
+// nor take the place of a node that runs.
+//
+// The node first checks that its start does no harm (checkStart). It waits until its server has a leader
+// (awaitEnsemble), and becomes a member at its current address (enter). If the ensemble has moved, the node also waits
+// until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
+
 // nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
 // by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
 // record removals, see departures.
@@ -211,13 +218,14 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 			}
 			return err
 		})
+		stopped := func() bool { return n.Server.Err() != nil || ctx.Err() != nil }
 		switch err = cmp.Or(n.Server.Err(), ctx.Err(), err); {
 		case err == nil && !former:
 			return nil
 		case err == nil && !told:
 			told = true
 			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
-		case err != nil && (!passing(err) || n.Server.Err() != nil || ctx.Err() != nil):
+		case err != nil && (!passing(err) || stopped()):
 			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)
 		case err != nil:
 			expiry = nil // its session may be gone

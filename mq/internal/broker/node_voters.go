@@ -52,8 +52,9 @@ func (c *NodeConfig) placeVoter(own nodeHost) error {
 		if host = cmp.Or(host, listen); listen != "" && host != listen {
 			c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", what, "address", address)
 		}
+		anyHostAllowed := secure || c.AllowInsecure || c.Network != nil
 		switch {
-		case secure || c.AllowInsecure || c.Network != nil || loopback.IsHost(host):
+		case anyHostAllowed || loopback.IsHost(host):
 		case host == "" && loopback.IsHost(announced):
 			host = announced
 			c.Logger.Warn("listening on loopback only: all interfaces, which a container's published port needs, take TLS or AllowInsecure (-allow-insecure)",

@@ -18,6 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Readers of committed records wait at an open transaction until its commit or abort marker is in the partition. So a
+// transaction is complete only when each of its partitions has the marker or was deleted.
+//
+// The coordinator sends the marker to the partitions' leaders (mark), retries where that failed, and then reports to
+// the transaction's shard (end). A coordinator that is fenced or loses the shard stops, and its successor writes the
+// markers.
+
 const (
 	// The pause before failed markers are retried doubles from markerPause to markerPauseMax.
 	markerPause, markerPauseMax = 10 * time.Millisecond, time.Second

@@ -11,7 +11,7 @@ import (
 )
 
 // TickPeriod is the interval of ticks while a request waits, and the resolution of fsm.Timed. Otherwise machines are
-// ticked every beat.Rest, and a coordinator without shards sleeps.
+// ticked every beat.IdlePeriod, and a coordinator without shards sleeps.
 const TickPeriod = 20 * time.Millisecond
 
 // alarm brings the next tick forward. It fires at most once between two ticks.
@@ -29,7 +29,7 @@ func (a *alarm) ring() {
 // tick advances the machines' time.
 func (c *Coordinator[M]) tick() {
 	// The timer is never already due when the receive begins. Package timer explains why that matters.
-	t := time.NewTimer(beat.Rest)
+	t := time.NewTimer(beat.IdlePeriod)
 	defer t.Stop()
 	for more := true; more; more = c.awaitTick(t) {
 		c.alarm.set.Store(true) // before visiting the shards: one with a waiting request fires the alarm when ticked
@@ -72,6 +72,6 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 // untilTick is the time until the next beat, or until the first tick after left if that comes sooner.
 func untilTick(left time.Duration) time.Duration {
 	const near = TickPeriod / 8
-	left = min(left, beat.Rest) - time.Millisecond // the machines' time is rounded down
-	return min(beat.Next(near, beat.Rest), beat.Next(max(left, near), TickPeriod))
+	left = min(left, beat.IdlePeriod) - time.Millisecond // the machines' time is rounded down
+	return min(beat.Next(near, beat.IdlePeriod), beat.Next(max(left, near), TickPeriod))
 }

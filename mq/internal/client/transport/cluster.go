@@ -209,7 +209,7 @@ func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
 	}
 	age := time.After(left)
 
-	const period = wire.LookoutMillis * time.Millisecond
+	const period = wire.BrokerDiscoveryMillis * time.Millisecond
 	pollTimer := time.NewTimer(period)
 	defer pollTimer.Stop()
 	if len(c.View().Brokers) != 1 {

@@ -78,7 +78,7 @@ var (
 	}
 )
 
-// Code returns the value of a name in either spelling; 0 if it is none.
+// Code returns the value of a name in either spelling, or 0 if the name is unknown.
 func (n Names) Code(name string) int8 {
 	name = strings.ReplaceAll(name, "_", "")
 	return int8(max(slices.IndexFunc(n, func(known string) bool { return strings.EqualFold(known, name) }), 0))
@@ -102,7 +102,7 @@ func (n Names) Upper(code int8) string {
 func (n Names) known(code int8) bool    { return code > 0 && int(code) < len(n) }
 func (n Names) definite(code int8) bool { return code != anything && n.known(code) }
 
-// Resource is what ACLs are about.
+// Resource identifies what an ACL protects, such as a topic or all topics with a prefix.
 type Resource struct {
 	Type    Type
 	Pattern Pattern
@@ -162,7 +162,9 @@ func (e *Entry) check() error {
 
 // CheckFilter validates a filter.
 func CheckFilter(f *Filter) error {
-	if Types.known(int8(f.ResourceType)) && Patterns.known(int8(f.ResourcePatternType)) && Operations.known(int8(f.Operation)) && Permissions.known(int8(f.PermissionType)) {
+	resourceKnown := Types.known(int8(f.ResourceType)) && Patterns.known(int8(f.ResourcePatternType))
+	entryKnown := Operations.known(int8(f.Operation)) && Permissions.known(int8(f.PermissionType))
+	if resourceKnown && entryKnown {
 		return nil
 	}
 	return errors.New("the filter has an unknown type of resources, pattern, operation or permission")
@@ -171,8 +173,10 @@ func CheckFilter(f *Filter) error {
 // Fits reports whether a filter selects ACLs of the resource.
 func (r Resource) Fits(f *Filter) bool {
 	match := f.ResourcePatternType == kmsg.ACLResourcePatternTypeMatch
+	otherType := f.ResourceType != anything && f.ResourceType != r.Type
+	otherPattern := f.ResourcePatternType != anything && !match && f.ResourcePatternType != r.Pattern
 	switch {
-	case f.ResourceType != anything && f.ResourceType != r.Type, f.ResourcePatternType != anything && !match && f.ResourcePatternType != r.Pattern:
+	case otherType, otherPattern:
 		return false
 	case f.ResourceName == nil || *f.ResourceName == r.Name:
 		return true

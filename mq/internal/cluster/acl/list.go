@@ -14,7 +14,7 @@ type List struct {
 	by hashtrie.Map[string, hashtrie.Map[string, []Entry]]
 }
 
-// Change removes the entries that a filter selects, if it has one, and adds those that are not there yet.
+// Change describes an update of a list: an optional filter for the entries to remove, and the entries to add.
 type Change struct {
 	Remove *Filter
 	Add    []Entry

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
-// Client is the party that asks.
+// Client identifies the sender of a request.
 type Client struct {
 	Principal string
 	Host      string // see CanonicalHost
@@ -61,13 +61,13 @@ func (s *Set) Put(r Resource, l List) {
 	}
 }
 
-// Closed returns entries that deny everybody everything: what counts for a znode that cannot be read.
+// Closed returns entries that deny everybody everything. They replace the ACLs of an unreadable znode.
 func Closed() []Entry { return []Entry{{everybody, Wildcard, All, Deny}} }
 
 // List returns the ACLs of a resource.
 func (s *Set) List(r Resource) List { return s.lists.Get(r) }
 
-// naming yields the resources whose lists name a principal, or all if that is nil.
+// naming yields the resources whose lists name a principal, or all resources if the principal is nil.
 func (s *Set) naming(principal *string) iter.Seq[Resource] {
 	if principal != nil {
 		return s.named.Get(*principal).Keys()
@@ -99,7 +99,7 @@ func (s *Set) Resources(f *Filter) []Resource {
 	return found
 }
 
-// Verdict is what ACLs say about an operation. Of several the greatest holds.
+// Verdict is the result of checking an operation against ACLs. If several verdicts apply, the greatest wins.
 type Verdict uint8
 
 // The verdicts.
@@ -115,7 +115,7 @@ func (s *Set) Judge(c Client, op Operation, t Type, name string) Verdict {
 	return max(s.List(Resource{t, Literal, name}).judge(c, op), s.judgeAll(c, op, t, name))
 }
 
-// judgeAll goes by the ACLs that are about every resource whose name begins with prefix.
+// judgeAll considers only the ACLs that cover every resource whose name begins with prefix.
 func (s *Set) judgeAll(c Client, op Operation, t Type, prefix string) Verdict {
 	v := s.List(Resource{t, Literal, Wildcard}).judge(c, op)
 	for _, n := range s.prefixes {
@@ -169,7 +169,7 @@ func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) 
 	return v
 }
 
-// implies says that the permission for one operation is one for another. Denials imply nothing.
+// implies reports whether permission for the granted operation includes op. Denials imply nothing.
 func implies(granted, op Operation) bool {
 	return (op == Describe && (granted == Read || granted == Write || granted == Delete || granted == Alter)) ||
 		(op == DescribeConfigs && granted == AlterConfigs)

@@ -26,7 +26,7 @@ type Stored struct {
 	list    List   // of both together
 }
 
-// List returns the ACLs that count.
+// List returns the ACLs in force.
 func (s Stored) List() List { return s.list }
 
 // Value returns the value of Kafka's znode; nil without entries.
@@ -35,7 +35,7 @@ func (s Stored) Value() []byte { return s.kafka.value }
 // Journal returns the value of the journal; nil without one.
 func (s Stored) Journal() []byte { return s.journal }
 
-// Journaled reports whether there is a journal that counts.
+// Journaled reports whether a journal exists and Kafka's znode holds its mark.
 func (s Stored) Journaled() bool { return s.edits != nil && s.kafka.has(s.edits[0].Entry) }
 
 // Torn reports whether there is a journal without its mark, or a mark without its journal.
@@ -43,7 +43,7 @@ func (s Stored) Torn() bool {
 	return !s.Journaled() && (s.journal != nil || s.kafka.by.Get(markPrincipal).Len() > 0)
 }
 
-// WithValue returns s with another value of Kafka's znode. With an error the list is Closed.
+// WithValue returns s with another value of Kafka's znode. If the value is malformed, the list is Closed.
 func (s Stored) WithValue(value []byte) (_ Stored, err error) {
 	if bytes.Equal(value, s.kafka.value) {
 		return s, nil
@@ -52,7 +52,8 @@ func (s Stored) WithValue(value []byte) (_ Stored, err error) {
 	return s.replayed(), err
 }
 
-// WithJournal returns s with another value of the journal. With an error that does not count, so its guard does.
+// WithJournal returns s with another value of the journal. A malformed journal is reported and not applied, so the
+// guard in Kafka's znode stays in force.
 func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 	if rest, grown := bytes.CutPrefix(journal, s.journal); grown && s.Journaled() {
 		if more, err := decodeEdits(rest); err == nil {
@@ -98,7 +99,8 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	if s.Journaled() {
 		journal = appendEdits(slices.Clip(s.journal), edits)
 		fits := len(c.Add) == 0 || len(s.kafka.value)+len(journal) <= p.BytesMax // a line is longer than its entry
-		if p.JournalID != 0 && fits && len(journal) <= journalBytesMax && !slices.ContainsFunc(edits, s.needsFold) {
+		journalHasSpace := fits && len(journal) <= journalBytesMax
+		if p.JournalID != 0 && journalHasSpace && !slices.ContainsFunc(edits, s.needsFold) {
 			return s.kafka.value, journal, true
 		}
 		before = before.edited(s.edits)
@@ -143,7 +145,8 @@ func decodeEdits(lines []byte) (edits []edit, _ error) {
 	for line := range bytes.Lines(lines) {
 		entry, whole := bytes.CutSuffix(line[1:], []byte("\n"))
 		entries, ok := decodeEntries(entry)
-		if !whole || !ok || len(entries) != 1 || (line[0] != '+' && line[0] != '-') {
+		badEntry := !whole || !ok || len(entries) != 1
+		if badEntry || (line[0] != '+' && line[0] != '-') {
 			return nil, fmt.Errorf("journal of ACLs: line %d neither adds nor removes an entry", len(edits)+1)
 		}
 		edits = append(edits, edit{entries[0], line[0] == '+'})

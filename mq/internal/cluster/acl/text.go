@@ -57,7 +57,8 @@ func (t text) edited(edits []edit) text {
 		}
 	}
 	for _, e := range edits {
-		if next.has(e.Entry) && !placed[e.Entry] && (!t.has(e.Entry) || cut[string(encodeEntry(e.Entry))]) {
+		unplaced := next.has(e.Entry) && !placed[e.Entry]
+		if unplaced && (!t.has(e.Entry) || cut[string(encodeEntry(e.Entry))]) {
 			added, placed[e.Entry] = append(added, e.Entry), true
 		}
 	}
@@ -123,7 +124,8 @@ func (t text) difference(value []byte) (removed, added []Entry, ok bool) {
 
 func encodeEntry(e Entry) []byte { return body(Encode([]Entry{e})) }
 
-// decodeEntries reads a part of a body. It returns false unless that is whole entries exactly as Encode writes them.
+// decodeEntries parses a part of a body. It returns false unless the part consists of whole entries, exactly as Encode
+// writes them.
 func decodeEntries(part []byte) ([]Entry, bool) {
 	if len(part) == 0 {
 		return nil, true

@@ -25,7 +25,7 @@ func (r Resource) JournalPath() string {
 	return zklayout.ACLJournalsPath + "/" + url.PathEscape(r.Path())
 }
 
-// ParseJournalPath returns the resource of a journal; false if the znode is none.
+// ParseJournalPath returns the resource of a journal, or false if the path is not a journal's.
 func ParseJournalPath(path string) (Resource, bool) {
 	of, _ := url.PathUnescape(strings.TrimPrefix(path, zklayout.ACLJournalsPath+"/"))
 	r, ok := ParsePath(of)
@@ -41,7 +41,7 @@ func Parents() []string {
 	return all
 }
 
-// ParsePath returns the resource of a znode; false if it is none's.
+// ParsePath returns the resource of a znode, or false if the path belongs to no resource.
 func ParsePath(path string) (Resource, bool) {
 	r := Resource{Pattern: Literal}
 	rest, ok := strings.CutPrefix(path, zklayout.LiteralACLsPath+"/")

@@ -69,7 +69,7 @@ func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, stri
 		promise(name, g.total)
 	}
 	if limit := c.cfg.ClusterPartitionsMax; limit > 0 && total+more > limit {
-		return kerr.PolicyViolation, fmt.Sprintf("no room for %d partitions of topic %q: the cluster has %d, and max.partitions (ClusterPartitionsMax) is %d", more, name, total, limit)
+		return kerr.PolicyViolation, fmt.Sprintf("no space for %d partitions of topic %q: the cluster has %d, and max.partitions (ClusterPartitionsMax) is %d", more, name, total, limit)
 	}
 	return kerr.None, ""
 }

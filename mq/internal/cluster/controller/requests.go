@@ -510,10 +510,10 @@ func (c *Controller) Rebalance(percent int) {
 	}
 }
 
-// NoRoom replaces Done for a write that the ensemble has refused for lack of space. The shortage is temporary, so the
+// NoSpace replaces Done for a write that the ensemble has refused for lack of space. The shortage is temporary, so the
 // controller keeps retrying its own writes. A client's request to create, extend or delete a topic fails with the
 // reason after refusalsMax attempts.
-func (c *Controller) NoRoom(id uint64) {
+func (c *Controller) NoSpace(id uint64) {
 	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
 	if p := c.pending[id]; p != nil && p.parts == nil {
 		if r := c.creations[p.topic]; r != nil && r.tries >= refusalsMax {

@@ -23,7 +23,7 @@ type healthState struct {
 	reports        map[int32]zklayout.Report // as stored in ZooKeeper
 	diagnosis      zklayout.Diagnosis
 	own            zklayout.Report // the report that this broker wants stored
-	tolerateStalls bool            // see Spare
+	tolerateStalls bool            // see TolerateStalls
 }
 
 // Report sets this broker's report on its disks and links. The controller keeps the report's znode up to date while the
@@ -37,9 +37,9 @@ func (c *Controller) Report(r zklayout.Report) {
 	}
 }
 
-// Spare sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The shell
-// sets it when this broker's disk has just been slow too.
-func (c *Controller) Spare(tolerateStalls bool) {
+// TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
+// shell sets it when this broker's disk has just been slow too.
+func (c *Controller) TolerateStalls(tolerateStalls bool) {
 	if c.tolerateStalls && !tolerateStalls && !c.diagnosis.Empty() {
 		c.failoverDirty = true
 		c.enqueueAll()
@@ -47,8 +47,8 @@ func (c *Controller) Spare(tolerateStalls bool) {
 	c.tolerateStalls = tolerateStalls
 }
 
-// toleratesStall reports whether Spare protects a sick broker. While this broker's own disk is stalled, the stricter
-// rules in handOver and shouldReplaceSick apply instead.
+// toleratesStall reports whether TolerateStalls protects a sick broker. While this broker's own disk is stalled, the
+// stricter rules in handOver and shouldReplaceSick apply instead.
 func (c *Controller) toleratesStall(broker int32) bool {
 	tolerant := c.tolerateStalls && c.own.Disk != zklayout.DiskStalled
 	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)

@@ -104,9 +104,9 @@ func (r *Controller) Report(report zklayout.Report) {
 	r.step(func(c *controller.Controller) { c.Report(report) })
 }
 
-// Spare is controller.Controller.Spare.
-func (r *Controller) Spare(tolerateStalls bool) {
-	r.step(func(c *controller.Controller) { c.Spare(tolerateStalls) })
+// TolerateStalls is controller.Controller.TolerateStalls.
+func (r *Controller) TolerateStalls(tolerateStalls bool) {
+	r.step(func(c *controller.Controller) { c.TolerateStalls(tolerateStalls) })
 }
 
 // Active reports whether this broker is the controller.
@@ -172,8 +172,8 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 			}
 			// Unlike other refusals this one is temporary, so the core must not give the topic up.
 			if errors.Is(err, zk.ErrQuotaExceeded) {
-				r.log.Warn("the ensemble has no room for a change, which is tried again", "change", reason, "err", err)
-				time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoRoom(id) }) })
+				r.log.Warn("the ensemble has no space for a change, which is tried again", "change", reason, "err", err)
+				time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoSpace(id) }) })
 				return
 			}
 			r.step(func(c *controller.Controller) { c.Done(id, outcome) })

@@ -21,10 +21,10 @@ const (
 	// ReadChunk is how many znodes are read by one request.
 	ReadChunk = 100
 	// Building an image copies each changed topic. If that took longer than imageCheap, the reader lets changes gather
-	// for imageRest times as long. Otherwise an election in a large topic would cost a copy for every few partitions.
-	// The quicker of the last two images counts: a single slow one has usually only waited for a processor.
-	imageCheap = 300 * time.Microsecond
-	imageRest  = 10
+	// for imagePauseFactor times as long. Otherwise an election in a large topic would cost a copy for every few
+	// partitions. The quicker of the last two images counts: a single slow one has usually only waited for a processor.
+	imageCheap       = 300 * time.Microsecond
+	imagePauseFactor = 10
 	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
 	ownWriteBytesMin = 4 << 10
 	// RetryPause is the pause before a failed ZooKeeper operation is retried.
@@ -178,7 +178,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 		r.publish(img, changed)
 		r.once.Do(func() { close(r.scanned) })
 		if took, tookBefore = min(took, tookBefore), took; !rescan && took > imageCheap {
-			_ = retry.Sleep(ctx, min(imageRest*took, RetryPause))
+			_ = retry.Sleep(ctx, min(imagePauseFactor*took, RetryPause))
 		}
 	}
 }

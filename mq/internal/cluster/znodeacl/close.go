@@ -132,7 +132,8 @@ func (w *walk) run(ctx context.Context) error {
 // visit sets a znode's ACL, and adds its children to the next level.
 func (w *walk) visit(ctx context.Context, path string) error {
 	st, err := w.close(ctx, path)
-	if err != nil || st.NumChildren == 0 || (path == consumersPath && !w.policy.private()) {
+	childrenStayOpen := path == consumersPath && !w.policy.private()
+	if err != nil || st.NumChildren == 0 || childrenStayOpen {
 		return err
 	}
 	names, _, err := w.client.Children(ctx, path)

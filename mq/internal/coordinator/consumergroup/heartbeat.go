@@ -108,10 +108,13 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	id := hb.MemberID
 	id = cmp.Or(id, hb.NewMemberID)
 	m, static := g.members[id], g.static[hb.InstanceID]
+	ownsInstance := hb.Epoch != JoinEpoch && static != nil && static.id == id
+	unknownMember := hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch
+	classicMember := m != nil && m.classic() && hb.Epoch != JoinEpoch
 	switch {
-	case hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch, m != nil && m.classic() && hb.Epoch != JoinEpoch:
+	case unknownMember, classicMember:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", id, g.name)
-	case hb.InstanceID == "" && m != nil, hb.Epoch != JoinEpoch && static != nil && static.id == id:
+	case hb.InstanceID == "" && m != nil, ownsInstance:
 		return m, m.fences(hb), "The member must abandon all its partitions and rejoin."
 	case hb.Epoch != JoinEpoch && static == nil:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)

@@ -9,8 +9,10 @@ import (
 // older epoch, but only for partitions that it has owned since that epoch (KIP-1251).
 func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 	stale := kerr.StaleMemberEpoch
+	standalone := c.Generation < 0 && len(g.ordered) == 0
+	namesNoMember := c.Generation == -1 && c.Member == "" && c.Instance == ""
 	switch m := g.members[c.Member]; {
-	case c.Generation < 0 && len(g.ordered) == 0, inTxn && c.Generation == -1 && c.Member == "" && c.Instance == "":
+	case standalone, inTxn && namesNoMember:
 		return kerr.None
 	case inTxn && !c.Epochs, m != nil && m.classic():
 		stale = kerr.IllegalGeneration // the code that producers before Kafka 4.4 and classic members know

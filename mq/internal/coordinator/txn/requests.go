@@ -51,12 +51,13 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
+	zombie := r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch)
 	switch {
 	case e.next != nil:
 		m.park(e, token, again, refuse)
 	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
-	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
+	case e.State == Ongoing && zombie: // a zombie must not abort its successor's work
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None: // the producer resumes after an error (KIP-360), and must not fence itself
 		m.abortFor(e)
@@ -278,6 +279,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	}
 
 	same := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
+	sameDecision := decided && same
 	switch {
 	case e.State == Ongoing:
 		return kerr.None, false
@@ -285,7 +287,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 		return kerr.ConcurrentTransactions, false
 	case e.State.ending():
 		return kerr.InvalidTxnState, false
-	case decided && same && (repeated || !r.Bumps):
+	case sameDecision && (repeated || !r.Bumps):
 		return kerr.None, true
 	case r.Bumps && !r.Commit && !repeated: // an empty transaction still ends its epoch
 		return kerr.None, false

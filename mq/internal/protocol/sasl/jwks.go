@@ -142,10 +142,12 @@ func (k *webKey) public() jwt.VerificationKey {
 	}
 	n, e, x, y := number(k.N), number(k.E), number(k.X), number(k.Y)
 	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
+	fitsRSA := n.BitLen() >= 2048 && n.BitLen() <= 8192 && e.BitLen() < 32
+	isEd25519 := k.Kty == "OKP" && k.Crv == "Ed25519"
 	switch {
-	case k.Kty == "RSA" && n.BitLen() >= 2048 && n.BitLen() <= 8192 && e.BitLen() < 32:
+	case k.Kty == "RSA" && fitsRSA:
 		return &rsa.PublicKey{N: n, E: int(e.Int64())}
-	case k.Kty == "OKP" && k.Crv == "Ed25519" && x.Sign() > 0 && x.BitLen() <= 8*ed25519.PublicKeySize:
+	case isEd25519 && x.Sign() > 0 && x.BitLen() <= 8*ed25519.PublicKeySize:
 		return ed25519.PublicKey(x.FillBytes(make([]byte, ed25519.PublicKeySize)))
 	case k.Kty == "EC" && curve != nil && max(x.BitLen(), y.BitLen()) <= curve.Params().BitSize:
 		size := (curve.Params().BitSize + 7) / 8

@@ -24,7 +24,8 @@ const (
 // parseURL parses the URL of a key set or a token endpoint. The URL may hold a secret, so the error does not quote it.
 func parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(strings.TrimSpace(text))
-	if err != nil || (u.Scheme != "file" && ((u.Scheme != "http" && u.Scheme != "https") || u.Host == "")) {
+	isWeb := func() bool { return (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" }
+	if err != nil || (u.Scheme != "file" && !isWeb()) {
 		return nil, errors.New("the URL is not https://HOST/…, http://HOST/… or file:PATH")
 	}
 	return u, nil

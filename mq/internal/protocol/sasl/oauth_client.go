@@ -21,7 +21,8 @@ func notLetter(c rune) bool { return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z'
 
 func (l *Login) validateBearer() error {
 	for _, name := range slices.Sorted(maps.Keys(l.Extensions)) {
-		if name == "" || strings.ContainsFunc(name, notLetter) || name == "auth" || strings.Contains(l.Extensions[name], separator) {
+		badName := name == "" || strings.ContainsFunc(name, notLetter) || name == "auth"
+		if badName || strings.Contains(l.Extensions[name], separator) {
 			return fmt.Errorf("extension %.60q: a name is of letters and not auth, and a value is text", name)
 		}
 	}

@@ -107,7 +107,8 @@ func parseBearer(message string) (actAs, token string, extensions map[string]str
 	actAs, rest, ok := cutHeader(message)
 	rest, begins := strings.CutPrefix(rest, separator)
 	rest, ends := strings.CutSuffix(rest, separator+separator)
-	if !ok || !begins || !ends || strings.Count(rest, separator) > extensionsMax {
+	malformed := !ok || !begins || !ends
+	if malformed || strings.Count(rest, separator) > extensionsMax {
 		return "", "", nil, false
 	}
 	extensions = map[string]string{}

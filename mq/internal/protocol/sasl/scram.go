@@ -230,7 +230,8 @@ func (s *scramServer) final(message string) (Result, error) {
 	withoutProof, encoded, _ := strings.Cut(message, ",p=")
 	v, ok := attributes(withoutProof, "c", "r")
 	proof, err := b64.DecodeString(encoded)
-	if !ok || err != nil || len(proof) != s.Hash().Size() || v[0] != b64.EncodeToString([]byte(s.header)) {
+	unreadable := !ok || err != nil || len(proof) != s.Hash().Size()
+	if unreadable || v[0] != b64.EncodeToString([]byte(s.header)) {
 		return Result{}, errMalformed
 	}
 	if v[1] != s.nonce && v[1] != s.clientNonce+s.nonce { // older releases of librdkafka repeat their own nonce

@@ -193,7 +193,7 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	return Result{User: user, Withdrawn: withdrawn}, nil
 }
 
-// plainPassword returns a user's present password. That of a withdrawn user is empty, which no client can send.
+// plainPassword returns a user's current password. A withdrawn user has the empty password, which no client can send.
 func (s *Server) plainPassword(user string) (password string, known bool) {
 	if s.PlainPassword != nil {
 		if password, ok := s.PlainPassword(user); ok {

@@ -115,7 +115,7 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 }
 
 // chooser returns a function that reports whether an operation affects a message, and whether it cancels the message
-// for all readers or only for this queue. A purge spares the messages that are sent after it has begun.
+// for all readers or only for this queue. A purge skips the messages that are sent after it has begun.
 func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (affected, forAll bool) {
 	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {

@@ -203,7 +203,7 @@ func (k *sweeper) waitWhileIdle() {
 	}
 	ctx, cancel := context.WithTimeout(k.s.ctx, time.Duration(end-now)*time.Millisecond-sweepPeriod)
 	defer cancel()
-	k.s.cfg.Pace.Rest(ctx)
+	k.s.cfg.Pace.WaitWhileIdle(ctx)
 }
 
 func (s *Service) livePartitions() []*partition {

@@ -161,7 +161,7 @@ func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Sess
 
 	sharedStall := w.stallDetector.Tick(slow, w.disks.stalled(), others)
 	if changed := w.sharedStall.Swap(sharedStall) != sharedStall; session != nil && (changed || session != w.reportedIn) {
-		session.Controller.Spare(sharedStall)
+		session.Controller.TolerateStalls(sharedStall)
 	}
 }
 

@@ -30,8 +30,8 @@ const (
 	repairStepBytes = 16 << 20
 	// setAsideMax bounds the replicas that one call of SetAsideGranted handles, because that delays the next image.
 	setAsideMax = 64
-	// repairSpareBytes is the free space that a new copy leaves to others.
-	repairSpareBytes = 1 << 20
+	// repairHeadroomBytes is the free space that a new copy leaves to others.
+	repairHeadroomBytes = 1 << 20
 )
 
 // Session writes partitions' states. zksession.Session implements it.

@@ -311,7 +311,7 @@ func TestScrubFindsDamageThatNobodyReads(t *testing.T) {
 }
 
 func TestCopiesMustFitTogether(t *testing.T) {
-	const free = repairSpareBytes + 100
+	const free = repairHeadroomBytes + 100
 	dir, claims := &logdir.Dir{}, spaceClaims{claimed: map[*logdir.Dir]int64{}}
 	require.True(t, claims.claim(dir, free, 60))
 	require.False(t, claims.claim(dir, free, 41))

@@ -43,7 +43,7 @@ type spaceClaims struct {
 func (s *spaceClaims) claim(dir *logdir.Dir, free, bytes int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if dir.Full() || (free >= 0 && free < s.claimed[dir]+bytes+repairSpareBytes) {
+	if dir.Full() || (free >= 0 && free < s.claimed[dir]+bytes+repairHeadroomBytes) {
 		return false
 	}
 	s.claimed[dir] += bytes

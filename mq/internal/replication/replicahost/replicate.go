@@ -126,7 +126,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 			f.disconnect()
 			_ = retry.Sleep(ctx, fetchRetryPause)
 		}
-		f.pace.Rest(ctx)
+		f.pace.WaitWhileIdle(ctx)
 	}
 }
 

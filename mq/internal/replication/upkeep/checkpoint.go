@@ -68,7 +68,7 @@ const (
 // logs with the most unsettled bytes go first.
 func (s *Scheduler) settleLogs() {
 	for retry.Sleep(s.ctx, SettlePeriod) == nil {
-		s.cfg.Pace.Rest(s.ctx)
+		s.cfg.Pace.WaitWhileIdle(s.ctx)
 		s.saveLastAppends()
 
 		due := map[*Replica]int64{}

@@ -86,7 +86,7 @@ func (b *broker) check() {
 	slow := b.sluggish || (b.diskFault == zklayout.DiskStalled && b.faulty > noticeTicks/2)
 	others := slices.ContainsFunc(b.c.brokers, func(o *broker) bool { return o != b && b.diagnosis.Disk(o.id) == zklayout.DiskStalled })
 	b.sparing = b.patience.Tick(slow, b.reported == zklayout.DiskStalled, others)
-	b.ctl.Spare(b.sparing)
+	b.ctl.TolerateStalls(b.sparing)
 	b.ctl.Report(zklayout.Report{Incarnation: b.incarnation, Disk: b.reported, Unreached: b.unreached(), Acknowledged: b.diagnosis.Accusers(b.id)})
 	b.unconfirmed++
 	if b.conn != nil && b.registered {

@@ -37,9 +37,9 @@ type rounds struct {
 
 	mu struct {
 		sync.Mutex
-		next   *round // has not begun
-		failed bool
-		rest   time.Time // no round begins before this time
+		next      *round // has not begun
+		failed    bool
+		notBefore time.Time // no round begins before this time
 	}
 }
 
@@ -79,7 +79,7 @@ func (r *rounds) sync(own func() error, covered func() bool) error {
 // join waits for the next round in place of so many syncs, and reports whether that has synced the file system.
 func (r *rounds) join(syncs int) bool {
 	r.mu.Lock()
-	if r.mu.failed || time.Now().Before(r.mu.rest) {
+	if r.mu.failed || time.Now().Before(r.mu.notBefore) {
 		r.mu.Unlock()
 		return false
 	}
@@ -120,7 +120,7 @@ func (r *rounds) lead(next *round) {
 	defer r.mu.Unlock()
 	r.mu.failed = !next.synced
 	if took := time.Since(begin); took > time.Duration(next.callers)*slowEach {
-		r.mu.rest = time.Now().Add(took)
+		r.mu.notBefore = time.Now().Add(took)
 	}
 }
 

@@ -50,7 +50,7 @@ func openReserve(disk vfs.FS, name string, log *slog.Logger) *dirReserve {
 
 func (r *dirReserve) noteFull(err error) {
 	if !r.full.Swap(true) {
-		r.log.Error("the disk is full: records are refused until there is room", "err", err)
+		r.log.Error("the disk is full: records are refused until there is free space", "err", err)
 		wake.Up(r.filled)
 	}
 }
@@ -77,7 +77,7 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 		}
 
 		r.full.Store(false)
-		r.log.Info("the disk has room again")
+		r.log.Info("the disk has free space again")
 	}
 }
 

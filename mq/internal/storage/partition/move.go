@@ -66,7 +66,7 @@ func (p *Partition) Move(to Config, mover Mover) error {
 			return err
 		}
 		p.compactMu.lock()
-		rest := m.rest()
+		rest := m.bytesLeft()
 		if rest <= movePiece || (rest >= before && rest <= moveRestMax) {
 			break
 		}
@@ -99,7 +99,7 @@ func (m *move) copied(s wal.SegmentInfo) int64 {
 	return 0
 }
 
-func (m *move) rest() (bytes int64) {
+func (m *move) bytesLeft() (bytes int64) {
 	for _, s := range m.log.Segments() {
 		bytes += s.Bytes - m.copied(s)
 	}

@@ -1,8 +1,8 @@
 package wire
 
-// LookoutMillis is how often our client polls for more brokers while it knows only one. A cluster that grows from one
-// node relies on that.
-const LookoutMillis = 1000
+// BrokerDiscoveryMillis is how often our client polls for more brokers while it knows only one. A cluster that grows
+// from one node relies on that.
+const BrokerDiscoveryMillis = 1000
 
 // LifeTag is a tagged field of ApiVersions. In it our client sends a token for the owner that it cannot outlive: the
 // cluster or node that created it, or else its process. A broker in the same process recognizes the token.
