@@ -55,7 +55,7 @@ func showConsole(ctx context.Context, data string, port int, stdout io.Writer) e
 	return errors.Join(server.Close(), page.Close(), cluster.Close(), running.Wait())
 }
 
-// openBrowser may fail: the address has been printed.
+// openBrowser tries to open a browser. A failure is harmless, because the address has been printed.
 func openBrowser(url string) {
 	opener := "xdg-open"
 	switch {

@@ -23,7 +23,7 @@ const (
 	lineHeader = "line"
 )
 
-// result is what happened.
+// result holds the measurements and findings of a run.
 type result struct {
 	sent, acked  int
 	sending      time.Duration
@@ -35,11 +35,11 @@ type result struct {
 	// From the kill of the ensemble's leader to the first znode written after it.
 	serverFirst time.Duration
 	tally       *tally
-	brokersSame string // empty: what all brokers hold is the same
+	brokersSame string // empty if all brokers hold the same data
 	serversSame string
 }
 
-// run of the whole story; each method of driver is one of its parts.
+// driver holds the state of one run. Its methods are the steps of the run.
 type driver struct {
 	in      *input
 	p       *progress
@@ -48,7 +48,7 @@ type driver struct {
 	res     result
 
 	acked atomic.Int64
-	gate  gate // holds the sender back until what must happen first has happened
+	gate  gate // keeps the sender from running ahead of the faults
 
 	mu        sync.Mutex
 	killedAt  time.Time
@@ -151,7 +151,7 @@ func (d *driver) onAck(r *mq.Record, err error) {
 		}
 		return
 	}
-	if !d.killedAt.IsZero() && r.Timestamp.After(d.killedAt) { // sent after it, too
+	if !d.killedAt.IsZero() && r.Timestamp.After(d.killedAt) { // the record was also sent after the kill
 		since := time.Since(d.killedAt)
 		if d.res.brokerFirst == 0 {
 			d.res.brokerFirst = since
@@ -165,7 +165,7 @@ func (d *driver) onAck(r *mq.Record, err error) {
 	d.p.update("sent and acknowledged %d of %d lines", n, d.in.lines)
 }
 
-// reach opens the milestones up to n. The caller holds mu, or nobody else runs.
+// reach closes the channels of the milestones up to n. The caller holds mu, unless no other goroutine runs yet.
 func (d *driver) reach(n int64) {
 	for at, c := range d.milestone {
 		if n >= at {
@@ -190,7 +190,7 @@ func (d *driver) await(ctx context.Context, at int64) error {
 	}
 }
 
-// disturb kills and restarts. The sender cannot run ahead of it.
+// disturb kills and restarts a broker and a server. The gate keeps the sender from running ahead of these steps.
 func (d *driver) disturb(ctx context.Context) error {
 	total := int64(d.in.lines)
 	if err := d.await(ctx, total/3); err != nil {

@@ -30,8 +30,8 @@ import (
 	"time"
 )
 
-// patience bounds the whole run: what takes longer hangs.
-const patience = 5 * time.Minute
+// runTimeout bounds the whole run. A run that takes longer is considered hung.
+const runTimeout = 5 * time.Minute
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -70,7 +70,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "quickstart:", err)
 		return 2
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
 	p := newProgress(stderr)
 	res, err := drive(ctx, in, *data, p)

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// listedFilesMax is how many files the report lists one by one. Of more it lists only those that differ.
+// listedFilesMax is how many files the report lists one by one. With more files, it lists only those that differ.
 const listedFilesMax = 10
 
-// print writes the table and returns what is not as it should be.
+// print writes the table, and returns the checks that have failed.
 func (r *result) print(w io.Writer, in *input) (differences []string) {
 	differ := func(format string, args ...any) { differences = append(differences, fmt.Sprintf(format, args...)) }
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
@@ -44,7 +44,7 @@ func (r *result) print(w io.Writer, in *input) (differences []string) {
 		}
 	}
 	fmt.Fprintf(t, "all %d files\t%d\t%d\t%d\t\n", len(in.files), in.lines, through, direct)
-	_ = t.Flush() // a closed standard output is nobody's loss
+	_ = t.Flush() // fails only if nobody reads the output
 
 	if r.sent != in.lines || r.acked != r.sent {
 		differ("%d lines, %d sent, %d acknowledged", in.lines, r.sent, r.acked)
@@ -70,7 +70,7 @@ func yes(difference string) string {
 
 func round(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
 
-// short is a file's name as seen from here.
+// short returns a file's name relative to the working directory.
 func short(name string) string {
 	here, err := filepath.Abs(".")
 	if err != nil {

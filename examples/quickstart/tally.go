@@ -36,7 +36,8 @@ func (t *tally) add(r *mq.Record) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	seen := t.seen[string(r.Key)]
-	if !ok || err != nil || line < 0 || line >= len(seen) {
+	outOfRange := line < 0 || line >= len(seen)
+	if !ok || err != nil || outOfRange {
 		return fmt.Errorf("a record that nobody sent: partition %d offset %d key %q line %q", r.Partition, r.Offset, r.Key, number)
 	}
 	if seen[line] {
