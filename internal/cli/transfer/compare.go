@@ -55,8 +55,12 @@ func (cur *cursor) at(ctx context.Context, offset int64) *mq.Record {
 	return nil
 }
 
+func (cur *cursor) canRead() bool {
+	return cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0
+}
+
 func (cur *cursor) peek(ctx context.Context) *mq.Record {
-	for passed := int64(1); len(cur.records) == 0 && cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0; {
+	for passed := int64(1); len(cur.records) == 0 && cur.canRead(); {
 		tp, offset := cur.reader.awaited()
 		if passed > 0 {
 			cur.c.begin("reading %s at offset %d of the %s", tp, offset, cur.side)
@@ -109,13 +113,16 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	target := c.newCursor(c.Target, p.partition, span{first, p.end})
 	defer target.close()
 	source.passes = func(r *mq.Record) bool {
-		_, planned := p.toTarget(r.Offset)
-		return !planned && (c.journal.ledger.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r)))
+		if _, planned := p.toTarget(r.Offset); planned {
+			return false
+		}
+		return c.journal.handovers.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r))
 	}
 
 	target.passes = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 	original, copied := source.next(ctx), target.next(ctx)
-	for (original != nil || copied != nil) && source.err == nil && target.err == nil {
+	readable := func() bool { return source.err == nil && target.err == nil }
+	for (original != nil || copied != nil) && readable() {
 		place, planned := p.end, false
 		if original != nil {
 			place, planned = p.toTarget(original.Offset)
@@ -161,5 +168,5 @@ func difference(a, b *mq.Record) string {
 	return ""
 }
 
-// sameBytes tells null from empty.
+// sameBytes reports whether two values are equal. A null value differs from an empty one.
 func sameBytes(a, b []byte) bool { return bytes.Equal(a, b) && (a == nil) == (b == nil) }

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A delayed message is not yet a record of its topic. Once the copier has handed it over, both clusters deliver it, and
+// the target must not get the source's delivery as well.
+//
+// The invariant is that the journal has a handover before the target has its message. handOver journals the handovers,
+// sends the messages, and then journals which ones the target has acknowledged. After a crash between these steps,
+// adopt resolves the unacknowledged handovers against the target.
+
 const (
 	// followHorizon is the time within which Config.Follow leaves a due message to the source. The message then arrives
 	// as a record, in the source's order.
@@ -64,17 +71,17 @@ func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) 
 	return waiting, nil
 }
 
-// adopt reconciles the ledger with the messages that wait in the target, once for each topic: an earlier run may have
-// ended during a handover, or have used another state directory.
+// adopt reconciles the handover table with the messages that wait in the target, once for each topic: an earlier run
+// may have ended during a handover, or have used another state directory.
 func (c *copier) adopt(ctx context.Context) error {
-	ledger := &c.journal.ledger
+	handovers := &c.journal.handovers
 	fresh := func(topic string) bool { return c.prepared(topic) && !c.adopted[topic] }
 	if len(c.adopted) == len(c.topics) {
 		return nil
 	}
 
 	unsure := func(h *handover) bool { return !h.Sure && fresh(h.Topic) }
-	doubts := len(ledger.all(unsure)) > 0
+	doubts := len(handovers.all(unsure)) > 0
 	if doubts {
 		if err := c.awaitLateHandovers(ctx); err != nil {
 			return inTarget(err)
@@ -90,22 +97,22 @@ func (c *copier) adopt(ctx context.Context) error {
 	}
 
 	for id, m := range waiting {
-		if h := ledger.byID[id]; h == nil {
+		if h := handovers.byID[id]; h == nil {
 			adopted := c.handoverOf(m, id)
 			adopted.Sure, adopted.Due = true, adopted.Due-stampSlack // the source's due time is a little earlier
-			ledger.put(adopted)
+			handovers.put(adopted)
 		} else if !h.Sure {
-			ledger.change(h, func(h *handover) { h.Sure = true })
+			handovers.change(h, func(h *handover) { h.Sure = true })
 		}
 	}
 
-	ledger.align(waiting)
+	handovers.align(waiting)
 	if err := c.noteDeliveries(ctx, unsure); err != nil { // what does not wait has been delivered, or has never arrived
 		return err
 	}
 
-	for _, h := range ledger.all(unsure) {
-		ledger.drop(h)
+	for _, h := range handovers.all(unsure) {
+		handovers.drop(h)
 	}
 	for name := range c.topics {
 		c.adopted[name] = true
@@ -136,7 +143,7 @@ func (c *copier) awaitLateHandovers(ctx context.Context) error {
 	return nil
 }
 
-// notHandedOver returns the source's waiting messages that the ledger lacks, the earliest due first.
+// notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first.
 func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
 	c.begin("reading the source's delayed messages")
 	c.left.forget(Delayed)
@@ -151,7 +158,7 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	var others []*mq.DelayedMessage
 	inPlace := map[string]bool{}
 	for i := range all {
-		if id := idOfMessage(&all[i]); c.journal.ledger.byID[id] != nil {
+		if id := idOfMessage(&all[i]); c.journal.handovers.byID[id] != nil {
 			inPlace[id] = true
 		} else {
 			others = append(others, &all[i])
@@ -175,7 +182,7 @@ func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]
 		return likeness{h.partition(), waitsIn, h.Digest}
 	}
 
-	gone := c.journal.ledger.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
+	gone := c.journal.handovers.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
 	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
 	dues := map[likeness][]int64{}
 	for _, h := range gone {
@@ -201,8 +208,8 @@ func (c *copier) leaveDelayed(m *mq.DelayedMessage, why string) {
 
 const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
 
-// copyDelayed hands the source's waiting messages over. The caller copies records before and after: before, so that
-// the ledger knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
+// copyDelayed hands the source's waiting messages over. The caller copies records before and after: before, so that the
+// handover table knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
 func (c *copier) copyDelayed(ctx context.Context) error {
 	began := time.Now()
 	if began.Before(c.scanAt) {
@@ -231,12 +238,12 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 	return err
 }
 
-// handOver writes messages to the ledger, and then to the target.
+// handOver writes messages to the handover table, and then to the target.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	c.begin("writing delayed messages to the target")
-	ledger := &c.journal.ledger
+	handovers := &c.journal.handovers
 	for _, m := range messages {
-		ledger.put(c.handoverOf(m, idOfMessage(m)))
+		handovers.put(c.handoverOf(m, idOfMessage(m)))
 	}
 
 	if err := c.journal.write(nil); err != nil {
@@ -249,23 +256,23 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	defer producer.Close()
 	outcomes := make([]error, len(messages))
 	for i, m := range messages {
-		if err := producer.Send(c.patience, c.recordOf(m), func(_ *mq.Record, err error) { outcomes[i] = err }); err != nil {
+		if err := producer.Send(c.workCtx, c.recordOf(m), func(_ *mq.Record, err error) { outcomes[i] = err }); err != nil {
 			outcomes[i] = err
 		}
 	}
 
-	flushErr := producer.Flush(c.patience)
-	if c.patience.Err() != nil { // other errors are among the outcomes
-		return inTarget(cmp.Or(flushErr, c.patience.Err()))
+	flushErr := producer.Flush(c.workCtx)
+	if c.workCtx.Err() != nil { // other errors are among the outcomes
+		return inTarget(cmp.Or(flushErr, c.workCtx.Err()))
 	}
 
 	for i, m := range messages {
-		switch h, outcome := ledger.byID[idOfMessage(m)], outcomes[i]; {
+		switch h, outcome := handovers.byID[idOfMessage(m)], outcomes[i]; {
 		case outcome == nil:
-			ledger.change(h, func(h *handover) { h.Sure = true })
+			handovers.change(h, func(h *handover) { h.Sure = true })
 			c.sum.Delayed++
 		case refusal(outcome) != nil:
-			ledger.drop(h)
+			handovers.drop(h)
 			c.leaveDelayed(m, "the target refuses them: "+refusal(outcome).Error())
 		default:
 			err = inTarget(outcome)
@@ -289,7 +296,7 @@ func refusal(err error) error {
 
 // recordOf returns the record that makes a message wait in the target until it is due by this machine's clock.
 func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
-	h := c.journal.ledger.byID[idOfMessage(m)]
+	h := c.journal.handovers.byID[idOfMessage(m)]
 	wait := max(h.Due-time.Now().UnixMilli()-1, 0) // a broker adds a millisecond
 	headers := slices.DeleteFunc(slices.Clone(m.Headers), func(h mq.Header) bool { return strings.HasPrefix(h.Key, delayPrefix) })
 	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(c.withSendTime(m, headers),
@@ -310,7 +317,7 @@ func (c *copier) awaitDeliveries(ctx context.Context) error {
 	for {
 		now := time.Now().UnixMilli()
 		err := c.noteDeliveries(ctx, func(h *handover) bool { return h.Due <= now || h.Source != undelivered })
-		if err != nil || c.Follow || len(c.journal.ledger.all(late)) == 0 {
+		if err != nil || c.Follow || len(c.journal.handovers.all(late)) == 0 {
 			return cmp.Or(err, c.journal.write(nil))
 		}
 		if err := retry.Sleep(ctx, retryPause); err != nil {
@@ -342,9 +349,9 @@ const dueSlack = time.Minute
 // verifyHandovers checks that the target has each message that was handed over: either it was waiting before the
 // target's records were read, or it is among them. waiting is nil if the target denies reading delayed messages.
 func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
-	c.journal.ledger.align(waiting)
+	c.journal.handovers.align(waiting)
 	wrong := map[string]int{}
-	for _, h := range c.journal.ledger.all(func(h *handover) bool { return h.Target == undelivered && c.prepared(h.Topic) }) {
+	for _, h := range c.journal.handovers.all(func(h *handover) bool { return h.Target == undelivered && c.prepared(h.Topic) }) {
 		m, due := waiting[h.ID], time.UnixMilli(h.Due)
 		switch {
 		case waiting == nil:

@@ -281,7 +281,7 @@ func TestRefusedDelayedMessageIsCounted(t *testing.T) {
 }
 
 func TestEqualMessagesAreAligned(t *testing.T) {
-	var l ledger
+	var l handoverTable
 	l.put(handover{ID: "first", Due: 1, Sure: true, Source: undelivered, Target: 5})
 	l.put(handover{ID: "second", Due: 2, Source: undelivered, Target: undelivered})
 	l.align(map[string]*mq.DelayedMessage{"first": {}})
@@ -291,7 +291,7 @@ func TestEqualMessagesAreAligned(t *testing.T) {
 
 // A copier died before it sent the first of two equal messages, and the target has delivered the second.
 func TestDeliveryIsNotTakenForAnUnsureMessage(t *testing.T) {
-	var l ledger
+	var l handoverTable
 	r := &mq.Record{Offset: 5}
 	l.put(handover{ID: "unsure", Digest: digestOf(r), Due: 1, Source: undelivered, Target: undelivered})
 	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Sure: true, Source: undelivered, Target: undelivered})

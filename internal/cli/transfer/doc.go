@@ -11,10 +11,10 @@
 //   - A group's position becomes the offset of the same next record (positions.go).
 //   - Verification pairs records, also after either side has removed some (verify.go).
 //
-// A delayed message is handed over: it then waits in both clusters, and each delivers it (delayed.go). The ledger, a
-// part of the journal, recognizes the source's delivery, which is not copied, and the target's (ledger.go). Those are
-// the only records that the copier does not write itself. Where one may have come between, it reads the target and
-// corrects the map (reconcile.go).
+// A delayed message is handed over: it then waits in both clusters, and each delivers it (delayed.go). The handover
+// table, a part of the journal, recognizes the source's delivery, which is not copied, and the target's (handovers.go).
+// Those are the only records that the copier does not write itself. Where one may have come between, it reads the
+// target and corrects the map (reconcile.go).
 //
 // A queue's state is translated record by record (queues.go, queue_state.go). What cannot be copied is counted
 // (left.go).

@@ -10,10 +10,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// The journal lets a run continue where an earlier run has ended, also after a crash.
+//
+// The invariant is that an entry follows every entry on which it depends, so each prefix of the log can be replayed.
+// openJournal replays the log, write appends changes and syncs them, and rewrite compacts the log.
+
 const (
 	journalVersion = 1
-	// ledgerVersion marks the entries of the ledger, so that earlier releases refuse a journal that has any.
-	ledgerVersion = 2
+	// handoverVersion marks the entries of the handover table, so that earlier releases refuse a journal that has any.
+	handoverVersion = 2
 	// journalSlackBytes is how much the journal may grow, beyond twice its size, before it is written anew.
 	journalSlackBytes = 16 << 20
 )
@@ -48,14 +53,14 @@ type partition struct {
 	next    int64 // in the source
 }
 
-// whole is the entry that says everything.
+// whole returns an entry with the partition's complete state.
 func (p *partition) whole() entry {
 	e := p.since(p.start)
 	e.Whole, e.Source, e.Target = true, p.sourceID, p.targetID
 	return e
 }
 
-// since is the entry for the records from an offset of the target on.
+// since returns an entry for the records from an offset of the target on.
 func (p *partition) since(from int64) entry {
 	return entry{Topic: p.Topic, Partition: p.Partition, From: from, Runs: p.encode(from), Sure: p.sure}
 }
@@ -65,7 +70,7 @@ type journal struct {
 	log        *wal.Log
 	clusters   entry
 	partitions map[mq.TopicPartition]*partition
-	ledger     ledger
+	handovers  handoverTable
 	sizeMax    int64
 }
 
@@ -106,9 +111,9 @@ func (j *journal) apply(payload []byte) error {
 
 	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 	switch {
-	case e.Version == ledgerVersion && len(e.Handovers) > 0:
+	case e.Version == handoverVersion && len(e.Handovers) > 0:
 		for _, h := range e.Handovers {
-			j.ledger.load(h)
+			j.handovers.load(h)
 		}
 		return nil
 	case e.Topic == "" && e.Version != journalVersion:
@@ -131,14 +136,15 @@ func (j *journal) apply(payload []byte) error {
 	return nil
 }
 
-// begin starts a partition afresh, at an offset of the target. The caller writes it.
+// begin starts a partition afresh, at an offset of the target. The caller writes the partition to the journal.
 func (j *journal) begin(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
 	p := &partition{TopicPartition: tp, offsetMap: offsetMap{start: at, end: at}, sourceID: sourceID, targetID: targetID, sure: at}
 	j.partitions[tp] = p
 	return p
 }
 
-// write makes the ledger's changes durable, and then the partitions' entries, which may depend on those changes.
+// write makes the handover table's changes durable, and then the partitions' entries, which may depend on those
+// changes.
 func (j *journal) write(entries []entry) error {
 	if j.log.Size() > j.sizeMax {
 		return j.rewrite()
@@ -146,12 +152,12 @@ func (j *journal) write(entries []entry) error {
 	return j.append(append(j.takeChanges(), entries...))
 }
 
-// takeChanges returns the ledger's changes as entries.
+// takeChanges returns the handover table's changes as entries.
 func (j *journal) takeChanges() (entries []entry) {
-	for chunk := range slices.Chunk(j.ledger.changed, handoverChunk) {
-		entries = append(entries, entry{Version: ledgerVersion, Handovers: chunk})
+	for chunk := range slices.Chunk(j.handovers.changed, handoverChunk) {
+		entries = append(entries, entry{Version: handoverVersion, Handovers: chunk})
 	}
-	j.ledger.changed = nil
+	j.handovers.changed = nil
 	return entries
 }
 
@@ -174,8 +180,8 @@ func (j *journal) rewrite() error {
 	if err := j.log.Roll(); err != nil {
 		return err
 	}
-	for _, h := range j.ledger.byID { // after the changes, which may drop some
-		j.ledger.changed = append(j.ledger.changed, *h)
+	for _, h := range j.handovers.byID { // after the changes, which may drop some
+		j.handovers.changed = append(j.handovers.changed, *h)
 	}
 	first, entries := j.log.Next(), append([]entry{j.clusters}, j.takeChanges()...)
 	for _, p := range j.partitions {

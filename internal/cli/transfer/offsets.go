@@ -121,7 +121,8 @@ func (m *offsetMap) decode(target int64, b []byte) error {
 	for after := int64(0); len(b) > 0; {
 		gap, i := binary.Uvarint(b)
 		count, j := binary.Uvarint(b[max(i, 0):])
-		if i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || (count > 0 && after+int64(gap) < m.sourceEnd()) {
+		malformed := i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax
+		if malformed || (count > 0 && after+int64(gap) < m.sourceEnd()) {
 			return errRuns
 		}
 		b = b[i+j:]

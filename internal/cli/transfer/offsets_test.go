@@ -56,7 +56,7 @@ func TestJournalFormatWithHandovers(t *testing.T) {
 	tp := mq.TopicPartition{Topic: "t"}
 	require.Equal(t, offsetMap{0, 4, []run{{0, 0, 1}, {2, 2, 1}}}, j.partitions[tp].offsetMap)
 	require.Equal(t, runs, base64.StdEncoding.EncodeToString(j.partitions[tp].encode(0)))
-	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Sure: true, Source: undelivered, Target: 1}, j.ledger.of(tp).target.at[1])
+	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Sure: true, Source: undelivered, Target: 1}, j.handovers.of(tp).target.at[1])
 	require.Equal(t, "GbECRve1SjUYYDByOC9vew", digestOf(&mq.Record{Value: []byte("v"), Headers: []mq.Header{{Key: "h"}, {Key: headerWait}}}))
 }
 

@@ -24,7 +24,13 @@ func finished(s mq.ShareState) int64 {
 
 // sameState compares two states as far as both are known.
 func sameState(a, b mq.ShareState) bool {
-	return a.Start == b.Start && (!a.Detailed || !b.Detailed || (a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished)))
+	if a.Start != b.Start {
+		return false
+	}
+	if !a.Detailed || !b.Detailed {
+		return true
+	}
+	return a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished)
 }
 
 // translateState returns a queue's state in the target's offsets.
@@ -38,11 +44,11 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		return mq.ShareState{Start: start}
 	}
 
-	page := c.journal.ledger.of(p.TopicPartition)
+	handovers := c.journal.handovers.of(p.TopicPartition)
 	out := mq.ShareState{Detailed: true}
 	for _, r := range s.Unfinished {
 		at, ok := p.toTarget(r.Offset)
-		if h := page.source.at[r.Offset]; h != nil {
+		if h := handovers.source.at[r.Offset]; h != nil {
 			at, ok = h.Target, h.Target != undelivered
 		}
 		r.Offset = at
@@ -51,9 +57,10 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		}
 	}
 
-	next, unread := readUpTo(p, page, s.Next)
+	next, unread := readUpTo(p, handovers, s.Next)
 	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !off(q.settings[key].Value) })
-	if len(unread) > 0 && (selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax) {
+	mustReadItself := selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax
+	if len(unread) > 0 && mustReadItself {
 		// An unfinished record is delivered without being judged, so the queue has to read these records itself.
 		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
 		if again := next - unread[0] - int64(len(unread)); again > 0 {
@@ -81,11 +88,11 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 // readUpTo translates the position of a reader that has read the source up to an offset. next is the target's offset
 // after the last record that was read. unread lists, ascending, the offsets below next that were not read. It is empty
 // unless the two clusters have delivered a delayed message at different positions.
-func readUpTo(p *partition, page *page, source int64) (next int64, unread []int64) {
+func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next int64, unread []int64) {
 	first, _ := p.toTarget(source)
 	next = first
 	read := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
-	for offset, h := range page.target.at {
+	for offset, h := range handovers.target.at {
 		if read(h) {
 			next = max(next, offset+1)
 		} else if offset < first {
@@ -94,7 +101,7 @@ func readUpTo(p *partition, page *page, source int64) (next int64, unread []int6
 	}
 
 	for offset := first; offset < next; offset++ {
-		if h := page.target.at[offset]; h == nil || !read(h) {
+		if h := handovers.target.at[offset]; h == nil || !read(h) {
 			unread = append(unread, offset)
 		}
 	}
@@ -108,7 +115,7 @@ func readUpTo(p *partition, page *page, source int64) (next int64, unread []int6
 
 // placeOf translates a reader's offset in the source to the offset in the target from which the reader misses nothing.
 func (c *copier) placeOf(p *partition, source int64) int64 {
-	next, unread := readUpTo(p, c.journal.ledger.of(p.TopicPartition), source)
+	next, unread := readUpTo(p, c.journal.handovers.of(p.TopicPartition), source)
 	if len(unread) > 0 {
 		return unread[0]
 	}

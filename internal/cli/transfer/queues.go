@@ -157,7 +157,7 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 	return changes, nil
 }
 
-// stateChanges returns a queue's states in the target where they differ from those that it should have.
+// stateChanges returns the states that a queue should have in the target, for the partitions where it has others.
 func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareStates, equal int, _ error) {
 	want = shareStates{}
 	for tp, s := range q.states {
@@ -210,7 +210,9 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	c.sum.Queues += equal
 	used := false
 	for tp, s := range want {
-		if there, ok := has[tp]; ok && finished(there) > finished(s) && finished(there) != c.queued[position{q.name, tp}] && (there.Detailed == s.Detailed || there.Start > s.Start) {
+		there, ok := has[tp]
+		advancedInTarget := ok && finished(there) > finished(s) && finished(there) != c.queued[position{q.name, tp}]
+		if advancedInTarget && (there.Detailed == s.Detailed || there.Start > s.Start) {
 			c.left.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further in the target, and is not moved back")
 			delete(want, tp)
 			used = true

@@ -24,7 +24,7 @@ type reader struct {
 	chunk []*mq.Record
 }
 
-// newReader takes spans over.
+// newReader returns a reader that owns the map spans, and changes it.
 func newReader(cluster *mq.Client, spans map[mq.TopicPartition]span) (*reader, error) {
 	starts := map[mq.TopicPartition]int64{}
 	for tp, s := range spans {
@@ -81,7 +81,7 @@ func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, 
 	return r.chunk, passed, ctx.Err()
 }
 
-// awaited names a place that has not been read.
+// awaited returns one of the unfinished partitions, and the next offset to read there.
 func (r *reader) awaited() (tp mq.TopicPartition, offset int64) {
 	for tp, s := range r.left {
 		return tp, s.from

@@ -11,13 +11,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// The target delivers delayed messages into partitions that the copier also writes, so a copied record may get a later
+// offset than the journal has planned.
+//
+// The invariant is that the offset map is correct below partition.sure. To restore the rest, reconcile cuts the map
+// there and reads the target. It maps each copy to the next planned record, and skips each delivery. Any other record
+// is an error, unless the run only verifies.
+
 // noteDeliveries looks for new deliveries in the target. It reconciles each partition that has an undelivered handover
 // for which test returns true.
 func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) error {
 	var partitions []*partition
 	seen := map[mq.TopicPartition]bool{}
-	for _, h := range c.journal.ledger.byID {
-		if tp := h.partition(); h.Target == undelivered && !seen[tp] && c.prepared(h.Topic) && test(h) {
+	for _, h := range c.journal.handovers.byID {
+		tp := h.partition()
+		candidate := h.Target == undelivered && !seen[tp] && c.prepared(h.Topic)
+		if candidate && test(h) {
 			seen[tp], partitions = true, append(partitions, c.journal.partitions[tp])
 		}
 	}
@@ -65,7 +74,7 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 // reconcile reads the target's partition from p.sure on, where planned records and the target's deliveries of delayed
 // messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from the map.
 func (c *copier) reconcile(ctx context.Context, p *partition, available, has span) error {
-	ledger := &c.journal.ledger
+	handovers := &c.journal.handovers
 	var planned []int64 // offsets of the source
 	for _, r := range p.runs[p.find(p.sure):] {
 		for i := max(p.sure-r.target, 0); i < r.count; i++ {
@@ -93,7 +102,7 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 		}
 		comparable := copied != nil && original != nil // else a side has removed the record
 		equal := comparable && difference(original, copied) == ""
-		if equal && len(ledger.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
+		if equal && len(handovers.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
 			delivery, err := c.writtenByBroker(ctx, copied)
 			if err != nil {
 				return inTarget(err)
@@ -101,12 +110,12 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 			equal = !delivery
 		}
 		switch {
-		case ledger.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && ledger.targetDelivered(copied):
+		case handovers.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && handovers.targetDelivered(copied):
 			p.skip(1)
 		case equal, !comparable && len(planned) > 0:
 			p.add(planned[0], 1)
 			planned = planned[1:]
-		case copied == nil && ledger.targetRemoved(p.TopicPartition, p.end):
+		case copied == nil && handovers.targetRemoved(p.TopicPartition, p.end):
 			p.skip(1)
 		case c.readOnly: // applications may have begun to write to the target
 			p.skip(1)

@@ -11,6 +11,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// The target assigns offsets itself, and the copier may be killed at any moment. The next run must neither repeat nor
+// skip a record.
+//
+// The invariant is that the journal has a record's planned offset before the target has the record. For each chunk:
+//
+//  1. plan writes the expected offsets to the journal.
+//  2. write sends the records, and waits for their acknowledgements.
+//  3. write compares the offsets with the plan, and reconciles partitions in which the target has delivered messages.
+
 const (
 	// largeBytes bounds a record that fits its topic only when it is compressed. A producer takes no more.
 	largeBytes = 8 << 20
@@ -63,7 +72,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 
 // notCopied reports whether a record of the source is not to be written to the target.
 func (c *copier) notCopied(r *mq.Record) bool {
-	return c.journal.ledger.sourceDelivered(r) || c.keyless(r)
+	return c.journal.handovers.sourceDelivered(r) || c.keyless(r)
 }
 
 // keyless reports whether a record has no key although its topic is now compacted. No broker takes such a record, so
@@ -76,7 +85,7 @@ func (c *copier) keyless(r *mq.Record) bool {
 	return true
 }
 
-// plan writes to the journal where records are going to be.
+// plan writes to the journal the offsets that the records will have in the target.
 func (c *copier) plan(records []*mq.Record) error {
 	var touched []*partition
 	for _, r := range records {
@@ -101,7 +110,7 @@ func (c *copier) write(records []*mq.Record) error {
 	if err := c.plan(records); err != nil {
 		return err
 	}
-	ctx, fail := context.WithCancelCause(c.patience)
+	ctx, fail := context.WithCancelCause(c.workCtx)
 	defer fail(nil)
 	done := func(r *mq.Record, err error) {
 		if err != nil {
@@ -126,7 +135,7 @@ func (c *copier) write(records []*mq.Record) error {
 	for _, r := range records {
 		switch p := c.journal.partitions[partitionOf(r)]; {
 		case slices.Contains(mixed, p):
-		case r.Offset != p.sure && c.journal.ledger.interleaves(p):
+		case r.Offset != p.sure && c.journal.handovers.interleaves(p):
 			mixed = append(mixed, p)
 		case r.Offset != p.sure && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
 			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.sure, startOver)
@@ -138,7 +147,8 @@ func (c *copier) write(records []*mq.Record) error {
 	return c.reconcileAll(ctx, mixed)
 }
 
-// send hands a record to the producer whose batches fit the topic. A larger one travels alone, and compressed.
+// send hands a record to the producer whose batches fit the topic. A record that is too large for that producer is sent
+// alone, and compressed.
 func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, error)) error {
 	p, err := c.producer(c.topics[r.Topic].batchBytes, c.Compression)
 	if err != nil {

@@ -15,8 +15,12 @@ func (c *copier) countSecurity(ctx context.Context) error {
 	acls := func(client *mq.Client) ([]mq.ACL, error) {
 		all, err := client.DescribeACLs(ctx, mq.ACLFilter{})
 		return slices.DeleteFunc(all, func(a mq.ACL) bool {
-			named := a.Pattern == mq.ACLLiteral && a.Name != "*"
-			return named && ((a.Resource == mq.ACLTopic && !c.Topics(a.Name)) || (a.Resource == mq.ACLGroup && !c.Groups(a.Name)))
+			if a.Pattern != mq.ACLLiteral || a.Name == "*" {
+				return false
+			}
+			otherTopic := a.Resource == mq.ACLTopic && !c.Topics(a.Name)
+			otherGroup := a.Resource == mq.ACLGroup && !c.Groups(a.Name)
+			return otherTopic || otherGroup
 		}), err
 	}
 

@@ -79,11 +79,12 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	s.want, s.compacted = map[string]string{}, strings.Contains(source["cleanup.policy"].Value, "compact")
 	for name, e := range source {
 		there, known := s.has[name]
+		needsOverride := own(there) || there.Value != e.Value
 		switch {
 		case e.IsNull || slices.Contains(local, name):
 		case own(e) && !known:
 			c.leaveSetting(target.Name, name, "the target does not know it")
-		case own(e), known && slices.Contains(vital, name) && (own(there) || there.Value != e.Value):
+		case own(e), known && slices.Contains(vital, name) && needsOverride:
 			s.want[name] = e.Value
 		}
 	}
@@ -109,7 +110,9 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 		if !wanted && own(there) && there.Value != value {
 			after, wanted = there.Value, true
 		}
-		if (wanted && after != value) || (!wanted && known && (there.Value != value || own(there))) { // an override is left from a run that was killed
+		// An override that equals the lenient value is left from a run that was killed.
+		resetAfter := !wanted && known && (there.Value != value || own(there))
+		if (wanted && after != value) || resetAfter {
 			during[name] = value
 			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
 		}
@@ -145,7 +148,12 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 	for err == nil {
 		t.has, err = describe(ctx, c.Target, t.Name)
 		now := t.has[change.Name]
-		if err != nil || (change.Delete && !own(now)) || (!change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value))) {
+		if err != nil {
+			break
+		}
+		deleted := change.Delete && !own(now)
+		updated := !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value))
+		if deleted || updated {
 			break
 		}
 		err = retry.Sleep(ctx, retryPause)

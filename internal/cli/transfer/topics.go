@@ -179,19 +179,20 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
 		if p != nil && has.to < p.sure {
-			c.journal.ledger.cut(tp, has.to)
+			c.journal.handovers.cut(tp, has.to)
 		}
 		if p == nil || !p.resumed {
 			c.sum.Partitions++
 		}
 		switch unknown := p == nil || replaced(p.targetID, target) || has.to < p.start; {
 		case has.to == 0, unknown && has.from == has.to:
-			if p != nil && (unknown || p.sure > p.start || replaced(p.sourceID, t.TopicInfo)) {
-				c.journal.ledger.restart(tp)
+			startsOver := p != nil && (unknown || p.sure > p.start || replaced(p.sourceID, t.TopicInfo))
+			if startsOver {
+				c.journal.handovers.restart(tp)
 			}
 			p = c.journal.begin(tp, idOf(t.TopicInfo), idOf(target), has.to)
 			entries = append(entries, p.whole())
-		case !unknown && !replaced(p.sourceID, t.TopicInfo) && c.journal.ledger.interleaves(p):
+		case !unknown && !replaced(p.sourceID, t.TopicInfo) && c.journal.handovers.interleaves(p):
 			from := min(p.sure, has.to)
 			if err := c.reconcile(ctx, p, available[i], has); err != nil {
 				return fmt.Errorf("%w: %s", err, startOver)
@@ -224,7 +225,8 @@ func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, erro
 		complete := true
 		for i, has := range held {
 			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			if p != nil && (has.to < p.end || (p.sure < p.end && c.journal.ledger.interleaves(p))) && !replaced(p.targetID, target) {
+			endInDoubt := p != nil && (has.to < p.end || (p.sure < p.end && c.journal.handovers.interleaves(p)))
+			if endInDoubt && !replaced(p.targetID, target) {
 				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, has.to)
 			}
 		}

@@ -73,9 +73,9 @@ type copier struct {
 	// done of total offsets have been read.
 	done, total int64
 
-	// patience is a context that ends after Timeout without progress, but not with the caller's context. Work that has
+	// workCtx is a context that ends after Timeout without progress, but not with the caller's context. Work that has
 	// begun is completed under it.
-	patience context.Context
+	workCtx  context.Context
 	watchdog *time.Timer
 	step     atomic.Value // a string that names the current step
 }
@@ -98,10 +98,10 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 		for _, p := range c.producers {
 			_ = p.Close()
 		}
-		if ctx.Err() != nil && c.patience.Err() == nil && errors.Is(err, ctx.Err()) {
+		if ctx.Err() != nil && c.workCtx.Err() == nil && errors.Is(err, ctx.Err()) {
 			err = nil
 		}
-		return errors.Join(err, c.restoreSettings(c.patience))
+		return errors.Join(err, c.restoreSettings(c.workCtx))
 	})
 }
 
@@ -112,12 +112,12 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 		left: leftovers{}, readOnly: readOnly, delays: delays{adopted: map[string]bool{}}, warned: map[string]bool{},
 	}
 
-	patience, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
+	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer giveUp(nil)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.step.Store("asking for the clusters' ids")
-	c.patience, c.watchdog = patience, time.AfterFunc(cfg.Timeout, func() {
+	c.workCtx, c.watchdog = workCtx, time.AfterFunc(cfg.Timeout, func() {
 		giveUp(fmt.Errorf("no progress for %v in %s", cfg.Timeout, c.step.Load()))
 		cancel()
 	})
@@ -126,8 +126,8 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 	if err == nil {
 		err = errors.Join(fn(ctx, c), c.journal.log.Close())
 	}
-	if err != nil && patience.Err() != nil {
-		err = context.Cause(patience)
+	if err != nil && workCtx.Err() != nil {
+		err = context.Cause(workCtx)
 	}
 	c.sum.Left = c.left.list()
 	return c.sum, err

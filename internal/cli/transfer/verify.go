@@ -102,7 +102,7 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, has.to, p.sure))
 			continue
 		}
-		if !c.journal.ledger.interleaves(p) {
+		if !c.journal.handovers.interleaves(p) {
 			p.cut(min(has.to, p.end))
 		} else if err := c.reconcile(ctx, p, available[i], has); err != nil {
 			errs = append(errs, err)
@@ -140,10 +140,10 @@ func (c *copier) countBehind(ctx context.Context, p *partition, available span) 
 // countOvertaken counts the keys of a compacted partition whose newest records differ, because the target has delivered
 // a delayed message in another place than the source. It looks at the records that both sides have been given.
 func (c *copier) countOvertaken(ctx context.Context, p *partition, available, has span) error {
-	page := c.journal.ledger.of(p.TopicPartition)
+	handovers := c.journal.handovers.of(p.TopicPartition)
 	inBoth := func(h *handover) bool { return h != nil && h.Source != undelivered && h.Target != undelivered }
 	sourceFrom, targetFrom := available.to, p.end
-	for _, h := range page.source.at {
+	for _, h := range handovers.source.at {
 		if inBoth(h) {
 			place, _ := p.toTarget(h.Source)
 			sourceFrom, targetFrom = min(sourceFrom, h.Source), min(targetFrom, h.Target, place)
@@ -157,7 +157,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 	defer source.close()
 	newest := map[string]string{} // the source's digests, by the keys of delayed messages
 	for r := source.next(ctx); r != nil; r = source.next(ctx) {
-		if _, copied := p.toTarget(r.Offset); inBoth(page.source.at[r.Offset]) || (copied && newest[string(r.Key)] != "") {
+		if _, copied := p.toTarget(r.Offset); inBoth(handovers.source.at[r.Offset]) || (copied && newest[string(r.Key)] != "") {
 			newest[string(r.Key)] = digestOf(r)
 		}
 	}
@@ -168,7 +168,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 	for r := target.next(ctx); r != nil; r = target.next(ctx) {
 		want := newest[string(r.Key)]
 		switch {
-		case want == "" || (!p.isCopy(r.Offset) && !inBoth(page.target.at[r.Offset])):
+		case want == "" || (!p.isCopy(r.Offset) && !inBoth(handovers.target.at[r.Offset])):
 		case want == digestOf(r):
 			delete(differing, string(r.Key))
 		default:

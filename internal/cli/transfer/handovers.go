@@ -105,33 +105,33 @@ func (d *deliveries) remove(h *handover, offset int64) {
 	}
 }
 
-// page is the part of the ledger for one partition.
-type page struct{ source, target deliveries }
+// partitionHandovers indexes the handovers of one partition.
+type partitionHandovers struct{ source, target deliveries }
 
-// ledger has the handovers. Each cluster delivers such a message itself, so the source's delivery is not copied, and
-// the target's is a record that the copier has not written. Both are recognized by their content: a record that is
-// equal to an awaited message and not early is as good as that message.
-type ledger struct {
-	byID    map[string]*handover
-	pages   map[mq.TopicPartition]*page
-	changed []handover // not in the journal yet
+// handoverTable holds the handovers. Each cluster delivers such a message itself, so the source's delivery is not
+// copied, and the target's delivery is a record that the copier has not written. Both are recognized by content: a
+// record counts as the delivery if it equals an awaited message and is not early.
+type handoverTable struct {
+	byID        map[string]*handover
+	byPartition map[mq.TopicPartition]*partitionHandovers
+	changed     []handover // not in the journal yet
 }
 
-// of returns a partition's page, which is empty if nothing was handed over for it.
-func (l *ledger) of(tp mq.TopicPartition) *page {
-	if p := l.pages[tp]; p != nil {
+// of returns a partition's handovers. The result is never nil.
+func (l *handoverTable) of(tp mq.TopicPartition) *partitionHandovers {
+	if p := l.byPartition[tp]; p != nil {
 		return p
 	}
-	return &page{}
+	return &partitionHandovers{}
 }
 
 // load adds a handover, or replaces or drops the one with its ID.
-func (l *ledger) load(h handover) {
+func (l *handoverTable) load(h handover) {
 	if l.byID == nil {
-		l.byID, l.pages = map[string]*handover{}, map[mq.TopicPartition]*page{}
+		l.byID, l.byPartition = map[string]*handover{}, map[mq.TopicPartition]*partitionHandovers{}
 	}
 	if old := l.byID[h.ID]; old != nil {
-		p := l.pages[old.partition()]
+		p := l.byPartition[old.partition()]
 		p.source.remove(old, old.Source)
 		p.target.remove(old, old.Target)
 		delete(l.byID, h.ID)
@@ -140,28 +140,28 @@ func (l *ledger) load(h handover) {
 		return
 	}
 	p := l.of(h.partition())
-	l.byID[h.ID], l.pages[h.partition()] = &h, p
+	l.byID[h.ID], l.byPartition[h.partition()] = &h, p
 	p.source.add(&h, h.Source)
 	p.target.add(&h, h.Target)
 }
 
 // put is load for a change, which the journal's next write makes durable.
-func (l *ledger) put(h handover) {
+func (l *handoverTable) put(h handover) {
 	l.load(h)
 	l.changed = append(l.changed, h)
 }
 
 // change puts a changed copy of a handover.
-func (l *ledger) change(h *handover, edit func(*handover)) {
+func (l *handoverTable) change(h *handover, edit func(*handover)) {
 	next := *h
 	edit(&next)
 	l.put(next)
 }
 
-func (l *ledger) drop(h *handover) { l.change(h, func(h *handover) { h.Dropped = true }) }
+func (l *handoverTable) drop(h *handover) { l.change(h, func(h *handover) { h.Dropped = true }) }
 
 // all returns the handovers for which a test holds.
-func (l *ledger) all(test func(*handover) bool) (found []*handover) {
+func (l *handoverTable) all(test func(*handover) bool) (found []*handover) {
 	for _, h := range l.byID {
 		if test(h) {
 			found = append(found, h)
@@ -171,8 +171,8 @@ func (l *ledger) all(test func(*handover) bool) (found []*handover) {
 }
 
 // sourceDelivered reports whether a record of the source is the delivery of a handover, and notes that.
-func (l *ledger) sourceDelivered(r *mq.Record) bool {
-	p := l.pages[partitionOf(r)]
+func (l *handoverTable) sourceDelivered(r *mq.Record) bool {
+	p := l.byPartition[partitionOf(r)]
 	if p == nil || p.source.at[r.Offset] != nil || len(p.source.awaited) == 0 {
 		return p != nil && p.source.at[r.Offset] != nil
 	}
@@ -189,7 +189,7 @@ func (l *ledger) sourceDelivered(r *mq.Record) bool {
 }
 
 // targetDelivered reports whether a record of the target that is no copy is the delivery of a handover, and notes that.
-func (l *ledger) targetDelivered(r *mq.Record) bool {
+func (l *handoverTable) targetDelivered(r *mq.Record) bool {
 	same := l.of(partitionOf(r)).target.awaited[digestOf(r)]
 	if len(same) > 0 {
 		l.change(likeliest(same), func(h *handover) { h.Target, h.Sure = r.Offset, true })
@@ -214,7 +214,7 @@ func likeliest(same []*handover) *handover {
 
 // targetRemoved handles an offset whose record the target has removed. It assumes that the record was the delivery of
 // the handover that is due first.
-func (l *ledger) targetRemoved(tp mq.TopicPartition, offset int64) bool {
+func (l *handoverTable) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 	var first *handover
 	for _, same := range l.of(tp).target.awaited {
 		if first == nil || same[0].Due < first.Due {
@@ -229,7 +229,7 @@ func (l *ledger) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 
 // align corrects which of several equal messages count as delivered by the target, given those that wait there. Their
 // records cannot be told apart, and the target need not deliver them in the order of the source's due times.
-func (l *ledger) align(waiting map[string]*mq.DelayedMessage) {
+func (l *handoverTable) align(waiting map[string]*mq.DelayedMessage) {
 	for _, h := range l.all(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
 		same := slices.Clone(l.of(h.partition()).target.awaited[h.Digest])
 		if same = slices.DeleteFunc(same, func(other *handover) bool { return waiting[other.ID] != nil }); len(same) > 0 {
@@ -241,13 +241,13 @@ func (l *ledger) align(waiting map[string]*mq.DelayedMessage) {
 }
 
 // interleaves reports whether the target may have delivered delayed messages into the partition at or after p.sure.
-func (l *ledger) interleaves(p *partition) bool {
+func (l *handoverTable) interleaves(p *partition) bool {
 	target := &l.of(p.TopicPartition).target
 	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.sure)
 }
 
 // cut drops the handovers whose deliveries the target has lost, from an offset on.
-func (l *ledger) cut(tp mq.TopicPartition, end int64) {
+func (l *handoverTable) cut(tp mq.TopicPartition, end int64) {
 	for offset, h := range l.of(tp).target.at {
 		if offset >= end {
 			l.drop(h)
@@ -257,8 +257,8 @@ func (l *ledger) cut(tp mq.TopicPartition, end int64) {
 
 // restart resets the delayed messages of a partition whose copy begins anew. The messages that the target had delivered
 // are gone. The waiting messages may have been dropped, so they become unconfirmed.
-func (l *ledger) restart(tp mq.TopicPartition) {
-	if l.pages[tp] == nil {
+func (l *handoverTable) restart(tp mq.TopicPartition) {
+	if l.byPartition[tp] == nil {
 		return
 	}
 	for _, h := range l.all(func(h *handover) bool { return h.partition() == tp }) {
