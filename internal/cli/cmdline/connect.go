@@ -11,11 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Patience is how long a command waits or retries before it says so.
-const Patience = time.Second
+// NoticeDelay is how long a command waits or retries before it says so.
+const NoticeDelay = time.Second
 
 // ConnectKafka connects to the brokers. While the client lives, it passes warn one line when a broker has been
-// unreachable for longer than [Patience], and one when the first response takes longer. Any goroutine may call warn.
+// unreachable for longer than [NoticeDelay], and one when the first response takes longer. Any goroutine may call warn.
 func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line string)) (*mq.Client, error) {
 	if cfg.Network == nil {
 		cfg.Network = &struct {
@@ -25,14 +25,14 @@ func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line strin
 	}
 	network := &watchedNetwork{Network: cfg.Network, warn: warn, outages: map[string]*outage{}}
 	cfg.Network = network
-	defer AfterPatience(func() { network.reportWait(cfg.Seeds) })()
+	defer AfterNoticeDelay(func() { network.reportWait(cfg.Seeds) })()
 	return mq.Connect(ctx, cfg)
 }
 
-// AfterPatience calls f once [Patience] has passed. When stop has returned, f neither runs nor will run.
-func AfterPatience(f func()) (stop func()) {
+// AfterNoticeDelay calls f once [NoticeDelay] has passed. When stop has returned, f neither runs nor will run.
+func AfterNoticeDelay(f func()) (stop func()) {
 	done := make(chan struct{})
-	timer := time.AfterFunc(Patience, func() {
+	timer := time.AfterFunc(NoticeDelay, func() {
 		defer close(done)
 		f()
 	})
@@ -84,7 +84,7 @@ func (n *watchedNetwork) note(address string, err error) string {
 		delete(n.outages, address)
 	case o == nil:
 		n.outages[address] = &outage{since: time.Now(), err: err}
-	case !o.reported && time.Since(o.since) > Patience:
+	case !o.reported && time.Since(o.since) > NoticeDelay:
 		return o.report()
 	}
 	return ""

@@ -82,8 +82,9 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 
 	sources := &f.sources
+	lacksIDOrData := *id < 1 || *id > math.MaxInt32 || *data == ""
 	switch byHosts := *hosts != ""; {
-	case byHosts && (*id < 1 || *id > math.MaxInt32 || *data == ""), !byHosts && !sources.given():
+	case byHosts && lacksIDOrData, !byHosts && !sources.given():
 		return errNodeUsage
 	case byHosts && sources.given():
 		sources.Overrides = append(sources.Overrides, "process.roles=")

@@ -92,7 +92,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return err
 	}
 
-	if st, err := os.Stat(file.DataDir); err == nil && runtime.GOOS != "windows" && st.Mode()&0o002 != 0 && st.Mode()&fs.ModeSticky == 0 {
+	if st, err := os.Stat(file.DataDir); err == nil && anyoneMayReplace(st.Mode()) {
 		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "mode", st.Mode())
 	}
 	keeper := newMemberKeeper(file, log)
@@ -141,7 +141,8 @@ func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bo
 	_, err = os.Stat(filepath.Join(file.DataDir, initializeFile))
 	marked = err == nil
 	alone := len(file.Members) == 0 || (len(file.Members) == 1 && !cfg.ReconfigEnabled)
-	cfg.Bootstrap = isNew || marked || (alone && file.DynamicConfigFile == "") // an empty dynamic file may be a lost one
+	staticAlone := alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
+	cfg.Bootstrap = isNew || marked || staticAlone
 	if !isEmpty(cfg.DataDir) {
 		return marked, nil
 	}
@@ -238,4 +239,9 @@ func sameDir(a, b string) bool {
 func isEmpty(dir string) bool {
 	names, err := os.ReadDir(dir)
 	return errors.Is(err, fs.ErrNotExist) || (err == nil && len(names) == 0)
+}
+
+// anyoneMayReplace reports whether every user may replace the files in a directory with this mode.
+func anyoneMayReplace(mode fs.FileMode) bool {
+	return runtime.GOOS != "windows" && mode&0o002 != 0 && mode&fs.ModeSticky == 0
 }

@@ -20,7 +20,9 @@ func (w word) beginsComment() bool { return !w.quoted && strings.HasPrefix(w.tex
 func Quote(text string) (string, bool) {
 	for _, quote := range []string{"", `"`, `'`} {
 		word := quote + text + quote
-		if words, err := split(word); err == nil && len(words) == 1 && words[0].text == text && !words[0].beginsComment() {
+		words, err := split(word)
+		readsBack := err == nil && len(words) == 1 && words[0].text == text
+		if readsBack && !words[0].beginsComment() {
 			return word, true
 		}
 	}

@@ -233,7 +233,7 @@ type aclTarget struct {
 	acls     []mq.ACL
 }
 
-// allOr returns a flag's trimmed values, or otherwise if the flag is not given.
+// allOr returns a flag's trimmed values. If the flag is not given, it returns the argument otherwise.
 func (f *flags) allOr(name, otherwise string) []string {
 	values := f.all(name)
 	if len(values) == 0 {

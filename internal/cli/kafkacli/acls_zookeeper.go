@@ -99,7 +99,8 @@ func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 	list = slices.Clone(list)
 	for line := range bytes.Lines(journal) {
 		var e aclEntry
-		if json.Unmarshal(line[1:], &e) != nil || (line[0] != '+' && line[0] != '-') || line[len(line)-1] != '\n' {
+		lacksSign := line[0] != '+' && line[0] != '-'
+		if json.Unmarshal(line[1:], &e) != nil || lacksSign || line[len(line)-1] != '\n' {
 			return nil, false
 		}
 		if marked = marked || (e.Principal == aclJournalMark && slices.Contains(list, e)); !marked {

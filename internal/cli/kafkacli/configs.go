@@ -117,6 +117,7 @@ func parseEntities(f *flags) (all []entity, _ error) {
 func (e entity) check(f *flags) error {
 	_, noID := strconv.ParseUint(e.name, 10, 31)
 	_, noAddr := netip.ParseAddr(e.name)
+	invalidIP := e.name != "" && e.kind.name == "ips" && noAddr != nil
 	switch {
 	case !e.named && (f.has("alter") || e.kind.name == "broker-loggers"):
 		return usagef("--entity-type %s needs --entity-name", e.kind.name)
@@ -124,7 +125,7 @@ func (e entity) check(f *flags) error {
 		return usagef("%s need a name: they have no --entity-default", e.kind.name)
 	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && noID != nil:
 		return usagef("%q is not the id of a broker", e.name)
-	case e.name != "" && e.kind.name == "ips" && noAddr != nil && f.has("zookeeper"): // without --zookeeper the broker validates it
+	case invalidIP && f.has("zookeeper"): // without --zookeeper the broker validates it
 		return usagef("%q is not an IP address", e.name)
 	case e.kind.label == "" && f.has("zookeeper"):
 		return usagef("%s need --bootstrap-server", e.kind.name)
@@ -268,7 +269,8 @@ func describeConfigs(c *call, e entity) error {
 	}
 
 	if e.named {
-		if complete && !slices.Contains(names, e.name) && !c.has("all") && c.release >= kafka4 {
+		missing := complete && !slices.Contains(names, e.name)
+		if missing && !c.has("all") && c.release >= kafka4 {
 			c.printf("The %s '%s' doesn't exist and doesn't have dynamic config.\n", e.kind.singular(), e.name)
 			return nil
 		}

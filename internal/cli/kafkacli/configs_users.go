@@ -66,7 +66,7 @@ func checkUserChange(entities []entity, change configChange) error {
 			if _, _, err := parsePassword(key, value); err != nil {
 				return err
 			}
-		case err != nil || rate < 0 || math.IsNaN(rate) || math.IsInf(rate, 0):
+		case err != nil || !isValidRate(rate):
 			return usagef("%s=%q is not a number from 0 up", key, value)
 		}
 	}
@@ -200,3 +200,5 @@ func alterQuotas(c *call, entities []entity, change configChange) error {
 	}
 	return err
 }
+
+func isValidRate(rate float64) bool { return rate >= 0 && !math.IsInf(rate, 0) } // NaN fails the comparison

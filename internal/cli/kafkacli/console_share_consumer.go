@@ -189,7 +189,8 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 	}
 	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
 		failedForGood := err != nil && !mayRetryShare(err)
-		if failedForGood || m.stopped != nil || m.done.Load() == m.limit || m.c.ctx.Err() != nil {
+		finished := m.stopped != nil || m.done.Load() == m.limit
+		if failedForGood || finished || m.c.ctx.Err() != nil {
 			break
 		}
 		if failed := m.fetch(broker, wait); failed != nil {
@@ -276,7 +277,7 @@ func (m *shareMember) partitionError(partition int32, code int16, message *strin
 	return responseError(dashed(mq.TopicPartition{Topic: m.c.text("topic"), Partition: partition}), code, message)
 }
 
-// nextEpoch returns the epoch of the next request to a broker. Other partitions than before open a new session.
+// nextEpoch returns the epoch of the next request to a broker. If the partitions have changed, it opens a new session.
 func (m *shareMember) nextEpoch(broker int32) int32 {
 	s := m.sessions[broker]
 	if !slices.Equal(s.partitions, m.leaders[broker]) {

@@ -297,7 +297,8 @@ func (d *dump) batch(b []byte) error {
 				return fmt.Errorf("offset %d: %w", records[i].Offset, err)
 			}
 		}
-		if len(line) == 1 || (bare && d.c.release < kafka4 && records[i].Key == nil) {
+		omitsBar := bare && d.c.release < kafka4 && records[i].Key == nil
+		if len(line) == 1 || omitsBar {
 			line = line[1:]
 		}
 		_, _ = d.out.Write(append(line, '\n'))
@@ -338,7 +339,6 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 
 // The rest of this file prints the index and snapshot files that Apache Kafka keeps beside a segment. Our brokers have
 // none.
-// This file prints the index and snapshot files that Apache Kafka keeps beside a segment. Our brokers have none.
 
 // whole reads a file of fixed-size entries after a header.
 func (f *apacheFile) whole(header, entry int64) (*fields, error) {

@@ -80,7 +80,8 @@ func printLeaders(ctx context.Context, c *mq.Client, partitions []mq.TopicPartit
 			known = known && p.Leader >= 0
 			fmt.Fprintf(&lines, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
 		})
-		if err != nil || known || attempt == 40 || retry.Sleep(ctx, 50*time.Millisecond) != nil {
+		lastAttempt := err != nil || known || attempt == 40
+		if lastAttempt || retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			fmt.Fprint(stdout, lines.String())
 			return err
 		}

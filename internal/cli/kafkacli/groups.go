@@ -320,10 +320,11 @@ func listAllGroups(c *call) error {
 	var rows [][]string
 	width := 20
 	for _, g := range all {
+		otherProtocol := g.ProtocolType != "consumer" && g.ProtocolType != ""
 		switch name := spelled(allGroupTypes, g.Type); {
 		case kind != "" && name != kind, c.has("protocol") && g.ProtocolType != c.text("protocol"):
 		case c.has("share") && name != "Share", c.has("streams") && name != "Streams":
-		case c.has("consumer") && name != "Consumer" && g.ProtocolType != "consumer" && g.ProtocolType != "":
+		case c.has("consumer") && name != "Consumer" && otherProtocol:
 		default:
 			emit(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
 			rows = append(rows, []string{g.Group, name, g.ProtocolType})

@@ -75,7 +75,10 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 		}
 		partitions = slices.DeleteFunc(sortedPartitions(failed), func(tp mq.TopicPartition) bool {
 			code, refused := errors.AsType[mq.Error](failed[tp])
-			return refused && code != mq.ErrBrokerNotAvailable && (!code.Retriable() || code == mq.ErrUnknownTopicOrPartition)
+			if !refused || code == mq.ErrBrokerNotAvailable {
+				return false
+			}
+			return !code.Retriable() || code == mq.ErrUnknownTopicOrPartition
 		})
 		if len(partitions) == 0 || time.Since(began) > electionTime || retry.Sleep(c.ctx, retryPause) != nil {
 			return found, failed

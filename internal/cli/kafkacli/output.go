@@ -104,7 +104,7 @@ func (s *screen) doing(format string, args ...any) {
 	s.status, s.activity = func() string { return text }, text
 }
 
-// takeActivity returns the text of the last doing once, unless progress has replaced it.
+// takeActivity returns and clears the text that doing has set, unless progress has replaced that text.
 func (s *screen) takeActivity() (text string) {
 	s.take()
 	defer s.give()

@@ -184,7 +184,7 @@ func (c *call) printError(err error) { c.warnf("vivarium %s: %v\n", c.tool.name,
 func (c *call) step() context.Context {
 	c.endStep()
 	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
-	stop := cmdline.AfterPatience(func() {
+	stop := cmdline.AfterNoticeDelay(func() {
 		if what := c.takeActivity(); what != "" {
 			c.printError(errors.New("still " + what))
 		}

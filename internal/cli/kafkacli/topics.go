@@ -267,7 +267,8 @@ func metadataRequest(name string) *kmsg.MetadataRequest {
 	return &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
 }
 
-// settleTopic waits until right accepts each broker's count of the topic's partitions that have a leader.
+// settleTopic asks each broker how many of the topic's partitions have a leader, until the function right accepts every
+// count.
 func settleTopic(c *call, name string, right func(led int) bool) {
 	settle(c, metadataRequest(name), func(r *kmsg.MetadataResponse) bool {
 		led := 0

@@ -176,11 +176,11 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	}
 
 	for _, p := range t.Partitions {
-		wanted := !c.has(troubleFlags...) ||
-			(c.has("under-replicated-partitions") && len(p.ISR) < factor(p)) ||
-			(c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))) ||
-			(c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)) ||
-			(c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR)
+		underReplicated := c.has("under-replicated-partitions") && len(p.ISR) < factor(p)
+		unavailable := c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
+		underMinISR := c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)
+		atMinISR := c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR
+		wanted := !c.has(troubleFlags...) || underReplicated || unavailable || underMinISR || atMinISR
 		if !wanted {
 			continue
 		}

@@ -103,7 +103,7 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 	}
 	defer c.client.Close()
 	if f, ok := stderr.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		defer cmdline.AfterPatience(func() { warn(c.verb.name + " is waiting for the brokers") })()
+		defer cmdline.AfterNoticeDelay(func() { warn(c.verb.name + " is waiting for the brokers") })()
 	}
 
 	if err := c.verb.run(c); err != nil {

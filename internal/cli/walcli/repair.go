@@ -200,7 +200,8 @@ func (r *dataRepair) find(dir string) error {
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		own := data && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
-		if info, err := os.Stat(path); err == nil && info.IsDir() && !own && e.Name() != "lost+found" {
+		searchable := !own && e.Name() != "lost+found"
+		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
 			if err := r.find(path); err != nil {
 				return err
 			}

@@ -177,12 +177,14 @@ func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 	var unread []string
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
+		reported := log || c.read[path]
+		mayHoldData := e.Name() != "lock" && e.Name() != membersFile
 		switch info, err := os.Stat(path); {
 		case err != nil:
 			c.checked(path, "", err)
 		case info.IsDir() && e.Name() != "lost+found":
 			c.descend(path, owned)
-		case !log && !c.read[path] && info.Size() > 0 && e.Name() != "lock" && e.Name() != membersFile:
+		case !reported && info.Size() > 0 && mayHoldData:
 			unread = append(unread, e.Name())
 		}
 	}
@@ -226,7 +228,9 @@ func serverID(dir string) string {
 // findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
 func (c *dataCheck) findLogDirs(path string) {
 	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
-		if dir := filepath.Dir(name); err == nil && e.Name() == "myid" && !isServerDir(dir) && isLog(filepath.Join(dir, "log")) {
+		dir := filepath.Dir(name)
+		isIDFile := err == nil && e.Name() == "myid"
+		if isIDFile && !isServerDir(dir) && isLog(filepath.Join(dir, "log")) {
 			c.logDirs[serverID(dir)] = append(c.logDirs[serverID(dir)], dir)
 		}
 		return c.ctx.Err()

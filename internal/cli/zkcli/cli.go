@@ -130,8 +130,8 @@ func firstCommand(args []string) int {
 	return min(i, len(args))
 }
 
-// read runs the commands of in, one a line, until the input ends or has quit. It returns the error of the last command
-// before that.
+// read runs the commands of in, one a line, until the input ends or the command is quit. It returns the error of the
+// last command other than quit.
 func (sh *shell) read(in io.Reader) error {
 	texts, ended := make(chan string), make(chan error, 1)
 	done := make(chan struct{})

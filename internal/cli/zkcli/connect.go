@@ -16,8 +16,8 @@ import (
 
 const (
 	connectGrace      = time.Second             // how long a command waits while no server accepts the client
-	connectNotice     = 1500 * time.Millisecond // after which a longer wait is reported
-	connectPollPeriod = 100 * time.Millisecond  // how often that is checked
+	connectNotice     = 1500 * time.Millisecond // a wait that is longer than this is reported
+	connectPollPeriod = 100 * time.Millisecond  // how often the connection is checked
 	promptWait        = 250 * time.Millisecond  // how long the first prompt waits to show CONNECTED
 )
 

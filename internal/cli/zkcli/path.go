@@ -21,13 +21,15 @@ func checkPath(path string) error {
 	chars := []rune(path)
 	slashOrEnd := func(i int) bool { return i >= len(chars) || chars[i] == '/' }
 	for i := 1; i < len(chars); i++ {
+		dot := chars[i] == '.' && chars[i-1] == '/' && slashOrEnd(i+1)
+		dotDot := i > 1 && string(chars[i-2:i+1]) == "/.." && slashOrEnd(i+1)
 		reason := ""
 		switch c := chars[i]; {
 		case c == 0:
 			reason = "null character not allowed"
 		case c == '/' && chars[i-1] == '/':
 			reason = "empty node name specified"
-		case c == '.' && ((chars[i-1] == '/' && slashOrEnd(i+1)) || (i > 1 && chars[i-1] == '.' && chars[i-2] == '/' && slashOrEnd(i+1))):
+		case dot, dotDot:
 			reason = "relative paths not allowed"
 		case c < 0x20, c >= 0x7f && c <= 0x9f, c >= 0xd800 && c <= 0xf8ff, c >= 0xfff0 && c <= 0xffff:
 			reason = "invalid character"

@@ -183,7 +183,8 @@ func (sh *shell) command(words []string) error {
 	}
 
 	opts, rest, ok := parseOptions(words[1:], v.options)
-	if !ok || len(rest) < v.least || (v.most >= 0 && len(rest) > v.most) {
+	tooMany := v.most >= 0 && len(rest) > v.most
+	if !ok || len(rest) < v.least || tooMany {
 		return usageOf(words[0])
 	}
 
