@@ -204,7 +204,8 @@ func (s *scanner) quoted() {
 			} else if c >= '0' && c <= '7' {
 				c -= '0'
 				for range 2 {
-					if i+1 < len(s.rest) && s.rest[i+1] >= '0' && s.rest[i+1] <= '7' && c < 32 {
+					octalFollows := i+1 < len(s.rest) && s.rest[i+1] >= '0' && s.rest[i+1] <= '7'
+					if octalFollows && c < 32 {
 						i++
 						c = c<<3 | s.rest[i] - '0'
 					}

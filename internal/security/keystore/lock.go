@@ -171,7 +171,8 @@ func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err erro
 	}
 
 	e = encryptionOf(pbes2Encryptions, p.Encryption.Algorithm)
-	if !p.Derivation.Algorithm.Equal(oidPBKDF2) || h == nil || e == nil || (d.KeyBytes != 0 && d.KeyBytes != e.keyBytes) {
+	unknownAlgorithm := !p.Derivation.Algorithm.Equal(oidPBKDF2) || h == nil || e == nil
+	if unknownAlgorithm || (d.KeyBytes != 0 && d.KeyBytes != e.keyBytes) {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s with a key of %s and %s, which is not supported", p.Encryption.Algorithm, p.Derivation.Algorithm, d.HMAC.Algorithm)
 	}
 	if err := l.spend(d.Iterations); err != nil {

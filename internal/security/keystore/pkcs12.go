@@ -245,7 +245,8 @@ func (c *contents) store() (*Store, error) {
 	for _, k := range c.keys {
 		var leaf *certificate
 		for _, cert := range c.certs { // if several match the key, prefer the one with its id
-			if fits(k, cert.Certificate) && (leaf == nil || (!bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id))) {
+			preferred := leaf == nil || (!bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id))
+			if fits(k, cert.Certificate) && preferred {
 				leaf = cert
 			}
 		}
@@ -275,7 +276,8 @@ func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 	for last := leaf; len(chain) < longest && !bytes.Equal(last.RawIssuer, last.RawSubject); {
 		var issuer *x509.Certificate
 		for _, cert := range c.certs {
-			if bytes.Equal(cert.RawSubject, last.RawIssuer) && (issuer == nil || (issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId))) {
+			preferred := issuer == nil || (issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId))
+			if bytes.Equal(cert.RawSubject, last.RawIssuer) && preferred {
 				issuer = cert.Certificate
 			}
 		}

@@ -64,7 +64,8 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 
 	if hasOwnCallback(c) {
 		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: askingConn{nc, c}})
-		if err != nil && out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil {
+		noFallback := out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil
+		if err != nil && noFallback {
 			return nil, err
 		}
 		if err == nil && chosen != nil {
