@@ -99,7 +99,8 @@ func (d *decoder) connect() *Connect {
 	if flags&connectPassword != 0 {
 		p.Password = d.binary("password")
 	}
-	if p.ClientID == "" && (version == V31 || (version == V311 && !p.CleanStart)) {
+	needsID := version == V31 || (version == V311 && !p.CleanStart)
+	if p.ClientID == "" && needsID {
 		d.fail(ClientIdentifierNotValid, "an empty client identifier needs version 5, or 3.1.1 and a clean session")
 	}
 	return p

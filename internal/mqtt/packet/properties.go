@@ -166,7 +166,8 @@ func (d *decoder) properties(t Type, p *Properties) {
 		}
 	}
 	d.rest = after
-	if p.AuthMethod == "" && (p.AuthData != nil || (t == TypeAuth && seen != 0)) {
+	needsMethod := p.AuthData != nil || (t == TypeAuth && seen != 0)
+	if p.AuthMethod == "" && needsMethod {
 		d.fail(ProtocolError, "no authentication method")
 	}
 }

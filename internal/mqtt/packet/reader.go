@@ -89,7 +89,7 @@ func (r *Reader) checkFirstByte(t Type, flags byte) error {
 		return violation(MalformedPacket, t, "the type is reserved")
 	case t != TypePublish && flags != t.flags():
 		return violation(MalformedPacket, t, fmt.Sprintf("the flags are %04b instead of %04b", flags, t.flags()))
-	case r.FromServer && (onlyFromClient.has(t) || (t == TypeDisconnect && r.Version != V5)):
+	case r.FromServer && r.isClientOnly(t):
 		return violation(ProtocolError, t, "only a client may send it")
 	case !r.FromServer && onlyFromServer.has(t):
 		return violation(ProtocolError, t, "only a server may send it")
@@ -157,4 +157,9 @@ func parseVarint(b []byte) (value uint32, size int) {
 		}
 	}
 	return 0, 0
+}
+
+// isClientOnly reports whether only a client may send packets of a type in the reader's version.
+func (r *Reader) isClientOnly(t Type) bool {
+	return onlyFromClient.has(t) || (t == TypeDisconnect && r.Version != V5)
 }
