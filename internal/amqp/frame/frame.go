@@ -109,7 +109,7 @@ func (r *Reader) Read() (Frame, error) {
 	switch {
 	case r.buffer[last] != end:
 		return Frame{}, f.fault("{invalid_frame_end_marker,%d}", r.buffer[last])
-	case f.Type != TypeMethod && f.Type != TypeHeader && f.Type != TypeBody && f.Type != TypeHeartbeat:
+	case !f.hasKnownType():
 		return Frame{}, f.fault("unknown_frame")
 	}
 	return f, nil
@@ -213,4 +213,8 @@ func (w *Writer) Body(channel uint16, body []byte, sizeMax int) (rest []byte) {
 	n := min(len(body), sizeMax-Overhead)
 	w.Frame(Frame{TypeBody, channel, body[:n]})
 	return body[n:]
+}
+
+func (f Frame) hasKnownType() bool {
+	return f.Type == TypeMethod || f.Type == TypeHeader || f.Type == TypeBody || f.Type == TypeHeartbeat
 }
