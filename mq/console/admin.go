@@ -94,7 +94,7 @@ func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// ownTopic is describe for a topic that viewers may change.
+// ownTopic describes a topic, and refuses one that viewers may not change.
 func ownTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
 	t, err := describe(ctx, client, name, index)
 	if err == nil && t.Internal {
@@ -114,7 +114,7 @@ func (v *visit) findGroup(ctx context.Context, name string) (*group, error) {
 	return s.groups[name], nil
 }
 
-// reset asks to move a group in a topic.
+// reset is a request to change a group's offsets in a topic.
 type reset struct {
 	Group, Topic string
 	Partition    string // blank: all
@@ -160,7 +160,7 @@ func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// offsets returns where the reset leads.
+// offsets returns the offsets that the group will have after the reset.
 func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
 	index, badIndex := number("partition", in.Partition, -1)
 	at, badAt := number(in.To, in.At, -1)

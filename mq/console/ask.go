@@ -26,8 +26,8 @@ func codeError(code int16) error {
 	return mq.Error(code)
 }
 
-// sideBySide calls do for each item, 32 at a time, with a context that ends after askMax.
-func sideBySide[T any](ctx context.Context, items []T, do func(ctx context.Context, i int, item T)) {
+// inParallel calls do for each item, 32 at a time, with a context that ends after askMax.
+func inParallel[T any](ctx context.Context, items []T, do func(ctx context.Context, i int, item T)) {
 	ctx, cancel := context.WithTimeout(ctx, askMax)
 	defer cancel()
 	var running errgroup.Group
@@ -80,7 +80,7 @@ func measure(ctx context.Context, client *mq.Client, parts []*partition, since i
 		}
 	}
 
-	sideBySide(ctx, leaders, func(ctx context.Context, _ int, leader int32) {
+	inParallel(ctx, leaders, func(ctx context.Context, _ int, leader int32) {
 		ends, err := listOffsets(ctx, client, leader, led[leader], mq.OffsetLatest)
 		if err != nil {
 			return

@@ -14,7 +14,7 @@ import (
 
 // readClocks notes the brokers whose clocks the others have outvoted.
 func (s *sample) readClocks(ctx context.Context, client *mq.Client) {
-	sideBySide(ctx, s.answering(), func(ctx context.Context, _ int, b *broker) {
+	inParallel(ctx, s.answering(), func(ctx context.Context, _ int, b *broker) {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-console", "1"
 		req.UnknownTags.Set(wire.ClockTag, []byte{0})

@@ -74,7 +74,7 @@ func (c *Config) validate() error {
 func (c *Config) hasKafka() bool     { return c.Cluster != nil || len(c.Kafka.Seeds) > 0 }
 func (c *Config) hasZookeeper() bool { return c.ensemble() != nil || len(c.Zookeeper.Servers) > 0 }
 
-// ensemble is the one in this process, or nil.
+// ensemble returns the ensemble in this process, or nil.
 func (c *Config) ensemble() *zk.Ensemble {
 	if c.Cluster == nil {
 		return nil
@@ -141,7 +141,7 @@ var routes = map[string]struct {
 	"fault":   {http.MethodPost, (*visit).serveFault},
 }
 
-// ServeHTTP goes by the last two elements of the path, so any prefix may come before them, stripped or not.
+// ServeHTTP routes by the last two elements of the path, so any prefix may come before them, stripped or not.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	protect(w.Header())
 	dir, name := path.Split(r.URL.Path)
@@ -187,7 +187,7 @@ func (h *Handler) serveAPI(w http.ResponseWriter, r *http.Request, name string) 
 //go:embed assets
 var assets embed.FS
 
-// contentTypes do not depend on the machine's tables, as those of package mime do.
+// contentTypes replaces package mime, whose results depend on the machine's tables.
 var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }

@@ -110,7 +110,7 @@ func newGroup(id, kind, state string, coordinator int32) *group {
 func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client], before *sample) {
 	brokers := s.answering()
 	lists, errs := make([][]*group, len(brokers)), make([]error, len(brokers))
-	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
+	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		resp, err := ask[*kmsg.ListGroupsResponse](ctx, client, b.ID, &kmsg.ListGroupsRequest{Version: 5})
 		if err != nil {
 			b.Problem, errs[i] = explain(err), mq.ErrCoordinatorNotAvailable
@@ -121,7 +121,7 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 			lists[i] = append(lists[i], newGroup(listed.Group, listed.GroupType, listed.GroupState, b.ID))
 		}
 		slices.SortFunc(lists[i], func(a, b *group) int { return count(a.shares()) - count(b.shares()) }) // those that may hang come last
-		sideBySide(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client, shares) })
+		inParallel(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client, shares) })
 	})
 
 	for _, g := range slices.Concat(lists...) {

@@ -29,7 +29,7 @@ func (v *visit) lookAtMachines(ctx context.Context) rows {
 	if v.cfg.ensemble() == nil {
 		addresses, _ := v.servers()
 		all = make([]process, len(addresses))
-		sideBySide(ctx, addresses, func(ctx context.Context, i int, address string) {
+		inParallel(ctx, addresses, func(ctx context.Context, i int, address string) {
 			all[i] = v.remoteServer(ctx, address)
 			all[i].machine = machine{"server", int64(i)}
 		})

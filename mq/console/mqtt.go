@@ -54,7 +54,7 @@ func (v *visit) mqttClients(ctx context.Context, query url.Values) (any, error) 
 	return out, nil
 }
 
-// mqttNames returns the default name of gateways, and others by their two topics.
+// mqttNames returns the names of gateways: the default name, and each name whose two topics exist.
 func (v *visit) mqttNames() []string {
 	names := []string{"mqtt"}
 	if s, _ := v.samples.latest(); s != nil {

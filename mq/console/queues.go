@@ -87,7 +87,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		}
 	}
 
-	sideBySide(ctx, queues, func(ctx context.Context, _ int, g *group) {
+	inParallel(ctx, queues, func(ctx context.Context, _ int, g *group) {
 		g.Queue = &queue{Dead: unknown}
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
 			*g.Queue = *old.Queue
@@ -150,7 +150,7 @@ func (s *sample) countDead(g *group) {
 func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.answering()
 	responses := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
-	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
+	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
 		req.UnknownTags.Set(share.CountsTag, []byte{1})
 		if resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {

@@ -76,7 +76,7 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 	}
 }
 
-// copies tells the brokers' directories, and how far the replicas are that they copy.
+// copies returns the brokers' log directories, and the progress of the replicas that are catching up.
 func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
@@ -93,7 +93,7 @@ func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 		stored[b.ID] = &storage{}
 	}
 
-	sideBySide(ctx, brokers, func(ctx context.Context, _ int, b *broker) { stored[b.ID].read(ctx, client, b.ID) })
+	inParallel(ctx, brokers, func(ctx context.Context, _ int, b *broker) { stored[b.ID].read(ctx, client, b.ID) })
 	moves, _ := client.Reassignments(ctx) // without a controller the copies are still worth showing
 	dirs, copies := []logDir{}, []copying{}
 	for _, b := range brokers {

@@ -19,7 +19,7 @@ const (
 	bodyBytesMax = 4 << 20
 )
 
-// refusal is an error that is not the cluster's.
+// refusal is an error that comes from the console itself, not from the cluster.
 type refusal struct {
 	error
 	status int
@@ -94,7 +94,7 @@ func push(w http.ResponseWriter, event any) bool {
 	return write(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encode(event)))
 }
 
-// encode is for this package's own types, which cannot fail.
+// encode returns JSON. It takes only this package's own types, whose encoding cannot fail.
 func encode(value any) json.RawMessage {
 	b, _ := json.Marshal(value)
 	return b

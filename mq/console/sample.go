@@ -89,7 +89,7 @@ func (p *partition) name() mq.TopicPartition {
 	return mq.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
-// measured says that Start and End are of this moment.
+// measured reports whether Start and End were read for this sample.
 func (p *partition) measured() bool { return p.answers == 2 }
 
 func (p *partition) underReplicated() bool { return len(p.ISR) < len(p.Replicas) }
@@ -147,7 +147,7 @@ func (s *sample) partition(tp mq.TopicPartition) *partition {
 	return nil
 }
 
-// answering are the registered brokers that have not failed this sample.
+// answering returns the registered brokers that have not failed in this sample.
 func (s *sample) answering() []*broker {
 	return slices.DeleteFunc(slices.Clone(s.status.Brokers), func(b *broker) bool { return b.Address == "" || b.Problem != "" })
 }

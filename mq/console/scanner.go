@@ -75,7 +75,7 @@ func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed
 		return nil, err
 	case resp.ErrorCode != 0:
 		return nil, mq.Error(resp.ErrorCode)
-	case len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 || (resp.ThrottleMillis > 0 && len(resp.Topics[0].Partitions[0].RecordBatches) == 0):
+	case len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1, isThrottled(resp):
 		return nil, errors.New("the leader holds the records back: the console may be over its quota")
 	}
 	got := &resp.Topics[0].Partitions[0]
@@ -141,4 +141,9 @@ func outcome(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
 		return aborted
 	}
 	return ""
+}
+
+// isThrottled reports whether a quota has left the response for one partition without records.
+func isThrottled(resp *kmsg.FetchResponse) bool {
+	return resp.ThrottleMillis > 0 && len(resp.Topics[0].Partitions[0].RecordBatches) == 0
 }

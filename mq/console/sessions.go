@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// session is one that is connected to a server.
+// session describes a ZooKeeper session that is connected to a server.
 type session struct {
 	ID         string `json:"id"`
 	Server     string `json:"server"`
@@ -49,7 +49,7 @@ func (v *visit) sessions(ctx context.Context, _ url.Values) (any, error) {
 	}
 
 	lists, errs := make([][]session, len(servers)), make([]error, len(servers))
-	sideBySide(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
+	inParallel(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
 	all, problems := []session{}, []string{}
 	for i, server := range servers {
 		for _, s := range lists[i] {

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// patience is how long a group with members may go without progress: twice Kafka's auto-commit interval.
-	patience = 10 * time.Second
-	// busyPatience is the same for one partition of a member that makes progress in another.
-	busyPatience = time.Minute
+	// stallTime is how long a group with members may go without progress: twice Kafka's auto-commit interval.
+	stallTime = 10 * time.Second
+	// busyStallTime is the same for one partition of a member that makes progress in another.
+	busyStallTime = time.Minute
 	// markersMax is the largest lag of an unowned partition for which a probe checks whether only transaction markers
 	// are left.
 	markersMax = 10
@@ -76,10 +76,12 @@ func (s *sample) follow(g, before *group) (still []*position) {
 		if old := before.positions[tp]; old != nil {
 			p.inherit(old, s.at)
 		}
-		if s.at.Sub(p.moved) < patience {
+		if s.at.Sub(p.moved) < stallTime {
 			g.busy[p.Owner] = true
 		}
-		if (p.Owner != nil || p.Lag <= markersMax) && part.measured() && s.at.Sub(p.since) >= patience && s.at.Sub(p.next.probed) >= patience {
+		worthProbing := p.Owner != nil || p.Lag <= markersMax
+		probeDue := s.at.Sub(p.since) >= stallTime && s.at.Sub(p.next.probed) >= stallTime
+		if worthProbing && part.measured() && probeDue {
 			still = append(still, p)
 		}
 	}
@@ -91,7 +93,13 @@ func (p *position) inherit(old *position, now time.Time) {
 	p.moved = old.moved
 	if old.Offset != p.Offset {
 		p.moved = now
-	} else if old.Lag > 0 && p.Lag >= old.Lag && (old.Owner == nil) == (p.Owner == nil) && (!old.next.none || old.End == p.End) {
+		return
+	}
+
+	stillLags := old.Lag > 0 && p.Lag >= old.Lag
+	sameOwnership := (old.Owner == nil) == (p.Owner == nil)
+	probeValid := !old.next.none || old.End == p.End
+	if stillLags && sameOwnership && probeValid {
 		p.since, p.next = old.since, old.next
 	}
 }
@@ -179,7 +187,7 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 		return stalled("open transaction", "In partition %d a transaction is open. Readers of committed records wait until it ends.", p.Partition)
 	case g.shares():
 		return stalled("no progress", "No receiver has finished offset %d of partition %d for %s or more.", p.Offset, p.Partition, rounded(still))
-	case g.busy[p.Owner] && still < busyPatience:
+	case g.busy[p.Owner] && still < busyStallTime:
 		return nil
 	case g.busy[p.Owner]:
 		return stalled("no progress", "Partition %d has been at offset %d for %s or more, while its member commits in others.", p.Partition, p.Offset, rounded(still))
@@ -196,16 +204,16 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 func (p *position) queueStall(still time.Duration) *stall {
 	switch c := p.Counts; {
 	case c == nil:
-	case c.Locked > 0 && c.LockMillis >= patience.Milliseconds():
+	case c.Locked > 0 && c.LockMillis >= stallTime.Milliseconds():
 		why := stalled("lock held", "Member %s has held the lock on offset %d of partition %d for %s.",
 			c.LockMember, c.LockOffset, p.Partition, rounded(time.Duration(c.LockMillis)*time.Millisecond))
 		if c.Blocked > 0 {
 			why.Detail += fmt.Sprintf(" Messages that wait behind their key: %d.", c.Blocked)
 		}
 		return why
-	case c.Retrying > 0 && (still >= patience || c.RetryMillis >= patience.Milliseconds()):
+	case c.Retrying > 0 && (still >= stallTime || c.RetryMillis >= stallTime.Milliseconds()):
 		return stalled("retry pending", "In partition %d a message has failed, and comes again in %s.", p.Partition, rounded(time.Duration(c.RetryMillis)*time.Millisecond))
-	case c.Dying > 0 && still >= patience:
+	case c.Dying > 0 && still >= stallTime:
 		return stalled("dead letters stuck", "The leader of partition %d cannot write dead letters. Its log says why.", p.Partition)
 	}
 	return nil

@@ -30,7 +30,7 @@ func (v *visit) topicSettings(ctx context.Context, query url.Values) (any, error
 	return settingsOf(entries), err
 }
 
-// setting is one of a topic or a queue.
+// setting is a configuration entry of a topic or a queue.
 type setting struct {
 	Name    string `json:"name"`
 	Value   string `json:"value"`

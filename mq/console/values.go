@@ -20,7 +20,7 @@ const unknown exact = -1
 // MarshalText implements encoding.TextMarshaler.
 func (n exact) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(n), 10), nil }
 
-// plus adds what is known.
+// plus returns the sum of two numbers, leaving out an unknown one.
 func (n exact) plus(m exact) exact {
 	if n < 0 || m < 0 {
 		return max(n, m)

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// produceMax bounds the other writes.
+	// produceMax is the timeout of the writes that actionMax does not cover.
 	produceMax = 15 * time.Second
 	// actionMax bounds an action on a queue, and a restart.
 	actionMax = 2 * time.Minute
